@@ -145,6 +145,9 @@ impl ChangeEntry {
 
     /// Reads an entry. `None` for an entry that is no conf change.
     ///
+    /// Skips what a [`ChangeRequest`](crate::ChangeRequest) adds. To apply a log that may hold such requests, read its
+    /// entries with that type.
+    ///
     /// # Errors
     /// [`UnreadableChange`]. The same bytes give the same error on every member of the same version, so refusing the
     /// entry is safe if no member runs a version that can read it.
@@ -262,6 +265,9 @@ pub enum ReadFault {
     /// The change names node 0. raft ignores it, and no member has that id.
     #[error("changes node 0, which is nobody")]
     NoNode,
+    /// The intent of a [`ChangeRequest`](crate::ChangeRequest) does not fit the steps of the change.
+    #[error("the request's intent does not fit its steps")]
+    Intent,
     /// raft does not allow the configuration to start from.
     #[error("configuration: {0}")]
     Configuration(#[from] ConfigurationError),

@@ -1,7 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::initial::{InitialError, founding_members};
-use crate::{Change, ChangeEntry, Configuration, ConfigurationError, Levels, Member, cluster_id};
+use crate::{
+    Change, ChangeEntry, Configuration, ConfigurationError, Levels, Member, Profile, cluster_id,
+};
 
 /// The default limit of learners in a cluster, as in etcd.
 pub const DEFAULT_MAX_LEARNERS: u64 = 1;
@@ -23,6 +25,10 @@ pub struct Cluster {
     pub(crate) levels: Levels,
     /// See [`Cluster::birth`].
     pub(crate) births: BTreeMap<u64, u64>,
+    /// The profiles that are not empty, by member.
+    pub(crate) profiles: BTreeMap<u64, Profile>,
+    /// See [`Cluster::awaits_promotion`].
+    pub(crate) future_voters: BTreeSet<u64>,
 }
 
 /// Why a change is refused. Nothing was changed, and every member refuses it for the same reason.
@@ -82,6 +88,27 @@ pub enum ChangeError {
     /// Raft's own rules forbid the change.
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
+    /// Only a voter can be demoted.
+    #[error("member {id:x} is a learner already")]
+    NotVoter {
+        /// The id.
+        id: u64,
+    },
+    /// The member was promoted, demoted or removed since it asked for its promotion. Nothing needs to be done.
+    #[error("member {id:x} awaits no promotion")]
+    PromotionNotAwaited {
+        /// The id.
+        id: u64,
+    },
+    /// The members are not those that the request expects. Read the members again, and decide again.
+    #[error("the members are not those that the change expects")]
+    OtherMembers,
+    /// The labels of a profile exceed [`Profile::MAX_LABEL_BYTES`]. Keep larger data in the state machine.
+    #[error("labels of {bytes} bytes are beyond the limit of {}", Profile::MAX_LABEL_BYTES)]
+    LabelsTooLarge {
+        /// The size of all names and values.
+        bytes: usize,
+    },
 }
 
 /// What a change did.
@@ -119,6 +146,8 @@ impl Cluster {
             epoch: 0,
             levels: Levels::ZERO,
             births: BTreeMap::new(),
+            profiles: BTreeMap::new(),
+            future_voters: BTreeSet::new(),
         }
     }
 
@@ -341,7 +370,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn known(&mut self, id: u64) -> Result<&mut Member, ChangeError> {
+    pub(crate) fn known(&mut self, id: u64) -> Result<&mut Member, ChangeError> {
         if self.is_removed(id) {
             return Err(ChangeError::Removed { id });
         }
@@ -396,12 +425,15 @@ impl Cluster {
             Change::Promote(id) => match self.members.get_mut(id) {
                 Some(member) if member.is_learner => {
                     member.is_learner = false;
+                    self.future_voters.remove(id);
                     Applied::Promoted(member.clone())
                 }
                 _ => Applied::Unchanged,
             },
             Change::Remove(id) => {
                 self.removed.insert(*id);
+                self.future_voters.remove(id);
+                self.profiles.remove(id);
                 self.members.remove(id).map_or(Applied::Unchanged, Applied::Removed)
             }
         }

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::record::{self, ClusterRecord};
-use crate::{Cluster, Member};
+use crate::{Cluster, Member, Profile};
 
 /// Why the bytes of a snapshot's head cannot be read as a cluster.
 ///
@@ -43,21 +43,30 @@ pub enum HeadError {
     NoVoters,
 }
 
-/// The part of a member's report that a [`ClusterRecord`] does not have. Its field follows those of the record in the
-/// same bytes, and the first release skips it.
+/// The parts of a cluster that a [`ClusterRecord`] does not have. These fields follow those of the record in the same
+/// bytes, take no space while they are empty, and are skipped by the first release.
 #[derive(Clone, PartialEq, Message)]
-struct Report {
+struct Extension {
     #[prost(btree_map = "fixed64, fixed64", tag = "16")]
     births: BTreeMap<u64, u64>,
+    #[prost(btree_map = "fixed64, message", tag = "17")]
+    profiles: BTreeMap<u64, Profile>,
+    #[prost(fixed64, repeated, tag = "18")]
+    future_voters: Vec<u64>,
 }
 
 impl Cluster {
-    /// This cluster as the head of a snapshot stores it: a [`ClusterRecord`]. Equal clusters give equal bytes. In
-    /// reports, [births](Self::birth) follow.
+    /// This cluster as the head of a snapshot stores it: a [`ClusterRecord`]. Equal clusters give equal bytes.
+    /// Profiles and awaited promotions follow the record, and in reports [births](Self::birth).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = ClusterRecord::from(self).encode_to_vec();
-        bytes.extend(Report { births: self.births.clone() }.encode_to_vec());
+        let extension = Extension {
+            births: self.births.clone(),
+            profiles: self.profiles.clone(),
+            future_voters: self.future_voters.iter().copied().collect(),
+        };
+        bytes.extend(extension.encode_to_vec());
         bytes
     }
 
@@ -67,7 +76,8 @@ impl Cluster {
     /// [`HeadError`]. No input causes a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
         let cluster: Self = ClusterRecord::decode(bytes)?.try_into()?;
-        Ok(cluster.with_births(Report::decode(bytes)?.births))
+        let Extension { births, profiles, future_voters } = Extension::decode(bytes)?;
+        Ok(Self { births, profiles, future_voters: future_voters.into_iter().collect(), ..cluster })
     }
 }
 

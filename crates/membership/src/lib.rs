@@ -51,6 +51,12 @@ pub use context::{ChangeContext, StepContext};
 mod change;
 pub use change::{Change, ChangeEntry, ReadFault, UnreadableChange};
 
+mod request;
+pub use request::ChangeRequest;
+
+mod profile;
+pub use profile::Profile;
+
 mod configuration;
 pub use configuration::{Configuration, ConfigurationError};
 

@@ -5,8 +5,8 @@ use serde::Serialize;
 use crate::change::raft_change;
 use crate::record::ConfState;
 use crate::{
-    Change, ChangeEntry, Cluster, Configuration, ConfigurationError, Disagreement, EntryKind,
-    EntryView, Member, PlannedEntry, UnreadableChange, rescued_cluster_id,
+    Change, ChangeEntry, ChangeRequest, Cluster, Configuration, ConfigurationError, Disagreement,
+    EntryKind, EntryView, Member, PlannedEntry, UnreadableChange, rescued_cluster_id,
 };
 
 /// Raft's hard state: what a member must store before it answers a message.
@@ -362,17 +362,14 @@ impl Replay {
         on_normal: &mut impl FnMut(&mut Cluster, &EntryView<'e>),
     ) -> Result<(), PlanError> {
         let next = match &mut self.cluster {
-            Some(cluster) => match ChangeEntry::read(entry)? {
+            Some(cluster) => match ChangeRequest::read(entry)? {
                 None => {
                     on_normal(cluster, entry);
                     return Ok(());
                 }
-                Some(change) => {
-                    self.newest_epoch = self.newest_epoch.max(change.rescue.unwrap_or(0));
-                    cluster
-                        .apply_entry(&self.configuration, &change)
-                        .ok()
-                        .map(|applied| applied.configuration)
+                Some(request) => {
+                    self.newest_epoch = self.newest_epoch.max(request.entry().rescue.unwrap_or(0));
+                    cluster.apply_request(&self.configuration, &request).ok()
                 }
             },
             _ => {
