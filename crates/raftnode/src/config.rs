@@ -5,6 +5,8 @@ use std::time::Duration;
 use crate::core::LEASE_SLACK;
 use crate::{Levels, LogView, Payload};
 
+mod changes;
+
 /// Which thread writes the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -52,6 +54,8 @@ pub struct Config {
     pub(crate) small_state_bytes: u64,
     pub(crate) snapshot_catchup_entries: u64,
     pub(crate) snapshot_catchup_bytes: u64,
+    pub(crate) restore_log_bytes: u64,
+    pub(crate) time_proposals: bool,
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) stop_timeout: Duration,
     pub(crate) write_mode: WriteMode,
@@ -132,6 +136,20 @@ pub enum ConfigError {
         /// The limit of the log; see [`LogStore::max_batch`](crate::LogStore::max_batch).
         log: u64,
     },
+    /// The setting cannot change while the node runs. Restart the node with the new value.
+    #[error("{setting} cannot change while the node runs")]
+    Fixed {
+        /// The name of the setting.
+        setting: &'static str,
+    },
+    /// The log and the transport were checked for the limit with which the node started. Restart the node to raise it.
+    #[error("{setting} cannot rise above {start}, its value at the start, while the node runs")]
+    AboveStart {
+        /// The name of the setting.
+        setting: &'static str,
+        /// The value at the start.
+        start: u64,
+    },
 }
 
 impl Default for Config {
@@ -164,6 +182,8 @@ impl Config {
             small_state_bytes: 64 << 20,
             snapshot_catchup_entries: 5_000,
             snapshot_catchup_bytes: 16 << 20,
+            restore_log_bytes: 1 << 30,
+            time_proposals: false,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -342,6 +362,21 @@ impl Config {
         self
     }
 
+    /// Bytes of entries that a leader keeps for a member to which it has sent a snapshot, so that the member can go on
+    /// from the log however long its restore takes (O39). A member that falls further behind, or can no longer be
+    /// reached, needs another snapshot. Defaults to 1 GiB: 100 seconds of writes at 10 MB/s.
+    pub const fn restore_log_bytes(mut self, bytes: u64) -> Self {
+        self.restore_log_bytes = bytes;
+        self
+    }
+
+    /// Whether [`Observer::proposal_timed`](crate::Observer::proposal_timed) is called. Off by default, which saves
+    /// reading the clock for each proposal.
+    pub const fn time_proposals(mut self, on: bool) -> Self {
+        self.time_proposals = on;
+        self
+    }
+
     /// How long a request may take that has no deadline of its own. Defaults to 5 s plus two election timeouts, as in
     /// etcd: long enough for a leader to be lost and another found.
     pub const fn request_timeout(mut self, timeout: Duration) -> Self {
@@ -376,10 +411,12 @@ impl Config {
     /// longer start on its data. Cap one member at the levels in force, and the whole cluster keeps the way back open.
     /// A cap below what the member's log holds already has no effect.
     ///
-    /// Defaults to everything that the program reads, if its state machine has levels; otherwise to 0 and 0, because
-    /// the cluster would gain nothing by rising, except with a [`comparison_interval`](Self::comparison_interval).
-    /// [`Levels::ALL`] lets the library's level rise in any case. It is needed as well if the cluster was
-    /// [founded](crate::membership::Cluster::founded_at) at a higher level, which otherwise refuses new members.
+    /// Defaults to everything that the program reads, if its state machine has levels or
+    /// [its own data](crate::StateMachine::keeps_own_data), or with a [profile](crate::NodeBuilder::profile) or a
+    /// [`comparison_interval`](Self::comparison_interval). Otherwise defaults to 0 and 0, so that a new version of this
+    /// crate does not close the way back unasked. Set [`Levels::ALL`] on every member for
+    /// [`add_voter`](crate::NodeHandle::add_voter), [`demote`](crate::NodeHandle::demote) and changes with a condition,
+    /// and if the cluster was [founded](crate::membership::Cluster::founded_at) at a higher level.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.max_levels = Some(levels);
         self

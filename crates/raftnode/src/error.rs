@@ -97,6 +97,9 @@ pub enum Busy {
     /// The leader is busy, and gave no other reason.
     #[error("the leader is busy")]
     Leader,
+    /// The leader is to become a learner, and no other voter has taken over.
+    #[error("no other voter has taken over the leadership")]
+    NoSuccessor,
 }
 
 /// Why the outcome of a proposal is unknown here.
@@ -259,6 +262,14 @@ pub enum ChangeMembersError {
     /// The transport cannot dial the member's peer URLs. Correct them. Nothing was proposed.
     #[error(transparent)]
     PeerUrls(#[from] PeerError),
+    /// The request needs a library level that the cluster has not reached. Nothing was proposed. Upgrade every member,
+    /// and allow the level on each with [`Config::max_levels`](crate::Config::max_levels).
+    #[error("{0}; every member has to run this version, with Config::max_levels(Levels::ALL)")]
+    Level(LevelError),
+    /// The change is the order of a rescue, which skips all checks. Use
+    /// [`Boot::Standalone`](crate::bootstrap::Boot::Standalone). Nothing was proposed.
+    #[error("the order of a rescue cannot be proposed")]
+    RescueOrder,
 }
 
 impl ChangeMembersError {
@@ -268,7 +279,11 @@ impl ChangeMembersError {
     pub const fn is_definite(&self) -> bool {
         match self {
             Self::Propose(error) => error.is_definite(),
-            Self::Refused(_) | Self::RefusedByRaft(_) | Self::PeerUrls(_) => true,
+            Self::Refused(_)
+            | Self::RefusedByRaft(_)
+            | Self::PeerUrls(_)
+            | Self::Level(_)
+            | Self::RescueOrder => true,
         }
     }
 }
@@ -361,6 +376,54 @@ impl Abandoned for TransferError {
     }
 }
 
+/// Why a wait for a state of the node has failed. The state may still be reached later.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WaitError {
+    /// The time has passed.
+    #[error("timed out")]
+    TimedOut,
+    /// Only the leader knows the answer. Ask the leader.
+    #[error("not the leader: {}", ask(*.leader))]
+    NotLeader {
+        /// The leader that this member knows; 0 if it knows none.
+        leader: u64,
+    },
+    /// The member that was waited for has been removed.
+    #[error("member {id:x} was removed")]
+    Removed {
+        /// The member.
+        id: u64,
+    },
+    /// The log cannot be compacted beyond its commit index. Name a lower index.
+    #[error("entry {index} is not committed: the commit index is {commit}")]
+    NotCommitted {
+        /// The index that was named.
+        index: u64,
+        /// This member's commit index.
+        commit: u64,
+    },
+    /// The snapshot could not be written, and the log is unchanged. A warning of the node names the cause.
+    #[error("the snapshot could not be written")]
+    SnapshotFailed,
+    /// Too many requests are waiting. Try again later.
+    #[error("busy: {0}")]
+    Busy(Busy),
+    /// The node has stopped.
+    #[error("the node has stopped")]
+    Stopped,
+}
+
+impl Abandoned for WaitError {
+    fn abandoned() -> Self {
+        Self::Stopped
+    }
+
+    fn overdue() -> Self {
+        Self::TimedOut
+    }
+}
+
 /// Why a node could not be started. Nothing has been written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -438,6 +501,18 @@ pub enum StartError {
     /// The operating system could not start a thread.
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
+    /// The state machine's own data is older than the log: it was lost, or replaced by an old copy. The entries in
+    /// between were released after the state machine had flushed them (O38).
+    #[error(
+        "the state machine's data ends at entry {applied}, and it was durable up to entry {snapshot}: put the right \
+         data back, or remove this member and add it as a new one, with an empty log and empty data"
+    )]
+    StateMachineBehind {
+        /// The index that the state machine has applied.
+        applied: u64,
+        /// The index of the snapshot's head.
+        snapshot: u64,
+    },
 }
 
 /// Why a node ended by itself. Nothing acknowledged is lost. Remove the cause, and start the node again.

@@ -36,7 +36,7 @@ pub use config::{Config, ConfigError, WriteMode};
 mod error;
 pub use error::{
     AskError, Busy, ChangeMembersError, LevelError, NodeEnd, NodeError, ProposeError, ReadError,
-    StartError, TransferError, Unknown,
+    StartError, TransferError, Unknown, WaitError,
 };
 
 mod state_machine;
@@ -54,7 +54,12 @@ pub mod levels;
 pub use oarlock_membership::Levels;
 
 mod observer;
-pub use observer::{NoObserver, Observer, Stalled, Stats};
+pub use observer::{NoObserver, Observer, ProposalTimes, Stalled, Stats};
+
+mod subscription;
+pub use subscription::{NodeEvent, Subscription};
+
+pub mod sessions;
 
 mod waiter;
 pub use waiter::{Abandoned, Pending};

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! content   magic "OARSNAP1" | head length: u32 LE | crc32 of the head: u32 LE | head | the state machine's bytes
+//! bare      magic "OARHEAD1" | the same up to the head, and nothing after it; from library level 3 on, never sent
 //! announce  content length: u64 LE | head                        (the data of a MsgSnapshot)
 //! ```
 //!
@@ -21,6 +22,8 @@ use crate::wire;
 use crate::{convert, levels};
 
 const MAGIC: [u8; 8] = *b"OARSNAP1";
+/// Begins a head without content. An older version refuses the file, instead of restoring an empty state from it.
+const BARE_MAGIC: [u8; 8] = *b"OARHEAD1";
 /// Without levels.
 const FIRST: u32 = 1;
 /// With levels.
@@ -75,6 +78,10 @@ pub enum SnapshotHeadError {
     /// Parts of the head contradict each other.
     #[error("inconsistent head: {0}")]
     Inconsistent(String),
+    /// The snapshot is a head without content, because its state machine keeps its own data. Read it with
+    /// [`SnapshotHead::read_any`].
+    #[error("the snapshot has no content: its state machine keeps its own data")]
+    NoContent,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -185,13 +192,25 @@ impl SnapshotHead {
     /// # Errors
     /// The errors of `to`, and `InvalidInput` for a head beyond [`MAX`](Self::MAX).
     pub fn write_to(&self, to: &mut dyn Write) -> io::Result<()> {
+        self.write_after(MAGIC, to)
+    }
+
+    /// Writes a whole snapshot without content, for a state machine that is durable up to this head (O36).
+    ///
+    /// # Errors
+    /// As for [`write_to`](Self::write_to).
+    pub fn write_bare(&self, to: &mut dyn Write) -> io::Result<()> {
+        self.write_after(BARE_MAGIC, to)
+    }
+
+    fn write_after(&self, magic: [u8; 8], to: &mut dyn Write) -> io::Result<()> {
         let head = self.encode();
         let len = u32::try_from(head.len()).ok().filter(|_| head.len() <= Self::MAX);
         let len = len.ok_or_else(|| {
             let error = SnapshotHeadError::TooLarge { len: head.len() as u64 };
             io::Error::new(io::ErrorKind::InvalidInput, error)
         })?;
-        to.write_all(&MAGIC)?;
+        to.write_all(&magic)?;
         to.write_all(&len.to_le_bytes())?;
         to.write_all(&crc32fast::hash(&head).to_le_bytes())?;
         to.write_all(&head)
@@ -202,10 +221,22 @@ impl SnapshotHead {
     /// # Errors
     /// The content does not begin with a head. No more than [`MAX`](Self::MAX) bytes are allocated.
     pub fn read_from(content: &mut dyn Read) -> Result<Self, SnapshotHeadError> {
+        let (head, has_content) = Self::read_any(content)?;
+        if has_content { Ok(head) } else { Err(SnapshotHeadError::NoContent) }
+    }
+
+    /// As [`read_from`](Self::read_from), but also reads a [bare](Self::write_bare) head. Returns the head, and whether
+    /// the state machine's bytes follow.
+    ///
+    /// # Errors
+    /// The content does not begin with a head.
+    pub fn read_any(content: &mut dyn Read) -> Result<(Self, bool), SnapshotHeadError> {
         let mut fixed = [0; 16];
         content.read_exact(&mut fixed)?;
         let mut fixed = fixed.as_slice();
-        if fixed.copy_to_bytes(8) != MAGIC[..] {
+        let magic = fixed.copy_to_bytes(MAGIC.len());
+        let has_content = magic == MAGIC[..];
+        if !has_content && magic != BARE_MAGIC[..] {
             return Err(SnapshotHeadError::Magic);
         }
         let (len, crc) = (fixed.get_u32_le(), fixed.get_u32_le());
@@ -217,7 +248,7 @@ impl SnapshotHead {
         if crc32fast::hash(&head) != crc {
             return Err(SnapshotHeadError::Checksum);
         }
-        Self::decode(head.into())
+        Ok((Self::decode(head.into())?, has_content))
     }
 
     /// The data of a `MsgSnapshot`: the head, and the length of the content that is sent with it.

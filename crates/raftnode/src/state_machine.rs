@@ -166,10 +166,44 @@ pub trait StateMachine: Send + 'static {
     fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError>;
 
     /// For state machines with their own storage: the index up to which the state durably contains all entries. These
-    /// are not applied again. Called once, at the start. Defaults to 0, so that everything after the snapshot is
-    /// applied.
+    /// are not applied again. Called at the start, and after each [`flush`](Self::flush). Defaults to 0, so that
+    /// everything after the snapshot is applied.
     fn applied_index(&self) -> u64 {
         0
+    }
+
+    /// Whether the state lives in storage of its own, such as SQLite, RocksDB or redb, so that compacting the log needs
+    /// no copy of the state. The answer must not change. Defaults to `false`.
+    ///
+    /// With `true`, the node calls [`flush`](Self::flush) before it compacts the log, and
+    /// [`snapshot`](Self::snapshot) only when another member needs the state, or while the cluster is below
+    /// [library level 3](crate::levels::BARE_HEADS). The state machine has three duties:
+    ///
+    /// 1. Store the index of the last entry in the same commit as the entry's changes, and return it from
+    ///    [`applied_index`](Self::applied_index). Commits need no sync: the log repeats those that a crash undoes.
+    /// 2. Make everything durable in `flush`.
+    /// 3. In [`restore`](Self::restore), replace the data and set the stored index to `at.index` in one atomic step,
+    ///    such as a commit or a rename. The content of a backup has the index of another log in it.
+    ///
+    /// The data and the log belong together from then on. If the data is lost or replaced by an older copy, the node
+    /// [refuses to start](crate::StartError::StateMachineBehind). Rescue such a member with
+    /// [`Boot::StandaloneWithData`](crate::bootstrap::Boot::StandaloneWithData).
+    fn keeps_own_data(&self) -> bool {
+        false
+    }
+
+    /// Stores `index` as the applied index, and makes it durable with everything that was applied or restored. After
+    /// any later crash, [`applied_index`](Self::applied_index) must be at least `index`, because the log up to there is
+    /// released (O36). `index` may be beyond the last command, since the log has other entries too.
+    ///
+    /// Called between batches, and only if [`keeps_own_data`](Self::keeps_own_data) returns `true`.
+    ///
+    /// # Errors
+    /// The node ends with [`NodeError::Apply`](crate::NodeError::Apply), and the log keeps its entries. The default
+    /// always fails.
+    fn flush(&mut self, index: u64) -> Result<(), ApplyError> {
+        let _ = index;
+        Err("a state machine that keeps its own data has to implement `flush`".into())
     }
 
     /// The approximate size of a snapshot in bytes. Snapshots of large states are taken less often; see
@@ -213,6 +247,18 @@ pub trait StateMachine: Send + 'static {
     /// nothing.
     fn members_changed(&mut self, cluster: &Cluster) {
         let _ = cluster;
+    }
+}
+
+/// Flushes a state machine that keeps its own data, and checks that it has stored the index (O36).
+pub(crate) fn flush_checked(machine: &mut impl StateMachine, index: u64) -> Result<(), ApplyError> {
+    machine.flush(index)?;
+    match machine.applied_index() {
+        stored if stored >= index => Ok(()),
+        stored => {
+            Err(format!("after `flush({index})`, `applied_index` is {stored}: store the index")
+                .into())
+        }
     }
 }
 

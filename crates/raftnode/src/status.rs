@@ -232,6 +232,9 @@ pub struct Status {
     pub quarantined: Option<Quarantine>,
     /// Whether the oldest write, or the read of entries to apply, is older than an election timeout (O12).
     pub disk_stalled: bool,
+    /// Whether the transport has delivered messages without a handshake, that is without `Handler::hello` and
+    /// `Handler::admit`. Members that lost their disks are then not refused (M1), and levels never rise.
+    pub handshake_skipped: bool,
     /// The last comparison of the members' states.
     pub comparison: Comparison,
     /// The counters.
@@ -261,7 +264,7 @@ debug!(Status {
     ids cluster_id id vote leader transferee;
     lists voters voters_outgoing learners;
     rest term role commit applied durable first_index last_index snapshot_index log_bytes apply_backlog peers links levels promise_ms
-        leased quarantined disk_stalled comparison stats
+        leased quarantined disk_stalled handshake_skipped comparison stats
 });
 
 #[cfg(test)]

@@ -36,8 +36,15 @@ impl Boundaries {
     }
 }
 
-/// Finds the snapshot to start from: the newest complete one that the log confirms. Returns its head and the length of
-/// its content.
+/// The snapshot from which a member starts.
+pub(super) struct Found {
+    pub(super) head: SnapshotHead,
+    /// The size in bytes, including the head.
+    pub(super) len: u64,
+    pub(super) has_content: bool,
+}
+
+/// Finds the snapshot to start from: the newest complete one that the log confirms.
 ///
 /// The log confirms the snapshot of its newest mark, and an older one if it still has every entry after that. A newer
 /// file than the mark is ignored: its mark never became durable, so no later write did either (O5).
@@ -45,7 +52,7 @@ pub(super) fn find_snapshot(
     reader: &dyn LogReader,
     snapshots: &dyn SnapshotStore,
     state: &LogState,
-) -> Result<Option<(SnapshotHead, u64)>, BootError> {
+) -> Result<Option<Found>, BootError> {
     let Some(mark) = &state.snapshot else { return Ok(None) };
     let vouched = |id: SnapshotId| {
         id == mark.id()
@@ -71,7 +78,7 @@ pub(super) fn find_snapshot(
         );
     }
     let mut source = snapshots.open(id)?;
-    let head = SnapshotHead::read_from(&mut source.content)
+    let (head, has_content) = SnapshotHead::read_any(&mut source.content)
         .map_err(|source| BootError::SnapshotHead { id, source })?;
     let conf = convert::conf_state_to_record(&head.mark.conf_state);
     let agrees = head.id() == id
@@ -79,7 +86,7 @@ pub(super) fn find_snapshot(
     if !agrees {
         return Err(BootError::SnapshotDisagrees(id));
     }
-    Ok(Some((head, source.len)))
+    Ok(Some(Found { head, len: source.len, has_content }))
 }
 
 /// Reads and checks every entry after the snapshot, since raft-rs will apply them without a check. It is the only pass

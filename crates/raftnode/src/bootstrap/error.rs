@@ -208,4 +208,14 @@ pub enum BootError {
         /// What is wrong with it.
         source: SnapshotHeadError,
     },
+    /// The rescue would discard entries that a state machine with its own data may have applied. Use
+    /// [`Boot::StandaloneWithData`](super::Boot::StandaloneWithData).
+    #[error(
+        "the rescue would discard entries from {first} on, which the state machine's own data may contain: \
+         give its applied index to Boot::StandaloneWithData"
+    )]
+    AppliedUnknown {
+        /// The first entry that would be discarded.
+        first: u64,
+    },
 }

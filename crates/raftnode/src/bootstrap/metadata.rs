@@ -64,7 +64,29 @@ struct Record {
     promised: u64,
 }
 
+/// A field that follows those of a [`Record`] in the same bytes. It takes no space unless it is set.
+#[derive(Clone, PartialEq, Message)]
+struct Extension {
+    #[prost(bool, tag = "16")]
+    has_own_data: bool,
+}
+
+/// Whether an encoded record says that the log was used with a state machine that keeps its own data (O38).
+pub(super) fn has_own_data(record: &[u8]) -> bool {
+    Extension::decode(record).is_ok_and(|extension| extension.has_own_data)
+}
+
+/// An encoded record for which [`has_own_data`] is true.
+pub(super) fn with_own_data(record: &[u8]) -> Bytes {
+    [record, &Extension { has_own_data: true }.encode_to_vec()].concat().into()
+}
+
 impl Metadata {
+    /// Encodes the record that replaces `previous`, and keeps the fields of `previous` that this type does not have.
+    pub(super) fn encode_over(&self, previous: &[u8]) -> Bytes {
+        if has_own_data(previous) { with_own_data(&self.encode()) } else { self.encode() }
+    }
+
     /// Encodes the record for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use oarlock_membership::{Cluster, Levels, Member, StandalonePlan};
 use oarlock_transport::Identity;
 use raft::eraftpb::HardState;
@@ -17,7 +18,7 @@ use crate::storage::{
     Changes, LogBatch, LogError, LogReader, LogState, LogStore, LogView, SnapshotId, SnapshotMark,
     SnapshotStore,
 };
-use crate::{Config, SnapshotHead, Window};
+use crate::{Config, SnapshotHead, StartError, Window};
 
 mod error;
 pub use error::BootError;
@@ -39,7 +40,7 @@ mod backup;
 pub use backup::found_from_backup;
 
 mod standalone;
-pub use standalone::{Standalone, plan_standalone};
+pub use standalone::{Standalone, plan_standalone, plan_standalone_with_data};
 
 /// How a node starts.
 #[doc(alias("startNode", "restartNode"))]
@@ -82,6 +83,15 @@ pub enum Boot {
     /// Continue from the log as the only member, because the others are lost for good. This happens once: a log that
     /// was rescued before is restarted without a change.
     Standalone(Standalone),
+    /// As [`Standalone`](Self::Standalone), for a state machine with its own storage. The log's commit index is not
+    /// synced, so after a power cut the state machine may know better what was committed. Entries up to `applied` are
+    /// never discarded (O38).
+    StandaloneWithData {
+        /// The options of the rescue.
+        rescue: Standalone,
+        /// What [`StateMachine::applied_index`](crate::StateMachine::applied_index) returns.
+        applied: u64,
+    },
 }
 
 /// The state from which a node starts. All of it is durable.
@@ -131,6 +141,8 @@ pub struct Recovered {
     pub(crate) changes: Changes,
     /// The entries after the snapshot that raise the levels, and the levels at the snapshot.
     pub(crate) rises: Rises,
+    /// Whether the snapshot is a head without content.
+    pub(crate) is_bare: bool,
 }
 
 impl Recovered {
@@ -180,6 +192,21 @@ impl Recovered {
         self.snapshot.as_ref().map(SnapshotMark::id)
     }
 
+    /// Checks that a state machine that contains the commands up to `applied` can continue with this log (O38).
+    ///
+    /// # Errors
+    /// [`StartError::StateMachineAhead`] and [`StartError::StateMachineBehind`].
+    pub fn check_applied(&self, applied: u64) -> Result<(), StartError> {
+        let (last_index, snapshot) = (self.last_index, self.applied());
+        if applied > last_index {
+            return Err(StartError::StateMachineAhead { applied, last_index });
+        }
+        if self.is_bare && applied < snapshot {
+            return Err(StartError::StateMachineBehind { applied, snapshot });
+        }
+        Ok(())
+    }
+
     /// Whether this is the result of booting a log in the given state.
     pub(crate) fn is_of(&self, state: &LogState) -> bool {
         Metadata::decode(state.metadata.clone()).is_ok_and(|metadata| {
@@ -203,10 +230,10 @@ impl Recovered {
     pub fn promise(&mut self, store: &mut dyn LogStore, config: &Config) -> Result<(), LogError> {
         let promised = config.promise();
         // Read it from the log, because `self` may be from before an earlier call.
-        let Ok(metadata) = Metadata::decode(store.state()?.metadata) else { return Ok(()) };
+        let Some((metadata, record)) = stored_metadata(store)? else { return Ok(()) };
         self.promised = self.promised.max(metadata.promised);
         if promised > self.promised {
-            let metadata = Metadata { promised, ..metadata }.encode();
+            let metadata = Metadata { promised, ..metadata }.encode_over(&record);
             store.append(&LogBatch { metadata: Some(metadata), ..LogBatch::default() })?;
             store.sync()?;
             self.promised = promised;
@@ -223,7 +250,9 @@ impl Recovered {
         let (start, hard_state) = (self.snapshot.clone(), self.hard_state.clone());
         let changes = self.changes.clone();
         let mut view = LogView::with_changes(reader, start, hard_state, budget, changes)?;
-        if let Some(head) = &self.head {
+        if self.is_bare {
+            view.set_bare_head(self.applied());
+        } else if let Some(head) = &self.head {
             view.set_snapshot(head.mark.clone(), head.announce(self.snapshot_len));
         }
         Ok(view)
@@ -238,12 +267,40 @@ impl Recovered {
 /// # Errors
 /// The log could not be read or written. After a failed write it is poisoned.
 pub fn forget_promises(store: &mut dyn LogStore, longest: Duration) -> Result<(), LogError> {
-    let Ok(metadata) = Metadata::decode(store.state()?.metadata) else { return Ok(()) };
+    let Some((metadata, record)) = stored_metadata(store)? else { return Ok(()) };
     if metadata.promised > longest {
-        let metadata = Metadata { promised: longest, ..metadata }.encode();
+        let metadata = Metadata { promised: longest, ..metadata }.encode_over(&record);
         store.append(&LogBatch { metadata: Some(metadata), ..LogBatch::default() })?;
     }
     Ok(())
+}
+
+/// Records durably that the log is used with a state machine that keeps its own data. From then on a rescue discards
+/// entries only if it is told what the state machine has applied (O38). [`NodeBuilder`](crate::NodeBuilder) makes this
+/// call; make it yourself if you create the [`Core`](crate::core::Core).
+///
+/// # Errors
+/// The log could not be read or written. The member must not start.
+pub fn record_own_data(store: &mut dyn LogStore) -> Result<(), LogError> {
+    if let Some((_, record)) = stored_metadata(store)?
+        && !metadata::has_own_data(&record)
+    {
+        let metadata = Some(metadata::with_own_data(&record));
+        store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+        store.sync()?;
+    }
+    Ok(())
+}
+
+/// The log's metadata and its bytes; `None` if the log has no owner.
+fn stored_metadata(store: &dyn LogStore) -> Result<Option<(Metadata, Bytes)>, LogError> {
+    let record = store.state()?.metadata;
+    if record.is_empty() {
+        return Ok(None);
+    }
+    let metadata =
+        Metadata::decode(record.clone()).map_err(|error| LogError::Other(error.into()))?;
+    Ok(Some((metadata, record)))
 }
 
 /// Whether a log has an owner. If it has, restart it, whatever the flags say about a new cluster.
@@ -286,7 +343,10 @@ pub fn boot(
         Boot::New { id, cluster } => start::found(store, snapshots, *id, cluster),
         Boot::Join { id, cluster } => start::join(store, snapshots, *id, cluster),
         Boot::Restart => start::restart(store, snapshots),
-        Boot::Standalone(rescue) => standalone::rescue(store, snapshots, *rescue),
+        Boot::Standalone(rescue) => standalone::rescue(store, snapshots, *rescue, None),
+        Boot::StandaloneWithData { rescue, applied } => {
+            standalone::rescue(store, snapshots, *rescue, Some(*applied))
+        }
     }
 }
 

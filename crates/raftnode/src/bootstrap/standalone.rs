@@ -6,6 +6,7 @@
 use oarlock_membership::{LogSpan, Member, PlanError, StandalonePlan, Survivor, UncommittedTail};
 use raft::eraftpb::{Entry, EntryType};
 
+use super::metadata::has_own_data;
 use super::start::{read_metadata, recover, restart, write};
 use super::{BootError, Metadata, Recovered};
 use crate::storage::{LogBatch, LogState, LogStore, SnapshotStore};
@@ -35,13 +36,58 @@ pub fn plan_standalone(
     snapshots: &dyn SnapshotStore,
     rescue: Standalone,
 ) -> Result<Option<StandalonePlan>, BootError> {
-    let state = store.state()?;
+    preview(store, snapshots, rescue, None)
+}
+
+/// As [`plan_standalone`], for [`Boot::StandaloneWithData`](super::Boot::StandaloneWithData).
+///
+/// # Errors
+/// As for [`boot`](super::boot); nothing is written.
+pub fn plan_standalone_with_data(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    rescue: Standalone,
+    applied: u64,
+) -> Result<Option<StandalonePlan>, BootError> {
+    preview(store, snapshots, rescue, Some(applied))
+}
+
+fn preview(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    rescue: Standalone,
+    applied: Option<u64>,
+) -> Result<Option<StandalonePlan>, BootError> {
+    let state = state_with(store, applied)?;
     let metadata = read_metadata(&state)?;
     if metadata.rescue_epoch > 0 && !rescue.again {
         return Ok(None);
     }
     let (recovered, entries) = examine(store, snapshots, &state, &metadata)?;
-    plan(&recovered, &entries, rescue).map(Some)
+    let plan = plan(&recovered, &entries, rescue)?;
+    check_discarded(&plan, &state, applied)?;
+    Ok(Some(plan))
+}
+
+/// The state of the log, in which everything that the state machine has `applied` counts as committed (O38).
+fn state_with(store: &dyn LogStore, applied: Option<u64>) -> Result<LogState, BootError> {
+    let mut state = store.state()?;
+    state.hard_state.commit = state.hard_state.commit.max(applied.unwrap_or(0));
+    Ok(state)
+}
+
+/// Refuses to discard entries without knowing whether the state machine's own data contains them (O38).
+fn check_discarded(
+    plan: &StandalonePlan,
+    state: &LogState,
+    applied: Option<u64>,
+) -> Result<(), BootError> {
+    match plan.discarded {
+        Some(LogSpan { first, .. }) if applied.is_none() && has_own_data(&state.metadata) => {
+            Err(BootError::AppliedUnknown { first })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Rescues, or restarts if the log was rescued before.
@@ -49,8 +95,9 @@ pub(super) fn rescue(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     rescue: Standalone,
+    applied: Option<u64>,
 ) -> Result<Recovered, BootError> {
-    let state = store.state()?;
+    let state = state_with(store, applied)?;
     let metadata = read_metadata(&state)?;
     if metadata.rescue_epoch > 0 && !rescue.again {
         log::warn!(
@@ -63,6 +110,7 @@ pub(super) fn rescue(
     let (mut recovered, entries) = examine(store, snapshots, &state, &metadata)?;
     let plan = plan(&recovered, &entries, rescue)?;
 
+    check_discarded(&plan, &state, applied)?;
     let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
     let planned = &plan.hard_state;
     let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
@@ -82,7 +130,7 @@ pub(super) fn rescue(
     };
     // In one batch, so that a crash leaves the log either of the old member or of the rescued one.
     let batch = LogBatch {
-        metadata: Some(metadata.encode()),
+        metadata: Some(metadata.encode_over(&state.metadata)),
         entries: &entries,
         hard_state: Some(hard_state.clone()),
         ..LogBatch::default()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use oarlock_membership::{Cluster, Levels};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
-use super::checks::{Boundaries, check_log, find_snapshot};
+use super::checks::{Boundaries, Found, check_log, find_snapshot};
 use super::{BootError, Metadata, Recovered};
 use crate::failpoint::fail_point;
 use crate::levels::{self, Rises};
@@ -101,7 +101,7 @@ pub(super) fn restart(
     write(
         metadata.id,
         store,
-        &LogBatch { metadata: Some(metadata.encode()), ..LogBatch::default() },
+        &LogBatch { metadata: Some(metadata.encode_over(&state.metadata)), ..LogBatch::default() },
     )?;
     log::info!(
         "member {:x} of cluster {:x} restarted from its log (start {}, term {}, commit index {}, last index {})",
@@ -126,14 +126,15 @@ pub(super) fn recover(
 ) -> Result<Recovered, BootError> {
     let reader = store.reader();
     let found = find_snapshot(reader.as_ref(), snapshots, state)?;
-    if let Some((head, _)) = &found
+    if let Some(Found { head, .. }) = &found
         && head.cluster.id() != metadata.cluster_id
         && head.cluster.epoch() >= metadata.rescue_epoch
     {
         let (log, snapshot) = (metadata.cluster_id, head.cluster.id());
         return Err(BootError::ForeignSnapshot { log, snapshot });
     }
-    let (head, snapshot_len) = found.map_or((None, 0), |(head, len)| (Some(head), len));
+    let is_bare = found.as_ref().is_some_and(|found| !found.has_content);
+    let (head, snapshot_len) = found.map_or((None, 0), |found| (Some(found.head), found.len));
     let mark = head.as_ref().map(|head| head.mark.clone());
     let bounds = Boundaries::of(state, mark.as_ref())?;
     let mut rises = Rises::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
@@ -169,6 +170,7 @@ pub(super) fn recover(
         head,
         changes,
         rises,
+        is_bare,
     })
 }
 
@@ -273,6 +275,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         rescued: None,
         changes: Changes::none_through(0),
         rises: Rises::default(),
+        is_bare: false,
         promised: metadata.promised,
     }
 }

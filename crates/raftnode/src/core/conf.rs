@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use oarlock_membership::{
-    ChangeEntry, ChangeError, Cluster, Configuration, ProposalId, record::ConfChangeTransition,
+    ChangeError, ChangeRequest, Cluster, Configuration, ProposalId, record::ConfChangeTransition,
 };
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -43,14 +43,15 @@ impl Core {
         self.changes.applied = entry.index;
         let view = convert::entry_view(entry);
         let (mut order, mut explicit) = (None, false);
-        let (changed, id, result) = match ChangeEntry::read(&view) {
-            Ok(Some(change)) => match self.apply_change(&change) {
+        let (changed, id, result) = match ChangeRequest::read(&view) {
+            Ok(Some(request)) => match self.apply_change(&request) {
                 Ok(()) => {
+                    let change = request.entry();
                     order = change.rescue;
                     explicit = change.transition == ConfChangeTransition::Explicit;
                     (true, change.proposal, Ok(Arc::clone(&self.cluster)))
                 }
-                Err(error) => (false, change.proposal, Err(error)),
+                Err(error) => (false, request.entry().proposal, Err(error)),
             },
             Ok(None) => (false, None, Ok(Arc::clone(&self.cluster))),
             Err(unreadable) => {
@@ -73,12 +74,12 @@ impl Core {
         self.members_applied(changed)
     }
 
-    fn apply_change(&mut self, change: &ChangeEntry) -> Result<(), ChangeMembersError> {
+    fn apply_change(&mut self, request: &ChangeRequest) -> Result<(), ChangeMembersError> {
         let mut cluster = Cluster::clone(&self.cluster);
-        cluster.apply_entry(&self.configuration, change)?;
+        cluster.apply_request(&self.configuration, request)?;
         let conf_state = self
             .raw
-            .apply_conf_change(&convert::conf_change(change))
+            .apply_conf_change(&convert::conf_change(request.entry()))
             .map_err(|error| ChangeMembersError::RefusedByRaft(error.to_string()))?;
         let record = convert::conf_state_to_record(&conf_state);
         self.configuration =
@@ -104,8 +105,8 @@ impl Core {
                     }
                 })
             }
-            AttributeUpdate::PeerUrls { member, peer_urls } => {
-                cluster.update_peer_urls(*member, peer_urls)
+            AttributeUpdate::PeerUrls { .. } | AttributeUpdate::Profile { .. } => {
+                update.apply_to(&mut cluster)
             }
         };
         let changed = updated.is_ok();
@@ -163,6 +164,7 @@ impl Core {
             self.events.push_back(Event::Removed);
         }
         self.present = present;
+        self.step_down_if_demoted();
     }
 
     /// Heartbeats of a leader that removed itself. They are sent once a tick while it keeps running; other nodes have

@@ -81,6 +81,8 @@ impl Core {
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.would_win_too_early() {
             return Err(Refused::NotNow("the log is not on disk to its end").into());
         }
+        self.note_leader_commit(&message);
+        self.update_priority(Some(&message));
         self.note_answer(&message);
         self.tell_view();
         if self.answers_earlier(&message) {
@@ -179,12 +181,14 @@ impl Core {
         if self.is_driven() {
             self.raw.report_unreachable(peer);
             self.forget_probe(peer);
+            self.forget_if_lost(peer);
         }
     }
 
     /// Sending a snapshot has ended: `accepted` by the receiver, or not, for whatever reason (O10, O25).
     pub fn handle_snapshot_sent(&mut self, peer: u64, accepted: bool) {
         if self.is_driven() {
+            self.note_restoring(peer, accepted);
             let status = if accepted { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
             self.raw.report_snapshot(peer, status);
         }

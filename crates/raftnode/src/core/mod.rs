@@ -38,14 +38,17 @@ mod compact;
 mod conf;
 mod earlier;
 mod fetch;
+mod future_voter;
 mod inflight;
 mod lease;
 mod levels;
 pub(crate) use lease::SLACK as LEASE_SLACK;
 mod pipeline;
+mod priority;
 mod proposals;
 pub(crate) use proposals::has_caught_up;
 mod reads;
+mod restoring;
 mod stall;
 mod status;
 mod stuck;
@@ -144,6 +147,9 @@ pub struct Core {
     changes: conf::Changes,
     reads: reads::Reads,
     lease: lease::Lease,
+    priorities: priority::Priorities,
+    future_voter: future_voter::FutureVoter,
+    restoring: restoring::Restoring,
     rises: Rises,
 
     applied: u64,
@@ -229,6 +235,9 @@ impl Core {
             changes: conf::Changes::default(),
             reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
             lease: lease::Lease::new(config, recovered),
+            priorities: priority::Priorities::default(),
+            future_voter: future_voter::FutureVoter::default(),
+            restoring: restoring::Restoring::default(),
             rises: recovered.rises.clone(),
             applied,
             told_commit: 0,
@@ -248,6 +257,19 @@ impl Core {
     pub fn leads_in(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         (raft.state == StateRole::Leader && self.is_driven()).then_some(raft.term)
+    }
+
+    /// As [`leads_in`](Self::leads_in), but only once an entry of that term is applied. The state then shows everything
+    /// that earlier leaders have committed.
+    #[must_use]
+    pub fn established_in(&self) -> Option<u64> {
+        self.leads_in().filter(|_| self.raw.raft.apply_to_current_term())
+    }
+
+    /// Adopts the settings of `config` that [may change](crate::NodeHandle::reconfigure) while a node runs.
+    pub const fn reconfigure(&mut self, config: &Config) {
+        self.max_apply_bytes = config.max_apply_bytes;
+        self.catch_up = config.snapshot_catchup_entries;
     }
 
     /// Starts to transfer leadership to `to`. A later change of the leader shows whether `to` has taken over.
@@ -281,6 +303,7 @@ impl Core {
 
     pub(super) fn begin_transfer(&mut self, to: u64) {
         self.lease.transfer_begins(self.raw.raft.term);
+        self.priorities.transfer_begins(to);
         self.raw.transfer_leader(to);
     }
 
@@ -294,6 +317,7 @@ impl Core {
     #[must_use = "an event is returned once"]
     pub fn poll_event(&mut self) -> Option<Event> {
         if let Some(wish) = self.raw.mut_store().take_snapshot_wish() {
+            self.note_restoring(wish.to, false);
             self.events.push_back(Event::SnapshotWanted(wish));
         }
         self.events.pop_front()

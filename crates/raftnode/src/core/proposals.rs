@@ -17,6 +17,7 @@ use crate::convert;
 use crate::wire::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
 use crate::{Busy, ProposeError};
 
+mod demotion;
 mod forwarded;
 mod forwards;
 mod outcome;
@@ -60,6 +61,8 @@ pub(super) struct Proposals {
     seen: Memory,
     /// The same for conf changes, because the window does not detect their duplicates.
     seen_changes: Memory,
+    /// The demotion of this leader for which it transfers leadership, and the term in which it does.
+    own_demotion: Option<(ProposalId, u64)>,
 }
 
 #[derive(Debug)]
@@ -98,6 +101,7 @@ impl Proposals {
             committed_term: 0,
             seen: Memory::new(MAX_SEEN),
             seen_changes: Memory::new(MAX_SEEN_CHANGES),
+            own_demotion: None,
         }
     }
 
@@ -330,6 +334,8 @@ impl Core {
                 self.refuse(&queued, ProposeError::ConfChangePending);
             } else if self.promotes_too_early(&queued.forward) {
                 self.refuse(&queued, ProposeError::Busy(Busy::LearnerBehind));
+            } else if self.demotes_self(&queued.forward) {
+                self.hand_over_before(queued); // M6
             } else {
                 self.append(&mut vec![queued]);
             }
@@ -383,9 +389,14 @@ impl Core {
     /// Refuses the waiting proposals that are bound to a term. The others can wait for the next leader.
     fn refuse_bound(&mut self, error: &ProposeError) {
         let p = &mut self.proposals;
+        // The demotion that a transfer was begun for waits for the end of the transfer.
+        let waits =
+            p.own_demotion.filter(|_| *error == ProposeError::Transferring).map(|(id, _)| id);
         let mut refused = Vec::new();
         for queue in [&mut p.waiting, &mut p.changes] {
-            let (bound, free): (Vec<_>, Vec<_>) = queue.drain(..).partition(|queued| queued.bound);
+            let (bound, free): (Vec<_>, Vec<_>) = queue
+                .drain(..)
+                .partition(|queued| queued.bound && Some(queued.forward.id) != waits);
             queue.extend(free);
             refused.extend(bound);
         }

@@ -73,8 +73,8 @@ impl Core {
         }
     }
 
-    /// The best voter to hand leadership over to: active, and with the longest log; among equals, the lowest id. `None`
-    /// if there is none, or this node does not lead.
+    /// The best voter to hand leadership over to: of the active ones, that with the highest priority (M7), then the
+    /// longest log, then the lowest id. `None` if there is none, or this node does not lead.
     ///
     /// Once per election timeout check-quorum makes raft-rs forget who is active, until the next heartbeats are
     /// answered. Meanwhile those count that were active before.
@@ -86,8 +86,13 @@ impl Core {
         }
         let active = |id: &u64| raft.prs().get(*id).is_some_and(|pr| pr.recent_active);
         let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
+        let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
         let others =
             || self.configuration.voters().iter().copied().filter(|id| *id != raft.id).rev();
+        let preferred = |id: &u64| self.is_active(*id) && self.priority_as_successor(*id) > 0;
+        if let Some(best) = others().filter(preferred).max_by_key(rank) {
+            return Some(best);
+        }
         let best = others().filter(active).max_by_key(matched);
         best.or_else(|| others().filter(|id| self.is_active(*id)).max_by_key(matched))
     }
@@ -104,7 +109,7 @@ impl Core {
     }
 
     /// To be called between two Readies, where raft-rs allows a change of role.
-    fn step_down(&mut self) {
+    pub(super) fn step_down(&mut self) {
         let raft = &mut self.raw.raft;
         raft.become_follower(raft.term, INVALID_ID);
     }

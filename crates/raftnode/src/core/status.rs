@@ -62,7 +62,7 @@ impl Core {
             durable: self.pipeline.durable_index(),
             first_index,
             last_index,
-            snapshot_index: raft.store().snapshot_offered().map_or(0, |mark| mark.index),
+            snapshot_index: self.snapshot_index(),
             voters: ids(self.configuration.voters()),
             voters_outgoing: ids(self.configuration.voters_outgoing()),
             learners: ids(&(self.configuration.learners() | self.configuration.learners_next())),

@@ -98,6 +98,7 @@ impl Core {
         }
         if !self.would_win_too_early() {
             self.tell_view();
+            self.update_priority(None);
             self.note_active();
             self.raw.tick();
         }
@@ -112,6 +113,9 @@ impl Core {
         self.tick_stuck();
         self.tick_reads();
         self.tick_forwards();
+        self.tick_priorities();
+        self.tick_future_voter();
+        self.tick_restoring();
     }
 
     /// Starts an election now. Does nothing if this node must not campaign: it is no voter, a snapshot or a conf change
@@ -124,6 +128,7 @@ impl Core {
             && !self.would_win_too_early()
         {
             self.tell_view();
+            self.update_priority(None);
             let _ = self.raw.campaign(); // its only errors are about messages from elsewhere
         }
     }

@@ -7,6 +7,7 @@ use super::handoff::{Apply, ApplyQueue};
 use super::panicked;
 use super::step::{Command, Step};
 use crate::core::MembersApplied;
+use crate::state_machine::flush_checked;
 use crate::{ApplyError, StateMachine};
 
 /// Runs until the node ends or the state machine fails. Then it drops `_finished`, which tells the node.
@@ -32,13 +33,26 @@ fn apply_all<S: StateMachine>(machine: &mut S, queue: &mut ApplyQueue<S::Output>
             return apply.fail(error);
         }
         apply.done();
-        if queue.snapshot_due(machine.size()) {
-            match machine.snapshot() {
-                Ok(view) => queue.snapshot(view),
-                Err(error) => return queue.fail_at_applied(error),
-            }
+        if let Err(error) = snapshot_if_due(machine, queue) {
+            return queue.fail_at_applied(error);
         }
     }
+}
+
+fn snapshot_if_due<S: StateMachine>(
+    machine: &mut S,
+    queue: &mut ApplyQueue<S::Output>,
+) -> Result<(), ApplyError> {
+    if queue.snapshot_due(machine.size()) {
+        if machine.keeps_own_data() {
+            flush_checked(machine, queue.applied())?; // or a restart would restore the copy
+        }
+        queue.snapshot(machine.snapshot()?);
+    } else if let Some(index) = queue.flush_due() {
+        flush_checked(machine, index)?; // O36
+        queue.flushed(index);
+    }
+    Ok(())
 }
 
 fn apply_steps<S: StateMachine>(

@@ -9,6 +9,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use bytes::Bytes;
+use oarlock_membership::{Levels, Profile};
 use oarlock_transport::{Handler, Transport};
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
@@ -22,11 +23,12 @@ use super::publish::Attributes;
 use super::reader::Reader;
 use super::shared::Shared;
 use super::step::Step;
+use super::timing::Timing;
 use super::waiters::Waiters;
 use super::welcome::Welcome;
 use super::writer::{Writer, WriterHandle};
 use super::{admission, apply, panicked, snapshots};
-use crate::bootstrap::Recovered;
+use crate::bootstrap::{Recovered, record_own_data};
 use crate::core::{Core, MembersApplied};
 use crate::proposal::Payload;
 use crate::{
@@ -75,6 +77,8 @@ pub struct NodeBuilder {
     observer: Arc<dyn Observer>,
     queries: Option<Queries>,
     answerer: Option<Answerer>,
+    keeps_own_data: bool,
+    profile: Option<Profile>,
     machine_level: u32,
     attributes: Option<Attributes>,
     claimed: Vec<String>,
@@ -104,6 +108,8 @@ impl NodeBuilder {
             observer: Arc::new(NoObserver),
             queries: None,
             answerer: None,
+            keeps_own_data: false,
+            profile: None,
             machine_level: 0,
             attributes: None,
             claimed: Vec::new(),
@@ -115,6 +121,25 @@ impl NodeBuilder {
     #[must_use]
     pub fn publish(mut self, name: impl Into<String>, client_urls: Vec<String>) -> Self {
         self.attributes = Some(Attributes { name: name.into(), client_urls });
+        self
+    }
+
+    /// The priority as a leader and the labels that the node publishes with its name; see
+    /// [`NodeHandle::publish_profile`]. Defaults to those that the cluster knows.
+    ///
+    /// The profile is published once the cluster is at library level 3. For that, give every member a profile, or
+    /// [`Config::max_levels`].
+    #[must_use]
+    pub fn profile(mut self, profile: Profile) -> Self {
+        self.profile = Some(profile);
+        self
+    }
+
+    /// Whether an apply loop of your own keeps its own data, for [`start_handoff`](Self::start_handoff): see
+    /// [`StateMachine::keeps_own_data`] and [`ApplyQueue::flush_due`]. Defaults to `false`.
+    #[must_use]
+    pub fn keeps_own_data(mut self, keeps: bool) -> Self {
+        self.keeps_own_data = keeps;
         self
     }
 
@@ -183,6 +208,7 @@ impl NodeBuilder {
     ) -> Result<NodeHandle<S::Output>, StartError> {
         let applied = machine.applied_index();
         self.machine_level = machine.max_level();
+        self.keeps_own_data = machine.keeps_own_data();
         let start = self.prepare(applied)?;
         machine.level_changed(start.recovered.cluster.levels().machine);
         if let Some(id) = start.to_restore() {
@@ -241,7 +267,9 @@ impl NodeBuilder {
     /// `applied`.
     fn prepare(self, applied: u64) -> Result<Start, StartError> {
         let Self {
-            config,
+            mut config,
+            keeps_own_data,
+            profile,
             recovered,
             store,
             snapshots,
@@ -253,6 +281,9 @@ impl NodeBuilder {
             claimed,
         } = self;
         config.validate()?;
+        if keeps_own_data || profile.is_some() {
+            config.max_levels.get_or_insert(Levels::ALL);
+        }
         let gate = admission::gate(admission::program(machine_level), &config, &recovered.rises)?;
         // With the term, vote or incarnation of an earlier start, the node would vote twice, and give old answers to
         // new proposals.
@@ -265,11 +296,9 @@ impl NodeBuilder {
         if request as u64 + overhead > log {
             return Err(ConfigError::RequestBeyondLog { request, log }.into());
         }
-        let last_index = recovered.last_index;
-        if applied > last_index {
-            return Err(StartError::StateMachineAhead { applied, last_index });
-        }
-        let shared = Shared::new(config, &recovered, snapshots, observer, gate, attributes);
+        recovered.check_applied(applied)?;
+        let mut shared = Shared::new(config, &recovered, snapshots, observer, gate, attributes);
+        (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
         let welcome = Welcome::of(&recovered, claimed);
         let shared = Arc::new(shared);
         Ok(Start { shared, recovered, store, queries, answerer, applied, welcome })
@@ -306,6 +335,9 @@ impl Start {
         let Self { shared, mut recovered, mut store, queries, answerer, applied, welcome } = self;
 
         recovered.promise(&mut *store, &shared.config)?;
+        if shared.keeps_own_data {
+            record_own_data(&mut *store)?;
+        }
         let log = store.reader();
         let view = recovered.view(Arc::clone(&log), shared.config.tail_cache_bytes)?;
         // raft-rs panics on a log that contradicts itself.
@@ -313,7 +345,10 @@ impl Start {
         let core = catch_unwind(core).unwrap_or_else(|panic| {
             Err(StartError::Raft(panicked("the thread that starts the node", &*panic).to_string()))
         })?;
-        let waiters = Arc::new(Waiters::new(recovered.id, recovered.incarnation));
+        let mut waiters = Waiters::new(recovered.id, recovered.incarnation);
+        waiters.timing =
+            shared.config.time_proposals.then(|| Timing::new(Arc::clone(&shared.observer)));
+        let waiters = Arc::new(waiters);
 
         let mut writer = WriterHandle::Inline(Box::new(Writer::new(store, Arc::clone(&shared))));
         let alone = recovered.contacts.iter().all(|member| member.id == recovered.id)

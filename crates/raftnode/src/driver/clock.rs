@@ -25,6 +25,7 @@ impl Node {
             self.waiters.next_deadline(),
             self.reads.next_deadline(now),
             self.transfers.next_deadline(),
+            self.conditions.next_check(),
             self.shared.questions.any().then_some(self.next_questions.max(now)),
             self.out.sending.next_due(),
             self.early_election.map(|_| now + EARLY_ELECTION_POLL),
@@ -40,7 +41,9 @@ impl Node {
     pub(super) fn on_time(&mut self, now: Instant) {
         self.on_tick(now);
         self.watch_others(now);
+        self.propose_at_level(now);
         self.expire_proposals(now);
+        self.conditions.expire(now);
         let error =
             if self.core.vitals().leader == 0 { ReadError::NoLeader } else { ReadError::TimedOut };
         let expired = self.reads.expire(now, &error);
@@ -104,8 +107,7 @@ impl Node {
         if ticks > 0 {
             self.core.advance_ticks(ticks);
             self.out.send(self.core.last_words(), self.core.gone()); // O19
-            self.count();
-            self.raise_levels();
+            self.after_ticks();
             self.shared.counters.ticks_skipped.add(skipped);
         }
     }

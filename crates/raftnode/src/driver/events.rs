@@ -9,13 +9,16 @@ use oarlock_membership::{Cluster, Levels, ProposalId};
 use oarlock_transport::Refusal;
 use raft::eraftpb::{Entry, Message};
 
+use super::conditions::{Goal, Waiter};
 use crate::bootstrap::Unwelcome;
 use crate::core::{MembersApplied, StepError};
 use crate::proposal::{AttributeUpdate, Proposal};
 use crate::snapshot_head::SnapshotHead;
 use crate::waiter::Resolver;
 use crate::wire::{Forward, ForwardReply};
-use crate::{Fetch, LogError, NodeError, ReadError, SnapshotMark, Status, TransferError};
+use crate::{
+    Fetch, LogError, NodeError, ReadError, SnapshotMark, Status, TransferError, WaitError,
+};
 
 /// Reports of the node's own threads, and of the transport's callbacks. The inbox never refuses them.
 #[derive(Debug)]
@@ -59,6 +62,8 @@ pub(crate) enum Control {
     Answers(Vec<Cluster>),
     /// The other members object to this one.
     Unwelcome(Unwelcome),
+    /// The settings have changed.
+    Reconfigured,
     /// Stop the node. If a time is given, transfer leadership first, until then at the latest.
     Stop { transfer_until: Option<Instant> },
 }
@@ -105,14 +110,19 @@ pub(crate) enum Data {
         deadline: Instant,
         kind: ReadKind,
     },
+    Wait {
+        goal: Goal,
+        waiter: Waiter,
+    },
     Transfer {
-        to: u64,
+        /// `None` for the preferred leader.
+        to: Option<u64>,
         resolver: Resolver<(), TransferError>,
         deadline: Instant,
     },
     Campaign,
     AdvanceTicks(u32),
-    Status(SyncSender<Status>),
+    Status(Resolver<Status, WaitError>),
 }
 
 impl Data {
@@ -132,6 +142,7 @@ impl Data {
             Self::Propose { .. }
                 | Self::Read { .. }
                 | Self::Transfer { .. }
+                | Self::Wait { .. }
                 | Self::Campaign
                 | Self::AdvanceTicks(_)
                 | Self::Status(_)

@@ -3,32 +3,32 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_membership::record::ConfChangeTransition;
-use oarlock_membership::{Change, ChangeEntry, Cluster, EntryKind, ProposalId};
-use oarlock_transport::{PeerError, Transport};
+use oarlock_membership::{Cluster, ProposalId};
+use oarlock_transport::Transport;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 
 use super::events::{Control, Data, ReadKind};
 use super::inbox::NotTaken;
-use super::publish::Attributes;
 use super::shared::Shared;
 use super::waiters::{Waiter, WaiterTable, Waiters};
 use crate::hex::Hex;
-use crate::proposal::{AttributeUpdate, Payload, Proposal};
+use crate::proposal::Proposal;
 use crate::waiter::{Pending, after, pending};
-use crate::wire::{Forward, ForwardKind};
 use crate::{
-    Applied, Busy, ChangeMembersError, Comparison, NodeEnd, ProposeError, ReadError, Stats, Status,
-    TransferError, Vitals,
+    Applied, Busy, Comparison, NodeEnd, ProposeError, ReadError, Stats, Status, TransferError,
+    Vitals,
 };
 
 mod leader;
+mod maintenance;
+mod members;
+mod waits;
 
 /// The approximate memory of a proposal beside its data, in bytes, until it is answered.
 pub(super) const PROPOSAL_BYTES: usize = 256;
@@ -40,7 +40,8 @@ pub(super) const PROPOSAL_BYTES: usize = 256;
 /// Requests return a [`Pending`] at once, to be waited for by a thread or awaited by any executor. Each resolves, at
 /// the latest when its deadline has passed (O29). The methods that block the calling thread, and so have no place on an
 /// executor, are `shutdown`, [`shutdown_gracefully`](Self::shutdown_gracefully), those named `wait_*`, and, for up to a
-/// second, [`status`](Self::status).
+/// second, [`status`](Self::status). Async callers use those named `until_*`, [`request_status`](Self::request_status)
+/// and [`request_shutdown`](Self::request_shutdown) instead.
 ///
 /// ```
 /// # use oarlock_raftnode::NodeHandle;
@@ -134,117 +135,13 @@ impl<R: Send + 'static> NodeHandle<R> {
         deadline: Instant,
         proposal: impl FnOnce(ProposalId, Bytes) -> Proposal,
     ) -> Pending<Applied<R>, ProposeError> {
-        let max = self.shared().config.max_request_bytes;
+        let max = self.shared().max_request_bytes.load(Ordering::Relaxed);
         if data.len() > max {
             return Pending::ready(Err(ProposeError::TooLarge { bytes: data.len(), max }));
         }
         let id = self.shared().next_id();
         let (resolver, pending) = pending();
         self.submit(proposal(id, data), deadline, Waiter::Apply(resolver));
-        pending.by(deadline)
-    }
-
-    /// Adds, promotes or removes a member. Resolves when the change is applied on this node and the next one can be
-    /// proposed (O8).
-    ///
-    /// Add a member as a learner, and promote it when the leader's [`PeerStatus::matched`](crate::PeerStatus::matched)
-    /// shows that it has caught up (etcd requires nine tenths of the log). A voter counts for the majority even if it
-    /// is far behind or was never started, and this method does not check that. To make etcd's checks, first call
-    /// [`Cluster::ready_to_promote`], [`ready_to_remove`](Cluster::ready_to_remove) and
-    /// [`ready_to_add_voter`](Cluster::ready_to_add_voter).
-    #[doc(alias("conf_change", "propose_conf_change", "ConfChange"))]
-    pub fn change_members(&self, change: Change) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.propose_change(ChangeEntry::new(change))
-    }
-
-    /// Makes several changes as one, by joint consensus (Raft thesis, section 4.3). Meanwhile every decision needs a
-    /// majority of the old and of the new members. Resolves when the leader has left the joint configuration again
-    /// (O8). Use it to replace members without reducing the number of failures that the cluster tolerates.
-    #[doc(alias = "ConfChangeV2")]
-    pub fn change_members_jointly(
-        &self,
-        changes: Vec<Change>,
-    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.propose_change(ChangeEntry::joint(changes, ConfChangeTransition::Implicit))
-    }
-
-    /// As [`change_members_jointly`](Self::change_members_jointly), but resolves when the joint configuration is in
-    /// force, and stays in it until [`leave_joint`](Self::leave_joint). Use it, for example, to test the new members
-    /// first.
-    pub fn enter_joint(&self, changes: Vec<Change>) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.propose_change(ChangeEntry::joint(changes, ConfChangeTransition::Explicit))
-    }
-
-    /// Leaves the joint configuration that [`enter_joint`](Self::enter_joint) entered.
-    pub fn leave_joint(&self) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.propose_change(ChangeEntry::leave_joint())
-    }
-
-    fn propose_change(&self, change: ChangeEntry) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        for change in &change.changes {
-            if let Change::AddVoter(member) | Change::AddLearner(member) = change
-                && let Err(error) = self.check_urls(member.id, &member.peer_urls)
-            {
-                return Pending::ready(Err(error.into()));
-            }
-        }
-        let id = self.shared().next_id();
-        let (kind, data) = change.proposed_by(id).encode();
-        let kind = match kind {
-            EntryKind::ConfChange => ForwardKind::ConfChange,
-            EntryKind::ConfChangeV2 | EntryKind::Normal => ForwardKind::ConfChangeV2,
-        };
-        let (resolver, pending) = pending();
-        let deadline = self.deadline();
-        let proposal = Proposal::Framed(Forward { id, kind, data, term: 0 });
-        self.submit(proposal, deadline, Waiter::Members(resolver));
-        pending.by(deadline)
-    }
-
-    /// Refuses URLs that the transport cannot dial, before they are proposed. If a majority needed a member at such a
-    /// URL, the cluster could not commit a correction.
-    fn check_urls(&self, id: u64, peer_urls: &[String]) -> Result<(), PeerError> {
-        let transport = self.shared().transport.get();
-        transport.map_or(Ok(()), |transport| transport.check_urls(id, peer_urls))
-    }
-
-    /// Replaces a member's peer URLs, by an entry that every member applies.
-    pub fn update_member(
-        &self,
-        id: u64,
-        peer_urls: Vec<String>,
-    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        if let Err(error) = self.check_urls(id, &peer_urls) {
-            return Pending::ready(Err(error.into()));
-        }
-        self.propose_update(AttributeUpdate::PeerUrls { member: id, peer_urls })
-    }
-
-    /// Publishes this member's name and client URLs, and the birth id of its data directory, to all members.
-    ///
-    /// The node repeats it until the cluster has them, whatever this call returns. If this is never called, the node
-    /// publishes the birth id automatically. The other members then refuse connections of this member from any other
-    /// directory, such as an empty one, which does not have the votes of the member. A member that has just joined may
-    /// get *outcome unknown*, if a snapshot brought it what it had published.
-    pub fn publish(
-        &self,
-        name: impl Into<String>,
-        client_urls: Vec<String>,
-    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        let wanted = Attributes { name: name.into(), client_urls };
-        let shared = self.shared();
-        let update = wanted.clone().update(shared.id, shared.birth);
-        shared.attributes.want(wanted);
-        self.propose_update(update)
-    }
-
-    fn propose_update(&self, update: AttributeUpdate) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        let id = self.shared().next_id();
-        let data = Payload::Attributes { id, update }.encode();
-        let (resolver, pending) = pending();
-        let deadline = self.deadline();
-        let proposal = Proposal::Framed(Forward { id, kind: ForwardKind::Normal, data, term: 0 });
-        self.submit(proposal, deadline, Waiter::Members(resolver));
         pending.by(deadline)
     }
 
@@ -306,6 +203,17 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Transfers leadership to `to`. Resolves when this node sees `to` as the leader. Call it on the leader.
     #[doc(alias("MoveLeader", "TransferLeadership"))]
     pub fn transfer_leader(&self, to: u64) -> Pending<(), TransferError> {
+        self.transfer(Some(to))
+    }
+
+    /// Transfers leadership to the voter with the highest [priority](crate::membership::Profile) that could take over
+    /// now, if that is higher than this member's. Otherwise resolves at once. Call it on the leader, for example after
+    /// a preferred member has come back: a leader never gives way unasked.
+    pub fn transfer_to_preferred(&self) -> Pending<(), TransferError> {
+        self.transfer(None)
+    }
+
+    fn transfer(&self, to: Option<u64>) -> Pending<(), TransferError> {
         let (resolver, pending) = pending();
         let deadline = Instant::now()
             + 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
@@ -399,10 +307,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// not answer within a second, returns the last status that was requested, with the present vitals.
     #[must_use]
     pub fn status(&self) -> Status {
-        let (reply, answer) = sync_channel(1);
-        if self.shared().inbox.data(Data::Status(reply)).is_ok()
-            && let Ok(status) = answer.recv_timeout(Duration::from_secs(1))
-        {
+        if let Ok(Ok(status)) = self.request_status().wait_timeout(Duration::from_secs(1)) {
             return status;
         }
         let (mut status, vitals) =
@@ -445,8 +350,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.node.shutdown(None)
     }
 
-    /// As [`shutdown`](Self::shutdown), but a leader first transfers leadership to the active voter with the longest
-    /// log (among equals, the lowest id), and waits for that for at most `patience`. If that voter does not take over
+    /// As [`shutdown`](Self::shutdown), but a leader first transfers leadership to its best
+    /// [successor](crate::core::Core::successor), and waits for that for at most `patience`. If that voter does not take over
     /// within an election timeout, the leader tries again.
     pub fn shutdown_gracefully(&self, patience: Duration) -> NodeEnd {
         self.node.shutdown(Some(after(patience)))

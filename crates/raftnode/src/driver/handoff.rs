@@ -3,17 +3,16 @@
 //! The built-in apply thread (`super::apply`) is a short loop over an [`ApplyQueue`] that calls a
 //! [`StateMachine`](crate::StateMachine). An apply loop of your own pulls from the queue directly.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use raft::eraftpb::{ConfState, Entry};
+use raft::eraftpb::Entry;
 
 use super::events::Control;
 use super::shared::Shared;
-use super::snapshots;
 use super::spin::Spin;
 use super::step::{Command, Step};
 use super::waiters::{Answers, Waiters};
@@ -21,18 +20,15 @@ use crate::bootstrap::Recovered;
 use crate::comparison::Fingerprints;
 use crate::core::{MembersApplied, Restore};
 use crate::failpoint::fail_point;
-#[cfg(feature = "failpoints")]
-use crate::failpoint::injected;
 use crate::proposal::Window;
-use crate::snapshot_head::SnapshotHead;
 use crate::waiter::after;
-use crate::{Applied, ApplyError, NodeError, SnapshotMark, SnapshotView};
+use crate::{Applied, ApplyError, Config, NodeError};
 
 mod compare;
 pub(super) use compare::Asked;
 
 mod due;
-use due::has_grown;
+mod snapshot;
 
 mod work;
 use work::{End, Work};
@@ -41,11 +37,11 @@ use work::{End, Work};
 const FULL_BATCH_ENTRIES: usize = 4096;
 const FULL_BATCH_BYTES: u64 = 4 << 20;
 
-/// A snapshot that followers can be sent.
+/// A snapshot whose file and mark are durable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Written {
     pub(super) index: u64,
-    /// Bytes of its content.
+    /// Bytes of its content; 0 if it has none that followers can be sent.
     pub(super) len: u64,
 }
 
@@ -58,6 +54,14 @@ pub(super) enum Job {
     Snapshot,
     /// The snapshot that was being written is offered to followers, or was given up (`None`). The next one may be due.
     SnapshotEnded(Option<Written>),
+    /// The snapshot could not be written, and the callers that asked for one were told so.
+    SnapshotFailed,
+    /// A caller asks for a snapshot that covers this index.
+    SnapshotCovering(u64),
+    /// The snapshot at this index is no longer offered to followers, so a head without content may replace it (O37).
+    DropContent(u64),
+    /// The settings have changed.
+    Reconfigured,
 }
 
 /// The queue of entries and snapshots to apply, in order, for an apply loop of your own.
@@ -120,6 +124,12 @@ pub struct ApplyQueue<R> {
     upcoming: VecDeque<Step>,
     /// Whether a follower needs a newer snapshot than the present ones.
     wanted: bool,
+    /// The indexes that callers want a snapshot to cover.
+    requested: BTreeSet<u64>,
+    /// Whether the newest snapshot has content that no member needs.
+    has_spare_content: bool,
+    /// This thread's copy of the settings that may change.
+    settings: Config,
     /// Index and term of the last entry that was pulled.
     applied: (u64, u64),
     /// The index up to which the state contained every command at the start.
@@ -195,54 +205,6 @@ impl<R: Send + 'static> ApplyQueue<R> {
         None
     }
 
-    /// Whether to call [`snapshot`](Self::snapshot) now: enough entries, or bytes of them, were applied since the last
-    /// one ([`Config::snapshot_count`](crate::Config::snapshot_count),
-    /// [`snapshot_bytes`](crate::Config::snapshot_bytes)), or a follower needs one. Check it after every [`Apply`].
-    ///
-    /// `state_bytes` is about the size of a snapshot; 0 if that is not known: then the last snapshot's size counts.
-    #[must_use]
-    pub fn snapshot_due(&self, state_bytes: u64) -> bool {
-        let (index, config) = (self.applied.0, &self.shared.config);
-        let grown = index - self.snapshot_index >= config.snapshot_count
-            || self.bytes_since_snapshot >= config.snapshot_bytes;
-        let (last, since) = (self.written.len, self.bytes_since_snapshot);
-        let enough = grown && has_grown(state_bytes, last, since, config.small_state_bytes);
-        (enough || self.wanted)
-            && index != self.written.index
-            && index >= self.state_applied // a state that is ahead of the log is not this index's (O9)
-            && !self.members.conf_state.get_voters().is_empty()
-            && !self.writing
-            && !self.is_amidst()
-    }
-
-    /// Whether the state may be between that of the last `done` and that of the next.
-    fn is_amidst(&self) -> bool {
-        !self.upcoming.is_empty() || self.open || self.ended
-    }
-
-    /// Writes a view of the state to a snapshot on another thread, while this loop continues, and then compacts the
-    /// log. The view must be that of the last `done`. Ignored while an earlier snapshot is being written, before the
-    /// first [`Apply`] is done, and after one was dropped without being done, because the view might contain some of
-    /// its steps.
-    pub fn snapshot(&mut self, view: Box<dyn SnapshotView>) {
-        let (index, term) = self.applied;
-        let voters = has_voters(&self.members.conf_state);
-        if self.is_amidst() || index == 0 || index < self.state_applied || !voters || self.writing {
-            return;
-        }
-        (self.writing, self.wanted) = (true, false);
-        fail_point!("raftBeforeTakeSnap", self.shared.id, self.fail_at_applied(injected().into()));
-        let head = SnapshotHead {
-            mark: SnapshotMark { index, term, conf_state: self.members.conf_state.clone() },
-            cluster: (*self.members.cluster).clone(),
-            window: self.window.clone(),
-            births: self.members.births.clone(),
-        };
-        (self.snapshot_index, self.bytes_since_snapshot) = (index, 0);
-        fail_point!("raftAfterTakeSnap", self.shared.id);
-        snapshots::write(&self.shared, head, view);
-    }
-
     /// The machine's level as of what was pulled last, in which [`snapshot`](Self::snapshot) is to write the state. See
     /// [`Apply::machine_level`].
     #[must_use]
@@ -296,12 +258,14 @@ impl<R: Send + 'static> ApplyQueue<R> {
             }
             Ok(Job::Restore(restore)) => self.work = Work::Restore(restore),
             Ok(Job::Snapshot) => self.wanted = true,
-            Ok(Job::SnapshotEnded(written)) => {
-                (self.writing, self.wanted) = (false, false); // followers that still need one will ask again
-                // A newer one may have been installed meanwhile.
-                self.written =
-                    written.filter(|new| new.index > self.written.index).unwrap_or(self.written);
+            Ok(Job::SnapshotEnded(written)) => self.snapshot_ended(written),
+            Ok(Job::SnapshotFailed) => {
+                self.requested.clear();
+                self.snapshot_ended(None);
             }
+            Ok(Job::SnapshotCovering(index)) => _ = self.requested.insert(index),
+            Ok(Job::DropContent(index)) => self.drop_content(index),
+            Ok(Job::Reconfigured) => self.settings = self.shared.settings.lock().clone(),
             Err(RecvTimeoutError::Timeout) => return false,
             Err(RecvTimeoutError::Disconnected) => {
                 self.ended = true;
@@ -352,6 +316,7 @@ impl<R> ApplyQueue<R> {
             jobs,
             merges: false,
             next_job: None,
+            settings: shared.config.clone(),
             shared,
             answers: Answers::new(Arc::clone(&waiters)),
             look: Spin::new(),
@@ -361,6 +326,8 @@ impl<R> ApplyQueue<R> {
             work: Work::Nothing,
             upcoming: VecDeque::new(),
             wanted: false,
+            requested: BTreeSet::new(),
+            has_spare_content: false,
             applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
             state_applied,
             window: recovered.window.clone(),
@@ -372,7 +339,10 @@ impl<R> ApplyQueue<R> {
             snapshot_index: recovered.applied(),
             bytes_since_snapshot: 0,
             writing: false,
-            written: Written { index: recovered.applied(), len: recovered.snapshot_len },
+            written: Written {
+                index: recovered.applied(),
+                len: if recovered.is_bare { 0 } else { recovered.snapshot_len },
+            },
             open: false,
             ended: false,
             finished: None,
@@ -487,8 +457,4 @@ impl<R: Send + 'static> Apply<'_, R> {
         };
         self.queue.fail(Arc::new(error));
     }
-}
-
-fn has_voters(conf_state: &ConfState) -> bool {
-    !conf_state.get_voters().is_empty()
 }

@@ -60,7 +60,7 @@ impl Shared {
     }
 
     /// The members that do not read these levels, or are not connected.
-    fn held_back_by(&self, needed: Levels) -> Vec<HeldBack> {
+    pub(super) fn held_back_by(&self, needed: Levels) -> Vec<HeldBack> {
         let cluster = self.cluster();
         let members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
         let connected = self.connected(&members);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -102,7 +103,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         results: &Arc<dyn Results<R>>,
     ) {
         let (shared, deadline) = (self.shared(), self.deadline());
-        let max = shared.config.max_request_bytes;
+        let max = shared.max_request_bytes.load(Ordering::Relaxed);
         let is_stalled = shared.inline_write.is_stalled(); // the node thread itself hangs in a write (O12)
         let mut refused = Vec::new();
         let (mut requests, mut waiters) = (Vec::new(), Vec::new());

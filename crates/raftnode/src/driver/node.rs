@@ -13,6 +13,7 @@ use oarlock_transport::Transport;
 use raft::eraftpb::Entry;
 
 use super::clock::EARLY_ELECTION;
+use super::conditions::Conditions;
 use super::inbox::Bursts;
 use super::log_sizes::LogSizes;
 use super::outbox::Outbox;
@@ -33,11 +34,14 @@ use crate::failpoint::fail_point;
 use crate::levels::Rises;
 use crate::proposal::Framer;
 use crate::waiter::after;
-use crate::{Busy, NodeEnd, NodeError, ProposeError, Role, Status, Vitals};
+use crate::wire::Forward;
+use crate::{Busy, Config, NodeEnd, NodeError, ProposeError, Role, Status, Vitals};
 
+mod compaction;
 mod control;
 mod data;
 mod events;
+mod goals;
 mod levels;
 
 /// The approximate memory of a persist stage beside its entries, and of each message that waits for it, in bytes.
@@ -68,6 +72,14 @@ pub(super) struct Node {
     pub(super) threads: Threads,
     pub(super) reads: Reads,
     pub(super) transfers: Transfers,
+    pub(super) conditions: Conditions,
+    /// This thread's copy of the settings that may change.
+    settings: Config,
+    compaction: compaction::Compaction,
+    /// Requests about members that wait for their level, with their deadlines.
+    pub(super) awaiting_level: Vec<(Forward, Instant)>,
+    /// The term in which this node leads and the leader, as subscribers were told last.
+    leadership: (Option<u64>, u64),
 
     /// Writes in flight: number, when it was submitted, bytes.
     pub(super) writes: VecDeque<(u64, Instant, u64)>,
@@ -128,6 +140,11 @@ impl Node {
         let mut node = Self {
             reads: Reads::new(shared.config.max_waiting_proposals),
             transfers: Transfers::new(shared.config.max_waiting_proposals),
+            conditions: Conditions::default(),
+            settings: shared.config.clone(),
+            compaction: compaction::Compaction::after(core.snapshot_index()),
+            awaiting_level: Vec::new(),
+            leadership: (None, 0),
             held: Held::default(),
             proposals: Framer::default(),
             writes: VecDeque::new(),
@@ -229,9 +246,29 @@ impl Node {
             }
             self.threads.reader.submit(fetch)?; // O12
         }
+        if self.compaction.is_due {
+            self.compact()?;
+        }
         self.on_events()?;
         self.publish();
+        self.answer_goals();
         Ok(())
+    }
+
+    /// The work that follows one or more ticks.
+    pub(super) fn after_ticks(&mut self) {
+        self.count();
+        self.raise_levels();
+        self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
+        self.drop_unneeded_content();
+        self.compaction.is_due = true;
+        let peers = self.shared.connected(&self.out.known.ids().collect());
+        self.shared.subscribers.update(|now| now.peers = peers);
+    }
+
+    /// Sends a job to the apply loop. If the loop has ended, it has reported why.
+    fn tell_apply(&self, job: handoff::Job) {
+        let _ = self.threads.apply.send(job);
     }
 
     /// Carries out the stages of one Ready, in order.
@@ -275,7 +312,7 @@ impl Node {
         if !entries.is_empty() {
             fail_point!("raftBeforeApply", self.shared.id);
             self.unapplied += entries.iter().map(crate::core::entry_bytes).sum::<u64>();
-            let _ = self.threads.apply.send(handoff::Job::Entries(entries)); // if it has gone, it has said why
+            self.tell_apply(handoff::Job::Entries(entries));
             fail_point!("raftAfterApply", self.shared.id);
         }
     }
@@ -283,7 +320,7 @@ impl Node {
     /// Whether the apply loop is too far behind for more entries. It gets whole batches, so one batch may exceed the
     /// limit.
     fn is_apply_full(&self) -> bool {
-        self.unapplied > self.shared.config.max_apply_backlog
+        self.unapplied > self.settings.max_apply_backlog
     }
 
     fn submit(&mut self, job: Job) -> Result<(), NodeError> {
@@ -313,7 +350,7 @@ impl Node {
         for stage in self.held.release(self.core.acknowledged(), self.core.change_applied()) {
             if let Some(restore) = stage.restore {
                 self.restoring = true;
-                let _ = self.threads.apply.send(handoff::Job::Restore(restore)); // if it has gone, it has said why
+                self.tell_apply(handoff::Job::Restore(restore));
             }
             messages.extend(stage.messages);
         }
@@ -347,7 +384,13 @@ impl Node {
         let shown = (vitals, self.core.durable_index());
         if self.shown != Some(shown) {
             self.shown = Some(shown);
+            self.waiters.note_progress(&vitals);
             self.shared.publish(|published| (published.vitals, published.durable) = shown);
+        }
+        let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
+        let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
+        if std::mem::replace(&mut self.leadership, leadership) != leadership {
+            self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41
         }
     }
 
@@ -356,7 +399,7 @@ impl Node {
         if self.is_apply_full() && (leads || self.is_far_behind()) {
             return Some(Busy::ApplyLag);
         }
-        let config = &self.shared.config;
+        let config = &self.settings;
         if self.unsynced > config.max_unsynced_bytes { Some(Busy::Unsynced) } else { None }
     }
 
@@ -364,7 +407,7 @@ impl Node {
     /// written although they cannot be applied yet. If they were dropped, the leader would send them again and again
     /// (B2).
     fn is_far_behind(&mut self) -> bool {
-        let most = self.shared.config.max_apply_backlog.saturating_mul(UNAPPLIED_LOG);
+        let most = self.settings.max_apply_backlog.saturating_mul(UNAPPLIED_LOG);
         let most = if self.far_behind { most / 2 } else { most };
         self.far_behind = self.log_sizes.after(self.core.applied()) > most;
         self.far_behind
@@ -373,7 +416,7 @@ impl Node {
     /// Whether to drop all messages of peers. Even a message without entries leads to a persist stage, and these pile
     /// up while the disk hangs.
     fn is_flooded(&self) -> bool {
-        self.unsynced / 2 > self.shared.config.max_unsynced_bytes
+        self.unsynced / 2 > self.settings.max_unsynced_bytes
     }
 
     pub(super) fn not_handed_on(&self) -> ProposeError {
@@ -393,6 +436,7 @@ pub(super) fn status(core: &Core, shared: &Shared, out: &Outbox, unapplied: u64)
     }
     status.log_bytes = shared.log_bytes.load(Ordering::Relaxed);
     status.apply_backlog = unapplied;
+    status.handshake_skipped = shared.handshake_skipped.load(Ordering::Relaxed);
     status.links = shared.links.status(out.known.ids(), &**out.transport());
     status.stats = shared.counters.stats();
     status.levels = shared.level_status();

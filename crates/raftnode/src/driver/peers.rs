@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use oarlock_membership::{Cluster, Member};
@@ -99,8 +100,25 @@ impl PeerHandler {
     }
 
     fn pass_on(&self, messages: impl IntoIterator<Item = Data>) {
+        self.check_handshake();
         let shed = self.shared.inbox.messages(messages);
         self.shared.counters.messages_shed.add(shed); // as if the network had lost them
+    }
+
+    /// Reports a transport that delivers messages before any handshake (M1). The messages are still taken, because
+    /// programs with such a transport have always run.
+    fn check_handshake(&self) {
+        let shared = &self.shared;
+        if !shared.handshake_seen.load(Ordering::Acquire)
+            && !shared.handshake_skipped.swap(true, Ordering::Relaxed)
+        {
+            log::error!(
+                id:% = Hex(shared.id);
+                "the transport delivers messages without a handshake, so a member that lost its disk would not be \
+                 refused, and acknowledged writes could be lost: give the result of the peer's `Handler::hello` to \
+                 `Handler::admit` first, as the documentation of `Transport` says"
+            );
+        }
     }
 
     /// Lets the node check whether its log still has everything that a leader remembers of it. Only the node thread
@@ -133,6 +151,7 @@ impl Handler for PeerHandler {
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
+        self.shared.handshake_seen.fetch_or(!peer.hello.is_empty(), Ordering::Release);
         let judged = self.judge(peer);
         match &judged {
             Ok(memory) => self.shared.link_admitted(peer.id, peer.max_frame, memory.life),

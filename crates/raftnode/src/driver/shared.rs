@@ -1,11 +1,11 @@
 //! The state that the handle, the threads and the transport's callbacks share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use oarlock_membership::{Cluster, ProposalId};
+use oarlock_membership::{Cluster, Profile, ProposalId};
 use oarlock_transport::Transport;
 use parking_lot::{Condvar, Mutex};
 
@@ -21,12 +21,24 @@ use crate::bootstrap::Recovered;
 use crate::hex::Hex;
 use crate::levels::Gate;
 use crate::observer::Counters;
-use crate::waiter::after;
-use crate::{Comparison, Config, NodeEnd, Observer, SnapshotStore, Status, Vitals};
+use crate::subscription::Subscribers;
+use crate::waiter::{Pending, Resolver, after, pending};
+use crate::{Comparison, Config, NodeEnd, Observer, SnapshotStore, Status, Vitals, WaitError};
 
 pub(crate) struct Shared {
     pub(crate) id: u64,
+    /// The configuration at the start. Read settings that may change from `settings`, or from a thread's copy of it.
     pub(crate) config: Config,
+    pub(crate) settings: Mutex<Config>,
+    /// The present limit for proposals of this node's callers.
+    pub(crate) max_request_bytes: AtomicUsize,
+    /// See [`StateMachine::keeps_own_data`](crate::StateMachine::keeps_own_data).
+    pub(crate) keeps_own_data: bool,
+    pub(crate) subscribers: Subscribers,
+    /// Whether the transport has asked for the admission of a peer that said hello.
+    pub(crate) handshake_seen: AtomicBool,
+    /// See [`Status::handshake_skipped`].
+    pub(crate) handshake_skipped: AtomicBool,
     pub(crate) incarnation: u64,
     pub(crate) birth: u64,
     /// A random number for each start: see [`Memory::life`](super::memory::Memory).
@@ -55,6 +67,8 @@ pub(crate) struct Shared {
     pub(super) received: Received,
     /// The attributes that this member publishes.
     pub(crate) attributes: Wanted,
+    /// The profile that this member publishes; `None` leaves the published one as it is.
+    pub(crate) profile: Mutex<Option<Profile>>,
     /// This owner's questions to the leader's.
     pub(super) questions: Questions,
     /// Questions to this owner.
@@ -64,6 +78,8 @@ pub(crate) struct Shared {
     changed: Condvar,
     /// Wakes those who wait for the end of the node alone, which is the only change that they need to hear of.
     ended: Condvar,
+    /// Futures that wait for the end of the node. Locked before `published`.
+    end_waiters: Mutex<Vec<Resolver<NodeEnd, WaitError>>>,
 }
 
 /// Values that the node thread publishes, so that others can read them without asking it.
@@ -107,6 +123,12 @@ impl Shared {
         Self {
             id: recovered.id,
             inbox: Padded(Inbox::new(config.max_waiting_proposals)),
+            settings: Mutex::new(config.clone()),
+            max_request_bytes: AtomicUsize::new(config.max_request_bytes),
+            keeps_own_data: false,
+            subscribers: Subscribers::default(),
+            handshake_seen: AtomicBool::new(false),
+            handshake_skipped: AtomicBool::new(false),
             config,
             incarnation: recovered.incarnation,
             birth: recovered.birth,
@@ -125,6 +147,7 @@ impl Shared {
             takes_fingerprint: AtomicBool::new(false),
             received: Received::default(),
             attributes: Wanted::new(attributes),
+            profile: Mutex::default(),
             questions: Questions::default(),
             answers: Answers::default(),
             sequence: Padded::default(),
@@ -143,6 +166,7 @@ impl Shared {
             }),
             changed: Condvar::new(),
             ended: Condvar::new(),
+            end_waiters: Mutex::default(),
         }
     }
 
@@ -158,20 +182,42 @@ impl Shared {
         self.begins_with_restore.load(Ordering::Acquire)
     }
 
+    /// Whether this node's snapshots are heads without content, at the levels of `cluster` (O36).
+    pub(crate) const fn has_bare_heads(&self, cluster: &Cluster) -> bool {
+        self.keeps_own_data && cluster.levels().library >= crate::levels::BARE_HEADS
+    }
+
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Published) -> T) -> T {
         read(&self.published.lock())
     }
 
     pub(crate) fn publish(&self, write: impl FnOnce(&mut Published)) {
-        let has_ended = {
+        let end = {
             let mut published = self.published.lock();
             write(&mut published);
-            published.end.is_some()
+            published.end.clone()
         };
         self.changed.notify_all();
-        if has_ended {
+        if let Some(end) = end {
             self.ended.notify_all();
+            self.subscribers.close();
+            let waiters = std::mem::take(&mut *self.end_waiters.lock());
+            waiters.into_iter().for_each(|waiter| waiter.resolve(Ok(end.clone())));
         }
+    }
+
+    /// Resolves when the node has ended.
+    pub(crate) fn pending_end(&self) -> Pending<NodeEnd, WaitError> {
+        let mut waiters = self.end_waiters.lock();
+        if let Some(end) = self.read(|published| published.end.clone()) {
+            return Pending::ready(Ok(end));
+        }
+        if waiters.len() == waiters.capacity() {
+            waiters.retain(Resolver::is_awaited);
+        }
+        let (resolver, pending) = pending();
+        waiters.push(resolver);
+        pending
     }
 
     /// Waits until the node has ended.

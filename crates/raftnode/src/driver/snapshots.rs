@@ -61,6 +61,12 @@ pub(super) fn open_at_start(
     })
 }
 
+/// The head of a stored snapshot with or without content, while a node starts.
+fn head_at_start(store: &dyn SnapshotStore, id: SnapshotId) -> Result<SnapshotHead, StartError> {
+    let read = SnapshotHead::read_any(&mut store.open(id)?.content);
+    read.map(|(head, _)| head).map_err(|error| StartError::SnapshotHead(Chain(&error).to_string()))
+}
+
 /// Refuses another store of snapshots than the one that the member was booted with. The node could not send the
 /// snapshots that it lacks, and would purge those of another member.
 ///
@@ -69,8 +75,8 @@ pub(super) fn open_at_start(
 pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<(), StartError> {
     if let Some(expected) = &recovered.head {
         let needed = expected.id();
-        return match open_at_start(store, needed) {
-            Ok((head, _)) if head == *expected => Ok(()),
+        return match head_at_start(store, needed) {
+            Ok(head) if head == *expected => Ok(()),
             Ok(_) | Err(StartError::Snapshot(SnapshotError::NotFound(_))) => {
                 Err(StartError::OtherSnapshots { needed })
             }
@@ -78,7 +84,7 @@ pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<
         };
     }
     let Some(found) = store.newest(&|_| true)? else { return Ok(()) };
-    let Ok((SnapshotHead { cluster, .. }, _)) = open(store, found) else { return Ok(()) };
+    let Ok(SnapshotHead { cluster, .. }) = head_at_start(store, found) else { return Ok(()) };
     // A rescue leaves snapshots with the former cluster id.
     if cluster.id() != recovered.cluster.id() && cluster.epoch() >= recovered.rescue_epoch {
         return Err(StartError::ForeignSnapshots { found, cluster: cluster.id() });

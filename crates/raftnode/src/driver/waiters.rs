@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 
 use super::many::{Numbered, deliver};
 use super::padded::Padded;
+use super::timing::Timing;
 use crate::waiter::Resolver;
-use crate::{Applied, Busy, ChangeMembersError, ProposeError, Unknown};
+use crate::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vitals};
 
 /// The number of outdated deadlines that may be kept, in addition to one for each waiting proposal.
 const STALE_DEADLINES: usize = 1024;
@@ -39,6 +40,8 @@ pub(crate) struct Waiters<R> {
     /// table's lock held, and read without it.
     earliest: Padded<AtomicU64>,
     epoch: Instant,
+    /// Set if proposals are timed.
+    pub(super) timing: Option<Timing>,
 }
 
 #[derive(Debug)]
@@ -54,6 +57,8 @@ struct Table<R> {
 #[derive(Debug)]
 struct Waiting<R> {
     bytes: usize,
+    /// When the proposal was made, if proposals are timed.
+    proposed: Option<Instant>,
     waiter: Waiter<R>,
 }
 
@@ -192,6 +197,8 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
     fn expired(&self, now: Instant) -> Vec<ProposalId>;
     /// The next deadline, or an earlier time.
     fn next_deadline(&self) -> Option<Instant>;
+    /// The commit index or the applied index may have changed.
+    fn note_progress(&self, vitals: &Vitals);
     /// How many wait.
     fn len(&self) -> usize;
     /// The node has ended. Resolves all remaining requests with *outcome unknown*, and refuses new ones.
@@ -214,6 +221,7 @@ impl<R> Waiters<R> {
             held: Padded(Mutex::new(Held { answers: Vec::new(), since: Instant::now() })),
             earliest: Padded(AtomicU64::new(u64::MAX)),
             epoch: Instant::now(),
+            timing: None,
         }
     }
 
@@ -240,6 +248,7 @@ impl<R> Waiters<R> {
         waiters: impl IntoIterator<Item = (ProposalId, usize, Waiter<R>)>,
     ) -> Vec<(ProposalId, Waiter<R>, ProposeError)> {
         let mut refused = Vec::new();
+        let proposed = self.timing.as_ref().map(|_| Instant::now());
         let mut table = self.table.lock();
         for (id, bytes, waiter) in waiters {
             debug_assert!(self.is_own(id));
@@ -250,7 +259,7 @@ impl<R> Waiters<R> {
             } else {
                 table.await_until(deadline, id.sequence);
                 table.bytes += bytes;
-                table.waiting.insert(id.sequence, Waiting { bytes, waiter });
+                table.waiting.insert(id.sequence, Waiting { bytes, proposed, waiter });
             }
         }
         let deadline = self.since_epoch(deadline);
@@ -262,6 +271,15 @@ impl<R> Waiters<R> {
 
     /// Answers proposals with their results, if their callers still wait.
     fn applied(&self, answers: &mut Vec<(u64, Applied<R>)>) {
+        if let Some(timing) = &self.timing {
+            for (sequence, applied) in answers.iter() {
+                let proposed =
+                    self.table.lock().waiting.get(sequence).and_then(|waiting| waiting.proposed);
+                if let Some(proposed) = proposed {
+                    timing.report(applied.index, proposed);
+                }
+            }
+        }
         // Wake callers only after the lock is released, since they will want it next.
         let (mut found, mut numbered) = (Vec::new(), Vec::new());
         let mut table = self.table.lock();
@@ -317,7 +335,7 @@ impl<R> Table<R> {
     }
 
     fn take(&mut self, sequence: u64) -> Option<Waiter<R>> {
-        let Waiting { bytes, waiter } = self.waiting.remove(&sequence)?;
+        let Waiting { bytes, waiter, .. } = self.waiting.remove(&sequence)?;
         self.bytes -= bytes;
         Some(waiter)
     }
@@ -374,6 +392,12 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
     fn next_deadline(&self) -> Option<Instant> {
         let nanos = self.earliest.load(Ordering::Relaxed);
         (nanos != u64::MAX).then(|| self.epoch + Duration::from_nanos(nanos))
+    }
+
+    fn note_progress(&self, vitals: &Vitals) {
+        if let Some(timing) = &self.timing {
+            timing.note_progress(vitals);
+        }
     }
 
     fn len(&self) -> usize {

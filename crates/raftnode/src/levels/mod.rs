@@ -9,6 +9,7 @@
 //! | 0 | everything that the first release wrote |
 //! | 1 | the entry that raises levels (payload of kind 3), and heads of snapshots with levels in them (version 2) |
 //! | 2 | entries by which members compare their states (payload of kind 4) |
+//! | 3 | profiles of members, conditions on changes, awaited promotions, demotions, heads without content |
 //!
 //! When a build can reach a level, the level is final. Later additions need the next one.
 //!
@@ -31,7 +32,15 @@ mod hello;
 pub use hello::Readable;
 
 /// The highest library level that this version reads and writes.
-pub const LIBRARY: u32 = 2;
+pub const LIBRARY: u32 = 3;
+
+/// The library level from which the log may hold a [`Profile`](crate::membership::Profile), or a
+/// [`ChangeRequest`](crate::membership::ChangeRequest) that is not plain.
+pub const MEMBER_REQUESTS: u32 = 3;
+
+/// The library level from which a state machine that [keeps its own data](crate::StateMachine::keeps_own_data) has
+/// snapshots without content.
+pub const BARE_HEADS: u32 = 3;
 
 /// The levels, as encoded in an entry and in the head of a snapshot.
 #[derive(Clone, Copy, PartialEq, Message)]

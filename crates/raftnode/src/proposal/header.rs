@@ -12,7 +12,7 @@
 //! preserve it everywhere.
 
 use bytes::{Buf, Bytes};
-use oarlock_membership::{ChangeError, Cluster, Levels, ProposalId};
+use oarlock_membership::{ChangeError, Cluster, Levels, Profile, ProposalId};
 use prost::Message as _;
 use raft::eraftpb::Entry;
 
@@ -105,6 +105,13 @@ pub enum AttributeUpdate {
         /// The new peer URLs.
         peer_urls: Vec<String>,
     },
+    /// A member publishes its priority and its labels. From library level 3 on.
+    Profile {
+        /// The member.
+        member: u64,
+        /// The new profile.
+        profile: Profile,
+    },
 }
 
 /// Why an entry's data cannot be read. A newer version, or another program, wrote it.
@@ -145,7 +152,7 @@ struct Step {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Attributes {
-    #[prost(oneof = "Update", tags = "1, 2")]
+    #[prost(oneof = "Update", tags = "1, 2, 3")]
     update: Option<Update>,
 }
 
@@ -155,6 +162,16 @@ enum Update {
     Publish(Publish),
     #[prost(message, tag = "2")]
     PeerUrls(PeerUrls),
+    #[prost(message, tag = "3")]
+    Profile(MemberProfile),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct MemberProfile {
+    #[prost(fixed64, tag = "1")]
+    member: u64,
+    #[prost(message, required, tag = "2")]
+    profile: Profile,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -296,6 +313,7 @@ impl AttributeUpdate {
                 cluster.update_attributes(*member, name, client_urls)
             }
             Self::PeerUrls { member, peer_urls } => cluster.update_peer_urls(*member, peer_urls),
+            Self::Profile { member, profile } => cluster.update_profile(*member, profile),
         }
     }
 }
@@ -360,6 +378,9 @@ impl From<&AttributeUpdate> for Attributes {
             AttributeUpdate::Publish { member, name, client_urls, birth } => {
                 Update::Publish(Publish { member, name, client_urls, birth })
             }
+            AttributeUpdate::Profile { member, profile } => {
+                Update::Profile(MemberProfile { member, profile })
+            }
             AttributeUpdate::PeerUrls { member, peer_urls } => {
                 Update::PeerUrls(PeerUrls { member, peer_urls })
             }
@@ -375,6 +396,9 @@ impl TryFrom<Attributes> for AttributeUpdate {
         match attributes.update {
             Some(Update::Publish(Publish { member, name, client_urls, birth })) => {
                 Ok(Self::Publish { member, name, client_urls, birth })
+            }
+            Some(Update::Profile(MemberProfile { member, profile })) => {
+                Ok(Self::Profile { member, profile })
             }
             Some(Update::PeerUrls(PeerUrls { member, peer_urls })) => {
                 Ok(Self::PeerUrls { member, peer_urls })

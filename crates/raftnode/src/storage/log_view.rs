@@ -58,6 +58,8 @@ pub struct LogView {
     hard_state: HardState,
     conf_state: ConfState,
     offer: Option<(SnapshotMark, Bytes)>,
+    /// The index of the newest snapshot without content; 0 for none.
+    bare_head: u64,
     wishes: RefCell<BTreeMap<u64, u64>>,
     error: Cell<Option<LogError>>,
 }
@@ -130,6 +132,7 @@ impl LogView {
             hard_state,
             conf_state: start.conf_state,
             offer: None,
+            bare_head: 0,
             wishes: RefCell::default(),
             error: Cell::default(),
         })
@@ -186,6 +189,7 @@ impl LogView {
         self.conf_state = mark.conf_state;
         // An older offer would end before the log begins.
         self.offer = None;
+        self.bare_head = 0;
     }
 
     /// Entries up to `index`, which has this `term`, are durable in the log and need not stay in memory.
@@ -234,6 +238,16 @@ impl LogView {
         if self.offer.as_ref().is_none_or(|(offered, _)| offered.index <= mark.index) {
             self.offer = Some((mark, head));
         }
+    }
+
+    /// The snapshot at `index` has no content, or is about to lose it, so it is not offered (O37).
+    pub(crate) fn set_bare_head(&mut self, index: u64) {
+        self.bare_head = self.bare_head.max(index);
+        self.offer.take_if(|(mark, _)| mark.index == index);
+    }
+
+    pub(crate) const fn bare_head(&self) -> u64 {
+        self.bare_head
     }
 
     /// Returns a follower that has needed a snapshot since the last call, and for which there was none.

@@ -17,6 +17,13 @@ pub(crate) fn has_caught_up(matched: u64, last: u64) -> bool {
 }
 
 impl Core {
+    /// The index up to which a member holds this leader's log, if that is enough for a promotion.
+    pub(crate) fn caught_up_to(&self, id: u64) -> Option<u64> {
+        let raft = &self.raw.raft;
+        let held = raft.prs().get(id)?.matched;
+        has_caught_up(held, raft.prs().get(raft.id)?.matched).then_some(held)
+    }
+
     /// Whether a change promotes a learner that has not caught up. It would count for the majority, and no entry would
     /// be committed until it has. As in etcd's `isLearnerReady`, nothing else is checked; an unknown learner is refused
     /// when the change is applied.

@@ -218,6 +218,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 (self.snapshot_index, self.bytes_since_snapshot) = (index, 0);
                 let len = SnapshotHead::announced_len(announcement.clone()).unwrap_or(0);
                 self.written = Written { index, len };
+                self.has_spare_content = false;
                 self.shared.counters.snapshots_installed.add(1);
                 self.shared.inbox.control(Control::Restored { mark, head, announcement });
                 Ok(())

@@ -6,9 +6,8 @@ use std::time::Instant;
 use super::Node;
 use crate::bootstrap::Unwelcome;
 use crate::driver::events::Control;
-use crate::driver::handoff::Written;
 use crate::driver::writer::Job;
-use crate::driver::{apply, handoff, snapshots};
+use crate::driver::{apply, handoff};
 use crate::failpoint::fail_point;
 use crate::hex::Hex;
 use crate::{NodeEnd, NodeError, SnapshotHead, SnapshotMark};
@@ -50,25 +49,17 @@ impl Node {
                 apply::reply(&reply, members);
             }
             Control::SnapshotTaken { mark, announcement } => {
-                if self.core.takes_mark(mark.index) {
-                    self.submit(Job::Mark { mark, announcement })?;
-                } else {
-                    self.snapshot_ended(None);
-                }
+                self.snapshot_taken(mark, announcement)?
             }
-            Control::SnapshotFailed => {
-                self.wanted.failed(Instant::now());
-                self.snapshot_ended(None);
-            }
+            Control::SnapshotFailed => self.snapshot_failed(),
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
-                let (index, len) =
-                    (mark.index, SnapshotHead::announced_len(announcement.clone()).unwrap_or(0));
-                log::info!(id:% = Hex(self.shared.id), index, bytes = len; "a snapshot of the state at entry {index} is complete: {len} bytes");
-                self.core.handle_snapshot_ready(mark, announcement); // O9
-                self.wanted.offered();
-                self.compact(index, len)?;
-                self.snapshot_ended(Some(Written { index, len }));
+                self.snapshot_marked(mark, announcement)?;
+            }
+            Control::Reconfigured => {
+                self.settings = self.shared.settings.lock().clone();
+                self.core.reconfigure(&self.settings);
+                self.tell_apply(handoff::Job::Reconfigured);
             }
             Control::SnapshotSent { to, index, ok } => {
                 if self.out.sending.ended(to, index, ok, Instant::now()) {
@@ -125,34 +116,8 @@ impl Node {
         self.answer_reads();
         self.log_sizes.forget(index);
         self.submit(Job::Release(index + 1))?;
-        self.purge_snapshots(index);
+        self.purge_snapshots();
+        self.shared.subscribers.update(|now| now.snapshot_installed = index);
         Ok(())
-    }
-
-    /// The next snapshot may be written, and may be due.
-    fn snapshot_ended(&self, written: Option<Written>) {
-        let _ = self.threads.apply.send(handoff::Job::SnapshotEnded(written)); // if it has gone, it has said why
-    }
-
-    /// Compacts the log after a snapshot of `len` bytes, but keeps entries for followers to catch up with, and
-    /// everything after the oldest snapshot that is being sent (O26).
-    fn compact(&mut self, snapshot: u64, len: u64) -> Result<(), NodeError> {
-        // For a follower that lacks more than the snapshot's size, the snapshot is faster.
-        let most = self.shared.config.snapshot_catchup_bytes.max(len);
-        let index = self.core.superseded(None).max(self.log_sizes.beyond(snapshot, most));
-        let index = self.out.sending.oldest().map_or(index, |sent| index.min(sent));
-        let (first, _) = self.core.log_bounds();
-        if index >= first {
-            let compacted = self.core.handle_compact(index)?;
-            self.log_sizes.forget(compacted);
-            self.submit(Job::Release(compacted + 1))?;
-        }
-        self.purge_snapshots(snapshot);
-        Ok(())
-    }
-
-    fn purge_snapshots(&self, keep_from: u64) {
-        let keep_from = self.out.sending.oldest().map_or(keep_from, |oldest| oldest.min(keep_from));
-        snapshots::purge(&self.shared, keep_from);
     }
 }

@@ -25,7 +25,7 @@ impl Node {
                     if deadline <= now {
                         self.refuse(proposal.id(), self.not_handed_on());
                     } else {
-                        self.propose(proposal);
+                        self.propose(proposal, deadline);
                     }
                 }
                 Data::Message { .. } if self.is_flooded() => {
@@ -42,11 +42,15 @@ impl Node {
                 Data::Transfer { resolver, .. } if self.transfers.is_full() => {
                     resolver.resolve(Err(TransferError::Busy(Busy::Requests)));
                 }
-                Data::Transfer { to, resolver, deadline } => match self.core.handle_transfer(to) {
-                    Ok(()) if to == self.shared.id => resolver.resolve(Ok(())),
-                    Ok(()) => self.transfers.take(to, resolver, deadline),
-                    Err(error) => resolver.resolve(Err(error)),
-                },
+                Data::Transfer { to, resolver, deadline } => {
+                    let to = to.unwrap_or_else(|| self.core.preferred_leader());
+                    match self.core.handle_transfer(to) {
+                        Ok(()) if to == self.shared.id => resolver.resolve(Ok(())),
+                        Ok(()) => self.transfers.take(to, resolver, deadline),
+                        Err(error) => resolver.resolve(Err(error)),
+                    }
+                }
+                Data::Wait { goal, waiter } => self.on_wait(goal, waiter),
                 Data::Unreachable(peer) => self.core.handle_unreachable(peer),
                 Data::Refused { peer, refusal } => self.on_refusal(peer, &refusal),
                 Data::Campaign => self.core.handle_campaign(),
@@ -54,13 +58,12 @@ impl Node {
                 Data::AdvanceTicks(_) if self.holds_vote_promise() => {}
                 Data::AdvanceTicks(ticks) => {
                     self.core.advance_ticks(ticks);
-                    self.count();
-                    self.raise_levels();
+                    self.after_ticks();
                 }
                 Data::Status(reply) => {
                     let status = status(&self.core, &self.shared, &self.out, self.unapplied);
                     self.shared.publish(|published| published.status = status.clone());
-                    let _ = reply.try_send(status); // it has room for the answer; an error means that no caller waits
+                    reply.resolve(Ok(status));
                 }
             }
         }
@@ -69,7 +72,7 @@ impl Node {
     }
 
     /// Passes a proposal to the core, in order of arrival. Small ones are first framed together.
-    fn propose(&mut self, proposal: Proposal) {
+    fn propose(&mut self, proposal: Proposal, deadline: Instant) {
         match proposal {
             Proposal::Bare { id, data } => {
                 if !self.proposals.fits(id, &data) {
@@ -80,6 +83,12 @@ impl Node {
             Proposal::Framed(forward) => {
                 self.core.handle_propose(self.proposals.take());
                 self.core.handle_propose([forward]);
+            }
+            Proposal::AtLevel(forward) => {
+                self.awaiting_level.push((forward, deadline));
+                if self.has_request_level() {
+                    self.propose_at_level(Instant::now());
+                }
             }
             Proposal::InTerm(forward) => {
                 self.core.handle_propose(self.proposals.take());

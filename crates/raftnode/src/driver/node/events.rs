@@ -39,7 +39,7 @@ impl Node {
                             id:% = Hex(self.shared.id), to:%;
                             "member {to} needs a newer snapshot than there is; one is written"
                         );
-                        let _ = self.threads.apply.send(handoff::Job::Snapshot); // if it has gone, it has said why
+                        self.tell_apply(handoff::Job::Snapshot);
                     }
                 }
                 Event::Quarantined(quarantine) => {
@@ -128,6 +128,7 @@ impl Node {
             published.cluster = cluster;
             published.births = births;
         });
+        self.shared.subscribers.update(|now| now.cluster = Some(Arc::clone(self.core.cluster())));
     }
 
     pub(super) fn role_changed(&mut self, change: RoleChange) {

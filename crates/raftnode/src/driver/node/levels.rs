@@ -1,11 +1,41 @@
 //! Raises the levels, and publishes them.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::Node;
 use crate::hex::Hex;
+use crate::levels::MEMBER_REQUESTS;
+use crate::{ChangeMembersError, LevelError, Levels};
 
 impl Node {
+    pub(in crate::driver) fn has_request_level(&self) -> bool {
+        self.core.cluster().levels().library >= MEMBER_REQUESTS
+    }
+
+    /// Proposes the requests that wait for their level, once it is in force (L10). Refuses them at their deadline, or
+    /// at once if a member says that it does not read the level.
+    pub(in crate::driver) fn propose_at_level(&mut self, now: Instant) {
+        if self.awaiting_level.is_empty() {
+            return;
+        }
+        if self.has_request_level() {
+            return self
+                .core
+                .handle_propose(self.awaiting_level.drain(..).map(|(forward, _)| forward));
+        }
+        let levels = self.core.cluster().levels();
+        let needed = Levels { library: MEMBER_REQUESTS, ..levels };
+        let held_back_by = self.shared.held_back_by(needed);
+        let cannot_rise = held_back_by.iter().any(|member| member.reads.is_some());
+        let error = LevelError { needed, now: levels, held_back_by };
+        for (forward, _) in
+            self.awaiting_level.extract_if(.., |(_, deadline)| cannot_rise || *deadline <= now)
+        {
+            self.waiters.members(forward.id, Err(ChangeMembersError::Level(error.clone())));
+        }
+    }
+
     /// Proposes the next levels, on a leader whose members are all connected and can read them (L1).
     pub(in crate::driver) fn raise_levels(&mut self) {
         if !self.core.could_rise() {

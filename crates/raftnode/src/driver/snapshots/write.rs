@@ -16,20 +16,22 @@ use crate::{SnapshotError, SnapshotHead, SnapshotStore, SnapshotView};
 
 /// Writes a snapshot of this node's state on a new thread. The outcome is always reported, as
 /// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.
+///
+/// Without a view it writes a head without content, which announces a length of 0.
 pub(in crate::driver) fn write(
     shared: &Arc<Shared>,
     head: SnapshotHead,
-    mut view: Box<dyn SnapshotView>,
+    mut view: Option<Box<dyn SnapshotView>>,
 ) {
     let worker = Arc::clone(shared);
     let spawned = thread::Builder::new().name("oarlock-snapshot".into()).spawn(move || {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            write_file(worker.id, &*worker.snapshots, &head, &mut *view)
+            write_file(worker.id, &*worker.snapshots, &head, view.as_mut())
         }));
-        drop(view);
+        let is_bare = view.is_none(); drop(view);
         match outcome {
             Ok(Ok(len)) => {
-                let announcement = head.announce(len);
+                let announcement = head.announce(if is_bare { 0 } else { len }); worker.counters.bare_heads.add(is_bare.into());
                 worker.counters.snapshots_taken.add(1);
                 worker.inbox.control(Control::SnapshotTaken { mark: head.mark, announcement });
             }
@@ -69,14 +71,19 @@ fn write_file(
     id: u64,
     store: &dyn SnapshotStore,
     head: &SnapshotHead,
-    view: &mut dyn SnapshotView,
+    view: Option<&mut Box<dyn SnapshotView>>,
 ) -> Result<u64, SnapshotError> {
     let wrap = |source: io::Error| SnapshotError::io("write", source);
     let mut sink = store.create(head.id())?;
     {
         let mut buffered = BufWriter::with_capacity(1 << 16, &mut sink);
-        head.write_to(&mut buffered).map_err(wrap)?;
-        view.write_to(&mut buffered).map_err(wrap)?;
+        match view {
+            Some(view) => {
+                head.write_to(&mut buffered).map_err(wrap)?;
+                view.write_to(&mut buffered).map_err(wrap)?;
+            }
+            None => head.write_bare(&mut buffered).map_err(wrap)?,
+        }
         buffered.flush().map_err(wrap)?;
     }
     fail_point!("raftBeforeCommitSnap", id, Err(wrap(injected())));

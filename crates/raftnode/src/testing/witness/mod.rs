@@ -102,6 +102,9 @@ fn after(
             AttributeUpdate::Publish { member, name, client_urls, .. } => {
                 cluster.update_attributes(member, &name, &client_urls)
             }
+            AttributeUpdate::Profile { member, profile } => {
+                cluster.update_profile(member, &profile)
+            }
             AttributeUpdate::PeerUrls { member, peer_urls } => {
                 cluster.update_peer_urls(member, &peer_urls)
             }

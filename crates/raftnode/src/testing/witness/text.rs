@@ -37,6 +37,9 @@ fn content(entry: &Entry) -> String {
         }
         Ok(Payload::Attributes { update, .. }) => match update {
             AttributeUpdate::Publish { member, name, .. } => format!("publish {member} {name}"),
+            AttributeUpdate::Profile { member, profile } => {
+                format!("priority {} for {member}", profile.priority())
+            }
             AttributeUpdate::PeerUrls { member, peer_urls } => {
                 format!("move {member} {}", peer_urls.join(" "))
             }

@@ -1,0 +1,90 @@
+//! Preferred leaders (M7).
+//!
+//! In raft-rs a voter refuses a candidate of a lower priority than its own, unless the candidate's log is longer
+//! (`Raft::step`). A voter that refuses the others and cannot win itself would leave the cluster without a leader. So a
+//! member uses its priority only while it could lead, and only for the first election timeouts without a leader.
+
+use std::collections::BTreeMap;
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{CAMPAIGN_TRANSFER, ProgressState};
+
+use super::Core;
+
+/// After so many election timeouts without a leader, priorities no longer count. A preferred member campaigns within
+/// two. For as long, a member that did not take over is not preferred as a successor.
+const PREFERRED_TIMEOUTS: usize = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Priorities {
+    ticks: usize,
+    leaderless_ticks: usize,
+    /// The commit index at the last two multiples of the election timeout, the earlier one first.
+    commits: [u64; 2],
+    /// The tick at which this leader last offered leadership to each member.
+    offered: BTreeMap<u64, usize>,
+}
+
+impl Priorities {
+    pub(super) fn transfer_begins(&mut self, to: u64) {
+        self.offered.insert(to, self.ticks);
+    }
+}
+
+impl Core {
+    pub(super) fn tick_priorities(&mut self) {
+        let (raft, state) = (&self.raw.raft, &mut self.priorities);
+        let timeout = raft.election_timeout();
+        state.ticks += 1;
+        state.leaderless_ticks = if raft.leader_id == 0 { state.leaderless_ticks + 1 } else { 0 };
+        if state.ticks.is_multiple_of(timeout) {
+            state.commits = [state.commits[1], raft.raft_log.committed];
+        }
+        let leads = raft.leader_id == raft.id;
+        state.offered.retain(|_, at| leads && state.ticks - *at < PREFERRED_TIMEOUTS * timeout);
+    }
+
+    /// Sets raft-rs's priority before a tick, a campaign, or the step of `message`.
+    pub(super) fn update_priority(&mut self, message: Option<&Message>) {
+        let published = self.cluster.profile(self.raw.raft.id).priority();
+        // The leader has chosen the target of a transfer, and has given up leading for it.
+        let is_transfer = |message: &Message| {
+            message.get_msg_type() == MessageType::MsgRequestVote
+                && message.context[..] == *CAMPAIGN_TRANSFER
+        };
+        let counts = published > 0 && self.could_lead() && !message.is_some_and(is_transfer);
+        self.raw.raft.set_priority(if counts { published.into() } else { 0 });
+    }
+
+    fn could_lead(&self) -> bool {
+        let raft = &self.raw.raft;
+        let unapplied = self.applied + 1..raft.raft_log.committed.max(self.applied) + 1;
+        raft.promotable()
+            && !self.installing()
+            && !self.stall.is_stalled()
+            && self.pressure.is_none()
+            && self.raw.store().last_change(unapplied).is_none()
+            && self.priorities.leaderless_ticks < PREFERRED_TIMEOUTS * raft.election_timeout()
+    }
+
+    /// The priority of a follower as this leader's successor: the lowest if it lags by more than an election timeout,
+    /// or has just failed to take over.
+    pub(super) fn priority_as_successor(&self, id: u64) -> u32 {
+        let keeps_up = self.raw.raft.prs().get(id).is_some_and(|progress| {
+            progress.state == ProgressState::Replicate
+                && progress.matched >= self.priorities.commits[0]
+        });
+        let could_lead = keeps_up && !self.priorities.offered.contains_key(&id);
+        if could_lead { self.cluster.profile(id).priority() } else { 0 }
+    }
+
+    /// The member that should lead by its priority: the [`successor`](Self::successor) if its priority is higher than
+    /// this member's, and otherwise this member.
+    #[must_use]
+    pub fn preferred_leader(&self) -> u64 {
+        let own = self.raw.raft.id;
+        let is_preferred =
+            |id: &u64| self.priority_as_successor(*id) > self.cluster.profile(own).priority();
+        self.successor().filter(is_preferred).unwrap_or(own)
+    }
+}

@@ -1,0 +1,59 @@
+//! Snapshots and compaction on request, and settings that change while the node runs.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::NodeHandle;
+use crate::driver::conditions::Goal;
+use crate::driver::events::Control;
+use crate::{Config, ConfigError, Pending, WaitError};
+
+impl<R: Send + 'static> NodeHandle<R> {
+    /// Takes a snapshot that covers everything that this node knows to be committed, unless there is one. Resolves
+    /// with the snapshot's index when it is durable. A state machine that keeps its own data is flushed instead.
+    pub fn snapshot_now(&self, timeout: Duration) -> Pending<u64, WaitError> {
+        self.until(Goal::Snapshot(self.vitals().commit.max(1)), timeout)
+    }
+
+    /// Compacts this member's log up to and including `index`, after a snapshot if none covers that index. Resolves
+    /// with the index up to which the log is compacted; the store frees its space afterwards, in whole segments.
+    ///
+    /// This overrides [`Config::snapshot_catchup_entries`], so a follower that lacks these entries will need a
+    /// snapshot. It waits for members that are receiving or restoring one (O26, O39).
+    pub fn compact_log(&self, index: u64, timeout: Duration) -> Pending<u64, WaitError> {
+        self.until(Goal::Compacted(index), timeout)
+    }
+
+    /// The present configuration.
+    pub fn config(&self) -> Config {
+        self.shared().settings.lock().clone()
+    }
+
+    /// Replaces the configuration of the running node, until its next start (O42).
+    ///
+    /// | may change | settings |
+    /// |---|---|
+    /// | freely | `snapshot_count`, `snapshot_bytes`, `small_state_bytes`, `snapshot_catchup_entries` and `_bytes` |
+    /// | freely | `restore_log_bytes`, `max_apply_bytes`, `max_apply_backlog`, `max_unsynced_bytes` |
+    /// | up to its value at the start | `max_request_bytes`, for proposals of this node's callers |
+    /// | never | all others; above all the timeouts, because leases rest on them |
+    ///
+    /// ```
+    /// # fn tune(node: &oarlock_raftnode::NodeHandle<()>) -> Result<(), oarlock_raftnode::ConfigError> {
+    /// node.reconfigure(node.config().snapshot_count(100_000))?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ConfigError`], which names the setting. Nothing was changed.
+    pub fn reconfigure(&self, config: Config) -> Result<(), ConfigError> {
+        let shared = self.shared();
+        shared.config.check_change(&config)?;
+        let mut settings = shared.settings.lock();
+        shared.max_request_bytes.store(config.max_request_bytes, Ordering::Relaxed);
+        *settings = config;
+        drop(settings);
+        shared.inbox.control(Control::Reconfigured);
+        Ok(())
+    }
+}

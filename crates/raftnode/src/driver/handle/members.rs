@@ -1,0 +1,171 @@
+//! Changes of the members, and what a member publishes about itself.
+
+use std::sync::Arc;
+
+use oarlock_membership::record::ConfChangeTransition;
+use oarlock_membership::{Change, ChangeEntry, ChangeRequest, Cluster, EntryKind, Member, Profile};
+use oarlock_transport::{PeerError, Transport};
+
+use super::NodeHandle;
+use crate::ChangeMembersError;
+use crate::driver::publish::Attributes;
+use crate::driver::waiters::Waiter;
+use crate::proposal::{AttributeUpdate, Payload, Proposal};
+use crate::waiter::{Pending, pending};
+use crate::wire::{Forward, ForwardKind};
+
+impl<R: Send + 'static> NodeHandle<R> {
+    /// Adds a member that becomes a voter by itself. Resolves when the member is a learner; start it then.
+    ///
+    /// The cluster records the wish with the member, and promotes the member when it has caught up, whichever member
+    /// leads by then, and also after restarts. A member that never starts never counts for the majority (M4). It does
+    /// hold the cluster's one place for a learner until it is promoted or removed, so before you add the next member,
+    /// call [`until_voter`](Self::until_voter).
+    ///
+    /// Needs library level 3: see [`Config::max_levels`](crate::Config::max_levels).
+    pub fn add_voter(&self, member: Member) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        self.request_change(ChangeRequest::add_future_voter(member))
+    }
+
+    /// Makes a voter a learner. If that voter leads, it hands leadership over first (M6). As with a removal, the
+    /// remaining voters must make a majority: [`Cluster::ready_to_remove`] checks that.
+    ///
+    /// Needs library level 3: see [`Config::max_levels`](crate::Config::max_levels).
+    pub fn demote(&self, id: u64) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        self.request_change(ChangeRequest::demote(id))
+    }
+
+    /// Publishes this member's priority as a leader (M7) and its labels, which every member then finds in
+    /// [`Cluster::profile`]. The node repeats that until the cluster has them, whatever this call returns.
+    ///
+    /// Needs library level 3: see [`Config::max_levels`](crate::Config::max_levels).
+    pub fn publish_profile(&self, profile: Profile) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        *self.shared().profile.lock() = Some(profile.clone());
+        self.propose_update(AttributeUpdate::Profile { member: self.id(), profile })
+    }
+
+    /// Adds, promotes or removes a member. Resolves when the change is applied on this node and the next one can be
+    /// proposed (O8).
+    ///
+    /// Add a member with [`add_voter`](Self::add_voter), or as a learner that you promote after
+    /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it
+    /// is far behind or was never started, and this method does not check that. To make etcd's checks, first call
+    /// [`Cluster::ready_to_promote`], [`ready_to_remove`](Cluster::ready_to_remove) and
+    /// [`ready_to_add_voter`](Cluster::ready_to_add_voter).
+    #[doc(alias("conf_change", "propose_conf_change", "ConfChange"))]
+    pub fn change_members(&self, change: Change) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        self.request_change(ChangeEntry::new(change))
+    }
+
+    /// Makes several changes as one, by joint consensus (Raft thesis, section 4.3). Meanwhile every decision needs a
+    /// majority of the old and of the new members. Resolves when the leader has left the joint configuration again
+    /// (O8). Use it to replace members without reducing the number of failures that the cluster tolerates.
+    #[doc(alias = "ConfChangeV2")]
+    pub fn change_members_jointly(
+        &self,
+        changes: Vec<Change>,
+    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        self.request_change(ChangeEntry::joint(changes, ConfChangeTransition::Implicit))
+    }
+
+    /// As [`change_members_jointly`](Self::change_members_jointly), but resolves when the joint configuration is in
+    /// force, and stays in it until [`leave_joint`](Self::leave_joint). Use it, for example, to test the new members
+    /// first.
+    pub fn enter_joint(&self, changes: Vec<Change>) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        self.request_change(ChangeEntry::joint(changes, ConfChangeTransition::Explicit))
+    }
+
+    /// Leaves the joint configuration that [`enter_joint`](Self::enter_joint) entered.
+    pub fn leave_joint(&self) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        self.request_change(ChangeEntry::leave_joint())
+    }
+
+    /// As [`change_members`](Self::change_members), for any request, such as one that
+    /// [names the members that it expects](ChangeRequest::expecting) (M5). A request that is not
+    /// [plain](ChangeRequest::is_plain) needs library level 3, and waits while the cluster rises to it.
+    pub fn request_change(
+        &self,
+        request: impl Into<ChangeRequest>,
+    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        let request = request.into();
+        if request.entry().rescue.is_some() {
+            return Pending::ready(Err(ChangeMembersError::RescueOrder));
+        }
+        for change in &request.entry().changes {
+            if let Change::AddVoter(member) | Change::AddLearner(member) = change
+                && request.demoted().is_none()
+                && let Err(error) = self.check_urls(member.id, &member.peer_urls)
+            {
+                return Pending::ready(Err(error.into()));
+            }
+        }
+        let id = self.shared().next_id();
+        let needs_level = !request.is_plain();
+        let (kind, data) = request.proposed_by(id).encode();
+        let kind = match kind {
+            EntryKind::ConfChange => ForwardKind::ConfChange,
+            EntryKind::ConfChangeV2 | EntryKind::Normal => ForwardKind::ConfChangeV2,
+        };
+        self.submit_about_members(Forward { id, kind, data, term: 0 }, needs_level)
+    }
+
+    /// Refuses URLs that the transport cannot dial, before they are proposed. If a majority needed a member at such a
+    /// URL, the cluster could not commit a correction.
+    fn check_urls(&self, id: u64, peer_urls: &[String]) -> Result<(), PeerError> {
+        let transport = self.shared().transport.get();
+        transport.map_or(Ok(()), |transport| transport.check_urls(id, peer_urls))
+    }
+
+    /// Replaces a member's peer URLs, by an entry that every member applies.
+    pub fn update_member(
+        &self,
+        id: u64,
+        peer_urls: Vec<String>,
+    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        if let Err(error) = self.check_urls(id, &peer_urls) {
+            return Pending::ready(Err(error.into()));
+        }
+        self.propose_update(AttributeUpdate::PeerUrls { member: id, peer_urls })
+    }
+
+    /// Publishes this member's name and client URLs, and the birth id of its data directory, to all members.
+    ///
+    /// The node repeats it until the cluster has them, whatever this call returns. If this is never called, the node
+    /// publishes the birth id automatically. The other members then refuse connections of this member from any other
+    /// directory, such as an empty one, which does not have the votes of the member. A member that has just joined may
+    /// get *outcome unknown*, if a snapshot brought it what it had published.
+    pub fn publish(
+        &self,
+        name: impl Into<String>,
+        client_urls: Vec<String>,
+    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        let wanted = Attributes { name: name.into(), client_urls };
+        let shared = self.shared();
+        let update = wanted.clone().update(shared.id, shared.birth);
+        shared.attributes.want(wanted);
+        self.propose_update(update)
+    }
+
+    fn propose_update(&self, update: AttributeUpdate) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        let id = self.shared().next_id();
+        let needs_level = matches!(update, AttributeUpdate::Profile { .. });
+        let data = Payload::Attributes { id, update }.encode();
+        self.submit_about_members(
+            Forward { id, kind: ForwardKind::Normal, data, term: 0 },
+            needs_level,
+        )
+    }
+
+    fn submit_about_members(
+        &self,
+        forward: Forward,
+        needs_level: bool,
+    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
+        let (resolver, pending) = pending();
+        let deadline = self.deadline();
+        let proposal =
+            if needs_level { Proposal::AtLevel(forward) } else { Proposal::Framed(forward) };
+        self.submit(proposal, deadline, Waiter::Members(resolver));
+        pending.by(deadline)
+    }
+}

@@ -1,0 +1,76 @@
+//! Waits for states of the node that a task can await, and the node's events.
+
+use std::time::Duration;
+
+use super::NodeHandle;
+use crate::driver::conditions::{Goal, Waiter};
+use crate::driver::events::{Control, Data};
+use crate::driver::inbox::NotTaken;
+use crate::waiter::{Pending, after, pending};
+use crate::{Busy, NodeEnd, Status, Subscription, WaitError};
+
+impl<R: Send + 'static> NodeHandle<R> {
+    /// Subscribes to this node's events: leadership, peers, members and snapshots. The first events describe the
+    /// present, so a subscriber on a leader begins with [`LeadershipGained`](crate::NodeEvent::LeadershipGained).
+    #[must_use]
+    pub fn subscribe(&self) -> Subscription {
+        self.shared().subscribers.subscribe()
+    }
+
+    /// Resolves with the leader's id when this node knows one: [`wait_leader`](Self::wait_leader) as a future.
+    pub fn until_leader(&self, timeout: Duration) -> Pending<u64, WaitError> {
+        self.until(Goal::Leader, timeout)
+    }
+
+    /// Resolves with the applied index when it has reached `index`: [`wait_applied`](Self::wait_applied) as a future.
+    pub fn until_applied(&self, index: u64, timeout: Duration) -> Pending<u64, WaitError> {
+        self.until(Goal::Applied(index), timeout)
+    }
+
+    /// Resolves with `id` when this node knows that member as a voter. Works on every member, also on the new one.
+    pub fn until_voter(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
+        self.until(Goal::Voter(id), timeout)
+    }
+
+    /// Resolves when the log of member `id` holds everything that was committed before this call, and enough for a
+    /// promotion, with the last index of that log. Call it on the leader.
+    pub fn until_caught_up(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
+        self.until(Goal::CaughtUp { id, index: self.vitals().commit }, timeout)
+    }
+
+    /// Resolves when the node has ended and its log is closed: [`wait_end`](Self::wait_end) as a future. It has no
+    /// deadline.
+    pub fn until_end(&self) -> Pending<NodeEnd, WaitError> {
+        self.shared().pending_end()
+    }
+
+    /// [`status`](Self::status) as a future. Fails if the node has ended.
+    pub fn request_status(&self) -> Pending<Status, WaitError> {
+        let (resolver, pending) = pending();
+        self.ask_node(Data::Status(resolver), pending.by(self.deadline()))
+    }
+
+    /// [`shutdown_gracefully`](Self::shutdown_gracefully) as a future. With a `patience` of zero, a leader does not
+    /// transfer leadership. After this has resolved, dropping the last handle only joins threads that are ending.
+    pub fn request_shutdown(&self, patience: Duration) -> Pending<NodeEnd, WaitError> {
+        let transfer_until = (!patience.is_zero()).then(|| after(patience));
+        self.shared().inbox.control(Control::Stop { transfer_until });
+        self.until_end().by(after(self.shared().config.stop_timeout.saturating_add(patience)))
+    }
+
+    pub(super) fn until(&self, goal: Goal, timeout: Duration) -> Pending<u64, WaitError> {
+        let ((resolver, pending), deadline) = (pending(), after(timeout));
+        self.ask_node(
+            Data::Wait { goal, waiter: Waiter { resolver, deadline } },
+            pending.by(deadline),
+        )
+    }
+
+    fn ask_node<T>(&self, request: Data, answer: Pending<T, WaitError>) -> Pending<T, WaitError> {
+        match self.shared().inbox.data(request) {
+            Ok(()) => answer,
+            Err(NotTaken::Full) => Pending::ready(Err(WaitError::Busy(Busy::Requests))),
+            Err(NotTaken::Closed) => Pending::ready(Err(WaitError::Stopped)),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The client's side of a session: the numbers of its requests, and the calls that propose them.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+
+use super::{ClientId, Limits, Outcome, Refusal, Request, SessionCommand};
+use crate::{Applied, NodeHandle, Pending, ProposeError};
+
+/// Numbers the requests of one client. It belongs to no member, and cannot be cloned, because two commands with the
+/// same number would count as one.
+///
+/// Call [`request`](Self::request), propose the request as often as needed, and then [`finish`](Self::finish) it.
+#[derive(Debug)]
+pub struct Session {
+    client: ClientId,
+    last: u64,
+    unfinished: BTreeSet<u64>,
+}
+
+impl Session {
+    /// The numbers for a session that has had no request yet.
+    #[must_use]
+    pub const fn new(client: ClientId) -> Self {
+        Self { client, last: 0, unfinished: BTreeSet::new() }
+    }
+
+    /// The id of the session.
+    #[must_use]
+    pub const fn client(&self) -> ClientId {
+        self.client
+    }
+
+    /// Gives a command the next number.
+    #[must_use]
+    pub fn request(&mut self, data: impl Into<Bytes>) -> Request {
+        self.last += 1;
+        self.unfinished.insert(self.last);
+        Request::new(self.client, self.last, self.finished(), data)
+    }
+
+    /// Updates what an unfinished request says about finished ones, after [`Refusal::TooManyAnswers`].
+    pub fn renew(&self, request: &mut Request) {
+        request.finished = self.finished();
+    }
+
+    /// The request will not be proposed again, because it has its answer or was given up. A request that is never
+    /// finished blocks the session after [`Limits::answers`] further ones.
+    pub fn finish(&mut self, request: &Request) {
+        if request.client == self.client {
+            self.unfinished.remove(&request.sequence);
+        }
+    }
+
+    fn finished(&self) -> u64 {
+        self.unfinished.first().map_or(self.last, |first| first - 1)
+    }
+}
+
+/// Why an attempt at a command of a session has no answer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SessionError {
+    /// The proposal failed, or its outcome is unknown. Repeating it is safe in both cases.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// The entry was committed, and refused.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The cluster is below the level of [`Sessions::from_level`](super::Sessions::from_level), so the inner state
+    /// machine was given the command. Wait for the level first.
+    #[error("the cluster has not reached the machine level at which sessions begin")]
+    BelowLevel,
+}
+
+impl SessionError {
+    /// Whether the same call may succeed later, or through another member.
+    #[must_use]
+    pub const fn may_retry(&self) -> bool {
+        matches!(self, Self::Propose(error) if !matches!(error, ProposeError::TooLarge { .. }))
+    }
+}
+
+/// The pending result of a command of a session. Like a [`Pending`], it can be waited for or awaited.
+#[derive(Debug)]
+#[must_use = "the request continues, but its result is lost"]
+pub struct SessionPending<O, T> {
+    proposal: Pending<Applied<Outcome<O>>, ProposeError>,
+    extract: Extract<O, T>,
+}
+
+/// Takes the result from the kind of outcome that a command has.
+type Extract<O, T> = fn(Applied<Outcome<O>>) -> Option<T>;
+
+impl<O, T> SessionPending<O, T> {
+    /// Blocks until there is a result, as [`Pending::wait`] does.
+    ///
+    /// # Errors
+    /// [`SessionError`].
+    pub fn wait(self) -> Result<T, SessionError> {
+        result(self.proposal.wait()?, self.extract)
+    }
+}
+
+impl<O, T> Future for SessionPending<O, T> {
+    type Output = Result<T, SessionError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.proposal).poll(context).map(|applied| result(applied?, self.extract))
+    }
+}
+
+fn result<O, T>(applied: Applied<Outcome<O>>, extract: Extract<O, T>) -> Result<T, SessionError> {
+    match applied.output {
+        Outcome::Refused(refusal) => Err(refusal.into()),
+        _ => extract(applied).ok_or(SessionError::BelowLevel),
+    }
+}
+
+/// For a node whose state machine has [`Sessions`](super::Sessions).
+impl<O: Send + 'static> NodeHandle<Outcome<O>> {
+    /// Opens a session. After an error, open another one: a session that is never used is forgotten in time.
+    pub fn open_session(&self) -> SessionPending<O, Session> {
+        self.propose_command(&SessionCommand::Open(fastrand::u64(..)), |applied| {
+            match applied.output {
+                Outcome::Opened(client) => Some(Session::new(client)),
+                _ => None,
+            }
+        })
+    }
+
+    /// Makes one attempt at a request. However many attempts are made, on whichever members, the request takes effect
+    /// once, and each has the output of that time (O40). Index and term are those of this attempt's entry.
+    pub fn propose_once(&self, request: &Request) -> SessionPending<O, Applied<O>> {
+        self.propose_command(
+            &SessionCommand::Request(request.clone()),
+            |Applied { index, term, output }| {
+                Some(Applied { index, term, output: output.into_output()? })
+            },
+        )
+    }
+
+    /// Forgets a session and its answers. A session that is unknown is no error.
+    pub fn close_session(&self, client: ClientId) -> SessionPending<O, ()> {
+        self.propose_command(&SessionCommand::Close(client), done)
+    }
+
+    /// Sets how much all members keep for sessions, by an entry of the log.
+    pub fn limit_sessions(&self, limits: Limits) -> SessionPending<O, ()> {
+        self.propose_command(&SessionCommand::Limits(limits), done)
+    }
+
+    fn propose_command<T>(
+        &self,
+        command: &SessionCommand,
+        extract: Extract<O, T>,
+    ) -> SessionPending<O, T> {
+        SessionPending { proposal: self.propose(command.encode()), extract }
+    }
+}
+
+fn done<O>(applied: Applied<Outcome<O>>) -> Option<()> {
+    matches!(applied.output, Outcome::Done).then_some(())
+}

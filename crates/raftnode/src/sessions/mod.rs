@@ -1,0 +1,46 @@
+//! Requests that can be repeated: client sessions as in the Raft dissertation, section 6.3 (O40).
+//!
+//! After [`OutcomeUnknown`](crate::ProposeError::OutcomeUnknown) a plain proposal must not be repeated, because it may
+//! have taken effect. A [`Request`] of a session may: through any member, after restarts and snapshots. It takes effect
+//! once, and every attempt gets the first answer.
+//!
+//! 1. Implement [`SessionMachine`] for your state machine, and start the node with [`Sessions::new`] around it.
+//! 2. A client gets a [`Session`] from [`NodeHandle::open_session`](crate::NodeHandle::open_session).
+//! 3. The client numbers each command with [`Session::request`], and gives the request to
+//!    [`NodeHandle::propose_once`](crate::NodeHandle::propose_once) until it has an answer.
+//! 4. The client calls [`Session::finish`]. Its next request lets the cluster forget the answer.
+//!
+//! ```
+//! use oarlock_raftnode::NodeHandle;
+//! use oarlock_raftnode::sessions::{Outcome, Session, SessionError};
+//!
+//! fn add_one(members: &[NodeHandle<Outcome<u64>>], session: &mut Session) -> Result<u64, SessionError> {
+//!     let request = session.request(vec![1]);
+//!     let mut result = members[0].propose_once(&request).wait();
+//!     for other in &members[1..] {
+//!         if result.as_ref().is_err_and(SessionError::may_retry) {
+//!             result = other.propose_once(&request).wait();
+//!         }
+//!     }
+//!     session.finish(&request);
+//!     Ok(result?.output)
+//! }
+//! ```
+//!
+//! A client in another process keeps the [`Session`] itself ([`Session::new`]), and sends the fields of each
+//! [`Request`] to a member in the service's own protocol.
+//!
+//! Sessions are a layer around a state machine. They know nothing of Raft, clocks, or a member's settings: which
+//! answers are kept follows from the log alone ([`Limits`]).
+
+mod client;
+pub use client::{Session, SessionError, SessionPending};
+
+mod command;
+pub use command::{ClientId, Limits, Request, SessionCommand};
+
+mod machine;
+pub use machine::{Outcome, SessionMachine, Sessions, SessionsError};
+
+mod table;
+pub use table::{Record, Refusal, SessionStore};
