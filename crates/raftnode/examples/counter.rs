@@ -1,4 +1,5 @@
-//! Three members of a replicated counter in one process, over a network and disks in memory.
+//! Three members of a replicated counter in one process, over a network and disks in memory. A client repeats
+//! its requests while leaders are killed, and each request counts once.
 //!
 //! Run it with `cargo run -p oarlock-raftnode --example counter`. For a real service, use `WalStore` instead of
 //! `MemStore`, and `TcpTransport` instead of `MemNetwork`, as the README does.
@@ -9,8 +10,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::bootstrap::{Boot, boot_or_restart};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::sessions::{Outcome, SessionError, SessionMachine, Sessions};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
     ApplyError, Committed, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, RestoreError,
@@ -48,43 +50,85 @@ impl SnapshotView for Counter {
     }
 }
 
-fn start(
-    id: u64,
-    cluster: &Cluster,
-    network: &MemNetwork,
-) -> Result<NodeHandle<u64>, Box<dyn Error>> {
-    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
-    let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster: cluster.clone() })?;
-    let transport = Arc::new(network.endpoint(recovered.identity()));
-    let config = Config::new().heartbeat_interval(Duration::from_millis(10));
-    let node = NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots));
-    Ok(node.start(Counter::default(), |handler| {
-        transport.start(handler);
-        Ok(transport)
-    })?)
+/// Sessions keep each answer as bytes, in case its request comes again.
+impl SessionMachine for Counter {
+    fn encode_output(&self, count: &u64) -> Vec<u8> {
+        count.to_be_bytes().to_vec()
+    }
+
+    fn decode_output(&self, bytes: &[u8]) -> Result<u64, ApplyError> {
+        Ok(u64::from_be_bytes(bytes.try_into()?))
+    }
 }
 
-/// Counts to 42, stops the leader, and continues.
+type Node = NodeHandle<Outcome<u64>>;
+
+/// What a member keeps when it is killed.
+struct Member {
+    first_boot: Boot,
+    log: MemStore,
+    snapshots: Arc<MemSnapshots>,
+}
+
+impl Member {
+    fn start(&mut self, network: &MemNetwork) -> Result<Node, Box<dyn Error>> {
+        let recovered = boot_or_restart(&mut self.log, &self.snapshots, &self.first_boot)?;
+        let transport = Arc::new(network.endpoint(recovered.identity()));
+        let config = Config::new().heartbeat_interval(Duration::from_millis(20)).snapshot_count(5);
+        let node =
+            NodeBuilder::new(config, recovered, Box::new(self.log.clone()), self.snapshots.clone());
+        Ok(node.start(Sessions::new(Counter::default())?, |handler| {
+            transport.start(handler);
+            Ok(transport)
+        })?)
+    }
+}
+
+/// Tries one member after the other. Any member will do: a follower forwards to the leader.
+fn retry<T>(
+    nodes: &[Node],
+    attempt: impl Fn(&Node) -> Result<T, SessionError>,
+) -> Result<T, Box<dyn Error>> {
+    const ATTEMPTS: usize = 20;
+    for node in nodes.iter().cycle().take(ATTEMPTS) {
+        match attempt(node) {
+            Err(error) if error.may_retry() => {}
+            result => return Ok(result?),
+        }
+    }
+    Err("no member answers".into())
+}
+
+/// Counts to six, and kills the leader during each request.
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let urls = [("a", ["http://a:2380"]), ("b", ["http://b:2380"]), ("c", ["http://c:2380"])];
     let cluster = Cluster::from_initial("counters", &urls)?;
     let network = MemNetwork::new(1);
-    let nodes: Vec<NodeHandle<u64>> = cluster
-        .members()
-        .map(|member| start(member.id, &cluster, &network))
-        .collect::<Result<_, _>>()?;
+    let (mut members, mut nodes) = (Vec::new(), Vec::new());
+    for founder in cluster.members() {
+        let first_boot = Boot::New { id: founder.id, cluster: cluster.clone() };
+        let mut member = Member { first_boot, log: MemStore::new(), snapshots: Arc::default() };
+        nodes.push(member.start(&network)?);
+        members.push(member);
+    }
 
-    let add = |node: &NodeHandle<u64>, step: u64| node.propose(step.to_be_bytes().to_vec()).wait();
-    assert_eq!(add(&nodes[0], 40)?.output, 40); // any member will do: it forwards to the leader
-    assert_eq!(add(&nodes[1], 2)?.output, 42);
-    println!("40 by one member and 2 by another are 42");
+    let mut session = retry(&nodes, |node| node.open_session().wait())?;
+    for count in 1..=6 {
+        let request = session.request(1_u64.to_be_bytes().to_vec());
+        let leader = nodes[0].until_leader(Duration::from_secs(30)).wait()?;
+        let place = nodes.iter().position(|node| node.id() == leader).ok_or("an unknown leader")?;
+        let first_attempt = nodes[place].propose_once(&request);
+        if count % 2 == 0 {
+            let _lost_answer = first_attempt.wait(); // otherwise the leader dies with the request under way
+        }
+        members[place].log = members[place].log.crash(); // loses what was not synced
+        nodes[place].shutdown();
 
-    let leader = nodes[1].leader();
-    let (gone, rest): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.id() == leader);
-    gone.iter().for_each(|node| drop(node.shutdown_gracefully(Duration::from_secs(1))));
-    rest[0].read_index().wait()?; // waits until there is a leader again
-    assert_eq!(add(rest[0], 1)?.output, 43);
-    rest[1].read_index().wait()?; // from here on this member's own state shows the 43
-    println!("the leader, {leader:x}, has stopped: 43 with the two that are left");
+        let answer = retry(&nodes, |node| node.propose_once(&request).wait())?.output;
+        session.finish(&request);
+        assert_eq!(answer, count);
+        println!("leader {leader:x} was killed, and the request repeated: the count is {answer}");
+        nodes[place] = members[place].start(&network)?;
+    }
     Ok(())
 }

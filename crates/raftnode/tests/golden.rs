@@ -5,11 +5,16 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use oarlock_raftnode::membership::{Cluster, Levels, ProposalId};
+use oarlock_raftnode::membership::{
+    ChangeRequest, Cluster, Configuration, EntryView, Levels, Member, Profile, ProposalId,
+};
 use oarlock_raftnode::wire::{
     self, Abilities, AnswerFrame, Hello, Inbound, QuestionFrame, QuestionId, Unanswered,
 };
-use oarlock_raftnode::{SnapshotHead, SnapshotMark, Window, levels::Readable};
+use oarlock_raftnode::{
+    AttributeUpdate, Payload, SnapshotHead, SnapshotHeadError, SnapshotMark, Window, convert,
+    levels::Readable,
+};
 
 /// Compares with a file, and returns what it holds.
 fn golden(name: &str, written: &[u8]) -> Vec<u8> {
@@ -96,4 +101,47 @@ fn questions_and_answers_are_read_as_they_were_written() {
         let head = golden(&format!("answer-{number}.hex"), &envelope.head).into();
         assert_eq!(wire::decode(head, envelope.payloads), Ok(Inbound::Answer(answer)));
     }
+}
+
+#[test]
+fn entries_and_heads_of_library_level_3_keep_their_bytes() {
+    let mut head = head();
+    let id = ProposalId { origin: 1, incarnation: 2, sequence: 3 };
+    let joiner = Member { id: 9, peer_urls: vec!["http://d:1".into()], ..Member::default() };
+    let join = ChangeRequest::add_future_voter(joiner).expecting(&head.cluster);
+    for (name, request) in [
+        ("join", join.clone()),
+        ("promote", ChangeRequest::promote_awaited(9)),
+        ("demote", ChangeRequest::demote(9)),
+    ] {
+        let request = request.proposed_by(id);
+        let (kind, data) = request.encode();
+        let stored = golden(&format!("request-{name}.hex"), &data);
+        let read = ChangeRequest::read(&EntryView { index: 1, term: 1, kind, data: &stored });
+        assert_eq!(read.expect("readable for ever").expect("a change").encode().1, data);
+    }
+
+    let profile = Profile::new().with_priority(5).with_label("zone", "north").expect("small");
+    let update = AttributeUpdate::Profile { member: 9, profile };
+    let payload = Payload::Attributes { id, update: update.clone() };
+    assert_eq!(Payload::decode_slice(&golden("profile.hex", &payload.encode())), Ok(payload));
+
+    let before =
+        Configuration::from_conf_state(&convert::conf_state_to_record(&head.mark.conf_state))
+            .expect("valid");
+    let after = head.cluster.apply_request(&before, &join).expect("added");
+    head.mark.conf_state = convert::conf_state_from_record(after.to_conf_state());
+    update.apply_to(&mut head.cluster).expect("a member");
+    head.cluster.raise_levels(Levels { library: 3, machine: 0 });
+    let mut bare = Vec::new();
+    head.write_bare(&mut bare).expect("written");
+    let stored = golden("bare-head.hex", &bare);
+    assert_eq!(
+        SnapshotHead::read_any(&mut stored.as_slice()).expect("readable for ever"),
+        (head, false)
+    );
+    assert!(matches!(
+        SnapshotHead::read_from(&mut stored.as_slice()),
+        Err(SnapshotHeadError::NoContent)
+    ));
 }

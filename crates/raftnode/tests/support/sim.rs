@@ -8,7 +8,7 @@ use oarlock_raftnode::bootstrap::{Boot, boot, forget_promises};
 use oarlock_raftnode::core::{
     Core, Effects, Event, Held, MembersApplied, Persist, Restore, StepError,
 };
-use oarlock_raftnode::membership::{Change, ChangeEntry, Cluster, EntryKind, Member, ProposalId};
+use oarlock_raftnode::membership::{Change, ChangeRequest, Cluster, EntryKind, Member, ProposalId};
 use oarlock_raftnode::raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use oarlock_raftnode::wire::{Forward, ForwardKind, ForwardReply};
 use oarlock_raftnode::{
@@ -564,7 +564,7 @@ impl Sim {
             .map(|(id, _)| *id)
     }
 
-    fn next_id(&mut self, id: u64) -> ProposalId {
+    pub(crate) fn next_id(&mut self, id: u64) -> ProposalId {
         let node = self.nodes.get_mut(&id).expect("a node");
         node.sequence += 1;
         ProposalId { origin: id, incarnation: node.incarnation, sequence: node.sequence }
@@ -593,9 +593,9 @@ impl Sim {
         id
     }
 
-    pub(crate) fn change(&mut self, at: u64, change: ChangeEntry) -> ProposalId {
+    pub(crate) fn change(&mut self, at: u64, change: impl Into<ChangeRequest>) -> ProposalId {
         let id = self.next_id(at);
-        let (kind, data) = change.proposed_by(id).encode();
+        let (kind, data) = change.into().proposed_by(id).encode();
         let kind = match kind {
             EntryKind::ConfChange => ForwardKind::ConfChange,
             _ => ForwardKind::ConfChangeV2,

@@ -1,0 +1,13 @@
+//! What a service asks of the library: state in a database, sessions, events, joins, priorities, waits and settings.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod database;
+mod events;
+mod members;
+mod own_data;
+mod priorities;
+mod restores;
+mod sessions;
+mod waits;

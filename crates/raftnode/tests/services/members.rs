@@ -1,0 +1,172 @@
+//! Future voters, expected members and demotions (M4 to M6, L10).
+
+use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError, ChangeRequest, Profile};
+use oarlock_raftnode::{Busy, ChangeMembersError, Levels, ProposeError, Role};
+
+use crate::support::sim::{Sim, elected};
+use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
+
+/// Lets ticks pass on all members, and does what the driver does after each.
+pub(crate) fn pass(sim: &mut Sim, ticks: usize) {
+    for _ in 0..ticks {
+        for id in Vec::from_iter(sim.nodes.keys().copied()) {
+            sim.tick(id);
+            let proposal = sim.next_id(id);
+            sim.core(id).propose_awaited_promotion(|| proposal);
+            sim.settle();
+        }
+    }
+}
+
+fn voters(sim: &Sim, at: u64) -> Vec<u64> {
+    sim.node(at).core.status().voters
+}
+
+fn refusal(sim: &mut Sim, request: ChangeRequest) -> Option<ChangeError> {
+    sim.change(1, request);
+    sim.settle();
+    match sim.node(1).changed.last() {
+        Some((_, Err(ChangeMembersError::Refused(error)))) => Some(error.clone()),
+        _ => None,
+    }
+}
+
+#[test]
+fn a_future_voter_is_promoted_under_a_later_leader_and_only_once_it_runs() {
+    let mut sim = elected(3);
+    sim.change(1, ChangeRequest::add_future_voter(member(4)));
+    pass(&mut sim, 50);
+    assert_eq!(voters(&sim, 1), [1, 2, 3]);
+    for id in 1..=3 {
+        sim.snapshot(id);
+        sim.crash(id, 0);
+    }
+    sim.cut.push(1);
+    sim.join(4, 2);
+    pass(&mut sim, 100);
+    assert_eq!(voters(&sim, 2), [1, 2, 3, 4], "the wish was forgotten");
+    assert!(!sim.core(2).cluster().awaits_promotion(4));
+}
+
+#[test]
+fn a_future_voter_that_has_the_log_and_does_not_apply_it_stays_a_learner() {
+    let mut sim = elected(1);
+    sim.change(1, ChangeRequest::add_future_voter(member(2)));
+    sim.settle();
+    sim.join(2, 1);
+    sim.tick(1);
+    sim.settle();
+    assert!(sim.core(2).cluster().awaits_promotion(2));
+    sim.propose(1, "never applied on the learner");
+    (0..5).for_each(|_| sim.deliver_and_write());
+    for _ in 0..5 {
+        sim.tick(2);
+        sim.core(2).propose_awaited_promotion(|| panic!("promoted before it has applied its log"));
+    }
+    pass(&mut sim, 3);
+    assert_eq!(voters(&sim, 1), [1, 2]);
+}
+
+#[test]
+fn a_change_takes_effect_only_among_the_members_that_it_expects() {
+    let mut sim = elected(3);
+    let seen = sim.core(1).cluster().clone();
+    assert_eq!(refusal(&mut sim, ChangeRequest::demote(3).expecting(&seen)), None);
+    let outdated = ChangeRequest::new(Change::Remove(2)).expecting(&seen);
+    assert_eq!(refusal(&mut sim, outdated), Some(ChangeError::OtherMembers));
+    let late = refusal(&mut sim, ChangeRequest::promote_awaited(3));
+    assert_eq!(late, Some(ChangeError::PromotionNotAwaited { id: 3 }));
+    assert_eq!(refusal(&mut sim, ChangeRequest::demote(3)), Some(ChangeError::NotVoter { id: 3 }));
+    assert_eq!(
+        refusal(&mut sim, ChangeRequest::demote(1)),
+        Some(ChangeError::TooManyLearners { max: 1 })
+    );
+    assert_eq!(
+        refusal(&mut elected(1), ChangeRequest::demote(1)),
+        Some(ChangeError::LastVoter { id: 1 })
+    );
+    assert_eq!(voters(&sim, 3), [1, 2]);
+}
+
+#[test]
+fn a_leader_hands_over_before_it_becomes_a_learner() {
+    for caller in 1..=3 {
+        let mut sim = elected(3);
+        let id = sim.change(caller, ChangeRequest::demote(1));
+        sim.settle(); // no tick passes, so no election timeout either
+        assert_eq!(sim.leader(), Some(2), "no successor");
+        assert!(
+            matches!(sim.node(caller).changed[..], [(answered, Ok(()))] if answered == id),
+            "through {caller}"
+        );
+        assert_eq!(voters(&sim, 1), [2, 3]);
+    }
+}
+
+#[test]
+fn a_leader_whose_successor_does_not_take_over_stays_a_voter() {
+    let mut sim = elected(3);
+    sim.cut.push(2);
+    let id = sim.change(1, ChangeRequest::demote(1));
+    pass(&mut sim, 15);
+    assert_eq!(sim.node(1).refused, [(id, ProposeError::Busy(Busy::NoSuccessor))]);
+    assert_eq!(voters(&sim, 1), [1, 2, 3]);
+}
+
+#[test]
+fn a_member_that_is_elected_before_its_demotion_is_applied_steps_down() {
+    let mut sim = elected(3);
+    sim.cut.push(3);
+    sim.change(1, ChangeRequest::demote(2));
+    sim.deliver_and_write(); // only member 2 has the entry, so only it can follow member 1
+    sim.cut = vec![1];
+    for _ in 0..60 {
+        pass(&mut sim, 1);
+        let status = sim.core(2).status();
+        assert!(status.role != Role::Leader || status.voters.contains(&2), "a learner leads");
+    }
+    assert!(sim.node(2).roles.iter().any(|(_, role)| *role == Role::Leader));
+    assert_eq!(voters(&sim, 2), [1, 3]);
+
+    sim.cut.clear();
+    pass(&mut sim, 60);
+    assert!(matches!(sim.leader(), Some(1 | 3)));
+}
+
+#[test]
+fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
+    let capped = TestCluster::new(1, config());
+    let node = capped.handle(capped.ids()[0]);
+    match node.add_voter(member(9)).wait() {
+        Err(ChangeMembersError::Level(error)) => assert_eq!(error.held_back_by[0].id, node.id()),
+        other => panic!("proposed below its level: {other:?}"),
+    }
+    let order =
+        node.request_change(ChangeEntry::new(Change::Remove(9)).ordered_by_rescue(1)).wait();
+    assert!(matches!(order, Err(ChangeMembersError::RescueOrder)));
+
+    let mut rising = TestCluster::new(1, config().max_levels(Levels::ALL));
+    let founder = rising.ids()[0];
+    rising.handle(founder).add_voter(member(9)).wait().expect("added once the level has risen");
+    rising.join(&member(9));
+    assert_eq!(rising.handle(9).until_voter(9, PATIENCE).wait(), Ok(9));
+}
+
+#[test]
+fn a_profile_reaches_every_member_and_outlives_the_log() {
+    let mut cluster = TestCluster::new(2, config().max_levels(Levels::ALL));
+    let [first, second] = cluster.ids()[..] else { panic!("two members") };
+    cluster.elect(first);
+    let profile = Profile::new().with_priority(5).with_label("zone", "north").expect("small");
+    cluster.handle(second).publish_profile(profile.clone()).wait().expect("published");
+    wait_for("the preferred leader", || {
+        let _ = cluster.handle(first).transfer_to_preferred().wait(); // repeated until the leader has the profile
+        (cluster.handle(first).leader() == second).then_some(())
+    });
+    cluster.handle(first).snapshot_now(PATIENCE).wait().expect("taken");
+    cluster.crash(first);
+    cluster.restart(first);
+    assert_eq!(cluster.handle(first).cluster().profile(second), &profile);
+    let large = profile.with_label("rack", "x".repeat(Profile::MAX_LABEL_BYTES));
+    assert!(matches!(large, Err(ChangeError::LabelsTooLarge { .. })));
+}

@@ -1,0 +1,128 @@
+//! Waits as futures, work on request, and settings that change while a node runs (O42).
+
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use oarlock_raftnode::membership::Change;
+use oarlock_raftnode::{Busy, ConfigError, NodeEnd, ProposeError, WaitError};
+
+use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
+
+const SHORT: Duration = Duration::from_millis(50);
+
+/// An executor that polls only when it is woken.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    struct Wakes(Sender<()>);
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            let _ = self.0.send(()); // the future may be done
+        }
+    }
+    let (sender, wakes) = channel();
+    let (waker, mut future) = (Waker::from(Arc::new(Wakes(sender))), std::pin::pin!(future));
+    loop {
+        if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return value;
+        }
+        wakes.recv_timeout(PATIENCE).expect("a wake");
+    }
+}
+
+#[test]
+fn futures_resolve_at_their_goal_their_deadline_or_the_end() {
+    let cluster = TestCluster::new(1, config());
+    let node = cluster.handle(cluster.ids()[0]);
+    block_on(async {
+        assert_eq!(node.until_leader(PATIENCE).await, Ok(node.id()));
+        let next = node.request_status().await.expect("a status").last_index + 1;
+        let (never, soon, end) = (
+            node.until_applied(u64::MAX, Duration::MAX),
+            node.until_applied(next, PATIENCE),
+            node.until_end(),
+        );
+        node.propose("next").await.expect("applied");
+        assert!(soon.await.expect("applied") >= next);
+        assert_eq!(node.until_applied(u64::MAX, SHORT).await, Err(WaitError::TimedOut));
+        assert!(!end.is_ready());
+        assert!(matches!(node.request_shutdown(PATIENCE).await, Ok(NodeEnd::Stopped)));
+        assert!(end.await.is_ok() && node.until_end().await.is_ok());
+        assert_eq!(never.await, Err(WaitError::Stopped));
+        assert_eq!(node.request_status().await, Err(WaitError::Stopped));
+    });
+}
+
+#[test]
+fn waits_are_limited_and_a_dropped_one_frees_its_place() {
+    let cluster = TestCluster::new(1, config().max_waiting_proposals(1));
+    let node = cluster.handle(cluster.leader());
+    let endless = node.until_applied(u64::MAX, Duration::MAX);
+    wait_for("the inbox to be empty", || node.request_status().wait().ok());
+    assert_eq!(node.until_leader(PATIENCE).wait(), Err(WaitError::Busy(Busy::Requests)));
+    drop(endless);
+    wait_for("a free place", || node.until_leader(PATIENCE).wait().ok());
+}
+
+#[test]
+fn a_snapshot_and_a_compaction_are_made_on_request() {
+    let cluster = TestCluster::new(1, config());
+    let host = &cluster.nodes[&cluster.leader()];
+    let node = host.handle();
+    let [first, second] = ["a", "b"].map(|line| node.propose(line).wait().expect("applied").index);
+    host.snapshots.fail_next_commit();
+    assert_eq!(node.snapshot_now(PATIENCE).wait(), Err(WaitError::SnapshotFailed));
+    assert!(node.snapshot_now(PATIENCE).wait().expect("taken") >= second);
+    assert_eq!(node.status().first_index, 1);
+    assert_eq!(node.compact_log(first, PATIENCE).wait(), Ok(first));
+    assert_eq!((node.status().first_index, node.stats().snapshots_taken), (first + 1, 1));
+    assert!(matches!(
+        node.compact_log(u64::MAX, PATIENCE).wait(),
+        Err(WaitError::NotCommitted { .. })
+    ));
+}
+
+#[test]
+fn a_learner_that_was_awaited_can_be_promoted() {
+    let mut cluster = TestCluster::new(1, config());
+    let leader = cluster.handle(cluster.leader()).clone();
+    for line in 0..30 {
+        leader.propose(format!("{line}")).wait().expect("applied");
+    }
+    leader.change_members(Change::AddLearner(member(9))).wait().expect("added");
+    assert_eq!(leader.until_caught_up(9, SHORT).wait(), Err(WaitError::TimedOut));
+    let caught_up = leader.until_caught_up(9, PATIENCE);
+    cluster.join(&member(9));
+    caught_up.wait().expect("caught up");
+    assert!(matches!(
+        cluster.handle(9).until_caught_up(9, PATIENCE).wait(),
+        Err(WaitError::NotLeader { .. })
+    ));
+    leader.change_members(Change::Promote(9)).wait().expect("promoted");
+    leader.change_members(Change::Remove(9)).wait().expect("removed");
+    assert_eq!(leader.until_voter(9, PATIENCE).wait(), Err(WaitError::Removed { id: 9 }));
+}
+
+#[test]
+fn snapshot_settings_and_limits_change_while_timeouts_do_not() {
+    let cluster = TestCluster::new(1, config().max_request_bytes(100));
+    let node = cluster.handle(cluster.leader());
+    let [.., last] = ["a", "b", "c"].map(|line| node.propose(line).wait().expect("applied").index);
+    let shorter = node.reconfigure(node.config().election_ticks(5));
+    assert_eq!(
+        shorter,
+        Err(ConfigError::Fixed { setting: "election_ticks" }),
+        "a timeout has changed"
+    );
+    assert!(matches!(
+        node.reconfigure(node.config().max_request_bytes(101)),
+        Err(ConfigError::AboveStart { .. })
+    ));
+    assert_eq!(node.reconfigure(node.config().snapshot_count(0)), Err(ConfigError::SnapshotCount));
+    node.reconfigure(
+        node.config().snapshot_count(2).snapshot_catchup_entries(0).max_request_bytes(3),
+    )
+    .expect("allowed");
+    wait_for("compaction", || (node.status().first_index > last).then_some(()));
+    assert_eq!(node.propose("four").wait(), Err(ProposeError::TooLarge { bytes: 4, max: 3 }));
+}
