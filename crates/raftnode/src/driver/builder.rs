@@ -14,7 +14,6 @@ use oarlock_transport::{Handler, Transport};
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 
-use super::answers::{Answerer, Question};
 use super::handle::{NodeHandle, Running};
 use super::handoff::ApplyQueue;
 use super::node::{Node, Threads};
@@ -22,6 +21,7 @@ use super::peers::{PeerHandler, Queries};
 use super::publish::Attributes;
 use super::reader::Reader;
 use super::shared::Shared;
+use super::shared::answers::{Answerer, Question};
 use super::step::Step;
 use super::timing::Timing;
 use super::waiters::Waiters;
@@ -324,7 +324,7 @@ impl Start {
     }
 
     fn open(&self, id: SnapshotId) -> Result<(SnapshotHead, Box<dyn Read + Send>), StartError> {
-        snapshots::open_at_start(&*self.shared.snapshots, id)
+        Ok(snapshots::open(&*self.shared.snapshots, id)?)
     }
 
     /// Starts the node thread. The caller starts the apply loop.

@@ -1,43 +1,23 @@
-//! Begins comparisons of the members' states, and answers with this member's fingerprint (O30).
+//! Answers a comparison of the members' states with this member's fingerprint (O30).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::events::Data;
-use super::node::Node;
 use super::shared::Shared;
+use crate::Fingerprint;
 use crate::hex::Hex;
 use crate::proposal::{ComparisonStep, Payload, Proposal};
 use crate::waiter::after;
 use crate::wire::{Forward, ForwardKind};
-use crate::{Fingerprint, Role, comparison};
 
 /// How often a fingerprint is proposed until it is in the log. After that, the next comparison has to do.
 const TRIES: u32 = 5;
 
-impl Node {
-    /// Begins a comparison when one is due, on a leader of several members that know such entries.
-    pub(super) fn begin_comparison(&mut self, now: Instant) {
-        let interval = self.shared.config.comparison_interval;
-        if interval.is_zero() || now < self.next_comparison {
-            return;
-        }
-        self.next_comparison = after(interval); // also on followers, so that a change of leaders delays nothing
-        let is_alone = self.core.cluster().members().count() < 2;
-        if self.core.vitals().role != Role::Leader
-            || is_alone
-            || self.core.rises().applied().library < comparison::LEVEL
-        {
-            return;
-        }
-        self.core.handle_propose([step(&self.shared, ComparisonStep::Begin)]);
-    }
-}
-
 /// A proposal of a step.
-fn step(shared: &Shared, step: ComparisonStep) -> Forward {
+pub(super) fn step(shared: &Shared, step: ComparisonStep) -> Forward {
     let id = shared.next_id();
     let data = Payload::Comparison { id, step }.encode();
     Forward { id, kind: ForwardKind::Normal, data, term: 0 }

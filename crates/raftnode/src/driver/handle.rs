@@ -26,7 +26,9 @@ use crate::{
 };
 
 mod leader;
+mod levels;
 mod maintenance;
+mod many;
 mod members;
 mod waits;
 

@@ -14,8 +14,15 @@
 //! | `oarlock-watch`, while a node starts with a restore, or the node thread writes | nothing | the end of that, for an election timeout |
 //!
 //! The node thread never waits for another of these threads, so no two can wait for each other. It does not wait for a
-//! disk either, with two exceptions: a sole member has no writer thread, so the node thread writes; and committed
-//! entries that are no longer in the tail cache, because apply is far behind, it reads itself.
+//! disk either, except that a sole member has no writer thread, so its node thread writes.
+//!
+//! The modules form layers, and each imports only from earlier ones:
+//!
+//! 1. values without threads, such as `events`, `inbox`, `waiters` and `watch`;
+//! 2. `shared`: the state that all threads use;
+//! 3. `snapshots`, `peers`, `outbox`, `writer`, `reader`, `handoff`, `compare`, `apply` and `welcome`;
+//! 4. `node`, the node thread, and `handle`, the callers' side;
+//! 5. `builder`, which starts all of them.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -23,9 +30,7 @@ use std::sync::Arc;
 use crate::NodeError;
 
 pub(crate) mod admission;
-mod answers;
 mod apply;
-mod clock;
 mod compare;
 mod conditions;
 mod events;
@@ -33,8 +38,6 @@ mod gather;
 mod handoff;
 mod heartbeats;
 mod inbox;
-mod levels;
-mod links;
 mod log_sizes;
 mod many;
 pub(crate) mod memory;
@@ -43,7 +46,6 @@ mod outbox;
 mod padded;
 mod peers;
 pub(crate) mod publish;
-mod questions;
 mod reader;
 mod readiness;
 mod requests;
@@ -52,7 +54,6 @@ mod shared;
 mod snapshots;
 mod spin;
 mod step;
-mod stop;
 pub(crate) mod ticker;
 mod timing;
 mod waiters;
@@ -63,9 +64,9 @@ mod writer;
 mod builder;
 pub use builder::NodeBuilder;
 
-pub use answers::{Question, Reply};
 pub use handoff::{Apply, ApplyQueue};
 pub use many::Results;
+pub use shared::answers::{Question, Reply};
 pub use step::{Command, Step};
 
 mod handle;

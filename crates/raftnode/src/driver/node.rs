@@ -12,21 +12,20 @@ use oarlock_membership::Member;
 use oarlock_transport::Transport;
 use raft::eraftpb::Entry;
 
-use super::clock::EARLY_ELECTION;
 use super::conditions::Conditions;
 use super::inbox::Bursts;
 use super::log_sizes::LogSizes;
 use super::outbox::Outbox;
-use super::publish::Publisher;
 use super::reader::Reader;
 use super::requests::{Reads, Transfers};
 use super::search::Search;
 use super::shared::Shared;
+use super::shared::watch::Watcher;
 use super::snapshots::Wanted;
 use super::spin::Spin;
 use super::ticker::Ticker;
 use super::waiters::WaiterTable;
-use super::watch::{ApplyWatch, Watcher};
+use super::watch::ApplyWatch;
 use super::writer::{Job, WriterHandle};
 use super::{handoff, panicked};
 use crate::core::{Core, Effects, Held};
@@ -37,12 +36,20 @@ use crate::waiter::after;
 use crate::wire::Forward;
 use crate::{Busy, Config, NodeEnd, NodeError, ProposeError, Role, Status, Vitals};
 
+mod clock;
 mod compaction;
+mod compare;
 mod control;
 mod data;
 mod events;
 mod goals;
 mod levels;
+mod publish;
+mod search;
+mod stop;
+mod watch;
+use clock::EARLY_ELECTION;
+use publish::Publisher;
 
 /// The approximate memory of a persist stage beside its entries, and of each message that waits for it, in bytes.
 const STAGE_BYTES: u64 = 256;
@@ -64,61 +71,61 @@ pub(super) struct Threads {
 }
 
 pub(super) struct Node {
-    pub(super) core: Core,
-    pub(super) shared: Arc<Shared>,
-    pub(super) waiters: Arc<dyn WaiterTable>,
-    pub(super) out: Outbox,
-    pub(super) held: Held,
-    pub(super) threads: Threads,
-    pub(super) reads: Reads,
-    pub(super) transfers: Transfers,
-    pub(super) conditions: Conditions,
+    core: Core,
+    shared: Arc<Shared>,
+    waiters: Arc<dyn WaiterTable>,
+    out: Outbox,
+    held: Held,
+    threads: Threads,
+    reads: Reads,
+    transfers: Transfers,
+    conditions: Conditions,
     /// This thread's copy of the settings that may change.
     settings: Config,
     compaction: compaction::Compaction,
     /// Requests about members that wait for their level, with their deadlines.
-    pub(super) awaiting_level: Vec<(Forward, Instant)>,
+    awaiting_level: Vec<(Forward, Instant)>,
     /// The term in which this node leads and the leader, as subscribers were told last.
     leadership: (Option<u64>, u64),
 
     /// Writes in flight: number, when it was submitted, bytes.
-    pub(super) writes: VecDeque<(u64, Instant, u64)>,
-    pub(super) unsynced: u64,
+    writes: VecDeque<(u64, Instant, u64)>,
+    unsynced: u64,
     /// When the read of entries to apply was submitted, if one is in flight.
-    pub(super) reading: Option<Instant>,
+    reading: Option<Instant>,
     /// Always empty between two batches from the inbox; kept for its capacity.
     proposals: Framer,
     /// The size of the entries that were given to the apply loop and are not applied yet.
-    pub(super) unapplied: u64,
+    unapplied: u64,
     /// Whether the apply loop has a snapshot that is not restored yet.
-    pub(super) restoring: bool,
+    restoring: bool,
 
     started: Instant,
-    pub(super) ticker: Ticker,
-    pub(super) apply_watch: ApplyWatch,
-    pub(super) early_election: Option<Instant>,
+    ticker: Ticker,
+    apply_watch: ApplyWatch,
+    early_election: Option<Instant>,
     /// Followers that need a newer snapshot than the present ones.
-    pub(super) wanted: Wanted,
+    wanted: Wanted,
     log_sizes: LogSizes,
     far_behind: bool,
-    pub(super) publisher: Publisher,
+    publisher: Publisher,
     /// When this node, if it leads then, begins the next comparison of states.
-    pub(super) next_comparison: Instant,
+    next_comparison: Instant,
     /// When to look after the questions that wait.
-    pub(super) next_questions: Instant,
+    next_questions: Instant,
     /// Set while the node stops with a transfer of leadership: stop when that is done, or at this time.
-    pub(super) leaving: Option<Instant>,
+    leaving: Option<Instant>,
     /// Set when this member was removed: end when everything is sent, or at this time.
-    pub(super) removed_until: Option<Instant>,
-    pub(super) refused_logged: Option<Instant>,
-    pub(super) ending: Option<NodeEnd>,
+    removed_until: Option<Instant>,
+    refused_logged: Option<Instant>,
+    ending: Option<NodeEnd>,
     /// The values that were published last.
     shown: Option<(Vitals, u64)>,
-    pub(super) search: Search,
+    search: Search,
     /// The published entries that raise the levels.
     rises: Rises,
     /// The core's counts when they were last added to the counters.
-    pub(super) counted: (u64, u64, u64),
+    counted: (u64, u64, u64),
 }
 
 impl Node {

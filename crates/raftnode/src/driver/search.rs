@@ -4,24 +4,14 @@
 //! its leader. If the leader was added while this member lagged behind, neither can reach the other. The other members know
 //! both.
 
-use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use oarlock_membership::{Cluster, Member};
-use oarlock_transport::{QUERY_MEMBERS, Transport};
-
-use super::events::Control;
-use super::node::Node;
-use crate::bootstrap::ask_all;
 
 /// Election timeouts without a leader after which the member asks the others: by then an ordinary election has ended.
 const PATIENCE: u32 = 2;
 /// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How long one member may take to answer.
-const ANSWER: Duration = Duration::from_secs(1);
 
 /// When to ask the other members for peers that this one does not know.
 #[derive(Debug, Default)]
@@ -61,43 +51,6 @@ pub(crate) fn newcomers(
         }
     }
     found
-}
-
-impl Node {
-    /// Asks the other members for peers, on a new thread, while no leader is known.
-    pub(super) fn search_leader(&mut self, now: Instant) {
-        let timeout = self.shared.config.election_timeout();
-        let has_leader = self.core.vitals().leader != 0;
-        if timeout.is_zero() || !self.search.is_due(has_leader, timeout, now) {
-            return;
-        }
-        let others = self.core.cluster().members().filter(|member| member.id != self.shared.id);
-        let others: Vec<_> = others.map(|member| (member.id, member.peer_urls.clone())).collect();
-        if others.is_empty() || !self.core.is_driven() {
-            return;
-        }
-        let shared = Arc::clone(&self.shared);
-        let ask = move || {
-            let Some(transport) = shared.transport.get() else { return };
-            let answers = ask_all(&others, |(id, urls)| {
-                transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), ANSWER)
-            });
-            shared.inbox.control(Control::Answers(answers.into_iter().flatten().collect()));
-        };
-        // Without a thread there is no answer, and the next round comes.
-        let _ = thread::Builder::new().name("oarlock-search".into()).spawn(ask);
-    }
-
-    /// Dials the peers that only other members knew.
-    pub(super) fn meet(&mut self, answers: &[Cluster]) {
-        let (own, gone) = (self.shared.id, self.core.gone());
-        let is_known = |id| id == own || self.out.known.contains(id) || gone.contains(&id);
-        let found = newcomers(self.core.cluster().id(), answers, is_known);
-        if !found.is_empty() {
-            let transport = Arc::clone(self.out.transport());
-            self.out.known.add(own, &*transport, found.into_iter());
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! The state that the handle, the threads and the transport's callbacks share.
+//!
+//! Every thread's module depends on this one. This module must not know the threads, the handle or the builder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -9,13 +11,9 @@ use oarlock_membership::{Cluster, Profile, ProposalId};
 use oarlock_transport::Transport;
 use parking_lot::{Condvar, Mutex};
 
-use super::answers::Answers;
 use super::inbox::Inbox;
-use super::links::Links;
 use super::padded::Padded;
 use super::publish::{Attributes, Wanted};
-use super::questions::Questions;
-use super::snapshots::Received;
 use super::watch::InlineWrite;
 use crate::bootstrap::Recovered;
 use crate::hex::Hex;
@@ -23,7 +21,18 @@ use crate::levels::Gate;
 use crate::observer::Counters;
 use crate::subscription::Subscribers;
 use crate::waiter::{Pending, Resolver, after, pending};
-use crate::{Comparison, Config, NodeEnd, Observer, SnapshotStore, Status, Vitals, WaitError};
+use crate::{
+    Comparison, Config, NodeEnd, Observer, SnapshotId, SnapshotStore, Status, Vitals, WaitError,
+};
+
+pub(super) mod answers;
+mod levels;
+mod links;
+pub(super) mod questions;
+pub(super) mod watch;
+use answers::Answers;
+use links::Links;
+use questions::Questions;
 
 pub(crate) struct Shared {
     pub(crate) id: u64,
@@ -63,8 +72,8 @@ pub(crate) struct Shared {
     pub(crate) gate: Mutex<Gate>,
     /// Whether a thread computes a fingerprint of the state.
     pub(crate) takes_fingerprint: AtomicBool,
-    /// A snapshot of a leader that was received and that raft has not accepted yet.
-    pub(super) received: Received,
+    /// A snapshot of a leader that was received and that raft has not accepted yet: its id and its length.
+    pub(super) received: Mutex<Option<(SnapshotId, u64)>>,
     /// The attributes that this member publishes.
     pub(crate) attributes: Wanted,
     /// The profile that this member publishes; `None` leaves the published one as it is.
@@ -145,7 +154,7 @@ impl Shared {
             links: Links::default(),
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
-            received: Received::default(),
+            received: Mutex::default(),
             attributes: Wanted::new(attributes),
             profile: Mutex::default(),
             questions: Questions::default(),
@@ -183,7 +192,7 @@ impl Shared {
     }
 
     /// Whether this node's snapshots are heads without content, at the levels of `cluster` (O36).
-    pub(crate) const fn has_bare_heads(&self, cluster: &Cluster) -> bool {
+    pub(crate) fn has_bare_heads(&self, cluster: &Cluster) -> bool {
         self.keeps_own_data && cluster.levels().library >= crate::levels::BARE_HEADS
     }
 

@@ -16,7 +16,7 @@ mod receive;
 mod send;
 mod wanted;
 mod write;
-pub(super) use receive::{Received, receive};
+pub(super) use receive::receive;
 pub(super) use send::Sending;
 pub(super) use wanted::Wanted;
 pub(super) use write::write;
@@ -33,38 +33,57 @@ fn pause(failures: u32) -> Duration {
     PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(LONGEST_PAUSE)
 }
 
+/// Why a stored snapshot cannot be opened. The released errors of a node have room only for the text of a head's
+/// error, so the conversions keep all its causes in that text.
+#[derive(Debug)]
+pub(super) enum OpenError {
+    Store(SnapshotError),
+    Head { id: SnapshotId, source: SnapshotHeadError },
+}
+
+impl From<OpenError> for NodeError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Store(error) => Self::Snapshot(error),
+            OpenError::Head { id, source } => {
+                Self::BadSnapshot { index: id.index, reason: Chain(&source).to_string() }
+            }
+        }
+    }
+}
+
+impl From<OpenError> for StartError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Store(error) => Self::Snapshot(error),
+            OpenError::Head { id, source } => {
+                Self::SnapshotHead(format!("snapshot {id}: {}", Chain(&source)))
+            }
+        }
+    }
+}
+
 /// Opens a stored snapshot. Returns its verified head, and the rest as a reader for the state machine.
 pub(super) fn open(
     store: &dyn SnapshotStore,
     id: SnapshotId,
-) -> Result<(SnapshotHead, Box<dyn Read + Send>), NodeError> {
-    let index = id.index;
-    let mut source = store.open(id)?;
-    let bad =
-        |error: SnapshotHeadError| NodeError::BadSnapshot { index, reason: error.to_string() };
-    let head = SnapshotHead::read_from(&mut source.content).map_err(bad)?;
+) -> Result<(SnapshotHead, Box<dyn Read + Send>), OpenError> {
+    let mut content = store.open(id).map_err(OpenError::Store)?.content;
+    let bad = |source| OpenError::Head { id, source };
+    let head = SnapshotHead::read_from(&mut content).map_err(bad)?;
     if head.id() != id {
-        let reason = format!("it says that it is {}", head.id());
-        return Err(NodeError::BadSnapshot { index, reason });
+        return Err(bad(SnapshotHeadError::Inconsistent(format!(
+            "it says that it is {}",
+            head.id()
+        ))));
     }
-    Ok((head, source.content))
+    Ok((head, content))
 }
 
-/// As [`open`], while a node starts.
-pub(super) fn open_at_start(
-    store: &dyn SnapshotStore,
-    id: SnapshotId,
-) -> Result<(SnapshotHead, Box<dyn Read + Send>), StartError> {
-    open(store, id).map_err(|error| match error {
-        NodeError::Snapshot(error) => StartError::Snapshot(error),
-        other => StartError::SnapshotHead(other.to_string()),
-    })
-}
-
-/// The head of a stored snapshot with or without content, while a node starts.
-fn head_at_start(store: &dyn SnapshotStore, id: SnapshotId) -> Result<SnapshotHead, StartError> {
-    let read = SnapshotHead::read_any(&mut store.open(id)?.content);
-    read.map(|(head, _)| head).map_err(|error| StartError::SnapshotHead(Chain(&error).to_string()))
+/// The head of a stored snapshot with or without content.
+fn read_head(store: &dyn SnapshotStore, id: SnapshotId) -> Result<SnapshotHead, OpenError> {
+    let read = SnapshotHead::read_any(&mut store.open(id).map_err(OpenError::Store)?.content);
+    read.map(|(head, _)| head).map_err(|source| OpenError::Head { id, source })
 }
 
 /// Refuses another store of snapshots than the one that the member was booted with. The node could not send the
@@ -75,16 +94,16 @@ fn head_at_start(store: &dyn SnapshotStore, id: SnapshotId) -> Result<SnapshotHe
 pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<(), StartError> {
     if let Some(expected) = &recovered.head {
         let needed = expected.id();
-        return match head_at_start(store, needed) {
+        return match read_head(store, needed) {
             Ok(head) if head == *expected => Ok(()),
-            Ok(_) | Err(StartError::Snapshot(SnapshotError::NotFound(_))) => {
+            Ok(_) | Err(OpenError::Store(SnapshotError::NotFound(_))) => {
                 Err(StartError::OtherSnapshots { needed })
             }
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         };
     }
     let Some(found) = store.newest(&|_| true)? else { return Ok(()) };
-    let Ok(SnapshotHead { cluster, .. }) = head_at_start(store, found) else { return Ok(()) };
+    let Ok(SnapshotHead { cluster, .. }) = read_head(store, found) else { return Ok(()) };
     // A rescue leaves snapshots with the former cluster id.
     if cluster.id() != recovered.cluster.id() && cluster.epoch() >= recovered.rescue_epoch {
         return Err(StartError::ForeignSnapshots { found, cluster: cluster.id() });

@@ -5,22 +5,10 @@
 //! block the state machine. It sleeps while nothing is written, and otherwise wakes once in an election timeout. While
 //! a node starts, another such thread watches the restore of its snapshot.
 
-use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-
-use super::events::Control;
-use super::node::Node;
-use super::panicked;
-use super::shared::Shared;
-use crate::Stalled;
-use crate::hex::Hex;
 
 /// A write in progress on the node thread.
 #[derive(Debug, Default)]
@@ -70,7 +58,7 @@ impl InlineWrite {
 
     /// Waits until a write has taken longer than `timeout` and was not reported. Returns `false` when there will be no
     /// more writes.
-    fn wait_for_stall(&self, timeout: Duration) -> bool {
+    pub(super) fn wait_for_stall(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         while !state.over {
             match state.since {
@@ -92,15 +80,6 @@ impl InlineWrite {
     }
 }
 
-/// Ends the watching thread when it is dropped.
-pub(super) struct Watcher(Arc<Shared>);
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        self.0.inline_write.is_over();
-    }
-}
-
 /// The node thread's last observation of the apply loop.
 #[derive(Debug)]
 pub(super) struct ApplyWatch {
@@ -115,69 +94,18 @@ impl ApplyWatch {
     }
 
     /// Whether the loop has made no step for `timeout` although it has work, and this was not reported.
-    fn stalls(&mut self, now: Instant, busy: bool, steps: u64, timeout: Duration) -> bool {
+    pub(super) fn stalls(
+        &mut self,
+        now: Instant,
+        busy: bool,
+        steps: u64,
+        timeout: Duration,
+    ) -> bool {
         if !busy || steps != self.steps {
             *self = Self { steps, ..Self::new(now) };
         }
         let late = now.saturating_duration_since(self.since) > timeout;
         late && !std::mem::replace(&mut self.stalled, true)
-    }
-}
-
-impl Shared {
-    /// Starts a thread that watches the node thread's writes, unless time passes only by ticks.
-    pub(super) fn watch_inline_writes(self: &Arc<Self>) -> io::Result<Watcher> {
-        let (shared, timeout) = (Arc::clone(self), self.config.election_timeout());
-        if !timeout.is_zero() {
-            thread::Builder::new().name("oarlock-watch".into()).spawn(move || {
-                while shared.inline_write.wait_for_stall(timeout) {
-                    let told = catch_unwind(AssertUnwindSafe(|| {
-                        shared.report_stall(Stalled::Disk, timeout);
-                    }));
-                    if let Err(panic) = told {
-                        let error = panicked("oarlock-watch", &*panic); // the observer's
-                        shared.inbox.control(Control::Failed(error));
-                    }
-                }
-            })?;
-        }
-        Ok(Watcher(Arc::clone(self)))
-    }
-
-    /// Runs the restore with which a node starts, and watches it.
-    pub(super) fn watch_first_restore<T>(&self, restore: impl FnOnce() -> T) -> io::Result<T> {
-        let timeout = self.config.election_timeout();
-        if timeout.is_zero() {
-            return Ok(restore());
-        }
-        thread::scope(|scope| {
-            let (done, restored) = channel::<()>();
-            let watch = move || {
-                if restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-                    self.report_stall(Stalled::Apply, timeout);
-                }
-            };
-            let watch =
-                thread::Builder::new().name("oarlock-watch".into()).spawn_scoped(scope, watch)?;
-            let restored = restore();
-            drop(done);
-            let _ = watch.join(); // a panic would be the observer's, whom nothing obliges to be told
-            Ok(restored)
-        })
-    }
-
-    fn report_stall(&self, what: Stalled, timeout: Duration) {
-        match what {
-            Stalled::Disk => self.counters.disk_stalls.add(1),
-            Stalled::Apply => self.counters.apply_stalls.add(1),
-        }
-        let (id, me) = (Hex(self.id), self.me());
-        let who = match what {
-            Stalled::Disk => "the disk",
-            Stalled::Apply => "the state machine",
-        };
-        log::warn!(id:%, what:?, timeout:?; "{who} of member {me} has made no progress for {timeout:?}, an election timeout");
-        self.observer.stalled(what);
     }
 }
 
@@ -187,34 +115,11 @@ pub(crate) fn has_stalled(waits: [Option<Duration>; 2], election_timeout: Durati
     waits.into_iter().flatten().any(|wait| wait > election_timeout)
 }
 
-impl Node {
-    /// If a write is older than an election timeout, the leader steps down (O12), and so it does for a read without
-    /// which no more entries can be applied. A stalled state machine is only reported. Most likely it is stalled on
-    /// every member, because all apply the same entries.
-    pub(super) fn watch_others(&mut self, now: Instant) {
-        let timeout = self.shared.config.election_timeout();
-        if timeout.is_zero() {
-            return; // time does not pass by itself
-        }
-        let waits = [self.writes.front().map(|(_, at, _)| *at), self.reading];
-        let stalled =
-            has_stalled(waits.map(|since| Some(now.saturating_duration_since(since?))), timeout);
-        if stalled != self.core.is_disk_stalled() {
-            if stalled {
-                self.shared.report_stall(Stalled::Disk, timeout);
-            }
-            self.core.handle_disk_stall(stalled);
-        }
-        let steps = self.shared.apply_steps.load(Ordering::Relaxed);
-        let busy = self.unapplied > 0 || self.restoring || self.shared.is_to_be_restored();
-        if self.apply_watch.stalls(now, busy, steps, timeout) {
-            self.shared.report_stall(Stalled::Apply, timeout);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::{RecvTimeoutError, channel};
+    use std::thread;
+
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_millis(100);

@@ -62,7 +62,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         self.shared.has_bare_heads(&self.members.cluster)
     }
 
-    const fn is_log_long(&self) -> bool {
+    fn is_log_long(&self) -> bool {
         self.applied.0 - self.snapshot_index >= self.settings.snapshot_count
             || self.bytes_since_snapshot >= self.settings.snapshot_bytes
     }

@@ -119,7 +119,7 @@ impl Node {
         }
     }
 
-    pub(in crate::driver) fn holds_vote_promise(&self) -> bool {
+    pub(super) fn holds_vote_promise(&self) -> bool {
         self.core.is_bound()
     }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Node;
+use super::clock::LINGER;
 use crate::core::{Event, RoleChange};
-use crate::driver::clock::LINGER;
 use crate::driver::handoff;
 use crate::driver::shared::Published;
 use crate::driver::writer::Job;

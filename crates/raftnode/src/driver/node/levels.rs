@@ -9,13 +9,13 @@ use crate::levels::MEMBER_REQUESTS;
 use crate::{ChangeMembersError, LevelError, Levels};
 
 impl Node {
-    pub(in crate::driver) fn has_request_level(&self) -> bool {
+    pub(super) fn has_request_level(&self) -> bool {
         self.core.cluster().levels().library >= MEMBER_REQUESTS
     }
 
     /// Proposes the requests that wait for their level, once it is in force (L10). Refuses them at their deadline, or
     /// at once if a member says that it does not read the level.
-    pub(in crate::driver) fn propose_at_level(&mut self, now: Instant) {
+    pub(super) fn propose_at_level(&mut self, now: Instant) {
         if self.awaiting_level.is_empty() {
             return;
         }
@@ -37,7 +37,7 @@ impl Node {
     }
 
     /// Proposes the next levels, on a leader whose members are all connected and can read them (L1).
-    pub(in crate::driver) fn raise_levels(&mut self) {
+    pub(super) fn raise_levels(&mut self) {
         if !self.core.could_rise() {
             return;
         }

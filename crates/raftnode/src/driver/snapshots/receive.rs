@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use oarlock_transport::Refusal;
-use parking_lot::Mutex;
 use raft::eraftpb::Message;
 
+use crate::chain::Chain;
 use crate::core::StepError;
 use crate::driver::events::Control;
 use crate::driver::shared::Shared;
@@ -17,7 +17,7 @@ use crate::failpoint::fail_point;
 use crate::failpoint::injected;
 use crate::hex::Hex;
 use crate::wire::Refused;
-use crate::{SnapshotError, SnapshotHead, SnapshotId, SnapshotStore};
+use crate::{SnapshotError, SnapshotHead, SnapshotHeadError, SnapshotId, SnapshotStore};
 
 /// How long a received snapshot waits until older entries are applied. By default, its sender waits as long for an
 /// answer (`TcpOptions::snapshot_timeout`).
@@ -25,9 +25,6 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The pause between two offers of a waiting snapshot to raft. It also limits how long a stopping node waits.
 const STEP: Duration = Duration::from_millis(50);
-
-/// The snapshot that was received and that raft could not accept yet: its id and its length.
-pub(in crate::driver) type Received = Mutex<Option<(SnapshotId, u64)>>;
 
 /// Stores a snapshot that `from` sends, and offers it to raft. After it is stored, blocks until raft has accepted it,
 /// for at most [`PATIENCE`]. A snapshot that is stored already, because raft did not accept it in time at the last
@@ -39,7 +36,7 @@ pub(in crate::driver) fn receive(
     len: u64,
     content: &mut dyn Read,
 ) -> Result<(), Refusal> {
-    let id = place(&message);
+    let id = snapshot_id(&message);
     let (index, sender) = (id.index, shared.called(from));
     let (commit, gone) =
         shared.read(|published| (published.vitals.commit, published.gone.contains(&from)));
@@ -55,7 +52,8 @@ pub(in crate::driver) fn receive(
             id:% = Hex(shared.id), from:% = Hex(from), index, bytes = len;
             "receiving a snapshot of entry {index}, {len} bytes, from member {sender}"
         );
-        store(&*shared.snapshots, &message, len, content).map_err(Refusal::rejected)?;
+        store(&*shared.snapshots, &message, len, content)
+            .map_err(|error| Refusal::rejected(Chain(&error).to_string()))?;
         *shared.received.lock() = Some((id, len));
     }
     let deadline = Instant::now() + PATIENCE;
@@ -99,9 +97,26 @@ fn wait_applied(shared: &Shared, deadline: Instant) -> bool {
     false
 }
 
-fn place(message: &Message) -> SnapshotId {
+fn snapshot_id(message: &Message) -> SnapshotId {
     let metadata = message.get_snapshot().get_metadata();
     SnapshotId { index: metadata.index, term: metadata.term }
+}
+
+/// Why a snapshot that a peer sends was not stored.
+#[derive(Debug, thiserror::Error)]
+enum NotStored {
+    #[error(transparent)]
+    Head(#[from] SnapshotHeadError),
+    #[error(transparent)]
+    Store(#[from] SnapshotError),
+    #[error(transparent)]
+    Copy(#[from] io::Error),
+    #[error("snapshot {id} comes with the head of {found}")]
+    OtherAnnouncement { id: SnapshotId, found: SnapshotId },
+    #[error("the content of snapshot {id} says that it is {found}")]
+    OtherContent { id: SnapshotId, found: SnapshotId },
+    #[error("{copied} of {len} bytes arrived")]
+    Incomplete { copied: u64, len: u64 },
 }
 
 /// Stores a snapshot that a peer sends, completely and durably (O25). The transport verifies each chunk. The head must
@@ -111,27 +126,26 @@ fn store(
     message: &Message,
     len: u64,
     content: &mut dyn Read,
-) -> Result<(), String> {
-    let id = place(message);
+) -> Result<(), NotStored> {
+    let id = snapshot_id(message);
     let data = message.get_snapshot().data.clone();
-    let (announced, announced_len) =
-        SnapshotHead::parse_announcement(data).map_err(|error| error.to_string())?;
+    let (announced, announced_len) = SnapshotHead::parse_announcement(data)?;
     if announced.id() != id || announced_len != len {
-        return Err(format!("snapshot {id} comes with the head of {}", announced.id()));
+        return Err(NotStored::OtherAnnouncement { id, found: announced.id() });
     }
-    let text = |error: SnapshotError| error.to_string();
-    let mut sink = store.create(id).map_err(text)?;
-    let copied = io::copy(content, &mut sink).map_err(|error| error.to_string())?;
+
+    let mut sink = store.create(id)?;
+    let copied = io::copy(content, &mut sink)?;
     if copied != len {
-        return Err(format!("{copied} of {len} bytes arrived"));
+        return Err(NotStored::Incomplete { copied, len });
     }
-    fail_point!("raftBeforeReceiveSnap", message.to, Err(injected().to_string()));
-    sink.commit().map_err(text)?;
-    fail_point!("raftAfterReceiveSnap", message.to, Err(injected().to_string()));
-    let mut source = store.open(id).map_err(text)?;
-    let head = SnapshotHead::read_from(&mut source.content).map_err(|error| error.to_string())?;
+    fail_point!("raftBeforeReceiveSnap", message.to, Err(injected().into()));
+    sink.commit()?;
+    fail_point!("raftAfterReceiveSnap", message.to, Err(injected().into()));
+    let mut source = store.open(id)?;
+    let head = SnapshotHead::read_from(&mut source.content)?;
     if head.id() != id {
-        return Err(format!("the content of snapshot {id} says that it is {}", head.id()));
+        return Err(NotStored::OtherContent { id, found: head.id() });
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use oarlock_transport::{PeerInfo, Refusal, Transport};
 use parking_lot::Mutex;
 
-use super::shared::Shared;
+use super::Shared;
 use crate::hex::Hex;
 use crate::wire::Abilities;
 use crate::{LinkStatus, RefusalStatus};
@@ -23,7 +23,7 @@ struct Link {
     refused: Option<Refused>,
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
-    /// Which start of the peer was admitted last: [`Memory::life`](super::memory::Memory).
+    /// Which start of the peer was admitted last: [`Memory::life`](crate::driver::memory::Memory).
     life: u64,
     /// Whether the peer reads questions, as the hello of its incarnation (first) says.
     questions: Option<(u64, bool)>,
@@ -45,7 +45,7 @@ impl Links {
     }
 
     /// Takes note of what a peer has said in a handshake. These run in parallel, so one of an earlier incarnation may come last.
-    pub(super) fn heard(&self, peer: &PeerInfo, abilities: Abilities) {
+    pub(in crate::driver) fn heard(&self, peer: &PeerInfo, abilities: Abilities) {
         self.with(peer.id, |link| {
             if link.questions.is_none_or(|(incarnation, _)| incarnation <= peer.incarnation) {
                 link.questions = Some((peer.incarnation, abilities.questions));
@@ -54,17 +54,17 @@ impl Links {
     }
 
     /// Whether a peer reads questions; `None` if it was never connected.
-    pub(super) fn reads_questions(&self, peer: u64) -> Option<bool> {
+    pub(in crate::driver) fn reads_questions(&self, peer: u64) -> Option<bool> {
         self.0.lock().get(&peer)?.questions.map(|(_, reads)| reads)
     }
 
     /// Forgets all peers for which `known` returns false.
-    pub(super) fn keep(&self, known: impl Fn(u64) -> bool) {
+    pub(in crate::driver) fn keep(&self, known: impl Fn(u64) -> bool) {
         self.0.lock().retain(|peer, _| known(*peer));
     }
 
     /// The status of the connections to these peers.
-    pub(super) fn status(
+    pub(in crate::driver) fn status(
         &self,
         known: impl Iterator<Item = u64>,
         transport: &dyn Transport,
@@ -100,7 +100,7 @@ impl Links {
 
 impl Shared {
     /// A peer refused this node, or this node the peer.
-    pub(super) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
+    pub(in crate::driver) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
         let active = self.transport.get().and_then(|transport| transport.active_since(peer));
         self.links.with(peer, |link| {
             let last = Instant::now();
@@ -116,13 +116,13 @@ impl Shared {
     }
 
     /// Whether this start of the peer was admitted before, and so may have acknowledged entries since.
-    pub(super) fn is_admitted(&self, peer: u64, life: u64) -> bool {
+    pub(in crate::driver) fn is_admitted(&self, peer: u64, life: u64) -> bool {
         life != 0 && self.links.with(peer, |link| link.life == life) == Some(true)
     }
 
     /// A peer was admitted. Warns if it cannot read the largest messages of this node: each side uses its own
     /// configuration, and a member never gets past an entry that is too long for it.
-    pub(super) fn link_admitted(&self, peer: u64, max_frame: usize, life: u64) {
+    pub(in crate::driver) fn link_admitted(&self, peer: u64, max_frame: usize, life: u64) {
         let max_frame = max_frame as u64;
         let news = self.links.with(peer, |link| {
             link.life = life;

@@ -1,13 +1,11 @@
 //! The levels for callers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oarlock_membership::Levels;
 
-use super::handle::NodeHandle;
-use super::shared::Shared;
-use crate::{HeldBack, LevelError, LevelStatus};
+use super::NodeHandle;
+use crate::{LevelError, LevelStatus};
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// The levels in force on this node. Proposals may use them. They never fall.
@@ -45,34 +43,5 @@ impl<R: Send + 'static> NodeHandle<R> {
             }
         }
         Err(LevelError { needed, now: self.levels(), held_back_by })
-    }
-}
-
-impl Shared {
-    /// The levels, and the members that keep them from rising.
-    pub(super) fn level_status(&self) -> LevelStatus {
-        let (now, in_log, reads) = {
-            let gate = self.gate.lock();
-            (gate.rises().applied(), gate.rises().in_log(), gate.own())
-        };
-        let held_back_by = if now.covers(reads) { Vec::new() } else { self.held_back_by(reads) };
-        LevelStatus { now, in_log, reads, held_back_by }
-    }
-
-    /// The members that do not read these levels, or are not connected.
-    pub(super) fn held_back_by(&self, needed: Levels) -> Vec<HeldBack> {
-        let cluster = self.cluster();
-        let members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
-        let connected = self.connected(&members);
-        let gate = self.gate.lock();
-        let lacking = gate.lacking(needed, self.id, members, |id| connected.contains(&id));
-        lacking.into_iter().map(|(id, reads)| HeldBack { id, reads }).collect()
-    }
-
-    /// The members to which this one is connected. Call it before locking the gate, because a transport may hold locks
-    /// of its own while it asks for admission.
-    pub(super) fn connected(&self, members: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let Some(transport) = self.transport.get() else { return BTreeSet::new() };
-        members.iter().copied().filter(|id| transport.active_since(*id).is_some()).collect()
     }
 }

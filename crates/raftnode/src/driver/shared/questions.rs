@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::shared::Shared;
+use super::Shared;
 use crate::waiter::{Pending, Resolver, pending};
 use crate::wire::{self, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 use crate::{AskError, Busy};
 
 /// The limit of the questions that wait, in bytes. A single one may be larger.
-pub(super) const MAX_BYTES: usize = 16 << 20;
+pub(in crate::driver) const MAX_BYTES: usize = 16 << 20;
 
 /// How often deadlines and missing answers are looked for.
-pub(super) const GRAIN: Duration = Duration::from_millis(50);
+pub(in crate::driver) const GRAIN: Duration = Duration::from_millis(50);
 
 /// The shortest time without an answer after which a question is sent again.
 const LEAST_PATIENCE: Duration = Duration::from_millis(100);
@@ -102,7 +102,7 @@ impl Table {
 
 impl Questions {
     /// Whether questions wait.
-    pub(super) fn any(&self) -> bool {
+    pub(in crate::driver) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
@@ -135,7 +135,7 @@ impl Questions {
     }
 
     /// Refuses the questions that wait, and all later ones.
-    pub(super) fn close(&self) {
+    pub(in crate::driver) fn close(&self) {
         let waiting = {
             let mut table = self.table.lock();
             table.closed = true;
@@ -170,7 +170,7 @@ impl Questions {
 
 impl Shared {
     /// Asks the leader's owner.
-    pub(super) fn ask(
+    pub(in crate::driver) fn ask(
         self: &std::sync::Arc<Self>,
         data: Bytes,
         deadline: Instant,
@@ -187,7 +187,7 @@ impl Shared {
 
     /// Sends the questions that this leader has not been asked yet, or has not answered for too long, and ends those that
     /// wait in vain.
-    pub(super) fn carry_questions(self: &std::sync::Arc<Self>, now: Instant) {
+    pub(in crate::driver) fn carry_questions(self: &std::sync::Arc<Self>, now: Instant) {
         let (leader, term) =
             self.read(|published| (published.vitals.leader, published.vitals.term));
         let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
@@ -222,13 +222,20 @@ impl Shared {
     }
 
     /// A member has answered a question of this node.
-    pub(super) fn question_answered(&self, from: u64, AnswerFrame { id, answer }: AnswerFrame) {
+    pub(in crate::driver) fn question_answered(
+        &self,
+        from: u64,
+        AnswerFrame { id, answer }: AnswerFrame,
+    ) {
         if id.life == self.life {
             self.questions.answered(from, id.sequence, answer);
         }
     }
 
-    pub(super) fn send_frame(&self, frame: Result<oarlock_transport::Envelope, wire::WireError>) {
+    pub(in crate::driver) fn send_frame(
+        &self,
+        frame: Result<oarlock_transport::Envelope, wire::WireError>,
+    ) {
         match (frame, self.transport.get()) {
             (Ok(envelope), Some(transport)) => transport.send(vec![envelope]),
             (Ok(_), None) => {} // the node is still starting: as if the network had lost it

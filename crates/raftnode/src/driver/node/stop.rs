@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Instant;
 
-use super::events::Data;
-use super::node::{Node, status};
+use super::{Node, status};
 use crate::chain::Chain;
 use crate::core::Event;
+use crate::driver::events::Data;
 use crate::failpoint::fail_point;
 use crate::hex::Hex;
 use crate::{NodeEnd, ProposeError, ReadError, Role, TransferError};

@@ -10,14 +10,14 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::Shared;
 use super::questions::MAX_BYTES;
-use super::shared::Shared;
 use crate::Role;
 use crate::hex::Hex;
 use crate::wire::{self, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 
 /// Answers the questions that members ask the leader: see [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
-pub(super) type Answerer = Box<dyn Fn(Question) + Send + Sync>;
+pub(in crate::driver) type Answerer = Box<dyn Fn(Question) + Send + Sync>;
 
 /// A question of a member's owner to the owner of the leader: see [`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader).
 #[derive(Debug)]
@@ -83,7 +83,7 @@ struct Open {
 
 impl Answers {
     /// Starts the thread that calls the owner.
-    pub(super) fn start(&self, answerer: Answerer) -> std::io::Result<JoinHandle<()>> {
+    pub(in crate::driver) fn start(&self, answerer: Answerer) -> std::io::Result<JoinHandle<()>> {
         let (sender, questions) = channel();
         let thread = std::thread::Builder::new()
             .name("oarlock-answers".into())
@@ -100,7 +100,7 @@ impl Answers {
     }
 
     /// The node has ended: the thread ends when the owner has seen the questions that wait.
-    pub(super) fn close(&self) {
+    pub(in crate::driver) fn close(&self) {
         self.0.lock().owner = None;
     }
 }
@@ -119,7 +119,11 @@ fn serve(questions: &Receiver<Question>, answerer: &Answerer) {
 
 impl Shared {
     /// A member asks the leader's owner.
-    pub(super) fn question_arrived(self: &Arc<Self>, from: u64, question: QuestionFrame) {
+    pub(in crate::driver) fn question_arrived(
+        self: &Arc<Self>,
+        from: u64,
+        question: QuestionFrame,
+    ) {
         let QuestionFrame { id, data } = question;
         let (leads, is_member) = self.read(|published| {
             (published.vitals.role == Role::Leader, published.cluster.member(from).is_some())

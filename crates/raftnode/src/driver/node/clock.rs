@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::node::Node;
-use super::questions::GRAIN;
+use super::Node;
+use crate::driver::shared::questions::GRAIN;
 use crate::{NodeEnd, ProposeError, ReadError, Role, Unknown};
 
 /// How long a removed node keeps running, so that its last messages and the answers to them arrive, as in etcd.

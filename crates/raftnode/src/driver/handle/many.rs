@@ -1,0 +1,104 @@
+//! Proposals that are made together.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::{NodeHandle, PROPOSAL_BYTES};
+use crate::driver::events::Data;
+use crate::driver::inbox::NotTaken;
+use crate::driver::many::{Numbered, Results, deliver};
+use crate::driver::waiters::Waiter;
+use crate::proposal::Proposal;
+use crate::{Busy, ProposeError};
+
+impl<R: Send + 'static> NodeHandle<R> {
+    /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes one lock and
+    /// one wake for all, and results that are known together are delivered together.
+    ///
+    /// Each proposal is one of its own, as from [`propose`](Self::propose), with the same deadline and the same errors: some may fail
+    /// while others succeed. Each has exactly one result, which `results` gets under the number that you gave with the data (O29). If
+    /// the node is blocked by its disk, results come late: use a clock of your own to give up, as with a future.
+    ///
+    /// ```
+    /// # use std::{collections::BTreeMap, sync::{Arc, mpsc}};
+    /// # use oarlock_raftnode::{Applied, NodeHandle, ProposeError, Results};
+    /// type Batch = Vec<(u64, Result<Applied<u64>, ProposeError>)>;
+    ///
+    /// /// Sends results to the thread that writes to the connections.
+    /// struct ToConnections(mpsc::Sender<Batch>);
+    ///
+    /// impl Results<u64> for ToConnections {
+    ///     fn take(&self, results: Batch) {
+    ///         let _ = self.0.send(results); // an error means that nobody waits any more
+    ///     }
+    /// }
+    ///
+    /// fn serve(node: &NodeHandle<u64>, requests: Vec<(u64, Vec<u8>)>) {
+    ///     let (sender, answers) = mpsc::channel();
+    ///     let results: Arc<dyn Results<u64>> = Arc::new(ToConnections(sender));
+    ///     let (mut left, proposals) = (requests.len(), requests.into_iter().map(|(number, data)| (number, data.into())));
+    ///     node.propose_many(proposals, &results);
+    ///     while left > 0
+    ///         && let Ok(batch) = answers.recv()
+    ///     {
+    ///         left -= batch.len(); // write each to its connection
+    ///     }
+    /// }
+    /// ```
+    pub fn propose_many(
+        &self,
+        proposals: impl IntoIterator<Item = (u64, Bytes)>,
+        results: &Arc<dyn Results<R>>,
+    ) {
+        let (shared, deadline) = (self.shared(), self.deadline());
+        let max = shared.max_request_bytes.load(Ordering::Relaxed);
+        let is_stalled = shared.inline_write.is_stalled(); // the node thread itself hangs in a write (O12)
+        let mut refused = Vec::new();
+        let (mut requests, mut waiters) = (Vec::new(), Vec::new());
+        for (number, data) in proposals {
+            let numbered = Numbered { number, results: Some(Arc::clone(results)) };
+            if data.len() > max {
+                refused.push((numbered, Err(ProposeError::TooLarge { bytes: data.len(), max })));
+            } else if is_stalled {
+                refused.push((numbered, Err(ProposeError::Busy(Busy::DiskStalled))));
+            } else {
+                let proposal = Proposal::application(shared.next_id(), data);
+                let bytes = proposal.len() + PROPOSAL_BYTES;
+                waiters.push((proposal.id(), bytes, Waiter::Numbered(numbered)));
+                requests.push(Data::Propose { proposal, deadline });
+            }
+        }
+        // Registered first: an answer may come before `Inbox::requests` returns.
+        let max = usize::try_from(shared.config.max_uncommitted_bytes).unwrap_or(usize::MAX);
+        let not_registered = self.waiters().register_many(deadline, max, waiters);
+        if !not_registered.is_empty() {
+            let ids: Vec<_> = not_registered.iter().map(|(id, ..)| *id).collect(); // in ascending order
+            requests.retain(|request| match request {
+                Data::Propose { proposal, .. } => ids.binary_search(&proposal.id()).is_err(),
+                _ => true,
+            });
+        }
+        let (not_taken, reason) = shared.inbox.requests(requests);
+        let error = match reason {
+            NotTaken::Full => ProposeError::Busy(Busy::Requests),
+            NotTaken::Closed => ProposeError::Stopped,
+        };
+        for (_, waiter, error) in not_registered {
+            if let Waiter::Numbered(numbered) = waiter {
+                refused.push((numbered, Err(error)));
+            }
+        }
+        let not_taken = not_taken.into_iter().filter_map(|request| match request {
+            Data::Propose { proposal, .. } => self.waiters().take(proposal.id()),
+            _ => None,
+        });
+        for waiter in not_taken {
+            if let Waiter::Numbered(numbered) = waiter {
+                refused.push((numbered, Err(error.clone())));
+            }
+        }
+        deliver(refused);
+    }
+}

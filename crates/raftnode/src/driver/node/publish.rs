@@ -1,0 +1,75 @@
+//! Publishes this member's attributes and profile until the cluster has them (M1).
+
+use std::time::{Duration, Instant};
+
+use oarlock_membership::ProposalId;
+
+use super::Node;
+use crate::driver::publish::Attributes;
+use crate::hex::Hex;
+use crate::proposal::{AttributeUpdate, Payload};
+use crate::wire::{Forward, ForwardKind};
+
+/// The pause between two comparisons of the cluster's record with this member's attributes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The node thread's attempts to publish.
+#[derive(Debug)]
+pub(super) struct Publisher {
+    due: Instant,
+    last: Vec<ProposalId>,
+    /// The commit index when a leader was first known. Entries up to there may contain this member's attributes.
+    replay: Option<u64>,
+}
+
+impl Publisher {
+    pub(super) const fn new(now: Instant) -> Self {
+        Self { due: now, last: Vec::new(), replay: None }
+    }
+}
+
+impl Node {
+    /// The profile that the owner wants, if the cluster has another one and its level allows profiles.
+    fn unpublished_profile(&self) -> Option<AttributeUpdate> {
+        let (member, profile) = (self.shared.id, self.shared.profile.lock().clone()?);
+        let is_due = self.has_request_level() && *self.core.cluster().profile(member) != profile;
+        is_due.then_some(AttributeUpdate::Profile { member, profile })
+    }
+
+    /// Publishes this member's attributes, and the birth id of its directory, if the applied cluster has others.
+    pub(super) fn publish_attributes(&mut self, now: Instant) {
+        if now < self.publisher.due || self.leaving.is_some() || !self.core.is_driven() {
+            return;
+        }
+        let vitals = self.core.vitals();
+        if vitals.leader == 0
+            || self.core.applied() < *self.publisher.replay.get_or_insert(vitals.commit)
+        {
+            return;
+        }
+        let Some(member) = self.core.cluster().member(self.shared.id) else { return };
+        let (wanted, from) = self.shared.attributes.get();
+        if now < from {
+            return;
+        }
+        self.publisher.due = now + CHECK_INTERVAL;
+        let update = Attributes::unpublished(wanted, member, self.shared.birth, &self.core);
+        let updates: Vec<_> = self.unpublished_profile().into_iter().chain(update).collect();
+        if updates.is_empty() {
+            return;
+        }
+        log::info!(
+            "member {} publishes its name and the birth id of its data",
+            Hex(self.shared.id)
+        );
+        let earlier = std::mem::take(&mut self.publisher.last);
+        let _ = self.core.cancel(&earlier); // the new proposals replace them, whether they take effect or not
+        self.publisher.due = now + 2 * self.shared.config.election_timeout().max(CHECK_INTERVAL);
+        for update in updates {
+            let id = self.shared.next_id();
+            self.publisher.last.push(id);
+            let data = Payload::Attributes { id, update }.encode();
+            self.core.handle_propose([Forward { id, kind: ForwardKind::Normal, data, term: 0 }]);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Asks the other members for peers while no leader is known; `driver/search.rs` says when and why.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use oarlock_membership::Cluster;
+use oarlock_transport::{QUERY_MEMBERS, Transport};
+
+use super::Node;
+use crate::bootstrap::ask_all;
+use crate::driver::events::Control;
+use crate::driver::search::newcomers;
+
+/// How long one member may take to answer.
+const ANSWER: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Asks the other members for peers, on a new thread, while no leader is known.
+    pub(super) fn search_leader(&mut self, now: Instant) {
+        let timeout = self.shared.config.election_timeout();
+        let has_leader = self.core.vitals().leader != 0;
+        if timeout.is_zero() || !self.search.is_due(has_leader, timeout, now) {
+            return;
+        }
+        let others = self.core.cluster().members().filter(|member| member.id != self.shared.id);
+        let others: Vec<_> = others.map(|member| (member.id, member.peer_urls.clone())).collect();
+        if others.is_empty() || !self.core.is_driven() {
+            return;
+        }
+        let shared = Arc::clone(&self.shared);
+        let ask = move || {
+            let Some(transport) = shared.transport.get() else { return };
+            let answers = ask_all(&others, |(id, urls)| {
+                transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), ANSWER)
+            });
+            shared.inbox.control(Control::Answers(answers.into_iter().flatten().collect()));
+        };
+        // Without a thread there is no answer, and the next round comes.
+        let _ = thread::Builder::new().name("oarlock-search".into()).spawn(ask);
+    }
+
+    /// Dials the peers that only other members knew.
+    pub(super) fn meet(&mut self, answers: &[Cluster]) {
+        let (own, gone) = (self.shared.id, self.core.gone());
+        let is_known = |id| id == own || self.out.known.contains(id) || gone.contains(&id);
+        let found = newcomers(self.core.cluster().id(), answers, is_known);
+        if !found.is_empty() {
+            let transport = Arc::clone(self.out.transport());
+            self.out.known.add(own, &*transport, found.into_iter());
+        }
+    }
+}

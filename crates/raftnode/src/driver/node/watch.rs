@@ -1,0 +1,34 @@
+//! The node thread watches the writer thread and the apply loop for stalls (O12).
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use super::Node;
+use crate::Stalled;
+use crate::driver::watch::has_stalled;
+
+impl Node {
+    /// If a write is older than an election timeout, the leader steps down (O12), and so it does for a read without
+    /// which no more entries can be applied. A stalled state machine is only reported. Most likely it is stalled on
+    /// every member, because all apply the same entries.
+    pub(super) fn watch_others(&mut self, now: Instant) {
+        let timeout = self.shared.config.election_timeout();
+        if timeout.is_zero() {
+            return; // time does not pass by itself
+        }
+        let waits = [self.writes.front().map(|(_, at, _)| *at), self.reading];
+        let stalled =
+            has_stalled(waits.map(|since| Some(now.saturating_duration_since(since?))), timeout);
+        if stalled != self.core.is_disk_stalled() {
+            if stalled {
+                self.shared.report_stall(Stalled::Disk, timeout);
+            }
+            self.core.handle_disk_stall(stalled);
+        }
+        let steps = self.shared.apply_steps.load(Ordering::Relaxed);
+        let busy = self.unapplied > 0 || self.restoring || self.shared.is_to_be_restored();
+        if self.apply_watch.stalls(now, busy, steps, timeout) {
+            self.shared.report_stall(Stalled::Apply, timeout);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Which members keep the levels from rising.
+
+use std::collections::BTreeSet;
+
+use oarlock_membership::Levels;
+
+use super::Shared;
+use crate::{HeldBack, LevelStatus};
+
+impl Shared {
+    /// The levels, and the members that keep them from rising.
+    pub(in crate::driver) fn level_status(&self) -> LevelStatus {
+        let (now, in_log, reads) = {
+            let gate = self.gate.lock();
+            (gate.rises().applied(), gate.rises().in_log(), gate.own())
+        };
+        let held_back_by = if now.covers(reads) { Vec::new() } else { self.held_back_by(reads) };
+        LevelStatus { now, in_log, reads, held_back_by }
+    }
+
+    /// The members that do not read these levels, or are not connected.
+    pub(in crate::driver) fn held_back_by(&self, needed: Levels) -> Vec<HeldBack> {
+        let cluster = self.cluster();
+        let members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
+        let connected = self.connected(&members);
+        let gate = self.gate.lock();
+        let lacking = gate.lacking(needed, self.id, members, |id| connected.contains(&id));
+        lacking.into_iter().map(|(id, reads)| HeldBack { id, reads }).collect()
+    }
+
+    /// The members to which this one is connected. Call it before locking the gate, because a transport may hold locks
+    /// of its own while it asks for admission.
+    pub(in crate::driver) fn connected(&self, members: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let Some(transport) = self.transport.get() else { return BTreeSet::new() };
+        members.iter().copied().filter(|id| transport.active_since(*id).is_some()).collect()
+    }
+}

@@ -1,0 +1,83 @@
+//! The thread `oarlock-watch`, and the report of a stall (O12).
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
+
+use super::Shared;
+use crate::Stalled;
+use crate::driver::events::Control;
+use crate::driver::panicked;
+use crate::hex::Hex;
+
+/// Ends the watching thread when it is dropped.
+pub(in crate::driver) struct Watcher(Arc<Shared>);
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.0.inline_write.is_over();
+    }
+}
+
+impl Shared {
+    /// Starts a thread that watches the node thread's writes, unless time passes only by ticks.
+    pub(in crate::driver) fn watch_inline_writes(self: &Arc<Self>) -> io::Result<Watcher> {
+        let (shared, timeout) = (Arc::clone(self), self.config.election_timeout());
+        if !timeout.is_zero() {
+            thread::Builder::new().name("oarlock-watch".into()).spawn(move || {
+                while shared.inline_write.wait_for_stall(timeout) {
+                    let told = catch_unwind(AssertUnwindSafe(|| {
+                        shared.report_stall(Stalled::Disk, timeout);
+                    }));
+                    if let Err(panic) = told {
+                        let error = panicked("oarlock-watch", &*panic); // the observer's
+                        shared.inbox.control(Control::Failed(error));
+                    }
+                }
+            })?;
+        }
+        Ok(Watcher(Arc::clone(self)))
+    }
+
+    /// Runs the restore with which a node starts, and watches it.
+    pub(in crate::driver) fn watch_first_restore<T>(
+        &self,
+        restore: impl FnOnce() -> T,
+    ) -> io::Result<T> {
+        let timeout = self.config.election_timeout();
+        if timeout.is_zero() {
+            return Ok(restore());
+        }
+        thread::scope(|scope| {
+            let (done, restored) = channel::<()>();
+            let watch = move || {
+                if restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+                    self.report_stall(Stalled::Apply, timeout);
+                }
+            };
+            let watch =
+                thread::Builder::new().name("oarlock-watch".into()).spawn_scoped(scope, watch)?;
+            let restored = restore();
+            drop(done);
+            let _ = watch.join(); // a panic would be the observer's, whom nothing obliges to be told
+            Ok(restored)
+        })
+    }
+
+    pub(in crate::driver) fn report_stall(&self, what: Stalled, timeout: Duration) {
+        match what {
+            Stalled::Disk => self.counters.disk_stalls.add(1),
+            Stalled::Apply => self.counters.apply_stalls.add(1),
+        }
+        let (id, me) = (Hex(self.id), self.me());
+        let who = match what {
+            Stalled::Disk => "the disk",
+            Stalled::Apply => "the state machine",
+        };
+        log::warn!(id:%, what:?, timeout:?; "{who} of member {me} has made no progress for {timeout:?}, an election timeout");
+        self.observer.stalled(what);
+    }
+}
