@@ -32,6 +32,32 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes $(cut -d ' ' -f 1 .ci/packages)
       - run: .ci/run
 
+  semver:
+    name: the API of the first release is kept
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    env:
+      OARLOCK_REQUIRE: all
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the first release is the baseline
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      - uses: taiki-e/install-action@cargo-semver-checks
+      - run: sudo apt-get update && sudo apt-get install --yes protobuf-compiler
+      - run: cargo xtask semver
+
+  packages:
+    name: the crates work from their tarballs
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo xtask release --dry-run
+
   msrv:
     name: builds with the stated Rust
     runs-on: ubuntu-24.04

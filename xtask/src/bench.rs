@@ -4,12 +4,9 @@
 
 use std::process::Command;
 
-use crate::{sh, upgrade};
+use crate::{FIRST_RELEASE, sh, upgrade};
 
 const USAGE: &str = "usage: cargo xtask bench wal|raftnode|transport|server [--only A,B] [--quick] [--list] ...   (--help says more)";
-
-/// The first release. Later servers are to be no slower.
-const RELEASED: &str = "33947b4";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let package = match args.first().map(String::as_str) {
@@ -39,7 +36,8 @@ fn servers(args: &[String]) -> Result<Vec<String>, String> {
         servers.push(("oarlock", sh::target_dir(&root).join("dist/oarlock")));
     }
     if !is_named("earlier") {
-        match upgrade::build_old(&root, RELEASED, upgrade::Profile::Release) {
+        // No later server should be slower than the first release.
+        match upgrade::build_old(&root, FIRST_RELEASE, upgrade::Profile::Release) {
             Ok(program) => servers.push(("earlier", program)),
             Err(error) => println!("the earlier server does not take part: {error}"),
         }

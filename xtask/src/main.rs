@@ -1,4 +1,4 @@
-//! Tasks of the workspace: `cargo xtask lint | test | prove | crash | crash-states | sim | planted | fuzz | bench | codegen`.
+//! Tasks of the workspace: `cargo xtask help` lists them.
 //!
 //! Little more than the standard library, so that a fresh clone runs its first check within seconds. Code generation needs
 //! more: it sits behind feature `codegen`, and `cargo xtask codegen` switches it on by itself.
@@ -17,7 +17,10 @@ mod fuzz;
 mod lint;
 mod planted;
 mod programs;
+mod projects;
 mod prove;
+mod release;
+mod semver;
 mod sh;
 mod sim;
 mod states;
@@ -26,6 +29,9 @@ mod test;
 mod upgrade;
 
 use std::process::ExitCode;
+
+/// The commit of the first release. Its data, its peers and programs written against it work with every later version.
+const FIRST_RELEASE: &str = "33947b4";
 
 const USAGE: &str = "\
 usage: cargo xtask <task>
@@ -51,6 +57,8 @@ usage: cargo xtask <task>
                      the log beside its peers, the node beside raft-rs and a plain loop, or the transport beside plain
                      TCP, and the physical limit; or the server beside etcd. Builds them first
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
+  release --dry-run  packs the crates, builds each from its tarball, and runs the examples against the tarballs
+  semver             compares the public API with the first release; needs cargo-semver-checks
   codegen [--check]  Rust from crates/kv/proto and crates/server/proto (no protoc needed)";
 
 fn main() -> ExitCode {
@@ -67,6 +75,8 @@ fn main() -> ExitCode {
         Some("planted") => planted::run(rest),
         Some("prove") => prove::run(rest),
         Some("bench") => bench::run(rest),
+        Some("release") => release::run(rest),
+        Some("semver") => semver::run(rest),
         Some("codegen") => codegen(rest),
         Some("help" | "--help" | "-h") => {
             println!("{USAGE}");

@@ -2,7 +2,7 @@
 //! so does CI at night.
 
 use crate::steps::Steps;
-use crate::{crash, planted, sh, states, upgrade};
+use crate::{FIRST_RELEASE, crash, planted, sh, states, upgrade};
 use std::path::Path;
 
 /// What is proved, by the name that selects it.
@@ -35,9 +35,6 @@ const KEYS: &str = "100000";
 
 /// Times that a server is killed under load; the tests do it 6 times alone and 4 times with three members.
 const ROUNDS: [(&str, &str); 2] = [("1", "60"), ("3", "30")];
-
-/// The first release: whatever it wrote opens for ever, and its members work with ours.
-const FIRST_RELEASE: &str = "33947b4";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if let Some(arg) = args.iter().find(|arg| !PARTS.iter().any(|(name, _)| name == arg)) {

@@ -1,5 +1,6 @@
 //! Running other programs: always from a stated directory, always with the exit status looked at.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,29 @@ pub(crate) fn cargo(dir: &Path) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(dir).env_remove("PROTOC").stdin(Stdio::null());
     command
+}
+
+/// `cargo`, run in `dir`, which is outside the workspace at `root`, with that workspace's target directory.
+///
+/// The debug information is that of the workspace's dev profile, so a dependency with the same version and features is
+/// built once. Any other build gets other file names from cargo, and so does not replace the workspace's.
+pub(crate) fn cargo_sharing_target(root: &Path, dir: &Path) -> Command {
+    let mut command = cargo(dir);
+    command.env("CARGO_TARGET_DIR", target_dir(root));
+    if std::env::var_os("CARGO_PROFILE_DEV_DEBUG").is_none() {
+        command.env("CARGO_PROFILE_DEV_DEBUG", "line-tables-only");
+    }
+    command
+}
+
+/// Whether a missing tool is a failure, as in CI, and no reason to skip a step.
+pub(crate) fn forbids_skips() -> bool {
+    std::env::var("OARLOCK_REQUIRE").is_ok_and(|value| value == "all")
+}
+
+/// For `map_err`: puts `path` in front of the error.
+pub(crate) fn io_error(path: &Path) -> impl Fn(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
 }
 
 /// Whether the `protoc` on the `PATH` is a 3.x, with which raft-proto's other codec is built: it says `libprotoc 3.21.12`.
@@ -91,6 +115,14 @@ pub(crate) fn run_within(
 pub(crate) fn tracked(root: &Path) -> Result<Vec<PathBuf>, String> {
     let listing = capture(Command::new("git").current_dir(root).args(["ls-files", "-z"]))?;
     Ok(listing.split('\0').filter(|name| !name.is_empty()).map(PathBuf::from).collect())
+}
+
+/// The files below `root` that exist and that git does not ignore, tracked or not.
+pub(crate) fn working_files(root: &Path) -> Result<BTreeSet<PathBuf>, String> {
+    let args = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let listing = capture(Command::new("git").current_dir(root).args(args))?;
+    // A deleted file may still be in git's index.
+    Ok(listing.split('\0').map(PathBuf::from).filter(|file| root.join(file).is_file()).collect())
 }
 
 /// The first directory of `PATH` that holds `tool`, with it.

@@ -175,7 +175,7 @@ impl Steps {
 
     /// Notes a step that was left out, as a test does that did not find its tool.
     pub(crate) fn skip(&mut self, tool: &str, name: &str) {
-        if std::env::var("OARLOCK_REQUIRE").is_ok_and(|value| value == "all") {
+        if sh::forbids_skips() {
             self.broken.push(format!("{name} (needs {tool})"));
             return;
         }

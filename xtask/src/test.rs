@@ -4,7 +4,7 @@
 
 use crate::programs::Program;
 use crate::steps::Steps;
-use crate::{sh, states};
+use crate::{projects, sh, states};
 
 /// What cargo is told to build.
 struct Build {
@@ -88,5 +88,6 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     });
     let documented = ["test", "--workspace", "--doc", "--features", sh::TESTING];
     steps.run("examples in the documentation", sh::cargo(&root).args(documented));
+    projects::test(&root, &root, &["--locked"], &mut steps);
     steps.conclude()
 }

@@ -1,7 +1,7 @@
 //! What the compiler and its tools say, over a named matrix of features.
 
 use super::Report;
-use crate::sh;
+use crate::{projects, sh};
 use std::path::Path;
 
 /// One configuration of the workspace that must build without a warning.
@@ -51,6 +51,7 @@ const PROST_LANE: Lane = Lane {
 pub(super) fn fmt(root: &Path) -> Report {
     let mut report = Report::default();
     report.check(sh::capture(sh::cargo(root).args(["fmt", "--all", "--check"])));
+    report.faults.extend(projects::check(root, &["fmt", "--check"]));
     report
 }
 
@@ -65,6 +66,12 @@ pub(super) fn clippy(root: &Path) -> Report {
         report.skip(format!("clippy lane `{}`: needs a protoc 3.x on PATH", PROST_LANE.name));
     }
     report
+}
+
+/// Clippy on the example projects. `--locked` also finds a lock file that a change to our crates has made stale.
+pub(super) fn clippy_of_projects(root: &Path) -> Report {
+    let args = ["clippy", "--quiet", "--locked", "--all-targets", "--", "-D", "warnings"];
+    projects::check(root, &args).into_iter().collect()
 }
 
 fn clippy_lane(root: &Path, lane: &Lane) -> Result<(), String> {
@@ -126,6 +133,20 @@ mod tests {
             "//! W.\n\n/// One.\npub fn one() -> u32 {\n    return 1;\n}\n",
         );
         clippy_lane(planted.root(), &PLAIN).expect_err("needless_return");
+    }
+
+    #[test]
+    fn layout_and_warnings_of_an_example_project_are_seen() {
+        let manifest = "[package]\nname = 'a'\nversion = '0.0.0'\nedition = '2024'\n[workspace]\n";
+        let lock = "version = 4\n[[package]]\nname = 'a'\nversion = '0.0.0'\n";
+        let planted = Planted::package("projects", "//! Clean.\n")
+            .with("docs/examples/README.md", "Not a project.\n")
+            .with("docs/examples/a/Cargo.toml", manifest)
+            .with("docs/examples/a/Cargo.lock", lock)
+            .with("docs/examples/a/src/lib.rs", "pub fn one() -> u32 { return 1; }\n");
+        assert_eq!(fmt(planted.root()).faults.len(), 1);
+        let faults = clippy_of_projects(planted.root()).faults;
+        assert!(matches!(&faults[..], [fault] if fault.contains("needless_return")), "{faults:?}");
     }
 
     #[test]

@@ -12,7 +12,7 @@ mod purity;
 mod tidy;
 
 #[cfg(test)]
-mod planted;
+pub(crate) mod planted;
 
 use crate::sh;
 use std::path::Path;
@@ -63,6 +63,7 @@ const CHECKS: &[Check] = &[
     ("licences", licences::licences),
     ("deny", licences::deny),
     ("clippy", build::clippy),
+    ("projects", build::clippy_of_projects),
     ("rustdoc", build::rustdoc),
     ("codegen", build::codegen),
 ];
@@ -94,7 +95,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     for skip in &skipped {
         println!("skipped: {skip}");
     }
-    if !skipped.is_empty() && std::env::var("OARLOCK_REQUIRE").is_ok_and(|value| value == "all") {
+    if !skipped.is_empty() && sh::forbids_skips() {
         failed.push("skips (OARLOCK_REQUIRE=all)");
     }
     if failed.is_empty() {

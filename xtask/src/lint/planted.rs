@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A directory that is gone when this is dropped.
-pub(super) struct Planted {
+pub(crate) struct Planted {
     dir: PathBuf,
 }
 
 impl Planted {
     /// An empty git repository. `name` must differ from that of every other test.
-    pub(super) fn empty(name: &str) -> Self {
+    pub(crate) fn empty(name: &str) -> Self {
         let dir = sh::target_dir(&sh::root())
             .join("planted")
             .join(format!("{name}-{}", std::process::id()));
@@ -23,7 +23,7 @@ impl Planted {
     }
 
     /// A workspace of one library crate with this source.
-    pub(super) fn package(name: &str, source: &str) -> Self {
+    pub(crate) fn package(name: &str, source: &str) -> Self {
         Self::empty(name).with("src/lib.rs", source).with(
             "Cargo.toml",
             &format!("[package]\nname = \"planted-{name}\"\nversion = \"0.0.0\"\nedition = \"2024\"\n[workspace]\n"),
@@ -31,7 +31,7 @@ impl Planted {
     }
 
     /// The same with one more file, known to git.
-    pub(super) fn with(self, path: &str, text: &str) -> Self {
+    pub(crate) fn with(self, path: &str, text: &str) -> Self {
         let file = self.dir.join(path);
         fs::create_dir_all(file.parent().expect("inside the directory"))
             .expect("target/ is writable");
@@ -45,7 +45,7 @@ impl Planted {
         self
     }
 
-    pub(super) fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         &self.dir
     }
 }

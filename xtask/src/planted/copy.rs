@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// Makes `copy` what the workspace at `root` is, with the files of `edited` in place of its own. A file that is right
 /// already is not touched, so that cargo builds again only what has changed.
@@ -14,16 +13,10 @@ pub(super) fn write(
     copy: &Path,
     edited: &BTreeMap<PathBuf, String>,
 ) -> Result<(), String> {
-    let mut git = Command::new("git");
-    git.current_dir(root).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
-    let listing = sh::capture(&mut git)?;
-    let files: BTreeSet<&Path> = listing.split('\0').map(Path::new).collect();
-    // A file that was deleted, and is still in git's index, is not there.
-    let files: BTreeSet<&Path> =
-        files.into_iter().filter(|file| root.join(file).is_file()).collect();
+    let files = sh::working_files(root)?;
     let fault = |file: &Path, error: io::Error| format!("{}: {error}", file.display());
     for file in &files {
-        let text = match edited.get(*file) {
+        let text = match edited.get(file) {
             Some(text) => text.clone().into_bytes(),
             None => fs::read(root.join(file)).map_err(|error| fault(file, error))?,
         };
@@ -39,7 +32,7 @@ pub(super) fn write(
 }
 
 /// Deletes what is in `copy` and not among `files`.
-fn tidy(copy: &Path, directory: &Path, files: &BTreeSet<&Path>) -> io::Result<()> {
+fn tidy(copy: &Path, directory: &Path, files: &BTreeSet<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
@@ -54,6 +47,7 @@ fn tidy(copy: &Path, directory: &Path, files: &BTreeSet<&Path>) -> io::Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::process::Command;
 
     #[test]
     fn the_copy_has_the_edits_and_nothing_that_is_gone() {
