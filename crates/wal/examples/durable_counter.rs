@@ -11,10 +11,10 @@ use std::path::Path;
 use oarlock_wal::snapshot::SnapshotStore;
 use oarlock_wal::{Batch, Entry, HardState, Maintainer, Options, SnapshotMark, Wal};
 
-/// Entries after which a snapshot is taken, and entries that are kept although a snapshot covers them, for slow
-/// readers.
+/// The number of entries after which a snapshot is taken.
 const SNAPSHOT_AFTER: u64 = 1000;
-const KEEP: u64 = 100;
+/// The number of entries that are kept for slow readers, although a snapshot covers them.
+const KEEP_ENTRIES: u64 = 100;
 
 struct Counter {
     log: Wal,
@@ -42,9 +42,9 @@ impl Counter {
 
         let (mut sum, mut snapshot) = (0, 0);
         if let Some(mark) = log.snapshot() {
-            let vouched = |index, term| (index, term) == (mark.index, mark.term);
+            let has_mark = |index, term| (index, term) == (mark.index, mark.term);
             let found =
-                snapshots.newest(vouched)?.ok_or("the log's snapshot is gone or damaged")?;
+                snapshots.newest(has_mark)?.ok_or("the log's snapshot is gone or damaged")?;
             let mut content = [0; 8];
             snapshots.open_file(found.index, found.term)?.read_exact(&mut content)?;
             (sum, snapshot) = (u64::from_be_bytes(content), found.index);
@@ -63,7 +63,7 @@ impl Counter {
         Ok(Self { log, snapshots, _maintainer: maintainer, term, sum, applied, snapshot })
     }
 
-    /// Adds all of `steps`, in one write and one sync. What it returns is durable.
+    /// Adds all of `steps`, in one write and one sync. The returned sum is durable.
     fn add(&mut self, steps: &[u64]) -> Result<u64, Box<dyn Error>> {
         let entries: Vec<Entry> = (self.applied + 1..)
             .zip(steps)
@@ -86,7 +86,7 @@ impl Counter {
         file.commit()?; // 1. the whole file is durable,
         let mark = Batch::compact(SnapshotMark::new(index, term, "no members but me"));
         self.log.wait(self.log.append(&mark)?)?; // 2. then the log names the snapshot,
-        self.log.release(index.saturating_sub(KEEP))?; // 3. then the entries that it replaces may go,
+        self.log.release(index.saturating_sub(KEEP_ENTRIES))?; // 3. then the entries that it replaces may go,
         self.snapshots.purge(index)?; // 4. and the snapshot before it.
         self.snapshot = index;
         Ok(())

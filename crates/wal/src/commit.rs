@@ -1,4 +1,6 @@
 //! Group commit: callers that wait together share one sync, and no lock is held during the sync.
+//!
+//! This module knows positions and segments, but not the records in them.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +17,8 @@ use crate::{Error, Lsn};
 mod sync_queue;
 use sync_queue::{Role, SyncQueue, Waiter, Wake};
 
-/// What an append returns: the position up to which the log must be durable for the batch to be durable.
+/// The result of an append: the position up to which the log must be durable for the batch to be durable. Give it to
+/// [`Wal::wait`](crate::Wal::wait).
 ///
 /// Tickets order as the batches do, and a later one covers every earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,20 +37,21 @@ impl Ticket {
 #[derive(Debug)]
 pub(crate) struct Commit {
     progress: Mutex<Progress>,
-    /// The end of what was synced, readable without the lock.
+    /// The end of the synced bytes, readable without the lock.
     durable: AtomicU64,
     /// The position that new frames name as durable. Without syncs, the position proven when the log was opened.
     mark: AtomicU64,
     /// The first failed write or sync.
     poisoned: OnceLock<Arc<Error>>,
+    /// False with `unsafe_no_fsync`.
     sync: bool,
 }
 
 #[derive(Debug)]
 struct Progress {
-    /// The end of what was written.
+    /// The end of the written bytes.
     written: Position,
-    /// The end of what was synced.
+    /// The end of the synced bytes.
     durable: Position,
     /// Segments with bytes that were not synced, oldest first; the last one is being written to.
     dirty: Vec<Arc<Segment>>,
@@ -109,6 +113,7 @@ impl Commit {
         }
     }
 
+    /// Fails if the log is poisoned.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self.poisoned.get() {
             Some(cause) => Err(Error::Poisoned { cause: Arc::clone(cause) }),
@@ -116,7 +121,7 @@ impl Commit {
         }
     }
 
-    /// Everything up to `end`, which is in `segment`, has been written.
+    /// Records that everything up to `end`, which is in `segment`, has been written.
     pub(crate) fn wrote(&self, segment: &Arc<Segment>, end: Position) {
         let mut progress = self.progress.lock();
         progress.written = end;

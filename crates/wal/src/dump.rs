@@ -8,7 +8,7 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 
-use crate::format::{FRAMES_START, Fault, FooterState, Lookup, Trailer, is_zero, read_frame};
+use crate::format::{FRAMES_START, Fault, FooterState, HeaderSearch, Trailer, is_zero, read_frame};
 use crate::segment::{Listing, Segment, open};
 use crate::vfs::{Access, Vfs};
 use crate::{Damage, Error, SegmentId};
@@ -31,7 +31,7 @@ pub struct Dump {
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     segments: Peekable<IntoIter<SegmentId>>,
-    current: Option<Walk>,
+    current: Option<SegmentRecords>,
     /// Whether a segment was shown. After the first one, a missing segment is an error.
     begun: bool,
 }
@@ -44,8 +44,8 @@ impl Dump {
         Ok(Self { vfs, dir: dir.into(), segments, current: None, begun: false })
     }
 
-    /// Opens the next segment, and gives its header; `None` after the last.
-    fn segment(&mut self) -> Option<Result<Record, Error>> {
+    /// Opens the next segment and returns its header; `None` after the last segment.
+    fn open_next_segment(&mut self) -> Option<Result<Record, Error>> {
         loop {
             let id = self.segments.next()?;
             let surveyed = match open(&*self.vfs, &self.dir, id, Access::Read) {
@@ -68,7 +68,7 @@ impl Dump {
                     _ => None,
                 };
                 bytes.truncate(footer.map_or(bytes.len(), |trailer| trailer.table() as usize));
-                self.current = Some(Walk {
+                self.current = Some(SegmentRecords {
                     segment: surveyed.segment.clone(),
                     bytes: bytes.into(),
                     at: FRAMES_START,
@@ -85,17 +85,17 @@ impl Iterator for Dump {
     type Item = Result<Record, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(found) = self.current.as_mut().and_then(Walk::next) {
+        if let Some(found) = self.current.as_mut().and_then(SegmentRecords::next) {
             return Some(found);
         }
         self.current = None;
-        self.segment()
+        self.open_next_segment()
     }
 }
 
 /// The iteration over one segment.
 #[derive(Debug)]
-struct Walk {
+struct SegmentRecords {
     segment: Arc<Segment>,
     /// The bytes of the segment, without its footer.
     bytes: Bytes,
@@ -105,7 +105,7 @@ struct Walk {
     missing: Option<SegmentId>,
 }
 
-impl Iterator for Walk {
+impl Iterator for SegmentRecords {
     type Item = Result<Record, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -119,7 +119,7 @@ impl Iterator for Walk {
         };
         let rest = bytes.get(*at as usize..).unwrap_or_default();
         // A recycled file has old bytes behind the frames; only frames count there.
-        let mut behind = Lookup::new(bytes, segment.key, segment.id, *at);
+        let mut behind = HeaderSearch::new(bytes, segment.key, segment.id, *at);
         if is_zero(rest) || segment.recycled && behind.next().is_none() {
             if let Some(trailer) = footer.take() {
                 return Some(Ok(Record::of_footer(segment, &trailer)));
@@ -128,8 +128,8 @@ impl Iterator for Walk {
             return Some(Err(Error::corrupt(missing, 0_u64, Damage::Missing)));
         }
         let whole = |at: &u32| read_frame(bytes, segment.key, segment.id, *at).is_ok();
-        let strays = Lookup::new(bytes, segment.key, segment.id, at.saturating_add(8));
-        let next = strays.map(|stray| stray.lsn.offset()).find(whole);
+        let headers = HeaderSearch::new(bytes, segment.key, segment.id, at.saturating_add(8));
+        let next = headers.map(|header| header.lsn.offset()).find(whole);
         *at = next.unwrap_or(segment.size);
         Some(Err(Error::corrupt(segment.id, place.offset(), damage)))
     }

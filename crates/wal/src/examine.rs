@@ -1,4 +1,6 @@
 //! Checks everything that a member keeps on disk: every byte of the log, and the snapshot files beside it.
+//!
+//! Start with [`Options::examine`]. An examination takes no lock and writes nothing.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -11,8 +13,8 @@ use crate::snapshot::{self, SnapshotReader};
 use crate::vfs::{Access, Vfs};
 use crate::{EntryId, Error, HardState, Lsn, Options, SegmentId};
 
-mod watched;
-use watched::Watched;
+mod metered;
+use metered::MeteredVfs;
 
 /// The progress of an examination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,9 +151,9 @@ impl Examination {
         };
         let log_files = segments.iter().map(|id| dir.join(id.to_string()));
         let total = log_files.chain(names.iter().cloned()).map(|path| len(&**files, &path)).sum();
-        let watched: Arc<dyn Vfs> = Arc::new(Watched::new(files.clone(), total, progress));
+        let metered: Arc<dyn Vfs> = Arc::new(MeteredVfs::new(files.clone(), total, progress));
 
-        let log = options.clone().vfs(watched.clone()).open_read_only(dir).map(|log| {
+        let log = options.clone().vfs(metered.clone()).open_read_only(dir).map(|log| {
             let recovery = log.recovery();
             let end = match &recovery.torn {
                 None => End::Whole,
@@ -179,7 +181,7 @@ impl Examination {
             }
         });
         let snapshots: Vec<_> =
-            names.into_iter().map(|path| SnapshotReport::new(&*watched, path)).collect();
+            names.into_iter().map(|path| SnapshotReport::new(&*metered, path)).collect();
         let reaches = |report: &SnapshotReport, index| match report.state {
             SnapshotState::Whole { covers } => covers.index >= index,
             _ => false,
@@ -209,7 +211,7 @@ impl SnapshotReport {
     }
 }
 
-/// The length of a file, for the report alone.
+/// The length of a file, or 0 if it cannot be read. Only reports use the value.
 fn len(vfs: &dyn Vfs, path: &Path) -> u64 {
     vfs.open(path, Access::Read).and_then(|file| file.len()).unwrap_or(0)
 }

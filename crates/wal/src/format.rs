@@ -21,8 +21,8 @@ pub(crate) use frame::{
 mod header;
 pub(crate) use header::{HEADER_COPIES, HeaderError, SegmentHeader};
 
-mod lookup;
-pub(crate) use lookup::Lookup;
+mod search;
+pub(crate) use search::HeaderSearch;
 
 mod slot;
 pub(crate) use slot::{Position, SLOT_OFFSETS, Slot, SlotState};

@@ -1,17 +1,19 @@
 //! The position of every entry. It takes four bytes for each entry of the active segment, none for entries of sealed
 //! segments, and a few for each change of term.
+//!
+//! The index knows neither the hard state nor the payloads, and never writes to disk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::format::Trailer;
 use crate::segment::Segment;
-use crate::writer::Held;
+use crate::writer::FooterCounts;
 use crate::{EntryId, Error, SegmentId};
 
 mod run;
 use run::Run;
-pub(crate) use run::{Left, Piece};
+pub(crate) use run::{Piece, Sealed};
 
 /// The live entries, one run for every segment on disk, oldest first.
 ///
@@ -64,28 +66,30 @@ impl Index {
 
     /// Seals the active segment, whose frames end at `end`, the last one with the checksum `chain`. Fixes the contents
     /// of its footer, whatever later segments overwrite. `None` if it is sealed already, or there is none.
-    pub(crate) fn leave_segment(&mut self, end: u32, chain: u32) -> Option<Left> {
-        let first = self.runs.back()?.held_from();
+    pub(crate) fn seal_segment(&mut self, end: u32, chain: u32) -> Option<Sealed> {
+        let first = self.runs.back()?.first_stored();
         let later = self.terms.iter().filter(|(index, _)| *index > first);
         let mut terms: Vec<_> = match self.term(first).filter(|_| first <= self.last()) {
             Some(term) => std::iter::once((first, term)).chain(later.copied()).collect(),
             None => Vec::new(),
         };
-        terms.dedup_by_key(|(_, term)| *term); // the first may have become the base, and the next one begin the terms
-        self.runs.back_mut()?.leave(end, chain, terms)
+        // After `shift`, the segment's first entry is the base, and the next entry may repeat its term.
+        terms.dedup_by_key(|(_, term)| *term);
+        self.runs.back_mut()?.seal(end, chain, terms)
     }
 
     /// The number of entries and of runs of terms in the active segment.
-    pub(crate) fn held(&self) -> Held {
-        let Some(run) = self.runs.back() else { return Held::default() };
-        let begun = self.terms.iter().filter(|(index, _)| *index > run.held_from()).count() as u64;
-        Held { entries: run.held(), terms: 1 + begun, term: self.last_id().term }
+    pub(crate) fn footer_counts(&self) -> FooterCounts {
+        let Some(run) = self.runs.back() else { return FooterCounts::default() };
+        let begun =
+            self.terms.iter().filter(|(index, _)| *index > run.first_stored()).count() as u64;
+        FooterCounts { entries: run.stored_len(), terms: 1 + begun, term: self.last_id().term }
     }
 
-    /// The footer of `segment` is on disk, if there is room for it.
+    /// Records that the footer of `segment` is on disk, if there was room for it.
     pub(crate) fn footer_written(&mut self, segment: SegmentId) {
         if let Some(run) = self.runs.iter_mut().find(|run| run.segment.id == segment) {
-            run.written();
+            run.footer_written();
         }
     }
 
@@ -182,7 +186,7 @@ impl Index {
     pub(crate) fn release(&mut self, before: u64, keep: SegmentId) -> Vec<Arc<Segment>> {
         let mut released = Vec::new();
         while let Some((run, next)) = self.runs.front().zip(self.runs.get(1)) {
-            if run.segment.id >= keep || gone_before(run, next) > before {
+            if run.segment.id >= keep || first_needed_after(run, next) > before {
                 break;
             }
             let Some(run) = self.runs.pop_front() else { break };
@@ -197,14 +201,14 @@ impl Index {
     }
 
     /// The index to [`release`](Self::release) in order to free at least `bytes` of files, or as much as may be freed.
-    pub(crate) fn before(&self, bytes: u64) -> u64 {
+    pub(crate) fn release_point(&self, bytes: u64) -> u64 {
         let (mut before, mut gone) = (0, 0);
         for (run, next) in self.runs.iter().zip(self.runs.iter().skip(1)) {
             if gone >= bytes {
                 break;
             }
             gone += u64::from(run.segment.size);
-            before = gone_before(run, next);
+            before = first_needed_after(run, next);
         }
         before
     }
@@ -231,8 +235,8 @@ impl Index {
         }
     }
 
-    /// The entries of `lo..hi` that stand in the same segment as `lo`, at most one less than `places` has room for.
-    /// [`Piece::locate`] fills in the rest of `places`. `None` if the log has no entry `lo`.
+    /// The entries of `lo..hi` that are in the same segment as `lo`, at most `places.len() - 1` of them. `places`
+    /// receives their offsets, here or in [`Piece::locate`]. `None` if the log has no entry `lo`.
     pub(crate) fn piece(
         &self,
         lo: u64,
@@ -260,7 +264,7 @@ impl Index {
 ///
 /// If the next segment overwrote the last entry of this one, the term of the entry before its first is unknown. Its
 /// first entry then serves as the base, and must not be needed either.
-fn gone_before(run: &Run, next: &Run) -> u64 {
+fn first_needed_after(run: &Run, next: &Run) -> u64 {
     let known = next.after == run.next() - 1;
     run.next() + u64::from(!known)
 }

@@ -24,13 +24,18 @@
 //! its position ([`Error::Corrupt`]) and is never repaired silently: every frame records how far the log was known to
 //! be durable when the frame was written, which tells damage from a torn tail.
 //!
+//! # Where to go from here
+//!
+//! [`Wal`] lists its calls in order. The files of [`snapshot`] can be used with this log, with another one, or alone.
+//! The only feature, `testing`, adds the module `testing` with a simulated disk for your own crash tests.
+//!
 //! # What this crate does not do
 //!
-//! It starts a thread only when you call [`Maintainer::spawn`], and opening a log never repairs damage: [`repair`]
-//! plans a repair, and carries it out on request. The README gives the reason for each promise; `docs/wal-format.md` in
-//! the repository describes the format.
+//! It starts a thread only when you call [`Maintainer::spawn`] or [`PacedVfs::spawn`], and opening a log never repairs
+//! damage: [`repair`] plans a repair, and carries it out on request. The README gives the reason for each promise;
+//! `docs/wal-format.md` in the repository describes the format.
 
-mod bell;
+#![warn(missing_debug_implementations)]
 
 mod commit;
 pub use commit::Ticket;
@@ -91,6 +96,8 @@ pub mod testing;
 
 pub mod vfs;
 pub use vfs::{PacedVfs, RealVfs, Vfs};
+
+mod wakeup;
 
 mod writer;
 

@@ -1,4 +1,4 @@
-//! The log: append, wait, read, release.
+//! The log's public handle: append, wait, read, release. It holds the locks, and leaves the bytes on disk to `format`.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -8,17 +8,20 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-use crate::bell::Bell;
 use crate::commit::{Commit, Ticket};
 use crate::format::{FRAMES_START, Position, checkpoint_len};
-use crate::index::{Left, Piece};
+use crate::index::{Piece, Sealed};
 use crate::recover::Recovery;
 use crate::segment::{Pool, Segment};
 use crate::state::State;
 use crate::stats::Counters;
 use crate::vfs::Lock;
+use crate::wakeup::Wakeup;
 use crate::writer::Writer;
 use crate::{Batch, Entry, EntryRef, Error, HardState, Lsn, Observer, SnapshotMark, Stats, read};
+
+/// The bytes that [`Wal::batch_limit`] sets aside for a header of each kind of frame, the hard state and the trailer.
+const BATCH_OVERHEAD: u64 = 512;
 
 /// An open log. Clones are handles to the same log; any number of threads may use them.
 ///
@@ -26,12 +29,23 @@ use crate::{Batch, Entry, EntryRef, Error, HardState, Lsn, Observer, SnapshotMar
 /// only while they look entries up in the index.
 ///
 /// Dropping the last handle closes the log and logs a failure; [`close`](Self::close) returns it.
+///
+/// # Order of calls
+///
+/// 1. [`Options::create`](crate::Options::create) the log once, and [`Options::open`](crate::Options::open) it at every
+///    later start. Start a [`Maintainer`](crate::Maintainer).
+/// 2. Recover from [`hard_state`](Self::hard_state), [`snapshot`](Self::snapshot) and [`entries`](Self::entries).
+/// 3. [`append`](Self::append) a batch, [`wait`](Self::wait) for its ticket, and only then acknowledge it.
+/// 4. To free space, make a snapshot durable, append its [`Batch::compact`] mark, and [`release`](Self::release).
+/// 5. [`close`](Self::close) the log.
+///
+/// No call only truncates the log: a batch replaces the entries from its first index on.
 #[derive(Clone, Debug)]
 pub struct Wal {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// What a release gave back.
+/// The files that a release freed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Released {
@@ -48,18 +62,18 @@ pub(crate) struct Inner {
     pub(crate) commit: Commit,
     pub(crate) pool: Pool,
     /// Sealed segments that lack a footer, or a mark slot that names a later segment; oldest first.
-    pub(crate) unfinished: Mutex<Vec<Left>>,
+    pub(crate) unfinished: Mutex<Vec<Sealed>>,
     pub(crate) counters: Counters,
     pub(crate) observer: Option<Arc<dyn Observer>>,
-    /// Rung when the maintainer has work: a segment was begun, or the log is closed.
-    pub(crate) bell: Arc<Bell>,
+    /// Notified when the maintainer has work: a segment was begun, or the log is closed.
+    pub(crate) wakeup: Arc<Wakeup>,
     /// Held while segments are released, so that concurrent releases also remove the oldest first.
     releasing: Mutex<()>,
     recovery: Recovery,
     closed: AtomicBool,
     /// Held shared by maintenance and releases. `close` takes it exclusively, so that the directory's lock is not given
     /// back while they change files.
-    upkeep: RwLock<()>,
+    maintenance: RwLock<()>,
     lock: Mutex<Option<Box<dyn Lock>>>,
 }
 
@@ -70,7 +84,7 @@ pub(crate) struct Parts {
     pub(crate) proven: Lsn,
     pub(crate) active: Arc<Segment>,
     pub(crate) pool: Pool,
-    pub(crate) unfinished: Vec<Left>,
+    pub(crate) unfinished: Vec<Sealed>,
     pub(crate) lock: Box<dyn Lock>,
     pub(crate) recovery: Recovery,
     pub(crate) observer: Option<Arc<dyn Observer>>,
@@ -82,18 +96,18 @@ impl Wal {
             parts;
         let commit = Commit::new(end, proven, pool.layout.sync);
         let inner = Inner {
-            writer: Mutex::new(Writer::new(active, end, state.index.held())),
+            writer: Mutex::new(Writer::new(active, end, state.index.footer_counts())),
             state: RwLock::new(state),
             commit,
             pool,
             unfinished: Mutex::new(unfinished),
             counters: Counters::default(),
             observer,
-            bell: Arc::default(),
+            wakeup: Arc::default(),
             releasing: Mutex::default(),
             recovery,
             closed: AtomicBool::new(false),
-            upkeep: RwLock::new(()),
+            maintenance: RwLock::new(()),
             lock: Mutex::new(Some(lock)),
         };
         Self { inner: Arc::new(inner) }
@@ -261,7 +275,7 @@ impl Wal {
         };
         let mut released = Released::default();
         for segment in segments {
-            inner.unfinished.lock().retain(|left| left.segment.id != segment.id);
+            inner.unfinished.lock().retain(|sealed| sealed.segment.id != segment.id);
             released.segments += 1;
             released.bytes += u64::from(segment.size);
             // Durably, one by one: if a crash kept an older segment and lost this one, the hole would look like damage.
@@ -281,7 +295,7 @@ impl Wal {
         let excess = self.size().saturating_sub(bytes);
         let before = {
             let state = self.inner.state.read();
-            state.index.before(excess).min(state.covered().index + 1)
+            state.index.release_point(excess).min(state.covered().index + 1)
         };
         self.release(before)
     }
@@ -292,23 +306,22 @@ impl Wal {
     #[must_use]
     pub fn batch_limit(&self) -> u64 {
         let head = checkpoint_len(&self.inner.state.read().checkpoint());
-        // Subtracts a header for each kind of frame, and the hard state.
         let capacity = u64::from(self.inner.pool.layout.segment_size - FRAMES_START);
-        capacity.saturating_sub(head + 512)
+        capacity.saturating_sub(head + BATCH_OVERHEAD)
     }
 
     /// The size of the log's files in bytes, prepared segments included, spares excluded ([`Stats::spares`]).
     #[must_use]
     pub fn size(&self) -> u64 {
         let live: u64 = self.inner.state.read().index.segments().map(|s| u64::from(s.size)).sum();
-        live + self.inner.pool.totals().1
+        live + self.inner.pool.totals().file_bytes
     }
 
     /// Bytes that can be appended before the log needs more space from the file system. When this is low and
     /// [`prepare`](Self::prepare) fails with [`Error::NoSpace`], a leader should step down.
     #[must_use]
     pub fn space_left(&self) -> u64 {
-        self.inner.writer.lock().room() + self.inner.pool.totals().2
+        self.inner.writer.lock().room() + self.inner.pool.totals().frame_bytes
     }
 
     /// The random identity that the log got when it was created. It is part of every checksum.
@@ -321,7 +334,7 @@ impl Wal {
     #[must_use]
     pub fn stats(&self) -> Stats {
         let state = self.inner.state.read();
-        let segments = state.index.segments().count() as u64 + self.inner.pool.totals().0;
+        let segments = state.index.segments().count() as u64 + self.inner.pool.totals().segments;
         let (recycled, spares) = self.inner.pool.spares();
         let index_bytes = state.index.heap_bytes();
         Stats { segments, recycled, spares, index_bytes, ..self.inner.counters.snapshot() }
@@ -345,13 +358,14 @@ impl Wal {
 }
 
 impl Inner {
+    /// Fails if the log is closed or poisoned.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { self.commit.check() }
     }
 
     /// Keeps the log from being closed while the guard lives.
     pub(crate) fn keep_open(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
-        let open = self.upkeep.read();
+        let open = self.maintenance.read();
         self.check().map(|()| open)
     }
 
@@ -374,7 +388,8 @@ impl Inner {
     }
 
     fn close(&self) -> Result<(), Error> {
-        let _alone = self.upkeep.write(); // waits for maintenance, releases and a concurrent `close`, and excludes them
+        // Waits for maintenance, releases and a concurrent `close`, and excludes later ones.
+        let _alone = self.maintenance.write();
         let lock = {
             let _writer = self.writer.lock(); // waits for an append that is under way, and excludes later ones
             if self.closed.swap(true, Ordering::AcqRel) {
@@ -384,7 +399,7 @@ impl Inner {
         };
         let closed = self.wait(self.commit.written().lsn).and_then(|()| self.write_marks());
         drop(lock);
-        self.bell.ring();
+        self.wakeup.notify();
         closed
     }
 }
@@ -399,6 +414,6 @@ impl Drop for Inner {
                 self.pool.layout.dir.display()
             );
         }
-        self.bell.ring();
+        self.wakeup.notify();
     }
 }

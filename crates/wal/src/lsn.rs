@@ -54,6 +54,12 @@ impl fmt::Display for Lsn {
 pub struct SegmentId(pub u32);
 
 impl SegmentId {
+    /// The segment with this number.
+    #[must_use]
+    pub const fn new(number: u32) -> Self {
+        Self(number)
+    }
+
     /// Reads a file's name: eight hexadecimal digits and `.wal`, exactly as [`Display`](fmt::Display) writes it.
     #[must_use]
     pub fn from_file_name(name: &str) -> Option<Self> {

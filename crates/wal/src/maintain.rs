@@ -1,14 +1,14 @@
-//! Maintenance off the append path: three calls that keep appends fast and the end of the log proven, and a thread for
-//! them.
+//! Maintenance off the append path: preparing segments, writing footers and marking the durable end, and a thread that
+//! does all three. Maintenance never adds or removes an entry.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::bell::Bell;
-use crate::index::Left;
+use crate::index::Sealed;
 use crate::log::Inner;
+use crate::wakeup::Wakeup;
 use crate::{Error, Lsn, Wal};
 
 impl Wal {
@@ -50,7 +50,7 @@ impl Wal {
 }
 
 impl Inner {
-    /// Writes all marks that can be written; for closing.
+    /// Writes the missing footers and the clean mark, when the log is closed.
     pub(crate) fn write_marks(&self) -> Result<(), Error> {
         self.finish()?;
         self.mark_idle(true)?;
@@ -65,12 +65,12 @@ impl Inner {
         }
         let mut finished = 0;
         let next = || {
-            let left = self.unfinished.lock();
-            left.first().filter(|left| left.segment.id < durable.lsn.segment()).cloned()
+            let sealed = self.unfinished.lock();
+            sealed.first().filter(|sealed| sealed.segment.id < durable.lsn.segment()).cloned()
         };
         // The list is not locked during a sync, because a roll adds to it. Segments go in order, each synced before the
         // next.
-        while let Some(Left { segment, footer }) = next() {
+        while let Some(Sealed { segment, footer }) = next() {
             let wrote = self.or_poison(segment.finish(footer.as_deref(), durable))?;
             self.state.write().index.footer_written(segment.id);
             self.counters.marks.fetch_add(wrote.into(), Ordering::Relaxed);
@@ -80,7 +80,7 @@ impl Inner {
         Ok(finished)
     }
 
-    /// `closing`: nothing will be written after this mark.
+    /// Writes a mark slot to the active segment. With `closing`, the slot says that nothing is written after it.
     fn mark_idle(&self, closing: bool) -> Result<bool, Error> {
         self.commit.check()?;
         let active = self.writer.lock().active().clone();
@@ -96,22 +96,23 @@ impl Inner {
 }
 
 /// How often a maintainer checks the log without being woken: twice within the 100 ms in which an idle log is marked.
-const PERIOD: Duration = Duration::from_millis(50);
+const IDLE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 
 /// How often a maintainer marks a log that is never idle. Damage behind the last mark may look like a torn tail. Each
 /// mark costs one more sync.
-const BUSY: Duration = Duration::from_millis(500);
+const BUSY_MARK_PERIOD: Duration = Duration::from_millis(500);
 
 /// A thread that prepares segments and writes marks. It wakes when a segment is begun, checks for an idle log every 50
 /// ms, and marks one that is never idle every 500 ms. The log does not start it by itself, because its owner may want
 /// to make these calls on a thread of its own.
 ///
-/// Dropping it stops the thread and waits for it. It does not keep the log open, and ends when the log is closed or
-/// poisoned. It retries what can be retried.
+/// [`spawn`](Self::spawn) it after opening the log, and keep it while the log is in use. Dropping it stops the thread
+/// and waits for it. It does not keep the log open, and ends when the log is closed or poisoned. It retries a failed
+/// preparation.
 #[derive(Debug)]
 pub struct Maintainer {
     stop: Arc<AtomicBool>,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -119,33 +120,34 @@ impl Maintainer {
     /// Starts the thread.
     ///
     /// # Errors
-    /// [`Error::Io`] if the operating system refuses to.
+    /// [`Error::Io`] if the operating system cannot start a thread.
     pub fn spawn(log: &Wal) -> Result<Self, Error> {
         let stop = Arc::new(AtomicBool::new(false));
-        let bell = log.inner.bell.clone();
-        let (inner, stopped, rung) = (Arc::downgrade(&log.inner), stop.clone(), bell.clone());
+        let wakeup = log.inner.wakeup.clone();
+        let (inner, stopped, thread_wakeup) =
+            (Arc::downgrade(&log.inner), stop.clone(), wakeup.clone());
         let thread = std::thread::Builder::new()
             .name("oarlock-wal".into())
-            .spawn(move || run(&inner, &stopped, &rung))
+            .spawn(move || run(&inner, &stopped, &thread_wakeup))
             .map_err(Error::io("start a thread for", &log.inner.pool.layout.dir))?;
-        Ok(Self { stop, bell, thread: Some(thread) })
+        Ok(Self { stop, wakeup, thread: Some(thread) })
     }
 }
 
 impl Drop for Maintainer {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Release);
-        self.bell.ring();
+        self.wakeup.notify();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join(); // it does not panic; if it did, the log would continue without it
         }
     }
 }
 
-fn run(log: &Weak<Inner>, stop: &AtomicBool, bell: &Bell) {
-    let mut seen = Lsn::default();
-    let mut heard = 0;
-    let mut refused = false;
+fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
+    let mut last_durable = Lsn::default();
+    let mut wakeups_seen = 0;
+    let mut warned = false;
     let mut marked = Instant::now();
     while !stop.load(Ordering::Acquire) {
         let Some(inner) = log.upgrade() else { return };
@@ -153,40 +155,40 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, bell: &Bell) {
         // Prepare first, because an append may be waiting for a segment.
         let prepared = match wal.prepare() {
             Err(error @ (Error::NoSpace { .. } | Error::NotPrepared { .. })) => {
-                if !refused {
-                    let left = wal.space_left();
+                if !warned {
+                    let space = wal.space_left();
                     let cause = std::error::Error::source(&error).map(ToString::to_string);
                     let cause = cause.unwrap_or_default();
                     log::warn!(
-                        "{error}: {cause}; trying again; the log has room for {left} bytes until then"
+                        "{error}: {cause}; trying again; the log has room for {space} bytes until then"
                     );
                 }
-                refused = true;
+                warned = true;
                 Ok(())
             }
             prepared => {
-                refused = false;
+                warned = false;
                 prepared.map(drop)
             }
         };
         let done = prepared.and_then(|()| wal.finish_segment());
         drop(wal);
-        if ended(done) {
+        if must_stop(done) {
             return;
         }
-        let begun = bell.listen(&mut heard, PERIOD);
-        let due = marked.elapsed() >= BUSY;
-        if begun && !due {
+        let woken = wakeup.wait(&mut wakeups_seen, IDLE_CHECK_PERIOD);
+        let due = marked.elapsed() >= BUSY_MARK_PERIOD;
+        if woken && !due {
             continue;
         }
         // If no segment was begun for a while, the log may be idle.
         let Some(inner) = log.upgrade() else { return };
         let wal = Wal { inner };
         let now = wal.inner.commit.durable().lsn;
-        let idle = now == std::mem::replace(&mut seen, now);
+        let idle = now == std::mem::replace(&mut last_durable, now);
         if idle || due {
             marked = Instant::now();
-            if ended(wal.idle()) {
+            if must_stop(wal.idle()) {
                 return;
             }
         }
@@ -194,7 +196,7 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, bell: &Bell) {
 }
 
 /// Whether the log is closed or poisoned.
-fn ended<T>(done: Result<T, Error>) -> bool {
+fn must_stop<T>(done: Result<T, Error>) -> bool {
     match done {
         Ok(_) => false,
         Err(Error::Closed | Error::Poisoned { .. }) => true,

@@ -1,4 +1,4 @@
-//! Read-only maps of files: the only `unsafe` code of the workspace.
+//! Read-only maps of files: the only `unsafe` code of this crate.
 
 use std::fs::File;
 use std::io;
@@ -27,10 +27,9 @@ pub(crate) fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
     // returns are borrowed. Its callers promise that nobody writes to such a range or truncates it: they view only
     // bytes that were written completely and are never written again. A file becomes another segment only when
     // `File::is_viewed` says that no such range is held: the reference count of `file` tells for this handle, and the
-    // shared lock on the file for every other handle, in this process or another. `PacedVfs` shortens no file that has this
-    // lock. The log's own lock excludes a second writer.
-    // One case remains: if another program writes to the file or truncates it, bytes under a checksum change,
-    // or a read raises SIGBUS.
+    // shared lock on the file for every other handle, in this process or another. `PacedVfs` shortens no file that has
+    // this lock. The log's own lock excludes a second writer. One case remains: if another program writes to the file
+    // or truncates it, bytes under a checksum change, or a read raises SIGBUS.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(&**file)? };
     Ok(Bytes::from_owner(Mapped { map, _file: file.clone() }))
 }

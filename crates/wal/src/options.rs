@@ -5,16 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::examine::{Examination, Progress};
-use crate::format::{Checkpoint, Encoder, Key, Position, Staging, first_frame};
+use crate::format::{BLOCK, Checkpoint, Encoder, Key, Position, Staging, first_frame};
 use crate::log::Parts;
-use crate::recover::{Recovery, keep_footer, repair};
+use crate::recover::{Recovery, repair, resync_newest_footer};
 use crate::repair::Plan;
-use crate::scan::{How, scan};
+use crate::scan::{ScanMode, scan};
 use crate::segment::{LOCK, Layout, Listing, Pool, Segment, survey};
 use crate::vfs::{Access, Lock, RealVfs, Vfs};
 use crate::{Dump, EntryId, Error, Follow, HardState, Lsn, Observer, ReadOnly, SegmentId, Wal};
 
-/// How to create or open a log.
+/// How to create or open a log. Set the options, then call [`open`](Self::open) if the log [`exists`](Self::exists),
+/// and [`create`](Self::create) if not.
 ///
 /// ```
 /// # let tmp = tempfile::tempdir()?;
@@ -68,8 +69,28 @@ impl Options {
     /// Bytes after which the log rolls to a new segment. Defaults to 64 MiB, as in etcd; kept within 32 KiB and 1 GiB,
     /// and to a multiple of 4 KiB. The first segments of a log are smaller: 4 MiB, and twice that each time.
     ///
-    /// With small segments, compaction frees space sooner. A batch must fit into one segment. The size may change each
-    /// time the log is opened.
+    /// With small segments, compaction frees space sooner. The size may change each time the log is opened.
+    ///
+    /// # The largest entry and the largest batch
+    ///
+    /// A batch must fit into one segment of the full size; the smaller first segments do not limit it. The payloads of
+    /// a batch, plus 32 bytes for each entry, can take **the segment size less 13 KiB**, less the log's metadata and
+    /// the configuration in its newest snapshot mark, which every segment repeats. Metadata and marks in the batch
+    /// count as payloads. The largest entry is a batch of one.
+    ///
+    /// [`Wal::batch_limit`] returns the limit of an open log. A batch that does not fit fails with [`Error::TooLarge`].
+    /// So keep the size above the largest request that your service accepts, on every member.
+    ///
+    /// ```
+    /// # let tmp = tempfile::tempdir()?;
+    /// use oarlock_wal::{Batch, Entry, Error, Options};
+    ///
+    /// let log = Options::new().segment_size(64 << 10).create(tmp.path(), b"")?;
+    /// let append = |index, len| log.append(&Batch::of(&[Entry::new(index, 1, 0, vec![0; len])]));
+    /// assert!(append(1, (64 - 13) << 10).is_ok());
+    /// assert!(matches!(append(2, (64 - 12) << 10), Err(Error::TooLarge { .. })));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     pub fn segment_size(mut self, bytes: u64) -> Self {
         self.segment_size = bytes;
@@ -193,11 +214,11 @@ impl Options {
             return Err(Error::NotFound { dir: dir.into() });
         }
         let lock = self.lock(dir)?;
-        let how = if self.verify { How::Everything } else { How::Footers };
+        let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
         let read = || {
             let listing = Listing::read(&*self.vfs, dir)?.unwrap_or_default();
             let surveyed = survey(&*self.vfs, dir, &listing.segments, Access::ReadWrite)?;
-            let scan = scan(&surveyed, how)?;
+            let scan = scan(&surveyed, mode)?;
             let recovery = Recovery::of(&surveyed, &listing, &scan);
             Ok((scan, recovery, listing.spares, surveyed))
         };
@@ -220,7 +241,7 @@ impl Options {
             (scan, _, _, surveyed) = read()?;
         }
         if self.sync && !closed {
-            keep_footer(&surveyed)?;
+            resync_newest_footer(&surveyed)?;
         }
         drop(surveyed);
         recovery.log(dir);
@@ -231,7 +252,7 @@ impl Options {
         };
         let active = active.clone();
         let layout = self.layout(dir, active.key.0);
-        // These were prepared with a smaller segment size. Even a checkpoint may not fit.
+        // Removes segments that were prepared with a smaller segment size: even a checkpoint may not fit into them.
         let short = |ready: &Arc<Segment>| ready.size < layout.size(ready.id);
         let short = scan.ready.iter().position(short);
         while short.is_some_and(|short| scan.ready.len() > short)
@@ -333,7 +354,7 @@ impl Options {
     }
 
     fn layout(&self, dir: &Path, log_id: u64) -> Layout {
-        let size = self.segment_size.clamp(MIN_SEGMENT, MAX_SEGMENT) & !0xfff;
+        let size = self.segment_size.clamp(MIN_SEGMENT, MAX_SEGMENT) & !u64::from(BLOCK - 1);
         Layout {
             vfs: self.vfs.clone(),
             dir: dir.into(),

@@ -1,4 +1,6 @@
 //! Reads entries: looks them up in the index, and checks their bytes in the segment's map.
+//!
+//! `Wal` and `ReadOnly` share this code, so it does not know how the index is locked.
 
 use std::ops::{ControlFlow, Range};
 
@@ -35,7 +37,7 @@ pub(crate) fn entries(
 ) -> Result<Vec<Entry>, Error> {
     let mut entries = Vec::new();
     let mut bytes = 0_u64;
-    let _full = each(range, find, |view, head, payload| {
+    let _full = for_each_entry(range, find, |view, head, payload| {
         bytes = bytes.saturating_add(payload.len() as u64);
         if bytes > max_bytes && !entries.is_empty() {
             return ControlFlow::Break(());
@@ -56,7 +58,7 @@ pub(crate) fn visit<B>(
     find: impl Find,
     mut visit: impl FnMut(EntryRef<'_>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, Error> {
-    each(range, find, |view, Head { index, term, kind, .. }, payload| {
+    for_each_entry(range, find, |view, Head { index, term, kind, .. }, payload| {
         visit(EntryRef { index, term, kind, data: view.get(payload).unwrap_or_default() })
     })
 }
@@ -70,10 +72,10 @@ struct Head {
 }
 
 /// Calls the closure for each entry, with its payload as a range of a view.
-fn each<B>(
+fn for_each_entry<B>(
     range: Range<u64>,
     find: impl Find,
-    mut one: impl FnMut(&Bytes, Head, Range<usize>) -> ControlFlow<B>,
+    mut visit: impl FnMut(&Bytes, Head, Range<usize>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, Error> {
     let mut places = [0; CHUNK + 1];
     let mut lo = range.start;
@@ -83,9 +85,9 @@ fn each<B>(
         for (index, place) in (piece.first..).zip(&places[..piece.len]) {
             let (term, kind, payload) = piece.entry(*place, index)?;
             let left = usize::try_from(range.end - index).unwrap_or(usize::MAX);
-            let shown = one(&piece.bytes, Head { index, term, kind, left }, payload);
-            if shown.is_break() {
-                return Ok(shown);
+            let flow = visit(&piece.bytes, Head { index, term, kind, left }, payload);
+            if flow.is_break() {
+                return Ok(flow);
             }
         }
         lo += piece.len as u64;

@@ -8,13 +8,15 @@ use bytes::Bytes;
 
 use crate::index::Piece;
 use crate::recover::Recovery;
-use crate::scan::{How, Scan, scan};
+use crate::scan::{Scan, ScanMode, scan};
 use crate::segment::{Listing, survey};
 use crate::state::State;
 use crate::vfs::{Access, Vfs};
 use crate::{Entry, Error, HardState, Lsn, SnapshotMark, read};
 
 /// A complete, checked log as it was when it was opened. Entries appended later do not appear.
+///
+/// Get one from [`Options::open_read_only`](crate::Options::open_read_only). It need not be closed.
 #[derive(Debug)]
 pub struct ReadOnly {
     state: State,
@@ -75,7 +77,7 @@ impl ReadOnly {
     /// Reads the log that consists of the segments in `listing`.
     pub(crate) fn read(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<Self, Error> {
         let surveyed = survey(vfs, dir, &listing.segments, Access::Read)?;
-        let scan = scan(&surveyed, How::Beside)?;
+        let scan = scan(&surveyed, ScanMode::ReadOnly)?;
         let recovery = Recovery::of(&surveyed, listing, &scan);
         let Scan { state, end, proven, ends, ready, .. } = scan;
         let log_id = surveyed.first().map_or(0, |one| one.segment.key.0);

@@ -1,4 +1,4 @@
-//! The parts of a batch: entries, hard state and snapshot marks.
+//! The parts of a batch as plain values: entries, hard state and snapshot marks. They do not know their form on disk.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ pub struct Entry {
     pub index: u64,
     /// The term it was proposed in; below 2^56.
     pub term: u64,
-    /// The owner's kind. raft-rs has three: normal, and two kinds of configuration changes.
+    /// A tag for the owner of the log to define. raft-rs has three: normal, and two kinds of configuration changes.
     pub kind: u8,
     /// The payload. After a read, it is a slice of the segment's map and keeps the map alive.
     pub data: Bytes,
@@ -45,6 +45,14 @@ pub struct EntryRef<'a> {
     pub data: &'a [u8],
 }
 
+impl<'a> EntryRef<'a> {
+    /// An entry of these parts, with a borrowed payload.
+    #[must_use]
+    pub const fn new(index: u64, term: u64, kind: u8, data: &'a [u8]) -> Self {
+        Self { index, term, kind, data }
+    }
+}
+
 /// Identifies an entry across a cluster: two logs that agree on it agree on everything before (Raft thesis, 3.5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct EntryId {
@@ -52,6 +60,19 @@ pub struct EntryId {
     pub term: u64,
     /// The entry's index.
     pub index: u64,
+}
+
+impl EntryId {
+    /// The id of the entry with this index and term. The index comes first, as in [`Entry::new`].
+    ///
+    /// ```
+    /// # use oarlock_wal::EntryId;
+    /// assert_eq!(EntryId::new(42, 7), EntryId { index: 42, term: 7 });
+    /// ```
+    #[must_use]
+    pub const fn new(index: u64, term: u64) -> Self {
+        Self { term, index }
+    }
 }
 
 impl fmt::Display for EntryId {
@@ -69,6 +90,14 @@ pub struct HardState {
     pub vote: u64,
     /// The highest index known to be committed.
     pub commit: u64,
+}
+
+impl HardState {
+    /// A hard state of these parts.
+    #[must_use]
+    pub const fn new(term: u64, vote: u64, commit: u64) -> Self {
+        Self { term, vote, commit }
+    }
 }
 
 /// The vote is in hexadecimal, as ids are everywhere.
@@ -113,9 +142,9 @@ impl SnapshotMark {
 /// use oarlock_wal::{Batch, Entry, HardState};
 ///
 /// let entries = [Entry::new(1, 1, 0, "set x=1")];
-/// let state = HardState { term: 1, vote: 1, commit: 0 };
-/// let batch = Batch { hard_state: Some(state), ..Batch::of(&entries) };
-/// assert!(!batch.is_empty());
+/// let (term, vote, commit) = (1, 2, 0);
+/// let batch = Batch::of(&entries).with_hard_state(HardState::new(term, vote, commit));
+/// assert_eq!((batch.entries.len(), batch.hard_state), (1, Some(HardState { term, vote, commit })));
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Batch<'a> {
@@ -155,6 +184,36 @@ impl<'a> Batch<'a> {
     #[must_use]
     pub fn install(mark: SnapshotMark) -> Self {
         Self { install: Some(mark), ..Self::default() }
+    }
+
+    /// The owner's metadata alone.
+    #[must_use]
+    pub fn metadata(metadata: impl Into<Bytes>) -> Self {
+        Self::default().with_metadata(metadata)
+    }
+
+    /// This batch, with the owner's metadata.
+    #[must_use]
+    pub fn with_metadata(self, metadata: impl Into<Bytes>) -> Self {
+        Self { metadata: Some(metadata.into()), ..self }
+    }
+
+    /// This batch, with the mark of a snapshot that replaces the log before the batch's entries.
+    #[must_use]
+    pub fn with_install(self, mark: SnapshotMark) -> Self {
+        Self { install: Some(mark), ..self }
+    }
+
+    /// This batch, with a hard state.
+    #[must_use]
+    pub fn with_hard_state(self, state: HardState) -> Self {
+        Self { hard_state: Some(state), ..self }
+    }
+
+    /// This batch, with the mark of a snapshot that this member took.
+    #[must_use]
+    pub fn with_compact(self, mark: SnapshotMark) -> Self {
+        Self { compact: Some(mark), ..self }
     }
 
     /// Whether there is nothing to write.

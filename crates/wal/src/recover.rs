@@ -6,6 +6,8 @@
 //!
 //! After a killed process, the page cache shows written bytes like durable ones. So recovery does not trust anything it
 //! reads to be durable: it replaces files only with durable ones, and writes slots and footers again.
+//!
+//! This module does not tell a torn tail from damage: `scan` has decided that before.
 
 use std::cmp::Ordering;
 use std::ffi::OsString;
@@ -14,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::format::{FRAMES_START, FooterState};
-use crate::scan::{Junk, Scan};
+use crate::scan::{Scan, TornBytes};
 use crate::segment::{Listing, Segment, Surveyed};
 use crate::vfs::{Access, File, Vfs};
 use crate::{EntryId, Error, NoRoom, SegmentId};
@@ -66,26 +68,26 @@ impl Recovery {
             unknown: listing.unknown.clone(),
             damaged_headers: damaged.collect(),
             damaged_footers: scan.damaged_footers.clone(),
-            torn: TornTail::of(&scan.junk),
+            torn: TornTail::of(&scan.torn_bytes),
             last: scan.end.last,
             ..Self::default()
         }
     }
 
-    /// Logs it for the operator.
+    /// Logs the findings for the operator.
     pub(crate) fn log(&self, dir: &Path) {
         let dir = dir.display();
         if let Some(torn) = &self.torn {
             let TornTail { segment, offset, bytes, .. } = torn;
             log::warn!(
-                "a crash tore the end of the log in {dir}: {bytes} bytes from {segment}, offset {offset} were cut off and \
-                 copied; none of them is known to have been durable"
+                "a crash tore the end of the log in {dir}: {bytes} bytes from {segment}, offset {offset} were cut \
+                 off and copied; none of them is known to have been durable"
             );
         }
         for (segment, offset) in &self.damaged_headers {
             log::warn!(
-                "a copy of the header of {dir}/{segment}, at offset {offset}, is damaged, and another one is used: check the \
-                 disk"
+                "a copy of the header of {dir}/{segment}, at offset {offset}, is damaged, and another one is used: \
+                 check the disk"
             );
         }
         for segment in &self.damaged_footers {
@@ -104,12 +106,12 @@ impl Recovery {
 }
 
 impl TornTail {
-    pub(crate) fn of(junk: &[Junk]) -> Option<Self> {
-        let first = junk.first()?;
+    pub(crate) fn of(torn_bytes: &[TornBytes]) -> Option<Self> {
+        let first = torn_bytes.first()?;
         Some(Self {
             segment: first.segment.id,
             offset: first.start.into(),
-            bytes: junk.iter().map(|j| u64::from(j.end - j.start)).sum(),
+            bytes: torn_bytes.iter().map(|part| u64::from(part.end - part.start)).sum(),
             set_aside: Vec::new(),
         })
     }
@@ -128,30 +130,30 @@ pub(crate) fn repair(
     sync: bool,
     report: &mut Recovery,
 ) -> Result<bool, Error> {
-    let Scan { junk, ready, ends, end, proven, .. } = scan;
-    let torn: Vec<SegmentId> = junk.iter().map(|junk| junk.segment.id).collect();
+    let Scan { torn_bytes, ready, ends, end, proven, .. } = scan;
+    let torn: Vec<SegmentId> = torn_bytes.iter().map(|part| part.segment.id).collect();
     let torn = |segment: &Segment| torn.contains(&segment.id);
     let first = ready.iter().position(|segment| torn(segment)).unwrap_or(ready.len());
     // Segments that hold pieces of the tail are removed, but only after all pieces have durable copies.
     let keep = ready.iter().rposition(|segment| torn(segment)).map_or(0, |last| last + 1);
-    let mut room = Room { vfs, dir, ready, keep, surveyed, spares, sync };
+    let mut reclaimable = Reclaimable { vfs, dir, ready, keep, surveyed, spares, sync };
     if let Some(torn) = &mut report.torn {
-        for junk in &*junk {
-            torn.set_aside.push(room.make(|| set_aside(vfs, dir, junk, sync))?);
+        for part in &*torn_bytes {
+            torn.set_aside.push(reclaimable.retry_with_space(|| set_aside(vfs, dir, part, sync))?);
         }
         // The scan must not hold a removed file open, or its space is not freed.
-        junk.retain(|junk| room.ready.iter().all(|ready| ready.id != junk.segment.id));
+        torn_bytes.retain(|part| reclaimable.ready.iter().all(|ready| ready.id != part.segment.id));
     }
     if sync {
         // This also covers a segment that was renamed to its final name just before the process died.
         vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;
     }
     // Newest first, so that no crash leaves a hole.
-    room.keep = first;
-    while room.ready.len() > first {
-        room.drop_ready()?;
+    reclaimable.keep = first;
+    while reclaimable.ready.len() > first {
+        reclaimable.drop_ready()?;
     }
-    room.keep = 0;
+    reclaimable.keep = 0;
 
     let mut active = ends.last().map(|(segment, _)| segment);
     for (segment, at) in &*ends {
@@ -163,7 +165,7 @@ pub(crate) fn repair(
         let unproven = if sync { at.saturating_sub(from) } else { 0 };
         if unproven > 0 || torn(segment) {
             let durable = Some(*end).filter(|all| sync && all.lsn.segment() == segment.id);
-            room.make(|| segment.replace(vfs, dir, *at, durable, sync))?;
+            reclaimable.retry_with_space(|| segment.replace(vfs, dir, *at, durable, sync))?;
             report.rewritten += u64::from(unproven);
             active = active.filter(|active| active.id != segment.id);
         }
@@ -178,7 +180,7 @@ pub(crate) fn repair(
 }
 
 /// The files that recovery may remove when the disk is full, so that a full disk does not keep the log from opening.
-struct Room<'a> {
+struct Reclaimable<'a> {
     vfs: &'a dyn Vfs,
     dir: &'a Path,
     /// Prepared segments; the first `keep` of them must stay.
@@ -190,19 +192,25 @@ struct Room<'a> {
     sync: bool,
 }
 
-impl Room<'_> {
+impl Reclaimable<'_> {
     /// Repeats `attempt` until there is enough space, or no file is left to remove.
-    fn make<T>(&mut self, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    fn retry_with_space<T>(
+        &mut self,
+        mut attempt: impl FnMut() -> Result<T, Error>,
+    ) -> Result<T, Error> {
         loop {
             match attempt() {
-                Err(error @ Error::NoSpace { .. }) if !self.give_way()? => return Err(error),
+                Err(error @ Error::NoSpace { .. }) if !self.remove_one_file()? => {
+                    return Err(error);
+                }
                 Err(Error::NoSpace { .. }) => {}
                 done => return done,
             }
         }
     }
 
-    fn give_way(&mut self) -> Result<bool, Error> {
+    /// Removes the newest prepared segment that may go, or else a spare. Returns whether there was one.
+    fn remove_one_file(&mut self) -> Result<bool, Error> {
         if self.ready.len() > self.keep {
             return self.drop_ready().map(|()| true);
         }
@@ -222,10 +230,10 @@ impl Room<'_> {
 }
 
 /// Copies a piece of a torn tail to a new file, durably.
-fn set_aside(vfs: &dyn Vfs, dir: &Path, junk: &Junk, sync: bool) -> Result<PathBuf, Error> {
-    let mut bytes = vec![0; (junk.end - junk.start) as usize];
-    junk.segment.read(&mut bytes, junk.start)?;
-    let path = dir.join(format!("{:08x}.torn-{:08x}", junk.segment.id.0, junk.start));
+fn set_aside(vfs: &dyn Vfs, dir: &Path, part: &TornBytes, sync: bool) -> Result<PathBuf, Error> {
+    let mut bytes = vec![0; (part.end - part.start) as usize];
+    part.segment.read(&mut bytes, part.start)?;
+    let path = dir.join(format!("{:08x}.torn-{:08x}", part.segment.id.0, part.start));
     let failed = |path: &Path, source| {
         if NoRoom::of(&source).is_some() {
             Error::NoSpace { path: path.into(), source }
@@ -233,7 +241,8 @@ fn set_aside(vfs: &dyn Vfs, dir: &Path, junk: &Junk, sync: bool) -> Result<PathB
             Error::io("write", path)(source)
         }
     };
-    let (file, path) = free(vfs, &path, &bytes).map_err(|source| failed(&path, source))?;
+    let (file, path) =
+        create_copy_file(vfs, &path, &bytes).map_err(|source| failed(&path, source))?;
     let kept = file.write_all_at(&bytes, 0);
     let kept = kept.and_then(|()| if sync { file.sync_all() } else { Ok(()) });
     match kept {
@@ -247,7 +256,11 @@ fn set_aside(vfs: &dyn Vfs, dir: &Path, junk: &Junk, sync: bool) -> Result<PathB
 
 /// Creates a file with this name, or with a number added to it. A copy from an earlier recovery is overwritten only if
 /// its contents are a prefix of `bytes`.
-fn free(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<(Box<dyn File>, PathBuf)> {
+fn create_copy_file(
+    vfs: &dyn Vfs,
+    path: &Path,
+    bytes: &[u8],
+) -> io::Result<(Box<dyn File>, PathBuf)> {
     let mut name = path.to_owned();
     let mut tries = 1_u32;
     loop {
@@ -257,9 +270,9 @@ fn free(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<(Box<dyn File>, 
         }
         let file = vfs.open(&name, Access::ReadWrite)?;
         let len = file.len()?.min(bytes.len() as u64 + 1) as usize;
-        let mut there = vec![0; len];
-        file.read_exact_at(&mut there, 0)?;
-        if bytes.starts_with(&there) {
+        let mut existing = vec![0; len];
+        file.read_exact_at(&mut existing, 0)?;
+        if bytes.starts_with(&existing) {
             return Ok((file, name)); // an earlier attempt to copy the same tail was interrupted, or met a full disk
         }
         name = path.as_os_str().to_owned().into();
@@ -270,10 +283,10 @@ fn free(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<(Box<dyn File>, 
 
 /// Makes the newest footer durable, and its mark slot. Older footers are durable, because each is synced before the
 /// next one is written.
-pub(crate) fn keep_footer(segments: &[Surveyed]) -> Result<(), Error> {
+pub(crate) fn resync_newest_footer(segments: &[Surveyed]) -> Result<(), Error> {
     let newest = segments.iter().rev().find(|one| one.footer != FooterState::Missing);
     match newest.map(|one| (&one.segment, one.footer)) {
-        Some((segment, FooterState::Valid(trailer))) => segment.finish_again(&trailer),
+        Some((segment, FooterState::Valid(trailer))) => segment.rewrite_footer(&trailer),
         _ => Ok(()), // a footer that does not read back is written again later
     }
 }

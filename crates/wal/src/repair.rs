@@ -21,11 +21,14 @@ use crate::{Damage, EntryId, Error, HardState, Lsn, Options, SegmentId, TornTail
 mod apply;
 pub use apply::{ApplyOptions, RepairError, Repaired};
 
-mod look;
+mod diagnose;
 
-mod show;
+mod display;
 
 /// What is wrong with a log, and how it can be repaired. Making a plan changes nothing on disk.
+///
+/// Get a plan from [`Options::plan_repair`], show it to the operator, and then call [`apply`](Self::apply) while no
+/// process has the log open.
 ///
 /// ```
 /// # let tmp = tempfile::tempdir()?;
@@ -190,7 +193,7 @@ impl Plan {
                 None => (Finding::Whole, Remedy::Nothing),
             },
             Err(Error::Corrupt { segment, offset, damage, first_after, .. }) => {
-                let remedy = look::remedy(&**options.files(), dir)?;
+                let remedy = diagnose::remedy(&**options.files(), dir)?;
                 (Finding::Damaged { segment, offset, damage, first_after }, remedy)
             }
             Err(error) => return Err(error),

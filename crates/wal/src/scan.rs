@@ -4,6 +4,8 @@
 //! or in a frame header behind P. A mark is the position that was known to be durable when it was written. If M is
 //! beyond P, durable bytes are gone; no crash causes that, so opening fails. Otherwise nothing behind P was ever
 //! acknowledged, and it is a torn tail.
+//!
+//! A scan writes nothing; `recover` acts on its result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +14,14 @@ use bytes::Bytes;
 
 use crate::format::{Checkpoint, FRAMES_START, Fault, FooterState, Frame, Kind, Position};
 use crate::format::{SlotState, first_frame, read_frame};
-use crate::index::Left;
+use crate::index::Sealed;
 use crate::segment::{Segment, Surveyed};
 use crate::state::State;
 use crate::{Damage, EntryId, Error, Lsn, SegmentId};
 
-mod behind;
-use behind::Behind;
-pub(crate) use behind::Junk;
+mod tail;
+use tail::TailSearch;
+pub(crate) use tail::TornBytes;
 
 mod source;
 use source::Source;
@@ -35,57 +37,57 @@ pub(crate) struct Scan {
     /// The segments up to P, oldest first, and where the frames of each end.
     pub(crate) ends: Vec<(Arc<Segment>, u32)>,
     /// Sealed segments that lack a footer, or a slot that names a later segment.
-    pub(crate) unfinished: Vec<Left>,
+    pub(crate) unfinished: Vec<Sealed>,
     /// Segments whose footer is damaged or contradicts the frames.
     pub(crate) damaged_footers: Vec<SegmentId>,
     /// The segments behind P: prepared ones, which may hold pieces of the torn tail.
     pub(crate) ready: Vec<Arc<Segment>>,
     /// The torn tail.
-    pub(crate) junk: Vec<Junk>,
+    pub(crate) torn_bytes: Vec<TornBytes>,
 }
 
 /// How a log is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum How {
+pub(crate) enum ScanMode {
     /// The caller holds the log's lock. Reads valid footers instead of frames.
     Footers,
     /// The caller holds the log's lock. Reads every byte.
     Everything,
     /// The caller holds no lock, and a writer may be at work. Reads every byte.
-    Beside,
+    ReadOnly,
 }
 
 /// Reads a log; `segments` must be all of its segments.
-pub(crate) fn scan(segments: &[Surveyed], how: How) -> Result<Scan, Error> {
-    let mut source = match how {
-        How::Footers | How::Everything => Source::Views(Bytes::new()),
-        How::Beside => Source::Calls(Vec::new()),
+pub(crate) fn scan(segments: &[Surveyed], mode: ScanMode) -> Result<Scan, Error> {
+    let mut source = match mode {
+        ScanMode::Footers | ScanMode::Everything => Source::Views(Bytes::new()),
+        ScanMode::ReadOnly => Source::Calls(Vec::new()),
     };
-    let mut walk = Walk::new(segments, how);
+    let mut walk = Walk::new(segments, mode);
     let mut rest = segments;
-    while let [one, later @ ..] = rest
-        && walk.live
+    while let [surveyed, later @ ..] = rest
+        && walk.may_continue
     {
-        walk.segment(one, later.first(), &mut source)?;
+        walk.segment(surveyed, later.first(), &mut source)?;
         rest = later;
     }
-    walk.footers(segments)?;
-    walk.look_behind(segments, &mut source)?;
+    walk.check_footers(segments)?;
+    walk.search_tail(segments, &mut source)?;
     walk.verdict(segments)
 }
 
 /// The state of the walk along the frames, and the faults that ended it.
 struct Walk {
     scan: Scan,
-    how: How,
+    mode: ScanMode,
     /// Checksums that the mark slots name, by the position they name.
     marks: BTreeMap<Lsn, u32>,
     /// The footers that sealed segments should have, computed from their frames.
-    left: Vec<Left>,
+    sealed: Vec<Sealed>,
     /// Where reading stopped in the last segment of the log, and where the next one failed to continue it.
     faults: Vec<Fault>,
     /// Whether the next segment may continue the log. It may not after an incomplete batch.
-    live: bool,
+    may_continue: bool,
     first_after: Option<EntryId>,
 }
 
@@ -105,8 +107,9 @@ impl Head {
 }
 
 impl Walk {
-    fn new(segments: &[Surveyed], how: How) -> Self {
-        let slots = segments.iter().flat_map(|one| &one.slots).filter_map(SlotState::valid);
+    fn new(segments: &[Surveyed], mode: ScanMode) -> Self {
+        let slots =
+            segments.iter().flat_map(|surveyed| &surveyed.slots).filter_map(SlotState::valid);
         let marks: BTreeMap<_, _> = slots.map(|s| (s.durable.lsn, s.durable.chain)).collect();
         let scan = Scan {
             state: State::default(),
@@ -116,43 +119,45 @@ impl Walk {
             unfinished: Vec::new(),
             damaged_footers: Vec::new(),
             ready: Vec::new(),
-            junk: Vec::new(),
+            torn_bytes: Vec::new(),
         };
-        let (left, faults) = (Vec::new(), Vec::new());
-        Self { scan, how, marks, left, faults, live: true, first_after: None }
+        let (sealed, faults) = (Vec::new(), Vec::new());
+        Self { scan, mode, marks, sealed, faults, may_continue: true, first_after: None }
     }
 
     fn segment(
         &mut self,
-        one: &Surveyed,
+        surveyed: &Surveyed,
         next: Option<&Surveyed>,
         source: &mut Source,
     ) -> Result<(), Error> {
-        let footer = self.how == How::Footers && matches!(one.footer, FooterState::Valid(_));
+        let footer =
+            self.mode == ScanMode::Footers && matches!(surveyed.footer, FooterState::Valid(_));
         let head = match next.filter(|_| footer) {
             Some(next) => Head::of(&next.segment, source.read(&next.segment)?),
             None => None,
         };
-        let (fault, inside) = self.frames(one, source.read(&one.segment)?, head)?;
-        let counts = self.scan.end.lsn.segment() == one.segment.id;
-        if counts {
-            self.scan.ends.push((one.segment.clone(), self.scan.end.lsn.offset()));
+        let (fault, inside_batch) =
+            self.read_frames(surveyed, source.read(&surveyed.segment)?, head)?;
+        let extends_log = self.scan.end.lsn.segment() == surveyed.segment.id;
+        if extends_log {
+            self.scan.ends.push((surveyed.segment.clone(), self.scan.end.lsn.offset()));
             self.faults.clear();
         }
         self.faults.extend(fault);
-        self.live = counts && !inside;
+        self.may_continue = extends_log && !inside_batch;
         Ok(())
     }
 
     /// Follows the frames of a segment, and takes over the complete batches. Returns where and why the frames end, and
     /// whether that is inside a batch. If the `head` of the next segment is given, a valid footer replaces the frames.
-    fn frames(
+    fn read_frames(
         &mut self,
-        one: &Surveyed,
+        surveyed: &Surveyed,
         bytes: &[u8],
         mut head: Option<Head>,
     ) -> Result<(Option<Fault>, bool), Error> {
-        let segment = &one.segment;
+        let segment = &surveyed.segment;
         let oldest = self.scan.ends.is_empty();
         let (mut at, mut chain) = (FRAMES_START, self.scan.end.chain);
         let mut batch: Vec<(Kind, Frame<'_>)> = Vec::new();
@@ -193,7 +198,7 @@ impl Walk {
                 state.replay(kind, &frame).map_err(|_| contradiction())?;
                 if kind == Kind::Checkpoint {
                     let Position { lsn, chain, .. } = self.scan.end;
-                    self.left.extend(state.index.leave_segment(lsn.offset(), chain));
+                    self.sealed.extend(state.index.seal_segment(lsn.offset(), chain));
                     state.index.begin_segment(segment.clone());
                 }
             }
@@ -203,7 +208,7 @@ impl Walk {
                 let damage = Damage::Mark { expected, found: chain };
                 return Err(Error::corrupt(segment.id, frame.lsn.offset(), damage));
             }
-            if head.take().is_some_and(|head| self.jump(one, bytes, &head)) {
+            if head.take().is_some_and(|head| self.skip_by_footer(surveyed, bytes, &head)) {
                 return Ok((None, false));
             }
         }
@@ -211,9 +216,9 @@ impl Walk {
 
     /// Skips the frames of a segment: its footer has their effect on the index, and the `head` of the next segment has
     /// the rest. Returns whether footer, head and log agree; if not, the frames must be read.
-    fn jump(&mut self, one: &Surveyed, bytes: &[u8], head: &Head) -> bool {
-        let (segment, state) = (&one.segment, &mut self.scan.state);
-        let FooterState::Valid(trailer) = &one.footer else { return false };
+    fn skip_by_footer(&mut self, surveyed: &Surveyed, bytes: &[u8], head: &Head) -> bool {
+        let (segment, state) = (&surveyed.segment, &mut self.scan.state);
+        let FooterState::Valid(trailer) = &surveyed.footer else { return false };
         let Some(terms) = trailer.terms(bytes, segment.key, segment.id) else { return false };
         let end = Lsn::new(segment.id, trailer.end);
         // Marks that name the end of the frames are compared with the footer. Marks inside the segment cannot be
@@ -233,12 +238,12 @@ impl Walk {
     }
 
     /// Compares the footers on disk with those computed from the frames.
-    fn footers(&mut self, segments: &[Surveyed]) -> Result<(), Error> {
+    fn check_footers(&mut self, segments: &[Surveyed]) -> Result<(), Error> {
         let scan = &mut self.scan;
-        for left in self.left.drain(..) {
-            let Left { segment, footer } = &left;
-            let there = segments.iter().find(|one| one.segment.id == segment.id);
-            let found = there.map_or(FooterState::Missing, |one| one.footer);
+        for sealed in self.sealed.drain(..) {
+            let Sealed { segment, footer } = &sealed;
+            let on_disk = segments.iter().find(|surveyed| surveyed.segment.id == segment.id);
+            let found = on_disk.map_or(FooterState::Missing, |surveyed| surveyed.footer);
             if let Some(footer) = footer
                 && let Some((at, expected)) = footer.encode(segment.key, segment.id, segment.size)
                 && found != FooterState::Missing
@@ -250,68 +255,73 @@ impl Walk {
                     continue;
                 }
                 // Each footer is synced before the next one is written, so a crash can tear only the last one.
-                let later = segments.iter().filter(|one| one.segment.id > segment.id);
-                if later.map(|one| one.footer).any(|footer| footer != FooterState::Missing) {
+                let later = segments.iter().filter(|surveyed| surveyed.segment.id > segment.id);
+                if later
+                    .map(|surveyed| surveyed.footer)
+                    .any(|footer| footer != FooterState::Missing)
+                {
                     scan.damaged_footers.push(segment.id);
                 }
             }
-            scan.unfinished.push(left);
+            scan.unfinished.push(sealed);
         }
         // A footer and a slot are written together, and a crash may keep only one of them.
         let (last, finished) = (scan.end.lsn.segment(), scan.unfinished.len());
         for (segment, _) in scan.ends.iter().filter(|(segment, _)| segment.id < last) {
             let known =
-                scan.unfinished[..finished].iter().any(|left| left.segment.id == segment.id);
+                scan.unfinished[..finished].iter().any(|sealed| sealed.segment.id == segment.id);
             if !known && segment.slot_mark().segment() <= segment.id {
-                scan.unfinished.push(Left { segment: segment.clone(), footer: None });
+                scan.unfinished.push(Sealed { segment: segment.clone(), footer: None });
             }
         }
-        scan.unfinished.sort_unstable_by_key(|left| left.segment.id);
+        scan.unfinished.sort_unstable_by_key(|sealed| sealed.segment.id);
         Ok(())
     }
 
     /// Searches behind P for marks and for the torn tail. If the log was closed at P, and the caller excludes writers,
     /// there is nothing to search.
-    fn look_behind(&mut self, segments: &[Surveyed], source: &mut Source) -> Result<(), Error> {
+    fn search_tail(&mut self, segments: &[Surveyed], source: &mut Source) -> Result<(), Error> {
         let end = self.scan.end;
-        let beyond = segments.iter().filter(|one| one.segment.id > end.lsn.segment());
-        self.scan.ready = beyond.map(|one| one.segment.clone()).collect();
-        let from = segments.iter().position(|one| one.segment.id == end.lsn.segment());
+        let beyond = segments.iter().filter(|surveyed| surveyed.segment.id > end.lsn.segment());
+        self.scan.ready = beyond.map(|surveyed| surveyed.segment.clone()).collect();
+        let from = segments.iter().position(|surveyed| surveyed.segment.id == end.lsn.segment());
         let rest = &segments[from.unwrap_or(0)..];
-        let closed =
-            self.how == How::Footers && rest.first().is_some_and(|one| one.closed_at(end.lsn));
+        let closed = self.mode == ScanMode::Footers
+            && rest.first().is_some_and(|surveyed| surveyed.closed_at(end.lsn));
         if closed && self.scan.proven <= end.lsn {
             return Ok(());
         }
-        let mut behind = Behind::new(self.faults.first().map_or(end.lsn, |fault| fault.at));
-        for one in rest {
-            let (id, bytes) = (one.segment.id, source.read(&one.segment)?);
-            match &one.footer {
-                _ if id > end.lsn.segment() => behind.look(&one.segment, bytes, FRAMES_START),
+        let mut tail = TailSearch::new(self.faults.first().map_or(end.lsn, |fault| fault.at));
+        for surveyed in rest {
+            let (id, bytes) = (surveyed.segment.id, source.read(&surveyed.segment)?);
+            match &surveyed.footer {
+                _ if id > end.lsn.segment() => tail.search(&surveyed.segment, bytes, FRAMES_START),
                 // The next segment is lost; skip the footer of this one.
                 FooterState::Valid(t) if (t.end, t.chain) == (end.lsn.offset(), end.chain) => {
-                    behind.look(&one.segment, &bytes[..t.table() as usize], t.end);
+                    tail.search(&surveyed.segment, &bytes[..t.table() as usize], t.end);
                 }
-                _ => behind.look(&one.segment, bytes, end.lsn.offset()),
+                _ => tail.search(&surveyed.segment, bytes, end.lsn.offset()),
             }
         }
-        self.scan.proven = self.scan.proven.max(behind.mark);
-        (self.scan.junk, self.first_after) = (behind.junk, behind.first_after);
+        self.scan.proven = self.scan.proven.max(tail.mark);
+        (self.scan.torn_bytes, self.first_after) = (tail.torn_bytes, tail.first_after);
         Ok(())
     }
 
+    /// Decides between damage, which is an error, and a log that is whole or has a torn tail.
     fn verdict(mut self, segments: &[Surveyed]) -> Result<Scan, Error> {
         let (end, proven) = (self.scan.end, self.scan.proven);
         if proven > end.lsn {
             return Err(self.damage(segments));
         }
         // Marks at or before P that name no frame's end prove damage, unless they lie before the oldest segment.
-        let start = segments.first().map_or(Lsn::default(), |one| first_frame(one.segment.id));
+        let start =
+            segments.first().map_or(Lsn::default(), |surveyed| first_frame(surveyed.segment.id));
         if let Some((lsn, expected)) = self.marks.range(start..).next() {
             let damage = Damage::Mark { expected: *expected, found: 0 };
             return Err(Error::corrupt(lsn.segment(), lsn.offset(), damage));
         }
-        if !self.scan.state.settle() {
+        if !self.scan.state.finish_replay() {
             let oldest = start.segment();
             let missing = SegmentId(oldest.0.saturating_sub(1).max(1));
             return Err(Error::corrupt(missing, 0_u64, Damage::Missing));
@@ -322,9 +332,9 @@ impl Walk {
     /// Durable bytes do not read back: the error names their position.
     fn damage(&self, segments: &[Surveyed]) -> Error {
         let (end, proven) = (self.scan.end, self.scan.proven);
-        let last_segment = segments.last().map_or(SegmentId(0), |one| one.segment.id);
+        let last_segment = segments.last().map_or(SegmentId(0), |surveyed| surveyed.segment.id);
         // If the segment ends in zeros and the proof is in a later one, that later segment fails to continue the log.
-        let ended = self.scan.junk.iter().all(|junk| junk.segment.id != end.lsn.segment());
+        let ended = self.scan.torn_bytes.iter().all(|part| part.segment.id != end.lsn.segment());
         let later = ended && proven.segment() > end.lsn.segment();
         let fault = match &self.faults[..] {
             [_, next, ..] if later => *next,

@@ -1,4 +1,6 @@
 //! A segment: one file of the log, of fixed length, every block of it written before its first use.
+//!
+//! A segment knows its header, mark slots and footer, but not which of its entries are live.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -13,8 +15,8 @@ use crate::{Damage, Error, Lsn, SegmentId};
 
 mod make;
 
-mod loose;
-pub(crate) use loose::Loose;
+mod salvaged;
+pub(crate) use salvaged::Salvaged;
 
 mod pool;
 pub(crate) use pool::{Layout, Pool};
@@ -60,9 +62,9 @@ impl Segment {
     /// Replaces the segment with a copy that has the frames before `end`, zeros behind them, and a mark slot for
     /// `durable`, or else the newest slot. The slot never says that the log was closed.
     ///
-    /// Frames are never overwritten in place. A power cut in the middle could destroy acknowledged ones, even if the
-    /// same bytes are written. For invalid ones, the page cache would show zeros to the next process although the disk
-    /// still has the old bytes, if this process dies before its sync, or the sync fails.
+    /// Frames are never overwritten in place. A power cut during the write could destroy acknowledged frames, even if
+    /// the same bytes are written. Nor are torn frames zeroed in place: if this process died before its sync, or the
+    /// sync failed, the next process would see zeros in the page cache while the disk still had the old bytes.
     pub(crate) fn replace(
         &self,
         vfs: &dyn Vfs,
@@ -104,7 +106,7 @@ impl Segment {
         if sync { vfs.sync_dir(dir).map_err(Error::io("sync", dir)) } else { Ok(()) }
     }
 
-    /// As [`remove`](Self::remove), where nothing waits for the file's space (W9).
+    /// As [`remove`](Self::remove), for callers that do not need the file's space at once (W9).
     pub(crate) fn remove_lazily(&self, vfs: &dyn Vfs, dir: &Path, sync: bool) -> Result<(), Error> {
         vfs.remove_lazily(&self.path).map_err(Error::io("remove", &self.path))?;
         if sync { vfs.sync_dir(dir).map_err(Error::io("sync", dir)) } else { Ok(()) }
@@ -112,7 +114,12 @@ impl Segment {
 
     /// Renames the file to that of a spare, durably. Afterwards no crash brings it back as this segment, so it may be
     /// overwritten.
-    pub(crate) fn spare(&self, vfs: &dyn Vfs, dir: &Path, sync: bool) -> Result<PathBuf, Error> {
+    pub(crate) fn rename_to_spare(
+        &self,
+        vfs: &dyn Vfs,
+        dir: &Path,
+        sync: bool,
+    ) -> Result<PathBuf, Error> {
         let spare = self.path.with_extension(SPARE);
         vfs.rename(&self.path, &spare).map_err(Error::io("rename", &self.path))?;
         if sync {
@@ -165,7 +172,7 @@ impl Segment {
         self.file.sync_data().map_err(|source| self.failed("sync", source))
     }
 
-    /// Copies the path only after a failure.
+    /// Wraps an I/O error. Unlike `Error::io`, it copies the path only after a failure.
     #[cold]
     fn failed(&self, op: &'static str, source: io::Error) -> Error {
         Error::Io { op, path: self.path.clone(), source }
@@ -176,7 +183,7 @@ impl Segment {
         self.slot.lock().map_or(Lsn::default(), |slot| slot.durable.lsn)
     }
 
-    /// Writes and syncs a mark slot, unless the newest one already covers `durable`. `clean`: nothing stands behind
+    /// Writes and syncs a mark slot, unless the newest one already covers `durable`. `clean` says that no frame follows
     /// `durable`. Because each slot is synced before the other is written, a crash can tear only one, with the header
     /// copy in its block. Returns whether it wrote.
     pub(crate) fn write_slot(
@@ -200,7 +207,7 @@ impl Segment {
     pub(crate) fn reopen(&self, durable: Position, sync: bool) -> Result<(), Error> {
         let mut slot = self.slot.lock();
         if sync && let Some(newest) = &*slot {
-            self.put_again(newest)?;
+            self.rewrite_slot(newest)?;
             self.sync()?;
         }
         if self.put_slot(&mut slot, durable, false)? && sync {
@@ -209,9 +216,9 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes the newest slot again in its place, unless the other slot is damaged. In that case the other one was
-    /// being written later, so this one was synced before, and it is the only valid slot left.
-    fn put_again(&self, newest: &Slot) -> Result<(), Error> {
+    /// Writes the newest slot again in its place, unless the other slot is damaged. A damaged slot was being written
+    /// after `newest`, so `newest` is synced already; and as the only valid slot it must not be put at risk.
+    fn rewrite_slot(&self, newest: &Slot) -> Result<(), Error> {
         let other = Slot { counter: newest.counter + 1, ..*newest }.offset();
         let mut bytes = [0; Slot::LEN];
         self.read(&mut bytes, other)?;
@@ -223,15 +230,16 @@ impl Segment {
 
     /// Writes the existing footer and the newest slot again, and syncs them. A process that died while it wrote them
     /// may have left them in the page cache only.
-    pub(crate) fn finish_again(&self, trailer: &Trailer) -> Result<(), Error> {
+    pub(crate) fn rewrite_footer(&self, trailer: &Trailer) -> Result<(), Error> {
         let slot = self.slot.lock();
         let mut footer = vec![0; (self.size - trailer.table()) as usize];
         self.read(&mut footer, trailer.table())?;
         self.write(&footer, trailer.table())?;
-        slot.iter().try_for_each(|newest| self.put_again(newest))?;
+        slot.iter().try_for_each(|newest| self.rewrite_slot(newest))?;
         self.sync()
     }
 
+    /// Writes the next slot without a sync, unless `slot` already says the same. Returns whether it wrote.
     fn put_slot(
         &self,
         slot: &mut Option<Slot>,

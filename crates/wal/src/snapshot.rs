@@ -23,7 +23,41 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Sending one to a peer
+//! # Without this crate's log
+//! The store does not know [`Wal`](crate::Wal). It works beside a log of your own, or without any log. Then three tasks
+//! are yours:
+//!
+//! * **Number the snapshots.** Index and term are only a name and an order: by index, then by term. Without Raft, use a
+//!   growing version as the index, and 0 as the term.
+//! * **Keep other processes out.** The store takes no lock, and opening it removes unfinished files. Hold a
+//!   [`Vfs::lock`](crate::Vfs::lock) on a file outside the store's directory.
+//! * **Decide whether an older snapshot will do.** [`newest`](SnapshotStore::newest) sets damaged files aside, and
+//!   returns an older snapshot or `None`. If damage must be an error, open the first of [`list`](SnapshotStore::list).
+//!
+//! ```
+//! use std::io::{self, Write};
+//! use oarlock_wal::{RealVfs, Vfs, snapshot::SnapshotStore};
+//!
+//! # let tmp = tempfile::tempdir()?;
+//! # let dir = tmp.path();
+//! let _lock = RealVfs.lock(&dir.join("LOCK"))?;
+//! let store = SnapshotStore::open(dir.join("snap"))?;
+//! for version in 1..=3 {
+//!     let mut writer = store.create(version, 0)?;
+//!     write!(writer, "state {version}")?;
+//!     writer.commit()?;
+//!     store.purge(version)?; // only after the commit
+//! }
+//! drop(store);
+//!
+//! let store = SnapshotStore::open(dir.join("snap"))?; // as after a restart
+//! let newest = *store.list().first().ok_or("nothing was saved")?;
+//! assert_eq!(io::read_to_string(store.open_file(newest.index, newest.term)?)?, "state 3");
+//! assert_eq!(store.list().len(), 1);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Sending a snapshot to a peer
 //! Send the content, not the file: read it from a [`SnapshotReader`], write it into a [`SnapshotWriter`] there, and end
 //! with [`commit_expecting`](SnapshotWriter::commit_expecting) the length and checksum that the sender's reader gave.
 //! Equal content for the same index and term makes the same file, byte for byte.
@@ -36,7 +70,7 @@
 //!
 //! # What is not promised
 //! Damaged files are not repaired. The checksums are CRC-32: they find accidents, not forgeries. Open only one store
-//! for a directory; the lock of the log in the same data directory keeps other processes out.
+//! for a directory. If the data directory also holds a log, open the log first: its lock keeps other processes out.
 //!
 //! # The file, version 1
 //! Named `<index>-<term>.snap`, each as sixteen lower-case hexadecimal digits; `.snap.tmp` while it is being written,

@@ -1,5 +1,5 @@
 //! The state that the records of a log add up to. Appending and replay both use it, so only this module knows the
-//! effect of each record.
+//! effect of each record. It does not know whether a record is durable.
 
 use std::ops::Range;
 
@@ -24,6 +24,7 @@ pub(crate) struct State {
 pub(crate) struct Contradiction;
 
 impl State {
+    /// The last entry that the newest snapshot covers; zeros if there is no snapshot.
     pub(crate) fn covered(&self) -> EntryId {
         self.mark.as_ref().map_or_else(EntryId::default, SnapshotMark::id)
     }
@@ -176,10 +177,10 @@ impl State {
         checkpoint: &Checkpoint,
     ) {
         self.index.adopt(trailer, terms);
-        self.set_registers(checkpoint);
+        self.restore_from(checkpoint);
     }
 
-    fn set_registers(&mut self, checkpoint: &Checkpoint) {
+    fn restore_from(&mut self, checkpoint: &Checkpoint) {
         self.metadata = checkpoint.metadata.clone();
         self.hard_state = checkpoint.hard_state();
         self.mark = checkpoint.mark();
@@ -188,14 +189,14 @@ impl State {
     /// Starts with the checkpoint of the oldest segment, the only source for everything before it.
     pub(crate) fn begin(&mut self, checkpoint: &Checkpoint) {
         self.index.reset(checkpoint.last());
-        self.set_registers(checkpoint);
+        self.restore_from(checkpoint);
     }
 
     /// Ends a replay. Returns whether every entry that no snapshot covers exists.
     ///
     /// If the first entry of the oldest segment overwrote one of a released segment, the term of the entry before it is
     /// unknown. Either the snapshot mark has that term, or it covers one more entry, which then becomes the base.
-    pub(crate) fn settle(&mut self) -> bool {
+    pub(crate) fn finish_replay(&mut self) -> bool {
         let (base, covered) = (self.index.base(), self.covered());
         if base.index > covered.index {
             return false;

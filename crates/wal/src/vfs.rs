@@ -1,4 +1,5 @@
 //! The interface to the operating system: every file operation of this crate goes through [`Vfs`] and [`File`].
+//! An implementation needs to know nothing about the contents of the files.
 //!
 //! # What a disk promises, and what it does not
 //!
@@ -55,8 +56,8 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     /// Removes a name. Open files and views of it stay readable. Durable after [`sync_dir`](Self::sync_dir).
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// As [`remove`](Self::remove), which is the default, where the caller does not need the file's space at once: for released
-    /// segments, and for snapshots that are purged or given up.
+    /// As [`remove`](Self::remove), for callers that do not need the file's space at once: for released segments, and
+    /// for snapshots that are purged or abandoned. The default calls `remove`.
     fn remove_lazily(&self, path: &Path) -> io::Result<()> {
         self.remove(path)
     }

@@ -1,4 +1,6 @@
 //! Appends batches: encodes and writes them, and rolls to the next segment.
+//!
+//! The writer never syncs a batch; `commit` does.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,11 +12,11 @@ use crate::segment::Segment;
 use crate::{Batch, Error, Lsn};
 
 /// Staging buffers that are larger than this are freed after use.
-const KEEP: usize = 4 << 20;
+const MAX_KEPT_STAGING: usize = 4 << 20;
 
 /// Batches of at least this many bytes are written without copying large payloads. For smaller ones a plain write is
 /// faster.
-const VECTORED: u64 = 64 << 10;
+const MIN_VECTORED_LEN: u64 = 64 << 10;
 
 /// The state of the active segment. One append at a time uses it.
 #[derive(Debug)]
@@ -27,23 +29,23 @@ pub(crate) struct Writer {
     /// Frames to be written at `offset`.
     staging: Staging,
     /// The entries for which the active segment's footer needs room.
-    held: Held,
+    counts: FooterCounts,
 }
 
 /// The number of entries in a segment, and of runs of terms. Overwritten entries may be included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct FooterCounts {
     pub(crate) entries: u64,
     pub(crate) terms: u64,
     /// The last term.
     pub(crate) term: u64,
 }
 
-impl Held {
+impl FooterCounts {
     /// Adds the entries of a batch. Terms that go up and down within a batch, which never happens in a Raft log, are
     /// not all counted. The footer may then not fit, and the segment has none. The same happens if one batch of many
     /// terms fills a segment.
-    fn and(self, batch: &Batch<'_>) -> Self {
+    fn with(self, batch: &Batch<'_>) -> Self {
         let Some((first, last)) = batch.entries.first().zip(batch.entries.last()) else {
             return self;
         };
@@ -65,14 +67,14 @@ impl Held {
 }
 
 impl Writer {
-    pub(crate) fn new(active: Arc<Segment>, end: Position, held: Held) -> Self {
+    pub(crate) fn new(active: Arc<Segment>, end: Position, counts: FooterCounts) -> Self {
         let Position { lsn, chain, .. } = end;
-        Self { active, offset: lsn.offset(), chain, staging: Staging::default(), held }
+        Self { active, offset: lsn.offset(), chain, staging: Staging::default(), counts }
     }
 
     /// The space for frames in the active segment, without its footer.
     pub(crate) fn room(&self) -> u64 {
-        u64::from(self.active.size - self.offset).saturating_sub(self.held.footer_len())
+        u64::from(self.active.size - self.offset).saturating_sub(self.counts.footer_len())
     }
 
     pub(crate) fn active(&self) -> &Arc<Segment> {
@@ -83,17 +85,17 @@ impl Writer {
     pub(crate) fn append(&mut self, inner: &Inner, batch: &Batch<'_>) -> Result<(u64, Lsn), Error> {
         self.staging.clear();
         let len = batch_len(batch);
-        self.check_registers(inner, batch)?;
-        let held = self.held.and(batch);
-        if len + held.footer_len() > u64::from(self.active.size - self.offset) {
-            self.roll(inner, len, Held::default().and(batch))?;
+        self.check_metadata_size(inner, batch)?;
+        let counts = self.counts.with(batch);
+        if len + counts.footer_len() > u64::from(self.active.size - self.offset) {
+            self.roll(inner, len, FooterCounts::default().with(batch))?;
         } else {
-            self.held = held;
+            self.counts = counts;
         }
         let mark = inner.commit.mark();
         let base = Lsn::new(self.active.id, self.offset);
         let mut encoder = Encoder::new(&mut self.staging, self.active.key, base, self.chain, mark);
-        encoder.batch(batch, len >= VECTORED);
+        encoder.batch(batch, len >= MIN_VECTORED_LEN);
         let (lsn, chain) = encoder.end();
         inner.or_poison(match self.staging.whole() {
             Some(bytes) => self.active.write(bytes, self.offset),
@@ -107,21 +109,21 @@ impl Writer {
         drop(state);
         inner.commit.wrote(&self.active, Position { lsn, chain, last });
         let bytes = self.staging.len() as u64;
-        self.staging.shrink_to(KEEP);
+        self.staging.shrink_to(MAX_KEPT_STAGING);
         Ok((bytes, lsn))
     }
 
     /// Refuses metadata and snapshot marks that would not leave enough room behind a segment's checkpoint.
-    fn check_registers(&self, inner: &Inner, batch: &Batch<'_>) -> Result<(), Error> {
-        let registers = [
+    fn check_metadata_size(&self, inner: &Inner, batch: &Batch<'_>) -> Result<(), Error> {
+        let repeated = [
             batch.metadata.as_ref(),
             batch.install.as_ref().map(|mark| &mark.conf),
             batch.compact.as_ref().map(|mark| &mark.conf),
         ];
-        let Some(bytes) = registers.into_iter().flatten().map(|r| r.len() as u64).max() else {
+        let Some(bytes) = repeated.into_iter().flatten().map(|r| r.len() as u64).max() else {
             return Ok(());
         };
-        let limit = inner.pool.register_limit().min(u64::from(self.active.size / 4));
+        let limit = inner.pool.metadata_limit().min(u64::from(self.active.size / 4));
         if bytes > limit { Err(Error::TooLarge { bytes, limit }) } else { Ok(()) }
     }
 
@@ -131,10 +133,10 @@ impl Writer {
     ///
     /// Fails if no segment can hold `len` bytes. If the next segment cannot be created, the log is unchanged, or at the
     /// head of a segment that is too small; the append can be retried.
-    fn roll(&mut self, inner: &Inner, len: u64, held: Held) -> Result<(), Error> {
+    fn roll(&mut self, inner: &Inner, len: u64, counts: FooterCounts) -> Result<(), Error> {
         let head = checkpoint_len(&inner.state.read().checkpoint());
         let capacity = u64::from(inner.pool.layout.segment_size - FRAMES_START);
-        let limit = capacity.saturating_sub(head + held.least_footer_len());
+        let limit = capacity.saturating_sub(head + counts.least_footer_len());
         if len > limit {
             return Err(Error::TooLarge { bytes: len, limit });
         }
@@ -144,17 +146,17 @@ impl Writer {
             let counters = &inner.counters;
             counters.rolls.fetch_add(1, Ordering::Relaxed);
             counters.foreground_rolls.fetch_add(u64::from(!prepared), Ordering::Relaxed);
-            inner.bell.ring();
+            inner.wakeup.notify();
             inner.observer.iter().for_each(|observer| observer.roll(prepared));
 
             let mut state = inner.state.write();
             let checkpoint = state.checkpoint();
-            let left = state.index.leave_segment(self.offset, self.chain);
+            let sealed = state.index.seal_segment(self.offset, self.chain);
             state.index.begin_segment(self.active.clone());
             let last = state.index.last_id();
             drop(state);
-            inner.unfinished.lock().extend(left);
-            (self.offset, self.held) = (FRAMES_START, Held::default());
+            inner.unfinished.lock().extend(sealed);
+            (self.offset, self.counts) = (FRAMES_START, FooterCounts::default());
             self.staging.clear();
             let base = Lsn::new(self.active.id, self.offset);
             let mark = inner.commit.mark();
@@ -163,9 +165,9 @@ impl Writer {
             encoder.checkpoint(&checkpoint);
             let (lsn, chain) = encoder.end();
             self.chain = chain;
-            let footer = held.least_footer_len();
+            let footer = counts.least_footer_len();
             if self.staging.len() as u64 + len + footer <= self.active.capacity() {
-                self.held = held;
+                self.counts = counts;
                 return Ok(());
             }
             // The segment is too small, as the first ones are: it gets only its checkpoint.

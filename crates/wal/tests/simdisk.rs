@@ -12,6 +12,10 @@ use oarlock_wal::vfs::{Access, File};
 
 const DIR: &str = "/d";
 const FILE: &str = "/d/f";
+const SECTOR: usize = 512;
+const EIO: i32 = 5;
+/// Stands for a sector whose bytes are not all equal.
+const MIXED: u8 = 9;
 
 /// A disk with an empty file whose name is durable.
 fn disk() -> (SimDisk, Box<dyn File>) {
@@ -41,16 +45,16 @@ fn synced_bytes_survive_whatever_the_outcome() {
 #[test]
 fn each_unsynced_sector_is_lost_or_kept_for_itself() {
     let (disk, file) = disk();
-    file.write_all_at(&[1; 2048], 0).expect("writes");
+    file.write_all_at(&[1; 4 * SECTOR], 0).expect("writes");
     file.sync_all().expect("syncs");
-    file.write_all_at(&[2; 2048], 0).expect("writes");
+    file.write_all_at(&[2; 4 * SECTOR], 0).expect("writes");
     assert_eq!(disk.unsynced(), 4);
     let mut seen = BTreeSet::new();
     for outcome in disk.outcomes(64) {
         let after = read(&disk.fork().reboot(outcome));
         let sectors: Vec<u8> = after
-            .chunks(512)
-            .map(|s| if s.iter().all(|b| *b == s[0]) { s[0] } else { 9 })
+            .chunks(SECTOR)
+            .map(|s| if s.iter().all(|b| *b == s[0]) { s[0] } else { MIXED })
             .collect();
         if !matches!(outcome, Unsynced::Random(_)) {
             assert!(sectors.iter().all(|b| [1, 2].contains(b)), "{outcome:?}: {sectors:?}");
@@ -60,7 +64,7 @@ fn each_unsynced_sector_is_lost_or_kept_for_itself() {
     for expected in [[1, 1, 1, 1], [2, 2, 2, 2], [1, 2, 1, 1], [2, 2, 1, 2]] {
         assert!(seen.contains(expected.as_slice()), "{expected:?} was never tried");
     }
-    assert!(seen.iter().any(|s| s.contains(&9)), "no torn or garbled sector was tried");
+    assert!(seen.iter().any(|s| s.contains(&MIXED)), "no torn or garbled sector was tried");
     assert!(seen.iter().any(|s| s.contains(&0)), "no zeroed sector was tried");
 }
 
@@ -187,7 +191,7 @@ fn planned_faults_hit_the_operation_they_name() {
     assert_eq!(read(&disk), b"str...");
     file.write_all_at(b"stroke", 0).expect("third");
     let error = disk.rename(Path::new(FILE), Path::new("/d/g")).expect_err("first");
-    assert_eq!(error.raw_os_error(), Some(5));
+    assert_eq!(error.raw_os_error(), Some(EIO));
     disk.fail_from(Op::Open, 1, Fault::Io);
     for _ in 0..3 {
         disk.open(Path::new(FILE), Access::Read).expect_err("always");
@@ -198,7 +202,7 @@ fn planned_faults_hit_the_operation_they_name() {
 }
 
 #[test]
-fn what_a_failed_sync_forgot_a_later_sync_does_not_write() {
+fn a_later_sync_does_not_write_the_data_of_a_failed_one() {
     let (disk, file) = disk();
     file.write_all_at(b"first", 0).expect("writes");
     disk.fail_nth(Op::Sync, 1, Fault::Io);
@@ -312,11 +316,11 @@ fn files_read_back_and_handles_keep_their_rights() {
 }
 
 /// A file `a` of one durable sector and two written since, and a name `b` that is not durable.
-fn in_doubt() -> SimDisk {
+fn disk_with_unsynced_items() -> SimDisk {
     let disk = SimDisk::new();
     disk.create_dir_all(Path::new("/d")).expect("no fault");
     let file = disk.create_new(Path::new("/d/a")).expect("no fault");
-    file.write_all_at(&[1; 1536], 0).expect("no fault");
+    file.write_all_at(&[1; 3 * SECTOR], 0).expect("no fault");
     file.sync_all().expect("no fault");
     disk.sync_dir(Path::new("/d")).expect("no fault");
     file.write_all_at(&[2; 1000], 20).expect("no fault");
@@ -325,8 +329,8 @@ fn in_doubt() -> SimDisk {
 }
 
 #[test]
-fn every_combination_is_tried_where_few_things_are_in_doubt() {
-    let disk = in_doubt();
+fn every_combination_is_tried_if_few_items_are_unsynced() {
+    let disk = disk_with_unsynced_items();
     let images = |outcomes: Vec<Unsynced>| -> std::collections::BTreeSet<u64> {
         outcomes.into_iter().map(|outcome| disk.after(outcome).digest(|_| true)).collect()
     };
@@ -337,22 +341,22 @@ fn every_combination_is_tried_where_few_things_are_in_doubt() {
     );
     assert!(images(disk.every_outcome(16, 0)).len() >= 8, "there or not, each; and drawn ones");
     let file = |outcome| disk.after(outcome).contents("/d/a").expect("durable");
-    assert_eq!(file(Unsynced::Each(0)), [1; 1536]);
+    assert_eq!(file(Unsynced::Each(0)), [1; 3 * SECTOR]);
     // The name comes first, then the sectors.
     let zeros = file(Unsynced::Each(2 << 2 | 1 << 4));
     assert_eq!(zeros[..20], [1; 20], "not touched by the write");
-    assert_eq!(zeros[20..512], [0; 492]);
-    assert_eq!(zeros[512..1020], [2; 508]);
+    assert_eq!(zeros[20..SECTOR], [0; 492]);
+    assert_eq!(zeros[SECTOR..1020], [2; 508]);
     assert_eq!(file(Unsynced::Each(3 << 2))[..20], [1; 20]);
     assert!(file(Unsynced::Each(3 << 2)) != file(Unsynced::Each(0)));
 }
 
 #[test]
-fn a_crash_seen_from_aside_leaves_the_machine_running() {
-    let disk = in_doubt();
+fn previewing_a_power_cut_leaves_the_machine_running() {
+    let disk = disk_with_unsynced_items();
     let after = disk.after(Unsynced::Kept);
     assert_eq!(after.unsynced(), 0);
-    assert_eq!(after.used(), 1536);
+    assert_eq!(after.used(), 3 * SECTOR);
     assert_eq!(disk.unsynced(), 3);
     disk.sync_dir(Path::new("/d")).expect("still on");
 }
@@ -374,9 +378,9 @@ fn a_recording_goes_on_when_the_process_is_killed() {
 #[test]
 fn rot_changes_one_synced_sector_and_nothing_else() {
     let (disk, file) = disk();
-    file.write_all_at(&[1; 1536], 0).expect("writes");
+    file.write_all_at(&[1; 3 * SECTOR], 0).expect("writes");
     file.sync_data().expect("syncs");
-    file.write_all_at(&[2; 512], 512).expect("writes"); // not synced
+    file.write_all_at(&[2; SECTOR], SECTOR as u64).expect("writes"); // not synced
     file.set_len(4096).expect("grows"); // by zeros
     let mut seen = BTreeSet::new();
     for seed in 0..100 {
@@ -390,7 +394,7 @@ fn rot_changes_one_synced_sector_and_nothing_else() {
         assert_eq!(disk.unsynced(), 2, "the sector and the length are in doubt as before");
         let rebooted = read(&disk.reboot(Unsynced::Lost));
         assert_eq!(rebooted[rot.offset], after[rot.offset], "seed {seed}: it is on the disk");
-        seen.insert((rot.offset / 512, rot.len == 512));
+        seen.insert((rot.offset / SECTOR, rot.len == SECTOR));
     }
     assert_eq!(seen, [(0, false), (0, true), (2, false), (2, true)].into());
     assert_eq!(disk.rot(0, |path| path != Path::new(FILE)), None);

@@ -8,6 +8,7 @@ use oarlock_wal::testing::{CrashPoint, Event, Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, Error, HardState, Options, SnapshotMark, Vfs, Wal};
 
 const DIR: &str = "/data/wal";
+const SECTOR: usize = 512;
 
 fn options(disk: &SimDisk) -> Options {
     Options::new().vfs(Arc::new(disk.clone())).segment_size(32 << 10).log_id(7)
@@ -49,12 +50,12 @@ impl Model {
     }
 
     /// Whether `log` has this content. Entries that a snapshot covers may be there or not.
-    fn is(&self, log: &Wal) -> bool {
+    fn matches(&self, log: &Wal) -> bool {
         let (first, last) = (log.first_index(), log.last_index());
-        let registers = log.metadata() == self.metadata
+        let same_state = log.metadata() == self.metadata
             && log.hard_state() == self.hard_state
             && log.snapshot() == self.mark;
-        registers
+        same_state
             && last == self.last
             && first <= self.covered() + 1
             && self.mark.as_ref().is_none_or(|mark| log.term(mark.index).ok() == Some(mark.term))
@@ -65,7 +66,7 @@ impl Model {
 
 /// A batch that owns its entries.
 #[derive(Clone, Debug, Default)]
-struct Step {
+struct OwnedBatch {
     metadata: Option<Vec<u8>>,
     install: Option<SnapshotMark>,
     entries: Vec<Entry>,
@@ -73,7 +74,7 @@ struct Step {
     compact: Option<SnapshotMark>,
 }
 
-impl Step {
+impl OwnedBatch {
     fn batch(&self) -> Batch<'_> {
         Batch {
             metadata: self.metadata.clone().map(Into::into),
@@ -126,15 +127,15 @@ impl Step {
     }
 }
 
-/// A workload: the disk it was recorded on, and what the log says after each batch. The notes on the disk say what was
-/// begun and acknowledged.
-struct Story {
+/// A recorded workload: its disk, and the log's content after each batch. The notes on the disk name the batches that
+/// were begun and acknowledged.
+struct Recording {
     disk: SimDisk,
     states: Vec<Model>,
 }
 
 /// Runs `count` random batches on a new log, with maintenance in between, some waited for and some not.
-fn story(seed: u64, count: usize) -> Story {
+fn record_workload(seed: u64, count: usize) -> Recording {
     let mut rng = fastrand::Rng::with_seed(seed);
     let disk = SimDisk::new();
     disk.record();
@@ -143,7 +144,7 @@ fn story(seed: u64, count: usize) -> Story {
     let mut states = vec![Model { metadata: b"first".to_vec(), ..Model::default() }];
     for number in 1..=count {
         let mut model = states[number - 1].clone();
-        let step = Step::random(&model, &mut rng);
+        let step = OwnedBatch::random(&model, &mut rng);
         model.apply(&step.batch());
         states.push(model);
         disk.note(format!("begun {number}"));
@@ -161,13 +162,13 @@ fn story(seed: u64, count: usize) -> Story {
             3 | 4 => drop(log.release(states[number].covered()).expect("covered")),
             _ => {}
         }
-        assert!(states[number].is(&log), "seed {seed}, batch {number}");
+        assert!(states[number].matches(&log), "seed {seed}, batch {number}");
     }
     if rng.bool() {
         log.close().expect("no fault");
         disk.note(format!("acknowledged {count}"));
     }
-    Story { disk, states }
+    Recording { disk, states }
 }
 
 /// The states that may be found: from the last acknowledged batch to the last begun one.
@@ -191,13 +192,15 @@ impl Promise {
         }
     }
 
-    /// Opens the log on `disk` and returns which of `states` it is in; `None` if there is no log yet and need not be.
+    /// Opens the log on `disk` and returns which of `states` it is in; `None` if a crash during its creation left no
+    /// log.
     fn check(&self, disk: &SimDisk, states: &[Model], context: &str) -> Option<(Wal, usize)> {
         let log = match options(disk).open(DIR) {
             Err(Error::NotFound { .. }) if !self.created => return None,
             opened => opened.unwrap_or_else(|e| panic!("{context}: {e}")),
         };
-        let found = (self.acknowledged..=self.begun).rev().find(|number| states[*number].is(&log));
+        let found =
+            (self.acknowledged..=self.begun).rev().find(|number| states[*number].matches(&log));
         let Some(found) = found else {
             panic!(
                 "{context}: neither of batches {}..={} is the last one: entries {}..={}, {:?}, {:?}",
@@ -218,7 +221,7 @@ impl Promise {
 fn a_power_cut_anywhere_loses_nothing_acknowledged() {
     let mut states_tried = 0;
     for seed in 0..3 {
-        let Story { disk, states } = story(seed, 40);
+        let Recording { disk, states } = record_workload(seed, 40);
         for point in disk.crash_points() {
             let promise = Promise::of(&point);
             for outcome in point.disk.outcomes(3) {
@@ -241,11 +244,11 @@ fn a_power_cut_anywhere_loses_nothing_acknowledged() {
     assert!(states_tried > 1000, "only {states_tried}");
 }
 
-/// O20. Recovery may itself crash anywhere; what it showed stays.
+/// O20. Recovery may itself crash anywhere. Once it has returned, the state that it found survives.
 #[test]
 fn a_power_cut_during_recovery_loses_nothing_either() {
     for seed in 10..13 {
-        let Story { disk, states } = story(seed, 25);
+        let Recording { disk, states } = record_workload(seed, 25);
         for (nth, point) in disk.crash_points().enumerate() {
             if !(nth as u64 + seed).is_multiple_of(5) {
                 continue;
@@ -268,7 +271,7 @@ fn a_power_cut_during_recovery_loses_nothing_either() {
                             continue;
                         };
                         assert!(
-                            !opened || states[found].is(&log),
+                            !opened || states[found].matches(&log),
                             "{context}: was {found}, is {again}"
                         );
                     }
@@ -282,7 +285,7 @@ fn a_power_cut_during_recovery_loses_nothing_either() {
 #[test]
 fn what_opening_showed_after_a_kill_is_durable() {
     for seed in 20..26 {
-        let Story { disk, states } = story(seed, 25);
+        let Recording { disk, states } = record_workload(seed, 25);
         for point in disk.crash_points() {
             let context = format!("seed {seed}, change {}", point.changes);
             let promise = Promise::of(&point);
@@ -290,7 +293,7 @@ fn what_opening_showed_after_a_kill_is_durable() {
             let Some((_log, found)) = promise.check(&next, &states, &context) else { continue };
             let after = options(&next.reboot(Unsynced::Lost)).open(DIR);
             let after = after.unwrap_or_else(|e| panic!("{context}: {e}"));
-            assert!(states[found].is(&after), "{context}");
+            assert!(states[found].matches(&after), "{context}");
         }
     }
 }
@@ -436,7 +439,7 @@ fn appends_go_on_while_a_sync_is_in_flight() {
         assert!(held.wait_for(1, std::time::Duration::from_secs(10)), "no sync began");
         let second = log.append(&Batch::of(&entry(2))).expect("does not wait");
         assert_eq!(log.entry(2).expect("readable at once"), entry(2)[0]);
-        // The second must not say that the first is durable: a power cut may keep it and lose the first.
+        // The second batch must not mark the first as durable: a power cut may keep the second and lose the first.
         for outcome in disk.outcomes(32) {
             let opened = options(&disk.fork().reboot(outcome)).open(DIR);
             assert!(opened.is_ok_and(|log| log.last_index() <= 2), "{outcome:?}");
@@ -452,12 +455,13 @@ fn appends_go_on_while_a_sync_is_in_flight() {
     assert_eq!(after.last_index(), 2);
 }
 
-/// Crash, recovery, kill, and then rot: what recovery accepted is proven, so no sector of it can go unnoticed.
+/// Crash, recovery, kill, and then damage. Recovery marks the accepted batches as durable, so damage to any of their
+/// sectors is noticed.
 #[test]
 fn a_sector_that_rots_after_a_recovery_is_noticed_or_was_not_needed() {
     let mut refused = 0;
     for seed in 40..42 {
-        let Story { disk, states } = story(seed, 20);
+        let Recording { disk, states } = record_workload(seed, 20);
         for point in disk.crash_points().step_by(23) {
             let context = format!("seed {seed}, change {}", point.changes);
             let recovered = point.disk.fork().reboot(Unsynced::Random(seed));
@@ -471,8 +475,8 @@ fn a_sector_that_rots_after_a_recovery_is_noticed_or_was_not_needed() {
                 let path = Path::new(DIR).join(name);
                 let bytes = killed.contents(&path).unwrap_or_default();
                 let is_segment = path.extension().is_some_and(|ending| ending == "wal");
-                for sector in (0..bytes.len() / 512).filter(|_| is_segment) {
-                    let range = sector * 512..(sector + 1) * 512;
+                for sector in (0..bytes.len() / SECTOR).filter(|_| is_segment) {
+                    let range = sector * SECTOR..(sector + 1) * SECTOR;
                     if bytes[range.clone()].iter().all(|byte| *byte == 0) {
                         continue;
                     }
@@ -481,7 +485,7 @@ fn a_sector_that_rots_after_a_recovery_is_noticed_or_was_not_needed() {
                     match options(&rotten).verify(true).open(DIR) {
                         Err(Error::Corrupt { .. }) => refused += 1,
                         Ok(log) => assert!(
-                            states[found].is(&log),
+                            states[found].matches(&log),
                             "{context}: {} {sector}",
                             path.display()
                         ),

@@ -33,21 +33,22 @@ impl Side {
                 access = if rng.bool() { Access::Read } else { Access::ReadWrite };
                 self.vfs.open(&path(rng), access)
             }
-            2 => return said(self.vfs.rename(&path(rng), &path(rng))),
-            3 => return said(self.vfs.remove(&path(rng))),
+            2 => return describe(self.vfs.rename(&path(rng), &path(rng))),
+            3 => return describe(self.vfs.remove(&path(rng))),
             4 => {
                 let names = self.vfs.list(&self.dir).map(|mut names| {
                     names.sort();
                     names
                 });
-                return said(names);
+                return describe(names);
             }
-            5 => return said(self.vfs.sync_dir(&self.dir)),
+            5 => return describe(self.vfs.sync_dir(&self.dir)),
             _ => {
                 let file = rng.usize(..self.files.len().max(1));
                 let fill = rng.u8(..);
                 let Some((file, access)) = self.files.get(file) else { return String::new() };
-                // A reader of a file that was renamed is shown nothing, because the file may be written over.
+                // A view through a read-only handle may fail after a rename, because the file may be overwritten. So
+                // such handles use read calls.
                 let action = if action == 9 && *access == Access::Read { 8 } else { action };
                 return match action {
                     6 | 7 => match file.write_all_at(&vec![fill; len], offset) {
@@ -56,23 +57,23 @@ impl Side {
                     },
                     8 => {
                         let mut buf = vec![0; len];
-                        said(file.read_exact_at(&mut buf, offset).map(|()| buf))
+                        describe(file.read_exact_at(&mut buf, offset).map(|()| buf))
                     }
-                    9 => said(file.view(offset, len)),
+                    9 => describe(file.view(offset, len)),
                     // Only to grow: a file that was mapped is not truncated through another handle.
                     10 => match file.len().and_then(|len| file.set_len(len.max(offset))) {
                         Err(_) => "refused".into(),
                         Ok(()) => "grown".into(),
                     },
-                    _ => said(file.sync_data().and_then(|()| file.len())),
+                    _ => describe(file.sync_data().and_then(|()| file.len())),
                 };
             }
         };
-        said(opened.map(|file| self.files.push((file, access))))
+        describe(opened.map(|file| self.files.push((file, access))))
     }
 }
 
-fn said<T: std::fmt::Debug>(answer: io::Result<T>) -> String {
+fn describe<T: std::fmt::Debug>(answer: io::Result<T>) -> String {
     format!("{:?}", answer.map_err(|e| e.kind()))
 }
 
@@ -82,10 +83,14 @@ fn any_sequence_of_operations_gets_the_same_answers() {
         let tmp = tempfile::tempdir().expect("tempdir");
         let mut real = Side::new(RealVfs, &tmp.path().join("x/y"));
         let mut sim = Side::new(SimDisk::new(), Path::new("/x/y"));
-        let (mut here, mut there) =
+        let (mut sim_rng, mut real_rng) =
             (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(seed));
         for step in 0..200 {
-            assert_eq!(sim.step(&mut here), real.step(&mut there), "seed {seed}, step {step}");
+            assert_eq!(
+                sim.step(&mut sim_rng),
+                real.step(&mut real_rng),
+                "seed {seed}, step {step}"
+            );
         }
     }
 }

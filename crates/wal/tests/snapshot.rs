@@ -9,19 +9,29 @@ use oarlock_wal::snapshot::{
     Damage, Error, Options, SnapshotFile, SnapshotId, SnapshotReader, SnapshotStore,
 };
 
-const ID: SnapshotId = SnapshotId { index: 42, term: 7 };
+const INDEX: u64 = 42;
+const TERM: u64 = 7;
+const ID: SnapshotId = SnapshotId::new(INDEX, TERM);
 const NAME: &str = "000000000000002a-0000000000000007.snap";
 
-struct Place {
+// Sizes and offsets from the documentation of the module `snapshot`.
+const HEADER: usize = 40;
+const VERSION_OFFSET: usize = 8;
+const HEADER_CRC_OFFSET: usize = 36;
+const CHUNK: usize = 64 << 10;
+const CHUNK_WITH_HEAD: usize = CHUNK + 8;
+const FOOTER: usize = 20;
+
+struct Fixture {
     store: SnapshotStore,
     dir: PathBuf,
     _tmp: tempfile::TempDir,
 }
 
-fn place() -> Place {
+fn fixture() -> Fixture {
     let tmp = tempfile::tempdir().expect("tempdir");
     let dir = tmp.path().join("snap");
-    Place { store: SnapshotStore::open(&dir).expect("opens"), dir, _tmp: tmp }
+    Fixture { store: SnapshotStore::open(&dir).expect("opens"), dir, _tmp: tmp }
 }
 
 fn content(len: usize) -> Vec<u8> {
@@ -47,10 +57,10 @@ fn verify(path: &Path) -> Result<SnapshotFile, Error> {
 
 #[test]
 fn content_of_any_length_comes_back_and_is_the_same_file_after_a_transfer() {
-    let (here, there) = (place(), place());
-    for len in [0, 1, 511, 65535, 65536, 65537, 131_072, 200_000] {
+    let (local, remote) = (fixture(), fixture());
+    for len in [0, 1, 511, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, 200_000] {
         let content = content(len);
-        let mut writer = here.store.create(42, 7).expect("free");
+        let mut writer = local.store.create(INDEX, TERM).expect("free");
         assert!(writer.is_empty());
         for part in content.chunks(7001) {
             writer.write_all(part).expect("writes");
@@ -58,45 +68,45 @@ fn content_of_any_length_comes_back_and_is_the_same_file_after_a_transfer() {
         }
         assert_eq!((writer.id(), writer.len()), (ID, len as u64));
         let file = writer.commit().expect("commits");
-        assert_eq!(file, SnapshotFile { id: ID, len: len as u64, crc: crc32fast::hash(&content) });
-        assert!(get(&here.store, 42, 7) == content, "{len} bytes");
+        assert_eq!(file, SnapshotFile::new(ID, len as u64, crc32fast::hash(&content)));
+        assert!(get(&local.store, INDEX, TERM) == content, "{len} bytes");
 
-        let mut reader = here.store.open_file(42, 7).expect("is there");
+        let mut reader = local.store.open_file(INDEX, TERM).expect("is there");
         assert_eq!(
             (reader.index(), reader.term(), reader.len(), reader.is_empty()),
-            (42, 7, len as u64, len == 0)
+            (INDEX, TERM, len as u64, len == 0)
         );
         let announced = reader.file();
-        let mut writer = there.store.create(42, 7).expect("free");
+        let mut writer = remote.store.create(INDEX, TERM).expect("free");
         io::copy(&mut reader, &mut writer).expect("copies");
         assert_eq!(writer.commit_expecting(announced).expect("commits"), file);
         assert!(
-            fs::read(here.dir.join(NAME)).expect("reads")
-                == fs::read(there.dir.join(NAME)).expect("reads")
+            fs::read(local.dir.join(NAME)).expect("reads")
+                == fs::read(remote.dir.join(NAME)).expect("reads")
         );
     }
 }
 
 /// The bytes that version 1 wrote, and every later version reads.
 #[test]
-fn format_one_is_what_it_was() {
-    let here = place();
-    put(&here.store, 42, 7, b"stroke");
+fn the_bytes_of_version_1_are_unchanged() {
+    let local = fixture();
+    put(&local.store, INDEX, TERM, b"stroke");
     let golden = [
         "4f4152534e41500a 01000000 00000100 2a00000000000000 0700000000000000 00000000 71bdec06",
         "894537bf 06000000 7374726f6b65",
         "bf087e62 ffffffff 0600000000000000 725b4a09",
     ];
     let found: String =
-        fs::read(here.dir.join(NAME)).expect("reads").iter().map(|b| format!("{b:02x}")).collect();
+        fs::read(local.dir.join(NAME)).expect("reads").iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(found, golden.concat().replace(' ', ""));
 }
 
 #[test]
 fn every_flipped_bit_is_refused() {
-    let here = place();
-    put(&here.store, 42, 7, &content(200));
-    let path = here.dir.join(NAME);
+    let local = fixture();
+    put(&local.store, INDEX, TERM, &content(200));
+    let path = local.dir.join(NAME);
     let whole = fs::read(&path).expect("reads");
     for bit in 0..whole.len() * 8 {
         let mut bytes = whole.clone();
@@ -104,12 +114,12 @@ fn every_flipped_bit_is_refused() {
         fs::write(&path, &bytes).expect("writes");
         match verify(&path) {
             Err(Error::Corrupt { offset, .. }) => {
-                assert!(offset <= bit as u64 / 8 + 20, "bit {bit}, offset {offset}");
+                assert!(offset <= (bit / 8 + FOOTER) as u64, "bit {bit}, offset {offset}");
             }
             other => panic!("bit {bit}: {other:?}"),
         }
         let mut given = Vec::new();
-        if let Ok(mut reader) = here.store.open_file(42, 7) {
+        if let Ok(mut reader) = local.store.open_file(INDEX, TERM) {
             let error = reader.read_to_end(&mut given).expect_err("damaged");
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "bit {bit}");
         }
@@ -119,10 +129,10 @@ fn every_flipped_bit_is_refused() {
 
 #[test]
 fn damage_anywhere_in_many_chunks_is_refused_and_what_is_given_out_before_is_right() {
-    let here = place();
+    let local = fixture();
     let content = content(200_000);
-    put(&here.store, 42, 7, &content);
-    let path = here.dir.join(NAME);
+    put(&local.store, INDEX, TERM, &content);
+    let path = local.dir.join(NAME);
     let whole = fs::read(&path).expect("reads");
     for at in (0..whole.len()).step_by(997) {
         let mut bytes = whole.clone();
@@ -130,7 +140,7 @@ fn damage_anywhere_in_many_chunks_is_refused_and_what_is_given_out_before_is_rig
         fs::write(&path, &bytes).expect("writes");
         verify(&path).expect_err("damaged");
         let mut given = Vec::new();
-        if let Ok(mut reader) = here.store.open_file(42, 7) {
+        if let Ok(mut reader) = local.store.open_file(INDEX, TERM) {
             reader.read_to_end(&mut given).expect_err("damaged");
         }
         assert!(content.starts_with(&given), "byte {at}");
@@ -139,15 +149,15 @@ fn damage_anywhere_in_many_chunks_is_refused_and_what_is_given_out_before_is_rig
 
 #[test]
 fn every_truncation_and_any_growth_is_refused() {
-    let here = place();
-    put(&here.store, 42, 7, &content(200));
-    let path = here.dir.join(NAME);
+    let local = fixture();
+    put(&local.store, INDEX, TERM, &content(200));
+    let path = local.dir.join(NAME);
     let whole = fs::read(&path).expect("reads");
     for len in 0..whole.len() {
         fs::write(&path, &whole[..len]).expect("writes");
         assert!(matches!(verify(&path), Err(Error::Corrupt { .. })), "cut at {len}");
     }
-    for more in [&[0][..], &[0; 20], &whole] {
+    for more in [&[0][..], &[0; FOOTER], &whole] {
         fs::write(&path, [&whole, more].concat()).expect("writes");
         assert!(matches!(verify(&path), Err(Error::Corrupt { .. })), "{} more", more.len());
     }
@@ -157,18 +167,18 @@ fn every_truncation_and_any_growth_is_refused() {
 
 #[test]
 fn chunks_that_changed_places_or_files_are_refused() {
-    let here = place();
-    put(&here.store, 42, 7, &content(200_000));
-    put(&here.store, 43, 7, &content(200_000));
-    let path = here.dir.join(NAME);
+    let local = fixture();
+    put(&local.store, INDEX, TERM, &content(200_000));
+    put(&local.store, INDEX + 1, TERM, &content(200_000));
+    let path = local.dir.join(NAME);
     let whole = fs::read(&path).expect("reads");
-    let chunk = |n: usize| 40 + n * 65544..40 + (n + 1) * 65544;
+    let chunk = |n: usize| HEADER + n * CHUNK_WITH_HEAD..HEADER + (n + 1) * CHUNK_WITH_HEAD;
     let mut swapped = whole.clone();
     swapped[chunk(0)].copy_from_slice(&whole[chunk(1)]);
     swapped[chunk(1)].copy_from_slice(&whole[chunk(0)]);
     let mut foreign =
-        fs::read(here.dir.join("000000000000002b-0000000000000007.snap")).expect("reads");
-    foreign[..40].copy_from_slice(&whole[..40]);
+        fs::read(local.dir.join("000000000000002b-0000000000000007.snap")).expect("reads");
+    foreign[..HEADER].copy_from_slice(&whole[..HEADER]);
     for (bytes, expected) in [(swapped, Damage::Chunk), (foreign, Damage::Footer)] {
         fs::write(&path, bytes).expect("writes");
         assert!(matches!(verify(&path), Err(Error::Corrupt { damage, .. }) if damage == expected));
@@ -178,25 +188,26 @@ fn chunks_that_changed_places_or_files_are_refused() {
 /// A sector of the replaced file comes back: its checksum fits the place, but the content is old.
 #[test]
 fn a_chunk_of_an_earlier_file_of_the_same_name_is_refused() {
-    let here = place();
-    let path = here.dir.join(NAME);
-    put(&here.store, 42, 7, &[1; 100_000]);
+    let local = fixture();
+    let path = local.dir.join(NAME);
+    put(&local.store, INDEX, TERM, &[1; 100_000]);
     let old = fs::read(&path).expect("reads");
-    put(&here.store, 42, 7, &[2; 100_000]);
+    put(&local.store, INDEX, TERM, &[2; 100_000]);
     let mut bytes = fs::read(&path).expect("reads");
-    bytes[40..40 + 65544].copy_from_slice(&old[40..40 + 65544]);
+    let first_chunk = HEADER..HEADER + CHUNK_WITH_HEAD;
+    bytes[first_chunk.clone()].copy_from_slice(&old[first_chunk]);
     fs::write(&path, bytes).expect("writes");
     assert!(matches!(verify(&path), Err(Error::Corrupt { damage: Damage::Content, .. })));
 }
 
 #[test]
 fn a_file_under_another_name_is_refused() {
-    let here = place();
-    put(&here.store, 42, 7, b"stroke");
-    fs::rename(here.dir.join(NAME), here.dir.join("000000000000002b-0000000000000007.snap"))
+    let local = fixture();
+    put(&local.store, INDEX, TERM, b"stroke");
+    fs::rename(local.dir.join(NAME), local.dir.join("000000000000002b-0000000000000007.snap"))
         .expect("renames");
-    let store = SnapshotStore::open(&here.dir).expect("opens");
-    match store.open_file(43, 7) {
+    let store = SnapshotStore::open(&local.dir).expect("opens");
+    match store.open_file(INDEX + 1, TERM) {
         Err(Error::Corrupt { damage: Damage::WrongId { found }, .. }) => assert_eq!(found, ID),
         other => panic!("{other:?}"),
     }
@@ -204,84 +215,87 @@ fn a_file_under_another_name_is_refused() {
 
 #[test]
 fn a_newer_version_is_refused_by_name_and_stays() {
-    let here = place();
-    put(&here.store, 42, 7, b"stroke");
-    let path = here.dir.join(NAME);
+    let local = fixture();
+    put(&local.store, INDEX, TERM, b"stroke");
+    let path = local.dir.join(NAME);
     let mut bytes = fs::read(&path).expect("reads");
-    bytes[8] = 2;
-    let crc = crc32fast::hash(&bytes[..36]);
-    bytes[36..40].copy_from_slice(&crc.to_le_bytes());
+    bytes[VERSION_OFFSET] = 2;
+    let crc = crc32fast::hash(&bytes[..HEADER_CRC_OFFSET]);
+    bytes[HEADER_CRC_OFFSET..HEADER].copy_from_slice(&crc.to_le_bytes());
     fs::write(&path, bytes).expect("writes");
     assert!(matches!(
-        here.store.newest(|_, _| true),
+        local.store.newest(|_, _| true),
         Err(Error::UnknownVersion { version: 2, .. })
     ));
     assert!(path.exists());
 }
 
 #[test]
-fn the_newest_vouched_and_intact_one_is_used_and_damaged_ones_are_set_aside() {
-    let here = place();
+fn the_newest_marked_and_intact_snapshot_is_used_and_damaged_ones_are_set_aside() {
+    let local = fixture();
     for index in [10, 20, 30, 40] {
-        put(&here.store, index, 1, &content(300));
+        put(&local.store, index, 1, &content(300));
     }
-    let rot = here.dir.join("000000000000001e-0000000000000001.snap");
-    let mut bytes = fs::read(&rot).expect("reads");
+    let damaged = local.dir.join("000000000000001e-0000000000000001.snap");
+    let mut bytes = fs::read(&damaged).expect("reads");
     bytes[100] ^= 1;
-    fs::write(&rot, bytes).expect("writes");
-    let vouched = |index, term| index != 40 && term == 1;
-    assert_eq!(here.store.newest(vouched).expect("reads"), Some(SnapshotId { index: 20, term: 1 }));
-    assert!(!rot.exists());
-    assert!(here.dir.join("000000000000001e-0000000000000001.snap.broken").exists());
-    for store in [&here.store, &SnapshotStore::open(&here.dir).expect("opens")] {
+    fs::write(&damaged, bytes).expect("writes");
+    let has_mark = |index, term| index != 40 && term == 1;
+    assert_eq!(
+        local.store.newest(has_mark).expect("reads"),
+        Some(SnapshotId { index: 20, term: 1 })
+    );
+    assert!(!damaged.exists());
+    assert!(local.dir.join("000000000000001e-0000000000000001.snap.broken").exists());
+    for store in [&local.store, &SnapshotStore::open(&local.dir).expect("opens")] {
         assert_eq!(store.list().iter().map(|id| id.index).collect::<Vec<_>>(), [40, 20, 10]);
         assert!(store.unknown().is_empty(), "a broken file is known");
         assert!(matches!(store.open_file(30, 1), Err(Error::NotFound { .. })));
     }
-    assert_eq!(here.store.newest(|_, _| false).expect("reads"), None);
+    assert_eq!(local.store.newest(|_, _| false).expect("reads"), None);
 }
 
 /// For tools, beside a running node.
 #[test]
 fn a_read_only_store_changes_nothing() {
-    let here = place();
-    put(&here.store, 10, 1, &content(300));
-    put(&here.store, 20, 1, &content(300));
-    let rot = here.dir.join("0000000000000014-0000000000000001.snap");
-    let mut bytes = fs::read(&rot).expect("reads");
+    let local = fixture();
+    put(&local.store, 10, 1, &content(300));
+    put(&local.store, 20, 1, &content(300));
+    let damaged = local.dir.join("0000000000000014-0000000000000001.snap");
+    let mut bytes = fs::read(&damaged).expect("reads");
     bytes[100] ^= 1;
-    fs::write(&rot, bytes).expect("writes");
-    let unfinished = here.dir.join("000000000000001e-0000000000000001.snap.tmp");
+    fs::write(&damaged, bytes).expect("writes");
+    let unfinished = local.dir.join("000000000000001e-0000000000000001.snap.tmp");
     fs::write(&unfinished, "").expect("writes");
-    let store = Options::new().read_only(true).open(&here.dir).expect("opens");
+    let store = Options::new().read_only(true).open(&local.dir).expect("opens");
     assert_eq!(store.newest(|_, _| true).expect("reads"), Some(SnapshotId { index: 10, term: 1 }));
     assert!(store.create(30, 1).is_err() && store.purge(u64::MAX).is_err());
-    assert!(rot.exists() && unfinished.exists());
-    let nowhere = here.dir.join("nowhere");
+    assert!(damaged.exists() && unfinished.exists());
+    let nowhere = local.dir.join("nowhere");
     let store = Options::new().read_only(true).open(&nowhere).expect("opens");
     assert!(store.list().is_empty() && !nowhere.exists());
 }
 
 #[test]
 fn purge_removes_what_is_old_but_not_what_is_read_nor_the_newest() {
-    let here = place();
+    let local = fixture();
     for index in [10, 20, 30, 40] {
-        put(&here.store, index, 1, &content(100_000));
+        put(&local.store, index, 1, &content(100_000));
     }
-    let mut first = here.store.open_file(10, 1).expect("is there");
-    let second = here.store.open_file(10, 1).expect("is there");
-    assert_eq!(here.store.purge(10).expect("purges"), 0);
-    assert_eq!(here.store.purge(30).expect("purges"), 1, "20 alone: 10 is being read, 30 is kept");
-    assert!(matches!(here.store.open_file(20, 1), Err(Error::NotFound { .. })));
+    let mut first = local.store.open_file(10, 1).expect("is there");
+    let second = local.store.open_file(10, 1).expect("is there");
+    assert_eq!(local.store.purge(10).expect("purges"), 0);
+    assert_eq!(local.store.purge(30).expect("purges"), 1, "20 alone: 10 is being read, 30 is kept");
+    assert!(matches!(local.store.open_file(20, 1), Err(Error::NotFound { .. })));
     drop(second);
-    assert_eq!(here.store.purge(30).expect("purges"), 0, "still being read");
+    assert_eq!(local.store.purge(30).expect("purges"), 0, "still being read");
     let mut bytes = Vec::new();
     first.read_to_end(&mut bytes).expect("whole");
     assert!(bytes == content(100_000));
     drop(first);
-    assert_eq!(here.store.purge(u64::MAX).expect("purges"), 2);
-    assert_eq!(here.store.list(), [SnapshotId { index: 40, term: 1 }]);
-    assert_eq!(fs::read_dir(&here.dir).expect("lists").count(), 1);
+    assert_eq!(local.store.purge(u64::MAX).expect("purges"), 2);
+    assert_eq!(local.store.list(), [SnapshotId { index: 40, term: 1 }]);
+    assert_eq!(fs::read_dir(&local.dir).expect("lists").count(), 1);
 }
 
 #[test]
@@ -309,45 +323,45 @@ fn unknown_names_are_reported_and_left_alone_and_own_leftovers_removed() {
 
 #[test]
 fn an_uncommitted_snapshot_leaves_nothing_behind() {
-    let here = place();
-    let mut writer = here.store.create(42, 7).expect("free");
+    let local = fixture();
+    let mut writer = local.store.create(INDEX, TERM).expect("free");
     writer.write_all(&content(100_000)).expect("writes");
-    assert!(matches!(here.store.create(42, 7), Err(Error::Busy { id: ID })));
-    assert!(here.store.list().is_empty());
+    assert!(matches!(local.store.create(INDEX, TERM), Err(Error::Busy { id: ID })));
+    assert!(local.store.list().is_empty());
     drop(writer);
-    assert_eq!(fs::read_dir(&here.dir).expect("lists").count(), 0);
-    drop(here.store.create(42, 7).expect("free again"));
+    assert_eq!(fs::read_dir(&local.dir).expect("lists").count(), 0);
+    drop(local.store.create(INDEX, TERM).expect("free again"));
 }
 
 #[test]
 fn content_that_is_not_what_was_announced_is_not_kept() {
-    let here = place();
+    let local = fixture();
     let announced = SnapshotFile { id: ID, len: 6, crc: crc32fast::hash(b"stroke") };
     for (sent, announced) in [
         (&b"strike"[..], announced),
         (b"strok", announced),
         (b"stroke!", announced),
-        (b"stroke", SnapshotFile { id: SnapshotId { index: 42, term: 8 }, ..announced }),
+        (b"stroke", SnapshotFile { id: SnapshotId { index: INDEX, term: TERM + 1 }, ..announced }),
     ] {
-        let mut writer = here.store.create(42, 7).expect("free");
+        let mut writer = local.store.create(INDEX, TERM).expect("free");
         writer.write_all(sent).expect("writes");
         assert!(
             matches!(writer.commit_expecting(announced), Err(Error::Mismatch { .. })),
             "{sent:?}"
         );
-        assert_eq!(fs::read_dir(&here.dir).expect("lists").count(), 0);
+        assert_eq!(fs::read_dir(&local.dir).expect("lists").count(), 0);
     }
 }
 
 #[test]
 fn a_replaced_snapshot_stays_readable_for_who_had_it_open() {
-    let here = place();
-    put(&here.store, 42, 7, &content(150_000));
-    let mut old = here.store.open_file(42, 7).expect("is there");
+    let local = fixture();
+    put(&local.store, INDEX, TERM, &content(150_000));
+    let mut old = local.store.open_file(INDEX, TERM).expect("is there");
     assert!(!old.fill_buf().expect("reads").is_empty());
-    put(&here.store, 42, 7, b"new");
+    put(&local.store, INDEX, TERM, b"new");
     let mut bytes = Vec::new();
     old.read_to_end(&mut bytes).expect("whole");
     assert!(bytes == content(150_000));
-    assert_eq!(get(&here.store, 42, 7), b"new");
+    assert_eq!(get(&local.store, INDEX, TERM), b"new");
 }

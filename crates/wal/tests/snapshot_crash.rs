@@ -10,6 +10,9 @@ use oarlock_wal::snapshot::{Error, Options, SnapshotStore};
 use oarlock_wal::testing::{Event, Fault, Op, SimDisk};
 
 const DIR: &str = "/data/snap";
+/// The index and the term in the name of [`FILE`].
+const INDEX: u64 = 42;
+const TERM: u64 = 7;
 const FILE: &str = "/data/snap/000000000000002a-0000000000000007.snap";
 const TEMPORARY: &str = "/data/snap/000000000000002a-0000000000000007.snap.tmp";
 
@@ -23,14 +26,14 @@ fn content(version: u8) -> Vec<u8> {
 }
 
 fn put(store: &SnapshotStore, index: u64, content: &[u8]) -> Result<(), Error> {
-    let mut writer = store.create(index, 7)?;
-    // The same error as of `commit`, which follows.
+    let mut writer = store.create(index, TERM)?;
+    // A failed write poisons the writer, so `commit` fails too.
     let _ = writer.write_all(content);
     writer.commit().map(drop)
 }
 
 fn get(store: &SnapshotStore, index: u64) -> Result<Option<Vec<u8>>, Error> {
-    let mut reader = match store.open_file(index, 7) {
+    let mut reader = match store.open_file(index, TERM) {
         Err(Error::NotFound { .. }) => return Ok(None),
         reader => reader?,
     };
@@ -41,19 +44,19 @@ fn get(store: &SnapshotStore, index: u64) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
-/// O5: what `commit` returned for is there after any power cut; before, it is there whole or not at all.
+/// O5: after `commit` has returned, the file survives any power cut. Before that, it is whole or absent.
 #[test]
 fn a_power_cut_anywhere_leaves_nothing_or_the_whole_file() {
     let disk = SimDisk::new();
     disk.record();
     let store = open(&disk).expect("no fault");
     for version in 1..=2 {
-        put(&store, 42, &content(version)).expect("no fault");
+        put(&store, INDEX, &content(version)).expect("no fault");
         disk.note(format!("committed {version}"));
     }
-    put(&store, 43, &content(3)).expect("no fault");
+    put(&store, INDEX + 1, &content(3)).expect("no fault");
     disk.note("purging");
-    assert_eq!(store.purge(43).expect("no fault"), 1);
+    assert_eq!(store.purge(INDEX + 1).expect("no fault"), 1);
     disk.note("purged");
 
     let mut states = 0;
@@ -64,7 +67,7 @@ fn a_power_cut_anywhere_leaves_nothing_or_the_whole_file() {
                 format!("after change {}, {outcome:?}, notes {:?}", point.changes, point.notes);
             let after = point.disk.fork().reboot(outcome);
             let store = open(&after).unwrap_or_else(|e| panic!("{context}: {e}"));
-            let found = get(&store, 42).unwrap_or_else(|e| panic!("{context}: {e}"));
+            let found = get(&store, INDEX).unwrap_or_else(|e| panic!("{context}: {e}"));
             let allowed = [
                 (!promised("committed 1") || promised("purging")).then_some(None),
                 (!promised("committed 2") && !promised("purged")).then(|| Some(content(1))),
@@ -88,7 +91,7 @@ fn a_power_cut_anywhere_leaves_nothing_or_the_whole_file() {
 fn a_killed_writer_leaves_nothing_once_the_store_is_opened_again() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault");
-    let mut writer = store.create(42, 7).expect("free");
+    let mut writer = store.create(INDEX, TERM).expect("free");
     writer.write_all(&content(1)).expect("no fault");
     let next = disk.kill();
     writer.commit().expect_err("the process is dead");
@@ -102,7 +105,7 @@ fn a_killed_writer_leaves_nothing_once_the_store_is_opened_again() {
 fn the_file_is_synced_before_it_has_its_name_and_the_name_before_commit_returns() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault");
-    put(&store, 42, &content(1)).expect("no fault");
+    put(&store, INDEX, &content(1)).expect("no fault");
     disk.note("committed");
     let trace = disk.trace();
     let last = |wanted: &dyn Fn(&Event) -> bool| trace.iter().rposition(wanted).expect("traced");
@@ -132,7 +135,7 @@ fn a_failed_step_leaves_no_file() {
             let store = open(&disk).expect("no fault yet");
             let before = disk.count(op);
             disk.fail_nth(op, nth, fault);
-            let done = put(&store, 42, &content(1));
+            let done = put(&store, INDEX, &content(1));
             if disk.count(op) - before < nth {
                 done.expect("the fault was never due");
                 assert!(nth > 1, "{op:?} was never done");
@@ -146,8 +149,8 @@ fn a_failed_step_leaves_no_file() {
                 [""; 0],
                 "{op:?} {nth} {fault:?}"
             );
-            put(&store, 42, &content(2)).expect("another file, another try");
-            assert_eq!(get(&store, 42).expect("reads"), Some(content(2)));
+            put(&store, INDEX, &content(2)).expect("another file, another try");
+            assert_eq!(get(&store, INDEX).expect("reads"), Some(content(2)));
         }
     }
 }
@@ -157,24 +160,24 @@ fn a_failed_step_leaves_no_file() {
 fn a_failed_sync_of_the_directory_poisons_the_store() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault yet");
-    put(&store, 41, &content(0)).expect("no fault yet");
-    let mut waiting = store.create(44, 7).expect("free");
+    put(&store, INDEX - 1, &content(0)).expect("no fault yet");
+    let mut waiting = store.create(INDEX + 2, TERM).expect("free");
     waiting.write_all(&content(4)).expect("no fault yet");
     disk.fail_nth(Op::SyncDir, 1, Fault::Io);
-    put(&store, 42, &content(1)).expect_err("planned");
-    assert_eq!(store.list().len(), 1, "42 is not known to be durable");
-    assert!(matches!(put(&store, 43, &content(1)), Err(Error::Poisoned)));
+    put(&store, INDEX, &content(1)).expect_err("planned");
+    assert_eq!(store.list().len(), 1, "the new one is not known to be durable");
+    assert!(matches!(put(&store, INDEX + 1, &content(1)), Err(Error::Poisoned)));
     assert!(matches!(waiting.commit(), Err(Error::Poisoned)));
-    assert_eq!(get(&store, 41).expect("reading goes on"), Some(content(0)));
+    assert_eq!(get(&store, INDEX - 1).expect("reading goes on"), Some(content(0)));
     let next = open(&disk.kill()).expect("opens");
-    assert_eq!(get(&next, 42).expect("whole, if it is there"), Some(content(1)));
+    assert_eq!(get(&next, INDEX).expect("whole, if it is there"), Some(content(1)));
 }
 
 #[test]
 fn a_writer_is_poisoned_by_its_first_failure() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault yet");
-    let mut writer = store.create(42, 7).expect("free");
+    let mut writer = store.create(INDEX, TERM).expect("free");
     disk.fail_nth(Op::Write, 1, Fault::Io);
     let error = writer.write_all(&[0; 200_000]).expect_err("planned");
     assert_ne!(error.kind(), io::ErrorKind::WriteZero);
@@ -188,22 +191,22 @@ fn a_full_disk_is_reported_as_such_and_space_is_given_back() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault");
     disk.set_capacity(Some(100_000));
-    match put(&store, 42, &[0; 200_000]) {
-        Err(Error::Poisoned) => {} // `write_all` was told why
+    match put(&store, INDEX, &[0; 200_000]) {
+        Err(Error::Poisoned) => {} // `write_all` got the cause
         other => panic!("{other:?}"),
     }
-    let mut writer = store.create(42, 7).expect("free");
+    let mut writer = store.create(INDEX, TERM).expect("free");
     let error = writer.write_all(&[0; 200_000]).expect_err("full");
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     drop(writer);
-    put(&store, 42, &content(1)).expect("fits");
+    put(&store, INDEX, &content(1)).expect("fits");
 }
 
 #[test]
 fn a_file_that_cannot_be_read_is_not_set_aside() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault yet");
-    put(&store, 42, &content(1)).expect("no fault yet");
+    put(&store, INDEX, &content(1)).expect("no fault yet");
     for nth in 1..=4 {
         disk.fail_nth(Op::Read, nth, Fault::Io);
         assert!(matches!(store.newest(|_, _| true), Err(Error::Io { .. })), "read {nth}");
@@ -216,14 +219,14 @@ fn a_file_that_cannot_be_read_is_not_set_aside() {
 fn a_large_snapshot_is_synced_as_it_grows() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault");
-    let mut writer = store.create(42, 7).expect("free");
+    let mut writer = store.create(INDEX, TERM).expect("free");
     for _ in 0..33 {
         writer.write_all(&[0; 1 << 20]).expect("no fault");
     }
     let synced = disk.count(Op::Sync);
     assert!(
         (66..=132).contains(&synced),
-        "{synced} syncs of 33 MiB: the log waits for what is between two"
+        "{synced} syncs of 33 MiB: expected one for every 256 to 512 KiB"
     );
     writer.commit().expect("no fault");
     assert!(disk.count(Op::Sync) > synced, "the end is synced as well");
@@ -237,7 +240,7 @@ fn without_fsync_nothing_is_synced() {
         .unsafe_no_fsync(true)
         .open(DIR)
         .expect("no fault");
-    put(&store, 42, &content(1)).expect("no fault");
+    put(&store, INDEX, &content(1)).expect("no fault");
     assert_eq!(disk.count(Op::Sync) + disk.count(Op::SyncDir), 0);
-    assert_eq!(get(&store, 42).expect("reads"), Some(content(1)));
+    assert_eq!(get(&store, INDEX).expect("reads"), Some(content(1)));
 }

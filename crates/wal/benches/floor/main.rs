@@ -6,10 +6,10 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
-mod crowd;
-#[expect(unreachable_pub, reason = "they are a part of another crate too")]
+mod concurrent;
+#[expect(unreachable_pub, reason = "the repository's bench harness exports this module")]
 mod limit;
-#[expect(unreachable_pub, reason = "they are a part of another crate too")]
+#[expect(unreachable_pub, reason = "the repository's bench harness exports this module")]
 mod turns;
 
 use std::error::Error;
@@ -32,9 +32,10 @@ type Measure = fn(dir: &Path, records: &Path, len: usize) -> Result<Vec<Vec<f64>
 
 /// Operations in one turn, where a single operation is too short to be timed.
 const GETS: usize = 500;
+/// Entries in one range that is read.
 const RANGE: usize = 256;
 /// Bytes of payload in the logs that are read.
-const READ: usize = 64 << 20;
+const READ_BYTES: usize = 64 << 20;
 
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -64,11 +65,11 @@ fn main() -> Result<()> {
     // Here the column "floor" is the same log with one caller, and without rolls.
     let what = "threads 1 KiB x16";
     if wanted(what) {
-        report(what, &crowd::threads(&tmp.path().join("threads"), &noise, 16)?);
+        report(what, &concurrent::threads(&tmp.path().join("threads"), &noise, 16)?);
     }
     let what = "roll 4 KiB x16";
     if wanted(what) {
-        report(what, &crowd::roll(&tmp.path().join("roll"), &noise)?);
+        report(what, &concurrent::roll(&tmp.path().join("roll"), &noise)?);
     }
     let reads: [(_, Measure); 5] =
         [("get", get), ("range", range), ("visit", visit), ("open", open), ("verify", verify)];
@@ -130,12 +131,12 @@ fn append(dir: &Path, noise: &Bytes, len: usize, n: usize, sync: bool) -> Result
 
 fn read(dir: &Path, noise: &Bytes, len: usize, measure: Measure) -> Result<Vec<Vec<f64>>> {
     let log = Options::new().create(dir, b"bench")?;
-    for first in (0..READ / len).step_by(64) {
+    for first in (0..READ_BYTES / len).step_by(64) {
         let _ = log.append(&Batch::of(&entries(first as u64 + 1, noise, len, 64)))?;
     }
     log.close()?;
     let records = dir.with_extension("floor");
-    Records::create(&records, noise, len, READ / len)?;
+    Records::create(&records, noise, len, READ_BYTES / len)?;
     measure(dir, &records, len)
 }
 

@@ -2,13 +2,15 @@
 //!
 //! When a sync ends, every caller that it covered wakes up, and most of them soon append again. If the first one synced
 //! at once, all others would have to wait for the sync after it: two groups would take turns, each half as large as it
-//! could be. So the next sync begins when as many callers wait as at the last one, or when the patience runs out.
-//! Patience halves each time callers do not come in time, and is reset every `ANEW` syncs. A lone caller never waits,
+//! could be. So the next sync begins when as many callers wait as at the last one, or after a delay. The delay halves
+//! each time callers do not come in time, and is reset every `RESET_DELAY_EVERY` syncs. A lone caller never waits,
 //! because the last group had one member.
 //!
 //! Measured with sixteen callers of 1 KiB: waiting for all of them beats waiting for half or for none, and is no worse
 //! than waiting for three quarters. The rest of the time goes into waking sixteen threads. Threads that wake each
 //! other, in a chain or a tree, took longer than one thread that wakes them all.
+//!
+//! The queue knows no files, and its caller passes the time in.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,11 +19,11 @@ use std::time::{Duration, Instant};
 
 use crate::Lsn;
 
-/// The upper limit of the patience. Waking and appending take the same time on a slow disk as on a fast one.
-const LONGEST: Duration = Duration::from_micros(500);
+/// The longest delay of a sync. Waking and appending take the same time on a slow disk as on a fast one.
+const MAX_DELAY: Duration = Duration::from_micros(500);
 
-/// The patience is reset after so many syncs.
-const ANEW: u32 = 64;
+/// The number of syncs after which the delay is reset to [`MAX_DELAY`].
+const RESET_DELAY_EVERY: u32 = 64;
 
 /// A thread that is parked until the log is durable up to `lsn`.
 #[derive(Debug)]
@@ -97,13 +99,14 @@ pub(super) struct SyncQueue {
     syncing: bool,
     /// How many callers waited when the last sync ended, whether it covered them or not.
     expected: usize,
-    /// The time until which the next sync is delayed for them.
+    /// The time until which the next sync is delayed for the expected callers.
     until: Option<Instant>,
     /// Whether a caller already has the role [`Role::Watch`].
-    watched: bool,
-    patience: Duration,
+    has_watcher: bool,
+    /// The present limit of the delay; the duration of a sync limits it too.
+    delay: Duration,
     /// The smoothed duration of a sync.
-    usual: Duration,
+    sync_time: Duration,
     syncs: u32,
 }
 
@@ -114,9 +117,9 @@ impl SyncQueue {
             syncing: false,
             expected: 1,
             until: None,
-            watched: false,
-            patience: LONGEST,
-            usual: Duration::ZERO,
+            has_watcher: false,
+            delay: MAX_DELAY,
+            sync_time: Duration::ZERO,
             syncs: 0,
         }
     }
@@ -129,7 +132,7 @@ impl SyncQueue {
         let until = self.until.filter(|_| self.waiting.len() + 1 < self.expected);
         match until {
             Some(until) if now() < until => {
-                if std::mem::replace(&mut self.watched, true) {
+                if std::mem::replace(&mut self.has_watcher, true) {
                     Role::Follow
                 } else {
                     Role::Watch(until)
@@ -151,11 +154,11 @@ impl SyncQueue {
     /// A sync begins. The caller that runs it is not among the waiting ones.
     pub(super) fn begin(&mut self) {
         if self.waiting.len() + 1 >= self.expected {
-            self.patience = (self.patience * 2).min(LONGEST);
+            self.delay = (self.delay * 2).min(MAX_DELAY);
         } else {
-            self.patience /= 2;
+            self.delay /= 2;
         }
-        (self.syncing, self.watched) = (true, false);
+        (self.syncing, self.has_watcher) = (true, false);
     }
 
     /// The sync has succeeded up to `durable`. Returns the callers that it covered, and one of the others, which has to
@@ -168,12 +171,13 @@ impl SyncQueue {
     ) -> (Vec<Arc<Waiter>>, Option<Arc<Waiter>>) {
         self.syncing = false;
         self.expected = self.waiting.len() + 1;
-        self.usual = if self.usual.is_zero() { took } else { (self.usual * 7 + took) / 8 };
+        self.sync_time =
+            if self.sync_time.is_zero() { took } else { (self.sync_time * 7 + took) / 8 };
         self.syncs = self.syncs.wrapping_add(1);
-        if self.syncs.is_multiple_of(ANEW) {
-            self.patience = LONGEST;
+        if self.syncs.is_multiple_of(RESET_DELAY_EVERY) {
+            self.delay = MAX_DELAY;
         }
-        self.until = Some(now + self.patience.min(self.usual));
+        self.until = Some(now + self.delay.min(self.sync_time));
         let mut covered = Vec::new();
         self.waiting.retain(|waiter| {
             let stays = waiter.lsn > durable;
@@ -182,17 +186,17 @@ impl SyncQueue {
             }
             stays
         });
-        (covered, self.next())
+        (covered, self.pop_oldest())
     }
 
     /// The sync has failed: every caller has to ask again.
     pub(super) fn fail(&mut self) -> Vec<Arc<Waiter>> {
-        (self.syncing, self.watched) = (false, false);
+        (self.syncing, self.has_watcher) = (false, false);
         std::mem::take(&mut self.waiting)
     }
 
     /// Removes the caller that has waited longest; it has to ask again.
-    fn next(&mut self) -> Option<Arc<Waiter>> {
+    fn pop_oldest(&mut self) -> Option<Arc<Waiter>> {
         if self.waiting.is_empty() { None } else { Some(self.waiting.remove(0)) }
     }
 }
@@ -206,13 +210,13 @@ mod tests {
         Lsn::new(SegmentId(1), offset)
     }
 
-    const SYNC: Duration = Duration::from_micros(100);
+    const SYNC_TIME: Duration = Duration::from_micros(100);
 
     /// A sync that covers every caller, after `followers` have joined.
     fn sync(queue: &mut SyncQueue, followers: usize, now: Instant) {
         (0..followers).for_each(|_| queue.join(Waiter::new(lsn(1))));
         queue.begin();
-        let (covered, next) = queue.end(lsn(1), SYNC, now);
+        let (covered, next) = queue.end(lsn(1), SYNC_TIME, now);
         assert_eq!((covered.len(), next.is_none()), (followers, true));
     }
 
@@ -229,7 +233,7 @@ mod tests {
     fn the_last_caller_that_comes_back_leads() {
         let (mut queue, now) = (SyncQueue::new(), Instant::now());
         sync(&mut queue, 3, now);
-        assert_eq!(queue.role(|| now), Role::Watch(now + SYNC));
+        assert_eq!(queue.role(|| now), Role::Watch(now + SYNC_TIME));
         queue.join(Waiter::new(lsn(2)));
         for _ in 0..2 {
             assert_eq!(queue.role(|| now), Role::Follow);
@@ -244,28 +248,28 @@ mod tests {
     fn no_caller_waits_for_others_that_do_not_come_back() {
         let (mut queue, now) = (SyncQueue::new(), Instant::now());
         sync(&mut queue, 3, now);
-        assert_eq!(queue.role(|| now + SYNC), Role::Lead);
+        assert_eq!(queue.role(|| now + SYNC_TIME), Role::Lead);
         sync(&mut queue, 0, now);
         assert_eq!(queue.role(|| now), Role::Lead);
     }
 
     #[test]
-    fn patience_shrinks_when_callers_stay_away_and_is_reset() {
+    fn the_delay_shrinks_when_callers_stay_away_and_is_reset() {
         let (mut queue, now) = (SyncQueue::new(), Instant::now());
         sync(&mut queue, 3, now);
         for _ in 0..8 {
             queue.join(Waiter::new(lsn(2))); // two callers that came back; the others come during the sync
             queue.begin();
             (0..2).for_each(|_| queue.join(Waiter::new(lsn(2))));
-            queue.end(lsn(2), SYNC, now);
+            queue.end(lsn(2), SYNC_TIME, now);
         }
-        let Role::Watch(until) = queue.role(|| now) else { panic!("some patience is left") };
-        assert!(until < now + SYNC / 8, "{:?}", until - now);
-        queue.watched = false;
-        while !queue.syncs.is_multiple_of(ANEW) {
+        let Role::Watch(until) = queue.role(|| now) else { panic!("some delay is left") };
+        assert!(until < now + SYNC_TIME / 8, "{:?}", until - now);
+        queue.has_watcher = false;
+        while !queue.syncs.is_multiple_of(RESET_DELAY_EVERY) {
             sync(&mut queue, 1, now);
         }
-        assert_eq!(queue.role(|| now), Role::Watch(now + SYNC));
+        assert_eq!(queue.role(|| now), Role::Watch(now + SYNC_TIME));
     }
 
     #[test]
@@ -273,7 +277,7 @@ mod tests {
         let (mut queue, now) = (SyncQueue::new(), Instant::now());
         queue.begin();
         [2, 3, 1].into_iter().for_each(|at| queue.join(Waiter::new(lsn(at))));
-        let (covered, next) = queue.end(lsn(1), SYNC, now);
+        let (covered, next) = queue.end(lsn(1), SYNC_TIME, now);
         assert_eq!(covered.len(), 1);
         let next = next.expect("two are left");
         assert_eq!((next.lsn, queue.waiting.len()), (lsn(2), 1));

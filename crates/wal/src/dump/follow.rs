@@ -13,7 +13,8 @@ use crate::vfs::{Access, Vfs};
 use crate::{Damage, Error, Lsn, SegmentId};
 
 /// Reads the batches of a log as they are written, from the oldest segment on. It takes no lock, writes nothing and
-/// starts no thread. Call [`poll`](Self::poll) as often as you need news.
+/// starts no thread. Get one from [`Options::follow`](crate::Options::follow), call [`poll`](Self::poll) until it
+/// returns [`News::Nothing`], and poll again later.
 ///
 /// It keeps up when the writer rolls, releases segments, or is killed and started again. The batches it shows were
 /// written; they may not be durable yet.
@@ -23,14 +24,14 @@ pub struct Follow {
     dir: PathBuf,
     /// Where the next batch begins.
     at: Lsn,
-    /// The checksum of the last frame shown; `None` at the beginning, and after a jump.
+    /// The checksum of the last frame shown; `None` at the beginning, and after segments were missed.
     chain: Option<u32>,
     /// The segment being read. Opened again each time it has nothing new, because a recovery replaces files.
     current: Option<Surveyed>,
     /// Whether that segment's header was shown.
-    headed: bool,
+    header_shown: bool,
     /// Bytes read ahead, and their position.
-    piece: (Lsn, Bytes),
+    read_ahead: (Lsn, Bytes),
 }
 
 /// What [`Follow::poll`] found.
@@ -53,13 +54,21 @@ pub enum News {
 }
 
 /// Bytes read at once, unless a frame is longer.
-const PIECE: u32 = 64 << 10;
+const READ_AHEAD: u32 = 64 << 10;
 
 impl Follow {
     pub(crate) fn open(vfs: Arc<dyn Vfs>, dir: &Path) -> Result<Self, Error> {
         let at = first_frame(oldest(&*vfs, dir)?);
-        let piece = (Lsn::default(), Bytes::new());
-        Ok(Self { vfs, dir: dir.into(), at, chain: None, current: None, headed: false, piece })
+        let read_ahead = (Lsn::default(), Bytes::new());
+        Ok(Self {
+            vfs,
+            dir: dir.into(),
+            at,
+            chain: None,
+            current: None,
+            header_shown: false,
+            read_ahead,
+        })
     }
 
     /// Returns the next batch or header, or [`News::Nothing`]. Never waits.
@@ -72,11 +81,15 @@ impl Follow {
             Some(surveyed) => surveyed,
             None => match self.segment(self.at.segment())? {
                 Some(surveyed) => surveyed,
-                None => return self.jump(),
+                None => return self.skip_to_oldest(),
             },
         };
         if let Some(batch) = self.batch(&surveyed.segment)? {
-            let news = if self.headed { self.take(batch) } else { self.head(&surveyed) };
+            let news = if self.header_shown {
+                self.show_batch(batch)
+            } else {
+                self.show_header(&surveyed)
+            };
             self.current = Some(surveyed);
             return Ok(news);
         }
@@ -87,27 +100,28 @@ impl Follow {
             return Ok(News::Nothing); // the segment is prepared and holds no frame
         };
         if self.chain == Some(first.prev) {
-            (self.at, self.headed) = (first_frame(next), false);
-            let news = self.head(&successor);
+            (self.at, self.header_shown) = (first_frame(next), false);
+            let news = self.show_header(&successor);
             self.current = Some(successor);
             return Ok(news);
         }
-        let Some(surveyed) = self.segment(self.at.segment())? else { return self.jump() };
+        let Some(surveyed) = self.segment(self.at.segment())? else { return self.skip_to_oldest() };
         let Some(batch) = self.batch(&surveyed.segment)? else {
             let Fault { at, damage } = self.fault(&surveyed.segment)?;
             return Err(Error::corrupt(at.segment(), at.offset(), damage));
         };
-        let news = if self.headed { self.take(batch) } else { self.head(&surveyed) };
+        let news =
+            if self.header_shown { self.show_batch(batch) } else { self.show_header(&surveyed) };
         self.current = Some(surveyed);
         Ok(news)
     }
 
-    fn head(&mut self, surveyed: &Surveyed) -> News {
-        self.headed = true;
+    fn show_header(&mut self, surveyed: &Surveyed) -> News {
+        self.header_shown = true;
         News::Segment(Record::of_segment(surveyed))
     }
 
-    fn take(&mut self, batch: Vec<Found>) -> News {
+    fn show_batch(&mut self, batch: Vec<LinkedRecord>) -> News {
         if let Some(last) = batch.last() {
             (self.at, self.chain) = (last.end, Some(last.crc));
         }
@@ -115,12 +129,12 @@ impl Follow {
     }
 
     /// The segment being read is gone: continues with the oldest one.
-    fn jump(&mut self) -> Result<News, Error> {
+    fn skip_to_oldest(&mut self) -> Result<News, Error> {
         let (from, to) = (self.at, first_frame(oldest(&*self.vfs, &self.dir)?));
         if to < from {
             return Err(Error::corrupt(from.segment(), 0_u64, Damage::Missing));
         }
-        (self.at, self.chain, self.headed) = (to, None, false);
+        (self.at, self.chain, self.header_shown) = (to, None, false);
         Ok(News::Missed { from, to })
     }
 
@@ -133,7 +147,7 @@ impl Follow {
     }
 
     /// The batch that begins at `at`, if it is complete.
-    fn batch(&mut self, segment: &Segment) -> Result<Option<Vec<Found>>, Error> {
+    fn batch(&mut self, segment: &Segment) -> Result<Option<Vec<LinkedRecord>>, Error> {
         let (mut batch, mut at, mut chain) = (Vec::new(), self.at, self.chain);
         loop {
             let found = self.frame(segment, at)?;
@@ -150,30 +164,30 @@ impl Follow {
     }
 
     /// The frame at `at`, if it is complete.
-    fn frame(&mut self, segment: &Segment, at: Lsn) -> Result<Option<Found>, Error> {
-        let ahead = at.bits().checked_sub(self.piece.0.bits());
-        if let Some(ahead) = ahead.filter(|ahead| *ahead < self.piece.1.len() as u64) {
-            let rest = self.piece.1.slice(ahead as usize..);
-            if let Ok(found) = Found::read(&rest, segment, at) {
+    fn frame(&mut self, segment: &Segment, at: Lsn) -> Result<Option<LinkedRecord>, Error> {
+        let ahead = at.bits().checked_sub(self.read_ahead.0.bits());
+        if let Some(ahead) = ahead.filter(|ahead| *ahead < self.read_ahead.1.len() as u64) {
+            let rest = self.read_ahead.1.slice(ahead as usize..);
+            if let Ok(found) = LinkedRecord::read(&rest, segment, at) {
                 return Ok(Some(found));
             }
         }
         let left = segment.size.saturating_sub(at.offset());
-        let mut len = PIECE.min(left);
+        let mut len = READ_AHEAD.min(left);
         loop {
             let mut bytes = vec![0; len as usize];
             segment.read(&mut bytes, at.offset())?;
             let bytes = Bytes::from(bytes);
-            match Found::read(&bytes, segment, at) {
+            match LinkedRecord::read(&bytes, segment, at) {
                 Ok(found) => {
-                    self.piece = (at, bytes);
+                    self.read_ahead = (at, bytes);
                     return Ok(Some(found));
                 }
                 // The header is whole, and the body extends beyond the bytes read ahead.
                 Err(Fault { damage: Damage::Bounds { found }, at: place })
                     if place == at && len < left && found > len / 2 =>
                 {
-                    len = left.min(found.saturating_add(PIECE));
+                    len = left.min(found.saturating_add(READ_AHEAD));
                 }
                 Err(_) => return Ok(None),
             }
@@ -204,14 +218,14 @@ impl Follow {
 
 /// A frame that was read, and the checksums that link it to its neighbours.
 #[derive(Debug)]
-struct Found {
+struct LinkedRecord {
     record: Record,
     end: Lsn,
     prev: u32,
     crc: u32,
 }
 
-impl Found {
+impl LinkedRecord {
     fn read(bytes: &Bytes, segment: &Segment, at: Lsn) -> Result<Self, Fault> {
         let frame = read_frame_from(bytes, segment.key, at)?;
         let record = Record::of_frame(&frame, bytes);

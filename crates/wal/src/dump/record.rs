@@ -69,7 +69,7 @@ pub enum Content {
     /// Consecutive entries.
     Entries {
         /// All of them, payloads included.
-        #[serde(serialize_with = "heads")]
+        #[serde(serialize_with = "without_payloads")]
         entries: Vec<Entry>,
     },
     /// A hard state.
@@ -242,7 +242,7 @@ pub(crate) fn hex<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error
     to.collect_str(&format_args!("{bytes:x}"))
 }
 
-fn heads<S: Serializer>(entries: &[Entry], to: S) -> Result<S::Ok, S::Error> {
+fn without_payloads<S: Serializer>(entries: &[Entry], to: S) -> Result<S::Ok, S::Error> {
     #[derive(Serialize)]
     struct Head {
         index: u64,

@@ -4,20 +4,21 @@ use std::io::IoSlice;
 
 use prost::Message;
 
-use super::frame::{ENTRY_HEADER, FRAME_HEADER, Kind, MORE};
+use super::frame::{ENTRY_HEADER, FRAME_HEADER, HARD_STATE_LEN, Kind, MARK_ID_LEN, MORE};
 use super::{Checkpoint, Key, padded};
 use crate::{Batch, Entry, HardState, Lsn, SnapshotMark};
 
 /// Bytes that a batch takes.
 pub(crate) fn batch_len(batch: &Batch<'_>) -> u64 {
     let body = |len: usize| (FRAME_HEADER + padded(len)) as u64;
-    let mark = |mark: &Option<SnapshotMark>| mark.as_ref().map_or(0, |m| body(16 + m.conf.len()));
+    let mark =
+        |mark: &Option<SnapshotMark>| mark.as_ref().map_or(0, |m| body(MARK_ID_LEN + m.conf.len()));
     let entries: u64 =
         batch.entries.iter().map(|e| (ENTRY_HEADER + padded(e.data.len())) as u64).sum();
     batch.metadata.as_ref().map_or(0, |m| body(m.len()))
         + mark(&batch.install)
         + if batch.entries.is_empty() { 0 } else { FRAME_HEADER as u64 + entries }
-        + batch.hard_state.map_or(0, |_| body(24))
+        + batch.hard_state.map_or(0, |_| body(HARD_STATE_LEN))
         + mark(&batch.compact)
 }
 
@@ -26,9 +27,10 @@ pub(crate) fn checkpoint_len(checkpoint: &Checkpoint) -> u64 {
     (FRAME_HEADER + padded(checkpoint.encoded_len())) as u64
 }
 
-/// Payloads of this length or more are written from the caller's memory: copying one costs more than two more pieces in
-/// the write. Measured: with 256 payloads of 8 KiB this saves a fifth of the time, with 256 of 1 KiB it loses as much.
-const SHARED: usize = 2 << 10;
+/// Payloads of this length or more are *shared*: written from the caller's memory, because a copy costs more than two
+/// more pieces in the write. Measured: with 256 payloads of 8 KiB sharing saves a fifth of the time, with 256 of 1 KiB
+/// it loses as much.
+const MIN_SHARED_LEN: usize = 2 << 10;
 
 /// Encoded frames that are about to be written. The buffers are reused from batch to batch.
 #[derive(Debug, Default)]
@@ -94,6 +96,7 @@ pub(crate) struct Encoder<'a> {
     base: Lsn,
     /// The checksum of the last frame.
     prev: u32,
+    /// The durable position that each frame records.
     mark: Lsn,
 }
 
@@ -104,11 +107,11 @@ impl<'a> Encoder<'a> {
 
     /// The position of the next frame, and the checksum of the last one.
     pub(crate) fn end(&self) -> (Lsn, u32) {
-        (self.place(), self.prev)
+        (self.position(), self.prev)
     }
 
     /// The position of the next byte.
-    fn place(&self) -> Lsn {
+    fn position(&self) -> Lsn {
         self.base.plus(self.out.len())
     }
 
@@ -147,11 +150,11 @@ impl<'a> Encoder<'a> {
     }
 
     fn entries(&mut self, more: bool, entries: &[Entry], share: bool) {
-        let (start, at) = self.open();
-        let body = self.place();
+        let (start, at) = self.begin_frame();
+        let body = self.position();
         self.out.checksums.clear();
         for (n, entry) in entries.iter().enumerate() {
-            let lsn = self.place();
+            let lsn = self.position();
             self.out.offsets.push(lsn.offset());
             let mut header = [0; ENTRY_HEADER];
             header[4..8].copy_from_slice(&(entry.data.len() as u32).to_le_bytes());
@@ -160,7 +163,7 @@ impl<'a> Encoder<'a> {
             let bytes = &mut self.out.bytes;
             let at = bytes.len();
             bytes.extend_from_slice(&header);
-            let crc = if share && entry.data.len() >= SHARED {
+            let crc = if share && entry.data.len() >= MIN_SHARED_LEN {
                 self.out.shared.push((bytes.len(), n));
                 self.out.shared_bytes += entry.data.len();
                 bytes.extend_from_slice(padding);
@@ -179,28 +182,28 @@ impl<'a> Encoder<'a> {
         }
         let first = entries.first().map_or(0, |e| e.index);
         let digest = self.key.crc(body, &self.out.checksums);
-        self.close((start, at), Kind::Entries, more, entries.len(), first, digest);
+        self.end_frame((start, at), Kind::Entries, more, entries.len(), first, digest);
     }
 
     fn frame(&mut self, kind: Kind, more: bool, first: u64, parts: &[&[u8]]) {
-        let (start, at) = self.open();
-        let (body, place) = (self.out.bytes.len(), self.place());
+        let (start, at) = self.begin_frame();
+        let (body, place) = (self.out.bytes.len(), self.position());
         parts.iter().for_each(|part| self.out.bytes.extend_from_slice(part));
         let n = self.out.bytes.len() - body;
         self.out.bytes.resize(body + padded(n), 0);
         let digest = self.key.crc(place, &self.out.bytes[body..]);
-        self.close((start, at), kind, more, n, first, digest);
+        self.end_frame((start, at), kind, more, n, first, digest);
     }
 
     /// Reserves the header of a frame that begins here. Returns its offset in the buffer and its position in the log.
-    fn open(&mut self) -> (usize, Lsn) {
-        let (start, at) = (self.out.bytes.len(), self.place());
+    fn begin_frame(&mut self) -> (usize, Lsn) {
+        let (start, at) = (self.out.bytes.len(), self.position());
         self.out.bytes.extend_from_slice(&[0; FRAME_HEADER]);
         (start, at)
     }
 
     /// Fills in the header at `start` of the frame that ends here.
-    fn close(
+    fn end_frame(
         &mut self,
         (start, at): (usize, Lsn),
         kind: Kind,
@@ -209,7 +212,7 @@ impl<'a> Encoder<'a> {
         first: u64,
         digest: u32,
     ) {
-        let len = self.place().offset() - at.offset() - FRAME_HEADER as u32;
+        let len = self.position().offset() - at.offset() - FRAME_HEADER as u32;
         let header = &mut self.out.bytes[start..start + FRAME_HEADER];
         header[4..8].copy_from_slice(&len.to_le_bytes());
         header[8..12].copy_from_slice(&(n as u32).to_le_bytes());
@@ -228,15 +231,19 @@ impl<'a> Encoder<'a> {
 mod tests {
     use super::*;
     use crate::SegmentId;
-    use crate::format::{FRAMES_START, Frame, Lookup, MAX_TERM, first_frame, read_frame};
+    use crate::format::{FRAMES_START, Frame, HeaderSearch, MAX_TERM, first_frame, read_frame};
 
     const SEGMENT: SegmentId = SegmentId(3);
+    /// The checksum of the frame before the sample.
+    const PREVIOUS_CRC: u32 = 17;
+    /// The number of frames in [`sample`]: one of each kind.
+    const FRAMES: usize = 6;
 
     /// A checkpoint and a batch of every kind, as they stand in a segment.
     fn sample(key: Key) -> Vec<u8> {
         let mut frames = Staging::default();
         let mark = Lsn::new(SegmentId(2), 99 * 8);
-        let mut encoder = Encoder::new(&mut frames, key, first_frame(SEGMENT), 17, mark);
+        let mut encoder = Encoder::new(&mut frames, key, first_frame(SEGMENT), PREVIOUS_CRC, mark);
         encoder.checkpoint(&Checkpoint::default());
         let entries = [Entry::new(5, 2, 1, "five"), Entry::new(6, MAX_TERM - 1, 255, "")];
         let batch = Batch {
@@ -260,7 +267,8 @@ mod tests {
     fn shared_payloads_are_encoded_as_copied_ones() {
         let key = Key(7);
         let payload = |len: usize| (0..len).map(|i| i as u8).collect::<Vec<_>>();
-        let lens = [SHARED, 3, SHARED + 3, 0, SHARED - 1, 3 * SHARED + 7];
+        let lens =
+            [MIN_SHARED_LEN, 3, MIN_SHARED_LEN + 3, 0, MIN_SHARED_LEN - 1, 3 * MIN_SHARED_LEN + 7];
         let entries: Vec<_> =
             (5..).zip(lens).map(|(index, len)| Entry::new(index, 2, 1, payload(len))).collect();
         let state = HardState { term: 2, vote: 1, commit: 5 };
@@ -268,7 +276,7 @@ mod tests {
         let [copied, shared] = [false, true].map(|share| {
             let mut staging = Staging::default();
             let mut encoder =
-                Encoder::new(&mut staging, key, first_frame(SEGMENT), 17, Lsn::default());
+                Encoder::new(&mut staging, key, first_frame(SEGMENT), PREVIOUS_CRC, Lsn::default());
             encoder.batch(&batch, share);
             let end = encoder.end();
             let pieces = staging.pieces(&entries);
@@ -302,7 +310,7 @@ mod tests {
         assert_eq!(kinds, [Checkpoint, Metadata, Install, Entries, State, Compact]);
         let more: Vec<_> = frames.iter().map(Frame::more).collect();
         assert_eq!(more, [false, true, true, true, true, false]);
-        assert_eq!(frames[0].prev, 17);
+        assert_eq!(frames[0].prev, PREVIOUS_CRC);
         assert!(frames.windows(2).all(|pair| pair[1].prev == pair[0].crc), "a chain");
         assert!(frames.iter().all(|frame| frame.mark == Lsn::new(SegmentId(2), 99 * 8)));
         assert_eq!(frames[1].metadata(), "metadata");
@@ -322,7 +330,7 @@ mod tests {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             let read = frames(&bad, key);
-            assert!(read.len() < 6, "bit {bit}");
+            assert!(read.len() < FRAMES, "bit {bit}");
             assert!(
                 read.iter().all(|frame| (frame.end().offset() as usize) <= bit / 8),
                 "bit {bit}"
@@ -335,8 +343,8 @@ mod tests {
     fn a_frame_elsewhere_is_no_frame() {
         let key = Key(7);
         let bytes = sample(key);
-        let found = |bytes: &[u8], key, segment| Lookup::new(bytes, key, segment, 0).count();
-        assert_eq!(found(&bytes, key, SEGMENT), 6);
+        let found = |bytes: &[u8], key, segment| HeaderSearch::new(bytes, key, segment, 0).count();
+        assert_eq!(found(&bytes, key, SEGMENT), FRAMES);
         assert_eq!(found(&bytes, key, SegmentId(4)), 0);
         assert_eq!(found(&bytes, Key(8), SEGMENT), 0);
         for shift in (8..200).step_by(8) {
@@ -351,8 +359,8 @@ mod tests {
         let key = Key(7);
         let bytes = sample(key);
         for len in 0..bytes.len() {
-            assert!(frames(&bytes[..len], key).len() < 6, "{len} bytes");
-            let _ = Lookup::new(&bytes[..len], key, SEGMENT, FRAMES_START).count();
+            assert!(frames(&bytes[..len], key).len() < FRAMES, "{len} bytes");
+            let _ = HeaderSearch::new(&bytes[..len], key, SEGMENT, FRAMES_START).count();
         }
     }
 }

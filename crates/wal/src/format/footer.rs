@@ -8,8 +8,8 @@ const MAGIC: [u8; 4] = *b"OARF";
 /// Flag: a snapshot was installed while the segment was written.
 const RESET: u32 = 1;
 
-/// The fixed part of a footer, in the last bytes of the file. In front of it stand the runs of terms, and in front of
-/// those the table of offsets.
+/// The fixed part of a footer, in the last bytes of the file. A footer consists of the table of offsets, the runs of
+/// terms, and this trailer, in that order.
 ///
 /// It records what the segment's frames did to the index *when the segment was sealed*, and ignores what later segments
 /// overwrote: a crash may lose their frames, and then the entries of this segment are valid again.
@@ -142,10 +142,9 @@ impl Trailer {
     }
 }
 
-/// The contents of a footer.
+/// The contents of a footer. `end`, `chain`, `first` and `reset` have the same meaning as in [`Trailer`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footer {
-    /// As in [`Trailer`].
     pub(crate) end: u32,
     pub(crate) chain: u32,
     pub(crate) first: u64,
@@ -245,7 +244,7 @@ mod tests {
 
     /// W3, W4: a checksum covers every byte, and is valid only in its own place.
     #[test]
-    fn no_flipped_bit_and_no_other_place_passes() {
+    fn a_flipped_bit_or_another_segment_invalidates_a_footer() {
         let file = written(&sample());
         let table = SIZE as usize - len(3, 2) as usize;
         for bit in table * 8..file.len() * 8 {
@@ -265,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_footer_without_room_is_none() {
+    fn a_footer_that_does_not_fit_is_not_encoded() {
         let footer = Footer { end: SIZE - len(3, 2) as u32, ..sample() };
         assert!(footer.encode(KEY, SEGMENT, SIZE).is_some());
         let footer = Footer { end: footer.end + 8, ..footer };
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_follow_the_log_is_told() {
+    fn a_footer_must_continue_the_log() {
         let before = EntryId { term: 1, index: 9 };
         let follow = |first, n: u32, reset, terms: &[(u64, u64)]| {
             let file = written(&Footer {
@@ -291,7 +290,7 @@ mod tests {
         assert_eq!(follow(8, 1, None, &[(8, 2)]), id(2, 8), "overwritten");
         assert_eq!(follow(10, 0, None, &[]), Some(before), "nothing");
         assert_eq!(follow(11, 2, None, &[(11, 1)]), None, "a gap");
-        assert_eq!(follow(9, 0, None, &[]), None, "cut off, and by no entry");
+        assert_eq!(follow(9, 0, None, &[]), None, "truncated without a new entry");
         assert_eq!(follow(21, 1, id(3, 20), &[(21, 3)]), id(3, 21), "installed");
         assert_eq!(follow(21, 0, id(3, 20), &[]), id(3, 20), "installed, and nothing more");
     }

@@ -10,6 +10,10 @@ use crate::{Damage, HardState, Lsn, SegmentId, SnapshotMark};
 pub(super) const FRAME_HEADER: usize = 40;
 /// Bytes in front of an entry's payload.
 pub(super) const ENTRY_HEADER: usize = 16;
+/// The body of a hard state: term, vote and commit.
+pub(super) const HARD_STATE_LEN: usize = 24;
+/// Bytes in front of a snapshot mark's configuration: index and term.
+pub(super) const MARK_ID_LEN: usize = 16;
 /// The upper bound of terms: a term shares a 64-bit word with the entry's kind.
 pub(crate) const MAX_TERM: u64 = 1 << 56;
 
@@ -107,12 +111,12 @@ impl<'a> Frame<'a> {
     /// The hard state, or `None` if the body is not as long as one.
     pub(crate) fn hard_state(&self) -> Option<HardState> {
         let [term, vote, commit] = [0, 8, 16].map(|at| u64_at(self.body, at));
-        (self.n == 24).then_some(HardState { term, vote, commit })
+        (self.n as usize == HARD_STATE_LEN).then_some(HardState { term, vote, commit })
     }
 
     /// The snapshot mark, or `None` if the body is too short for one.
     pub(crate) fn snapshot(&self) -> Option<SnapshotMark> {
-        let conf = Bytes::copy_from_slice(self.content().get(16..)?);
+        let conf = Bytes::copy_from_slice(self.content().get(MARK_ID_LEN..)?);
         Some(SnapshotMark { index: u64_at(self.body, 0), term: u64_at(self.body, 8), conf })
     }
 

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_survives_and_no_flipped_bit_does() {
+    fn a_header_is_decoded_unless_a_bit_is_flipped() {
         let [plain, recycled] = [false, true].map(header);
         assert_eq!(SegmentHeader::decode(&recycled.encode()), Ok(recycled));
         let bytes = plain.encode();
@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn another_version_is_named() {
         let mut bytes = header(false).encode();
-        for (at, unknown) in [(12, 2), (8, 9)] {
+        let (version_offset, flags_offset) = (8, 12);
+        for (at, unknown) in [(flags_offset, 2), (version_offset, 9)] {
             bytes[at] = unknown;
             let crc = crc32fast::hash(&bytes[..60]);
             bytes[60..].copy_from_slice(&crc.to_le_bytes());

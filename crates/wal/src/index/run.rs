@@ -15,7 +15,7 @@ pub(super) struct Run {
     pub(super) segment: Arc<Segment>,
     /// The first live entry.
     pub(super) first: u64,
-    /// How many there are.
+    /// The number of live entries.
     pub(super) len: u64,
     /// How many offsets precede that of the first live entry.
     skip: u64,
@@ -34,14 +34,14 @@ enum Offsets {
     /// The active segment.
     Growing(Vec<u32>),
     /// A sealed segment whose footer is not written yet. The footer ignores entries that were overwritten since.
-    Left(Arc<Footer>),
+    Sealed(Arc<Footer>),
     /// A sealed segment: the table in its footer begins at `at` in the file, and takes no heap.
     Table { at: u32 },
 }
 
 /// A sealed segment that still lacks its footer or its last mark slot.
 #[derive(Clone, Debug)]
-pub(crate) struct Left {
+pub(crate) struct Sealed {
     pub(crate) segment: Arc<Segment>,
     /// The footer, unless it is on disk already.
     pub(crate) footer: Option<Arc<Footer>>,
@@ -57,7 +57,7 @@ pub(crate) struct Piece {
     key: Key,
     pub(crate) first: u64,
     pub(crate) len: usize,
-    /// The part of the footer's table that is still to be read: its offset in the file, and the number of places.
+    /// The part of the footer's table that is still to be read: its position in the file, and the number of offsets.
     table: Option<(u32, usize)>,
 }
 
@@ -75,7 +75,7 @@ impl Run {
     /// Removes all entries; the next one in the log is `next`.
     pub(super) fn clear(&mut self, next: u64) {
         (self.first, self.skip) = (next, 0);
-        self.cut(0);
+        self.set_len(0);
     }
 
     /// Removes the entries from `index` on.
@@ -83,11 +83,11 @@ impl Run {
         if index < self.first {
             self.clear(index);
         } else {
-            self.cut(self.len.min(index - self.first));
+            self.set_len(self.len.min(index - self.first));
         }
     }
 
-    fn cut(&mut self, len: u64) {
+    fn set_len(&mut self, len: u64) {
         self.len = len;
         if let Offsets::Growing(offsets) = &mut self.offsets {
             offsets.truncate((self.skip + len) as usize);
@@ -120,35 +120,35 @@ impl Run {
         self.end = end;
     }
 
-    /// A snapshot was installed.
+    /// Records for the footer that a snapshot was installed.
     pub(super) fn installed(&mut self, base: EntryId) {
         self.reset = Some(base);
     }
 
     /// The first entry that the segment held when it was sealed; it may have been removed since.
-    pub(super) fn held_from(&self) -> u64 {
+    pub(super) fn first_stored(&self) -> u64 {
         self.first - self.skip
     }
 
     /// How many entries the segment holds, or held when it was sealed.
-    pub(super) fn held(&self) -> u64 {
+    pub(super) fn stored_len(&self) -> u64 {
         self.skip + self.len
     }
 
     /// Seals the segment, whose frames end at `end`, the last one with the checksum `chain`. `terms` are those of its
     /// entries. `None` if it was sealed before.
-    pub(super) fn leave(&mut self, end: u32, chain: u32, terms: Vec<(u64, u64)>) -> Option<Left> {
+    pub(super) fn seal(&mut self, end: u32, chain: u32, terms: Vec<(u64, u64)>) -> Option<Sealed> {
         let Offsets::Growing(offsets) = &mut self.offsets else { return None };
-        let (offsets, first) = (std::mem::take(offsets), self.held_from());
+        let (offsets, first) = (std::mem::take(offsets), self.first_stored());
         let footer = Arc::new(Footer { end, chain, first, reset: self.reset, offsets, terms });
         self.end = end;
-        self.offsets = Offsets::Left(footer.clone());
-        Some(Left { segment: self.segment.clone(), footer: Some(footer) })
+        self.offsets = Offsets::Sealed(footer.clone());
+        Some(Sealed { segment: self.segment.clone(), footer: Some(footer) })
     }
 
     /// The footer is on disk, if there was room for it: frees the offsets in memory.
-    pub(super) fn written(&mut self) {
-        if let Offsets::Left(footer) = &self.offsets
+    pub(super) fn footer_written(&mut self) {
+        if let Offsets::Sealed(footer) = &self.offsets
             && let Some(at) = footer.table(self.segment.size)
         {
             self.offsets = Offsets::Table { at };
@@ -161,14 +161,16 @@ impl Run {
         (self.len, self.end, self.reset) = (trailer.n.into(), trailer.end, trailer.reset);
     }
 
-    /// The entries of `lo..hi`, at most one less than `places` has room for. The run must contain `lo`.
+    /// The entries of `lo..hi`, at most `places.len() - 1` of them. The run must contain `lo`.
     pub(super) fn piece(&self, lo: u64, hi: u64, places: &mut [u32]) -> Result<Piece, Error> {
         let len = hi.min(self.next()).saturating_sub(lo) as usize;
         let len = len.min(places.len().saturating_sub(1));
         let from = (self.skip + (lo - self.first)) as usize;
         let (start, end, table) = match &self.offsets {
-            Offsets::Growing(offsets) => self.known(offsets, from, &mut places[..=len]),
-            Offsets::Left(footer) => self.known(&footer.offsets, from, &mut places[..=len]),
+            Offsets::Growing(offsets) => self.copy_offsets(offsets, from, &mut places[..=len]),
+            Offsets::Sealed(footer) => {
+                self.copy_offsets(&footer.offsets, from, &mut places[..=len])
+            }
             Offsets::Table { at } => {
                 // Frames and footer: a sealed segment is never written again.
                 (FRAMES_START, self.segment.size, Some((at + 4 * from as u32, len)))
@@ -179,18 +181,18 @@ impl Run {
         Ok(Piece { bytes, start, segment: id, key, first: lo, len, table })
     }
 
-    /// Fills in the offset of each entry, and after them the upper bound for the end of the last one. Returns the range
-    /// of both.
-    fn known(
+    /// Fills `places` with the offset of each entry, followed by an upper bound for the end of the last one. Returns
+    /// the first and the last of these values, and `None` because no table remains to be read.
+    fn copy_offsets(
         &self,
         offsets: &[u32],
         from: usize,
         places: &mut [u32],
     ) -> (u32, u32, Option<(u32, usize)>) {
         let offsets = offsets.get(from..).unwrap_or_default();
-        let there = offsets.len().min(places.len());
-        places[..there].copy_from_slice(&offsets[..there]);
-        places[there..].fill(self.end);
+        let available = offsets.len().min(places.len());
+        places[..available].copy_from_slice(&offsets[..available]);
+        places[available..].fill(self.end);
         (places[0], places[places.len() - 1], None)
     }
 
@@ -206,7 +208,7 @@ impl Run {
     pub(super) fn heap_bytes(&self) -> usize {
         match &self.offsets {
             Offsets::Growing(offsets) => 4 * offsets.capacity(),
-            Offsets::Left(footer) => 4 * footer.offsets.capacity() + 16 * footer.terms.capacity(),
+            Offsets::Sealed(footer) => 4 * footer.offsets.capacity() + 16 * footer.terms.capacity(),
             Offsets::Table { .. } => 0,
         }
     }

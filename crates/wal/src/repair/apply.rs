@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::{Cut, DropFront, Plan, Remedy, Weight};
-use crate::segment::Loose;
+use crate::segment::Salvaged;
 use crate::vfs::{Access, Vfs};
 use crate::{Damage, EntryId, Error, NoRoom, SegmentId};
 
@@ -102,6 +102,9 @@ pub enum RepairError {
 /// The plan's file in the copy. Written last.
 const MANIFEST: &str = "PLAN.txt";
 
+/// The bytes of a segment that are copied at once.
+const COPY_CHUNK: usize = 64 << 10;
+
 impl Plan {
     /// Carries out the plan: locks the log, makes sure that nothing has changed, copies every file that will be
     /// touched, and syncs the copy. Then it repairs the log, and reads every byte of the result.
@@ -178,7 +181,7 @@ impl Plan {
     fn copy(&self, segments: &[SegmentId], to: &Path) -> Result<(), Error> {
         let vfs = &**self.options.files();
         vfs.create_dir_all(to).map_err(Error::io("create directory", to))?;
-        let mut piece = vec![0; 64 << 10];
+        let mut piece = vec![0; COPY_CHUNK];
         for id in segments {
             let from = self.dir.join(id.to_string());
             let source = vfs.open(&from, Access::Read).map_err(Error::io("open", &from))?;
@@ -187,12 +190,12 @@ impl Plan {
             write(vfs, &path, |write| {
                 let mut at = 0;
                 while at < len {
-                    piece.truncate((len - at).min(64 << 10) as usize);
+                    piece.truncate((len - at).min(COPY_CHUNK as u64) as usize);
                     source.read_exact_at(&mut piece, at)?;
                     write(&piece, at)?;
                     at += piece.len() as u64;
                 }
-                piece.resize(64 << 10, 0);
+                piece.resize(COPY_CHUNK, 0);
                 Ok(())
             })?;
         }
@@ -232,8 +235,8 @@ fn cut_off(vfs: &dyn Vfs, dir: &Path, cut: &Cut) -> Result<(), Error> {
     for (id, end) in &cut.ends {
         if cut.rewritten.contains(id) {
             let unreadable = || Error::corrupt(*id, 0_u64, Damage::Header);
-            let loose = Loose::open(vfs, dir, *id)?.ok_or_else(unreadable)?;
-            loose.segment.replace(vfs, dir, *end, Some(cut.end), true)?;
+            let salvaged = Salvaged::open(vfs, dir, *id)?.ok_or_else(unreadable)?;
+            salvaged.segment.replace(vfs, dir, *end, Some(cut.end), true)?;
         }
     }
     Ok(())

@@ -10,15 +10,15 @@ use crate::{Error, NoRoom};
 
 /// While no append is waiting, zeros are synced in units of this many bytes. The sync of an append then waits for one
 /// unit at most, and not for a whole segment.
-const PACE: u32 = 1 << 20;
+const SYNC_ZEROS_EVERY: u32 = 1 << 20;
 
 impl Segment {
     /// Creates a durable segment under its final name, with every block written. `fill` writes behind the headers. It
     /// replaces a file that had the name before. A crash in between leaves only a temporary file, so a segment under
     /// its own name is always complete. `is_awaited` says whether an append may be waiting for the segment.
     ///
-    /// A failure leaves nothing behind that matters, and can be retried, except a failed sync of the directory, which
-    /// is an [`Error::Io`].
+    /// After a failure the log is unchanged, and the call can be retried. The exception is a failed sync of the
+    /// directory, which is an [`Error::Io`].
     pub(crate) fn make(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -37,7 +37,10 @@ impl Segment {
             for offset in (0..header.size).step_by(ZEROS.len()) {
                 let piece = ZEROS.len().min((header.size - offset) as usize);
                 file.write_all_at(&ZEROS[..piece], u64::from(offset))?;
-                if sync && (offset + ZEROS.len() as u32).is_multiple_of(PACE) && !is_awaited() {
+                if sync
+                    && (offset + ZEROS.len() as u32).is_multiple_of(SYNC_ZEROS_EVERY)
+                    && !is_awaited()
+                {
                     file.sync_data()?;
                 }
             }
@@ -47,12 +50,13 @@ impl Segment {
             fill(&*file)?;
             Ok(file)
         };
-        Self::name(vfs, dir, header, sync, &temporary, make)
+        Self::publish(vfs, dir, header, sync, &temporary, make)
     }
 
-    /// Creates a segment from a spare in the same way. The blocks are written already, so only the head and the end of
-    /// the footer are. The old contents do not count, because their checksums belong to another segment. Removes the
-    /// spare and returns `None` if its length is wrong or a reader holds bytes of it.
+    /// Creates a segment from a spare, as durably as [`make`](Self::make) does. The file's blocks exist already, so
+    /// only the headers, the slots and the trailer are written. The old contents are never read as frames, because
+    /// their checksums belong to another segment. Removes the spare and returns `None` if its length is wrong or a
+    /// reader holds bytes of it.
     pub(crate) fn recycle(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -67,7 +71,7 @@ impl Segment {
             Ok::<_, io::Error>(good.then_some(file))
         };
         let Ok(Some(file)) = open() else {
-            let _ = vfs.remove(spare); // a spare's name has no meaning; the next opening tries again
+            let _ = vfs.remove(spare); // a leftover spare is harmless, and the next opening sees it again
             return Ok(None);
         };
         let make = || {
@@ -87,11 +91,11 @@ impl Segment {
             }
             Ok(file)
         };
-        Self::name(vfs, dir, header, sync, spare, make).map(Some)
+        Self::publish(vfs, dir, header, sync, spare, make).map(Some)
     }
 
     /// Calls `make`, makes the file durable, and renames it from `from` to its final name. Removes it after a failure.
-    fn name(
+    fn publish(
         vfs: &dyn Vfs,
         dir: &Path,
         header: SegmentHeader,

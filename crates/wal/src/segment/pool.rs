@@ -1,4 +1,6 @@
 //! Prepares segments ahead, so that an append that needs a new one neither writes zeros nor syncs.
+//!
+//! The pool does not know the entries: the index decides which segments are released.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -17,10 +19,10 @@ use crate::{Error, SegmentId};
 pub(crate) const READY: usize = 2;
 
 /// How many released segments are kept as spares. Segments are released several at a time and used one by one.
-pub(crate) const SPARES: usize = 4;
+pub(crate) const MAX_SPARES: usize = 4;
 
 /// The size of the first segment of a log, unless the full size is smaller. Sizes double from there.
-const FIRST: u32 = 4 << 20;
+const FIRST_SEGMENT_SIZE: u32 = 4 << 20;
 
 /// Where and how segments are created.
 #[derive(Debug)]
@@ -37,7 +39,9 @@ impl Layout {
     /// The size of segment `id`. The first ones are smaller, so that creating a log does not write 64 MiB of zeros.
     pub(crate) fn size(&self, id: SegmentId) -> u32 {
         let doublings = id.0.saturating_sub(1).min(8);
-        FIRST.checked_shl(doublings).map_or(self.segment_size, |size| size.min(self.segment_size))
+        FIRST_SEGMENT_SIZE
+            .checked_shl(doublings)
+            .map_or(self.segment_size, |size| size.min(self.segment_size))
     }
 
     fn header(&self, id: SegmentId, recycled: bool) -> SegmentHeader {
@@ -56,6 +60,15 @@ impl Layout {
             file.write_all_at(frames, u64::from(FRAMES_START))
         })
     }
+}
+
+/// Sums over the prepared segments.
+#[derive(Debug)]
+pub(crate) struct Totals {
+    pub(crate) segments: u64,
+    pub(crate) file_bytes: u64,
+    /// The bytes that frames can take.
+    pub(crate) frame_bytes: u64,
 }
 
 /// The prepared segments behind the active one, oldest first.
@@ -86,7 +99,7 @@ impl Pool {
         for path in names.iter().map(|name| dir.join(name)) {
             let len = vfs.open(&path, Access::Read).and_then(|file| file.len());
             let good = len.is_ok_and(|len| len == u64::from(*segment_size));
-            if good && spares.len() < SPARES {
+            if good && spares.len() < MAX_SPARES {
                 spares.push(path);
             } else {
                 vfs.remove(&path).map_err(Error::io("remove", &path))?;
@@ -100,15 +113,15 @@ impl Pool {
     pub(crate) fn retire(&self, segment: Arc<Segment>) -> Result<(), Error> {
         let Layout { vfs, dir, segment_size, sync, .. } = &self.layout;
         // This is the last reference, so no new reader can appear.
-        let mut mine = match Arc::try_unwrap(segment) {
-            Ok(mine) => mine,
+        let mut owned = match Arc::try_unwrap(segment) {
+            Ok(owned) => owned,
             Err(shared) => return shared.remove_lazily(&**vfs, dir, *sync),
         };
-        let wanted = mine.size == *segment_size && self.spares.lock().len() < SPARES;
-        if !wanted || mine.is_viewed() {
-            return mine.remove_lazily(&**vfs, dir, *sync);
+        let wanted = owned.size == *segment_size && self.spares.lock().len() < MAX_SPARES;
+        if !wanted || owned.is_viewed() {
+            return owned.remove_lazily(&**vfs, dir, *sync);
         }
-        let spare = mine.spare(&**vfs, dir, *sync)?;
+        let spare = owned.rename_to_spare(&**vfs, dir, *sync)?;
         self.spares.lock().push(spare);
         Ok(())
     }
@@ -176,15 +189,17 @@ impl Pool {
 
     /// The largest size of metadata, and of a snapshot's configuration. Both are repeated at the head of every segment,
     /// also of the smallest.
-    pub(crate) fn register_limit(&self) -> u64 {
+    pub(crate) fn metadata_limit(&self) -> u64 {
         let ready = self.ready.lock().iter().map(|s| s.size).min().unwrap_or(u32::MAX);
-        u64::from(ready.min(FIRST).min(self.layout.segment_size) / 4)
+        u64::from(ready.min(FIRST_SEGMENT_SIZE).min(self.layout.segment_size) / 4)
     }
 
-    /// The number of prepared segments, the size of their files, and the bytes that frames can take in them.
-    pub(crate) fn totals(&self) -> (u64, u64, u64) {
+    pub(crate) fn totals(&self) -> Totals {
         let ready = self.ready.lock();
-        let size = ready.iter().map(|segment| u64::from(segment.size)).sum();
-        (ready.len() as u64, size, ready.iter().map(|segment| segment.capacity()).sum())
+        Totals {
+            segments: ready.len() as u64,
+            file_bytes: ready.iter().map(|segment| u64::from(segment.size)).sum(),
+            frame_bytes: ready.iter().map(|segment| segment.capacity()).sum(),
+        }
     }
 }

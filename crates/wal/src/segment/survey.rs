@@ -118,8 +118,8 @@ pub(crate) fn open(
     let file = vfs.open(&path, access).map_err(Error::io("open", &path))?;
     let len = file.len().map_err(Error::io("read the length of", &path))?;
     let mut head = vec![0; FRAMES_START as usize];
-    let there = len.min(u64::from(FRAMES_START)) as usize;
-    file.read_exact_at(&mut head[..there], 0).map_err(Error::io("read", &path))?;
+    let available = len.min(u64::from(FRAMES_START)) as usize;
+    file.read_exact_at(&mut head[..available], 0).map_err(Error::io("read", &path))?;
 
     let copy = |offset: u32| SegmentHeader::decode(&head[offset as usize..]);
     let damaged_headers: Vec<u32> =

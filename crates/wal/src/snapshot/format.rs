@@ -138,9 +138,10 @@ mod tests {
 
     #[test]
     fn no_length_overflows() {
-        assert_eq!(file_len(0), Some(60));
-        assert_eq!(file_len(65536), Some(60 + 65544));
-        assert_eq!(file_len(65537), Some(60 + 65544 + 9));
+        let (empty, chunk, head) = ((HEADER + FOOTER) as u64, CHUNK as u64, CHUNK_HEAD as u64);
+        assert_eq!(file_len(0), Some(empty));
+        assert_eq!(file_len(chunk), Some(empty + head + chunk));
+        assert_eq!(file_len(chunk + 1), Some(empty + 2 * head + chunk + 1));
         assert_eq!(file_len(u64::MAX), None);
     }
 }

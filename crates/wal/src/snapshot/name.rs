@@ -14,6 +14,14 @@ pub struct SnapshotId {
     pub term: u64,
 }
 
+impl SnapshotId {
+    /// The id of the snapshot that ends at the entry with this index and term.
+    #[must_use]
+    pub const fn new(index: u64, term: u64) -> Self {
+        Self { index, term }
+    }
+}
+
 /// `<index>-<term>` in hexadecimal: the file's name without its ending.
 impl fmt::Display for SnapshotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

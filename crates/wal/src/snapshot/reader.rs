@@ -12,19 +12,24 @@ use crate::vfs::{Access, File, Vfs};
 /// only after the whole content was compared with the footer. Errors of `Read` have kind `InvalidData` and an [`Error`]
 /// inside.
 ///
-/// The file is not purged while the reader lives.
+/// Get one from [`SnapshotStore::open_file`](super::SnapshotStore::open_file), and read to the end, or call
+/// [`verify`](Self::verify), before you rely on the content. The file is not purged while the reader lives.
 #[derive(Debug)]
 pub struct SnapshotReader {
     file: Box<dyn File>,
     path: PathBuf,
     key: Key,
-    about: SnapshotFile,
-    /// The offset of the next chunk in the file, and how much content precedes it.
+    description: SnapshotFile,
+    /// The offset of the next chunk in the file.
     offset: u64,
+    /// The bytes of content from that chunk on.
     left: u64,
+    /// The checksum of the content before that chunk.
     crc: crc32fast::Hasher,
+    /// The last verified chunk, with its head.
     chunk: Vec<u8>,
-    given: usize,
+    /// The offset of the first unread byte in `chunk`.
+    consumed: usize,
     _pin: Option<Pin>,
 }
 
@@ -59,12 +64,12 @@ impl SnapshotReader {
             file,
             path: path.to_owned(),
             key,
-            about: SnapshotFile { id, len: content, crc },
+            description: SnapshotFile { id, len: content, crc },
             offset: HEADER as u64,
             left: content,
             crc: crc32fast::Hasher::new(),
             chunk: Vec::new(),
-            given: 0,
+            consumed: 0,
             _pin: None,
         })
     }
@@ -77,7 +82,7 @@ impl SnapshotReader {
             }
             error => error,
         })?;
-        let found = reader.about.id;
+        let found = reader.description.id;
         if found != pin.id() {
             return Err(Error::Corrupt {
                 path: reader.path,
@@ -92,31 +97,31 @@ impl SnapshotReader {
     /// The snapshot's id, and the length and checksum of its whole content, for the receiver to compare.
     #[must_use]
     pub fn file(&self) -> SnapshotFile {
-        self.about
+        self.description
     }
 
     /// The index of the last entry that the snapshot replaces.
     #[must_use]
     pub fn index(&self) -> u64 {
-        self.about.id.index
+        self.description.id.index
     }
 
     /// The term of that entry.
     #[must_use]
     pub fn term(&self) -> u64 {
-        self.about.id.term
+        self.description.id.term
     }
 
     /// The length of the whole content in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.about.len
+        self.description.len
     }
 
     /// Whether there is no content at all.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.about.len == 0
+        self.description.len == 0
     }
 
     /// Reads the rest of the content and returns the file's description. `Ok` means that every byte, including those
@@ -128,15 +133,15 @@ impl SnapshotReader {
         while self.left > 0 {
             self.next_chunk()?;
         }
-        self.whole(&self.crc)?;
-        Ok(self.about)
+        self.check_content_crc(&self.crc)?;
+        Ok(self.description)
     }
 
     fn next_chunk(&mut self) -> Result<(), Error> {
         let len = usize::try_from(self.left).map_or(CHUNK, |left| left.min(CHUNK));
         // Takes the chunk out of `self`, so that a failure half-way leaves nothing to give out.
         let mut chunk = std::mem::take(&mut self.chunk);
-        self.given = 0;
+        self.consumed = 0;
         chunk.resize(CHUNK_HEAD + len, 0);
         self.file.read_exact_at(&mut chunk, self.offset).map_err(Error::io("read", &self.path))?;
         let (head, data) = chunk.split_at(CHUNK_HEAD);
@@ -148,18 +153,18 @@ impl SnapshotReader {
         let mut crc = self.crc.clone();
         crc.combine(&data_crc);
         if self.left == len as u64 {
-            self.whole(&crc)?;
+            self.check_content_crc(&crc)?;
         }
         self.crc = crc;
         self.offset += chunk.len() as u64;
         self.left -= len as u64;
-        self.given = CHUNK_HEAD;
+        self.consumed = CHUNK_HEAD;
         self.chunk = chunk;
         Ok(())
     }
 
-    fn whole(&self, crc: &crc32fast::Hasher) -> Result<(), Error> {
-        if crc.clone().finalize() == self.about.crc {
+    fn check_content_crc(&self, crc: &crc32fast::Hasher) -> Result<(), Error> {
+        if crc.clone().finalize() == self.description.crc {
             Ok(())
         } else {
             Err(self.corrupt(self.offset, Damage::Content))
@@ -173,14 +178,14 @@ impl SnapshotReader {
 
 impl BufRead for SnapshotReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.given >= self.chunk.len() && self.left > 0 {
+        if self.consumed >= self.chunk.len() && self.left > 0 {
             self.next_chunk()?;
         }
-        Ok(self.chunk.get(self.given..).unwrap_or_default())
+        Ok(self.chunk.get(self.consumed..).unwrap_or_default())
     }
 
     fn consume(&mut self, count: usize) {
-        self.given = self.given.saturating_add(count).min(self.chunk.len());
+        self.consumed = self.consumed.saturating_add(count).min(self.chunk.len());
     }
 }
 

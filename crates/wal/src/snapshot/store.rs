@@ -1,4 +1,4 @@
-//! The directory of snapshot files: which files exist, and which are in use.
+//! The directory of snapshot files: which files exist, and which are in use. It knows neither the log nor the content.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -106,6 +106,13 @@ impl Options {
 }
 
 /// The snapshot files of one node, in a directory of their own. A clone is the same store.
+///
+/// # Order of calls
+///
+/// 1. [`open`](Self::open) the store.
+/// 2. To restore, find a snapshot with [`newest`](Self::newest), and read it through [`open_file`](Self::open_file).
+/// 3. To save, [`create`](Self::create) a writer, write the content, and [`commit`](SnapshotWriter::commit).
+/// 4. Record the snapshot durably in your log, if you have one. Then [`purge`](Self::purge) the older ones.
 #[derive(Clone, Debug)]
 pub struct SnapshotStore {
     shared: Arc<Shared>,
@@ -196,18 +203,18 @@ impl SnapshotStore {
         self.shared.state.lock().files.iter().rev().copied().collect()
     }
 
-    /// The newest snapshot that is intact to its last byte and has a mark in the log; `vouched` is called with index
-    /// and term, and says whether it has. Newer snapshots that are damaged are renamed to end in `.broken`, and logged.
-    /// Those without a mark are skipped and stay.
+    /// The newest snapshot that is intact to its last byte and has a mark in the log. `has_mark` is called with index
+    /// and term; without a log, let it return `true`. Newer snapshots that are damaged are renamed to end in `.broken`,
+    /// and logged. Snapshots without a mark are skipped and stay.
     ///
     /// The caller decides whether the log still continues an older one.
     ///
     /// # Errors
     /// [`Error::UnknownVersion`] if a snapshot with a mark was written by a newer version, and [`Error::Io`] if one
     /// cannot be read. Neither proves damage, so nothing is renamed.
-    pub fn newest(&self, vouched: impl Fn(u64, u64) -> bool) -> Result<Option<SnapshotId>, Error> {
+    pub fn newest(&self, has_mark: impl Fn(u64, u64) -> bool) -> Result<Option<SnapshotId>, Error> {
         for id in self.list() {
-            if !vouched(id.index, id.term) {
+            if !has_mark(id.index, id.term) {
                 log::info!("skipped the snapshot {id}, which has no mark in the log");
                 continue;
             }

@@ -8,8 +8,9 @@ use super::store::Claim;
 use super::{Error, SnapshotId};
 use crate::vfs::{File, Vfs};
 
-/// Bytes between two syncs. The log's syncs wait for what of a snapshot is on its way to the disk: beside writes of 1 MiB one in ten
-/// took 1.8 ms, beside 256 KiB 0.7 ms, and alone 0.2 ms. With less than that, snapshots take longer, and the log gains nothing.
+/// Bytes between two syncs. A sync of the log waits for the snapshot's bytes that are being written to the disk.
+/// Measured: one in ten syncs of the log took 1.8 ms with 1 MiB here, 0.7 ms with 256 KiB, and 0.2 ms without a
+/// snapshot. Below 256 KiB, snapshots take longer and the log gains nothing.
 const SYNC_EVERY: u64 = 256 << 10;
 
 /// Identifies a snapshot and its content, so that both ends of a transfer can compare it.
@@ -21,6 +22,14 @@ pub struct SnapshotFile {
     pub len: u64,
     /// The CRC-32 (IEEE) of the content.
     pub crc: u32,
+}
+
+impl SnapshotFile {
+    /// The description that a sender announced, for [`SnapshotWriter::commit_expecting`].
+    #[must_use]
+    pub const fn new(id: SnapshotId, len: u64, crc: u32) -> Self {
+        Self { id, len, crc }
+    }
 }
 
 /// Writes the content of a new snapshot through [`io::Write`]. [`commit`](Self::commit) keeps the snapshot; a writer
@@ -48,7 +57,7 @@ impl SnapshotWriter {
         let temporary = claim.temporary_path();
         let file = match claim.vfs().create_new(&temporary) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
-                // An earlier writer could not remove it. The claim excludes that another one is writing it.
+                // An earlier writer could not remove its file. The claim ensures that no other writer is using it.
                 claim.vfs().remove(&temporary).map_err(Error::io("remove", &temporary))?;
                 claim.vfs().create_new(&temporary)
             }
@@ -178,7 +187,7 @@ impl SnapshotWriter {
         })
     }
 
-    /// Gives the file up. After an error the disk may be full, and `remove` has to free the space at once.
+    /// Removes the unfinished file. After an error the disk may be full, so `remove` must then free the space at once.
     fn discard(&mut self, remove: fn(&dyn Vfs, &Path) -> io::Result<()>) {
         if self.file.take().is_some()
             && let Err(error) = remove(self.claim.vfs(), &self.temporary)

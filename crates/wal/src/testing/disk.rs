@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::fault::{Fault, Planned};
 use super::machine::Machine;
-use super::outcome::{Unsynced, count, every, kinds};
+use super::outcome::{Unsynced, count, count_by_kind, every_combination};
 use super::record::{CrashPoints, Record, Step};
 use super::rot::Rot;
 use super::state::{Inode, State, digest};
@@ -18,6 +18,15 @@ use super::trace::{Event, Op};
 ///
 /// [`reboot`](Self::reboot) and [`kill`](Self::kill) return a new machine and end the old one: its files, locks and
 /// logs fail from then on, like those of a dead process. Renames work within one directory.
+///
+/// # Order of calls
+///
+/// 1. Give a clone to the code under test, as its [`Vfs`](crate::Vfs).
+/// 2. Plan a failure with [`fail_nth`](Self::fail_nth) or [`cut_power_after`](Self::cut_power_after), or start to
+///    [`record`](Self::record).
+/// 3. Run the workload, and [`note`](Self::note) each acknowledgement.
+/// 4. [`reboot`](Self::reboot) this disk, or that of each of the [`crash_points`](Self::crash_points), and open the
+///    data on the returned disk.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk {
     pub(super) shared: Arc<Shared>,
@@ -63,13 +72,13 @@ impl SimDisk {
     /// limits or faults.
     #[must_use]
     pub fn reboot(&self, unsynced: Unsynced) -> Self {
-        Self::with(unsynced.settle(&self.end("the power failed").0))
+        Self::with(unsynced.apply_to(&self.end("the power failed").0))
     }
 
     /// The result of a [`reboot`](Self::reboot) at this moment; this machine continues.
     #[must_use]
     pub fn after(&self, unsynced: Unsynced) -> Self {
-        Self::with(unsynced.settle(&self.machine().state))
+        Self::with(unsynced.apply_to(&self.machine().state))
     }
 
     /// Kills the process. Its locks are released, and all its writes stay, unsynced ones too. A recording continues
@@ -104,7 +113,7 @@ impl SimDisk {
         self.machine().capacity = bytes;
     }
 
-    /// What [`set_capacity`](Self::set_capacity) allows.
+    /// The limit that [`set_capacity`](Self::set_capacity) has set.
     #[must_use]
     pub fn capacity(&self) -> Option<usize> {
         self.machine().capacity
@@ -211,13 +220,13 @@ impl SimDisk {
     /// drawn from `seed`, fill the rest.
     #[must_use]
     pub fn every_outcome(&self, most: usize, seed: u64) -> Vec<Unsynced> {
-        let (names, sectors) = kinds(&self.machine().state);
+        let (names, sectors) = count_by_kind(&self.machine().state);
         let items = names + sectors;
         if names + 2 * sectors < 16 && 1 << (names + 2 * sectors) <= most {
-            return every(&self.machine().state, 4);
+            return every_combination(&self.machine().state, 4);
         }
         let mut all: Vec<_> = if items < 16 && 2 << items <= most {
-            every(&self.machine().state, 2)
+            every_combination(&self.machine().state, 2)
         } else {
             self.outcomes((most / 6).max(1))
                 .into_iter()
@@ -230,7 +239,7 @@ impl SimDisk {
     }
 
     /// A digest of the names and contents, as a read sees them, of the files that `which` selects. Different disks have
-    /// different digests, but for chance.
+    /// different digests, unless the 64-bit hashes collide.
     #[must_use]
     pub fn digest(&self, which: impl Fn(&Path) -> bool) -> u64 {
         digest(&self.machine().state, which)

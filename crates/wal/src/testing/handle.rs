@@ -18,7 +18,7 @@ const NO_RANGE: (u64, u64) = (0, 0);
 
 impl SimDisk {
     /// Runs one operation on a name, and traces it.
-    fn name<T>(
+    fn run_on_name<T>(
         &self,
         op: Op,
         path: &Path,
@@ -44,22 +44,22 @@ impl Vfs for SimDisk {
         };
         let mut made = missing.into_iter().rev();
         made.try_for_each(|d| {
-            self.name(Op::CreateDir, d, |m| m.change(Change::CreateDir(d.to_owned())))
+            self.run_on_name(Op::CreateDir, d, |m| m.change(Change::CreateDir(d.to_owned())))
         })
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        self.name(Op::Create, path, |machine| create(machine, path))
+        self.run_on_name(Op::Create, path, |machine| create(machine, path))
             .map(|id| Box::new(self.file(path, id, Access::ReadWrite)) as Box<dyn File>)
     }
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>> {
-        self.name(Op::Open, path, |machine| find(machine, path))
+        self.run_on_name(Op::Open, path, |machine| find(machine, path))
             .map(|id| Box::new(self.file(path, id, access)) as Box<dyn File>)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.name(Op::Rename, to, |machine| {
+        self.run_on_name(Op::Rename, to, |machine| {
             find(machine, from)?;
             let ((dir, from), (other, to)) = (split(from)?, split(to)?);
             if dir != other {
@@ -77,7 +77,7 @@ impl Vfs for SimDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.name(Op::Remove, path, |machine| {
+        self.run_on_name(Op::Remove, path, |machine| {
             find(machine, path)?;
             let (dir, name) = split(path)?;
             machine.change(Change::Remove { dir: dir.to_owned(), name: name.to_owned() })
@@ -85,7 +85,7 @@ impl Vfs for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        self.name(Op::List, dir, |machine| {
+        self.run_on_name(Op::List, dir, |machine| {
             let dirs = &machine.state.dirs;
             let files = dirs.get(dir).ok_or(io::ErrorKind::NotFound)?.live.keys().cloned();
             let below = dirs.keys().filter(|d| d.parent() == Some(dir));
@@ -96,7 +96,7 @@ impl Vfs for SimDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.name(Op::SyncDir, dir, |machine| {
+        self.run_on_name(Op::SyncDir, dir, |machine| {
             if !machine.state.dirs.contains_key(dir) {
                 return Err(io::ErrorKind::NotFound.into());
             }
@@ -105,7 +105,7 @@ impl Vfs for SimDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        self.name(Op::Lock, path, |machine| {
+        self.run_on_name(Op::Lock, path, |machine| {
             if machine.locks.contains(path) {
                 return Err(io::ErrorKind::WouldBlock.into());
             }

@@ -30,13 +30,13 @@ pub enum Unsynced {
 
 impl Unsynced {
     /// The state after the cut: everything in it is durable.
-    pub(super) fn settle(self, state: &State) -> State {
-        let mut dice = Dice::new(self);
+    pub(super) fn apply_to(self, state: &State) -> State {
+        let mut chooser = Chooser::new(self);
         let mut dirs = BTreeMap::new();
         for (path, dir) in &state.dirs {
             let mut names = dir.durable.clone();
             for change in &dir.pending {
-                if dice.keep() {
+                if chooser.keep() {
                     change.apply(&mut names);
                 }
             }
@@ -46,7 +46,8 @@ impl Unsynced {
         let named: Vec<_> = dirs.values().flat_map(|d| d.live.values().copied()).collect();
         let mut files = BTreeMap::new();
         for (id, inode) in &state.files {
-            let settled = dice.inode(inode); // removed files too, so that the random numbers are drawn in a fixed order
+            // Removed files too, so that the random numbers are drawn in a fixed order.
+            let settled = chooser.inode(inode);
             if named.contains(id) {
                 files.insert(*id, settled);
             }
@@ -64,13 +65,13 @@ pub(super) fn count(state: &State) -> usize {
 }
 
 /// How many lengths and names are not synced, which have two outcomes each, and how many sectors.
-pub(super) fn kinds(state: &State) -> (usize, usize) {
+pub(super) fn count_by_kind(state: &State) -> (usize, usize) {
     let sectors = state.files.values().map(|f| f.dirty.len()).sum();
     (count(state) - sectors, sectors)
 }
 
 /// Every combination of outcomes: two for a length or name, `ways` (two or four) for a sector.
-pub(super) fn every(state: &State, ways: u32) -> Vec<Unsynced> {
+pub(super) fn every_combination(state: &State, ways: u32) -> Vec<Unsynced> {
     let mut all = vec![0_u128];
     for (place, is_sector) in are_sectors(state).into_iter().enumerate() {
         let ways = if is_sector { ways } else { 2 };
@@ -90,7 +91,8 @@ fn are_sectors(state: &State) -> Vec<bool> {
     are
 }
 
-struct Dice {
+/// Chooses the outcome of each unsynced item, in the order of their numbers.
+struct Chooser {
     outcome: Unsynced,
     next: usize,
     random: Random,
@@ -99,7 +101,7 @@ struct Dice {
     mangle: usize,
 }
 
-impl Dice {
+impl Chooser {
     fn new(outcome: Unsynced) -> Self {
         let seed = if let Unsynced::Random(seed) = outcome { seed } else { 0 };
         let mut random = Random::new(seed);

@@ -1,7 +1,7 @@
-//! The generator behind the outcomes that a number names.
+//! The random generator that turns a seed into the outcome of a power cut, or into damage.
 
-/// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014). It is written out here because a
-/// number in a bug report has to mean the same outcome with every release of a crate of generators.
+/// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014). It is implemented here
+/// because a seed in a bug report must keep its outcome, and a dependency may change its generator in any release.
 pub(super) struct Random(u64);
 
 impl Random {

@@ -18,7 +18,8 @@ pub(super) struct FileId(u64);
 pub(super) struct State {
     pub(super) dirs: BTreeMap<PathBuf, Dir>,
     pub(super) files: BTreeMap<FileId, Inode>,
-    pub(super) made: u64,
+    /// The number of files ever created, which gives the next id.
+    pub(super) files_created: u64,
     /// The number of changes applied, which serves as the time.
     pub(super) now: u64,
 }
@@ -105,7 +106,7 @@ pub(super) struct Inode {
     /// The durable sectors, whole, even beyond the file's length.
     pub(super) durable: Arc<Vec<u8>>,
     pub(super) durable_len: usize,
-    /// Lengths that are not synced, oldest first.
+    /// Lengths that are not synced, as `(time, length)`, oldest first.
     pub(super) lens: Vec<(u64, usize)>,
     pub(super) dirty: BTreeMap<usize, Dirty>,
 }
@@ -136,17 +137,17 @@ impl State {
                 self.dirs.entry(path.clone()).or_default();
             }
             Change::Create { dir, name } => {
-                self.made += 1;
-                let id = FileId(self.made);
+                self.files_created += 1;
+                let id = FileId(self.files_created);
                 self.files.insert(id, Inode::default());
-                self.rename(dir, NameChange::Link(name.clone(), id));
+                self.change_name(dir, NameChange::Link(name.clone(), id));
             }
             Change::Rename { dir, from, to } => {
                 if let Some(&id) = self.dirs.get(dir).and_then(|d| d.live.get(from)) {
-                    self.rename(dir, NameChange::Rename(from.clone(), to.clone(), id));
+                    self.change_name(dir, NameChange::Rename(from.clone(), to.clone(), id));
                 }
             }
-            Change::Remove { dir, name } => self.rename(dir, NameChange::Unlink(name.clone())),
+            Change::Remove { dir, name } => self.change_name(dir, NameChange::Unlink(name.clone())),
             Change::SyncDir(dir) => {
                 if let Some(dir) = self.dirs.get_mut(dir) {
                     dir.durable = dir.live.clone();
@@ -173,7 +174,7 @@ impl State {
         files.into_iter().filter_map(|id| self.files.get(id)).map(|f| f.live.len()).sum()
     }
 
-    fn rename(&mut self, dir: &PathBuf, change: NameChange) {
+    fn change_name(&mut self, dir: &PathBuf, change: NameChange) {
         if let Some(dir) = self.dirs.get_mut(dir) {
             change.apply(&mut dir.live);
             dir.pending.push(change);

@@ -15,21 +15,21 @@ use super::{Access, File, Lock, RealVfs, Vfs};
 
 /// The bytes that are freed at once.
 const STEP: u64 = 2 << 20;
-/// The shortest pause after a step, and between two looks at a file that is still needed.
+/// The shortest pause after a step, and between two checks of a file that is still needed.
 const PAUSE: Duration = Duration::from_millis(2);
-/// How long after its removal a file may still be needed. After that the file system frees it as usual.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long the thread waits for a removed file to become unused. After that the file system frees it as usual.
+const MAX_WAIT_FOR_USERS: Duration = Duration::from_secs(1);
 /// The limit of removed files that wait. The file system frees further ones as usual.
 const MAX_WAITING: usize = 16;
 
 /// [`RealVfs`] with a thread, `oarlock-free`, that gives the space of large files back in steps of 2 MiB after
 /// [`Vfs::remove_lazily`].
 ///
-/// While a file system frees a file at once, syncs of other files may wait, above all on ext4 with `discard`. So an append
-/// would be late whenever a snapshot or a segment is removed.
+/// While a file system frees a whole file at once, syncs of other files may wait, above all on ext4 with `discard`. So
+/// an append would be late whenever a snapshot or a segment is removed.
 ///
-/// A file is shortened only when its removal is durable, it has no other name, and no [`File`] or view of any process uses it.
-/// A program that reads a removed file without this crate, such as `cp`, may find it cut short.
+/// A file is shortened only when its removal is durable, it has no other name, and no [`File`] or view of any process
+/// uses it. A program that reads a removed file without this crate, such as `cp`, may find it cut short.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -38,6 +38,7 @@ const MAX_WAITING: usize = 16;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct PacedVfs {
     to_free: SyncSender<Removed>,
     /// For each removal that is not durable yet: the directory, and the flag to set when that is synced.
@@ -48,16 +49,16 @@ pub struct PacedVfs {
 #[derive(Debug)]
 struct Removed {
     file: fs::File,
-    /// Whether no crash can bring the file back under a name that counts.
+    /// Whether no crash can bring the file back under a name that an opening would read.
     is_final: Arc<AtomicBool>,
     since: Instant,
 }
 
 impl PacedVfs {
-    /// Starts the thread. It ends when this is dropped and the files that wait are freed.
+    /// Starts the thread. The thread ends when this value is dropped and the waiting files are freed.
     ///
     /// # Errors
-    /// The operating system's, for the thread.
+    /// The operating system's error, if it cannot start a thread.
     pub fn spawn() -> io::Result<Self> {
         let (to_free, removed) = sync_channel::<Removed>(MAX_WAITING);
         // After an error the file is closed, which frees the rest.
@@ -70,7 +71,7 @@ impl PacedVfs {
 impl Removed {
     fn free(self) -> io::Result<()> {
         while self.is_needed()? {
-            if self.since.elapsed() > PATIENCE {
+            if self.since.elapsed() > MAX_WAIT_FOR_USERS {
                 return Ok(());
             }
             thread::sleep(PAUSE);
@@ -113,7 +114,8 @@ impl Vfs for PacedVfs {
         Ok(())
     }
 
-    /// The thread syncs no directory itself: it would take the news of a failure away from the log.
+    /// The freeing thread syncs no directory itself: the kernel may report a failure only once, and the log must see
+    /// it.
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let covered: Vec<_> = self.unsynced.lock().extract_if(.., |(of, _)| of == dir).collect();
         RealVfs.sync_dir(dir)?;
@@ -162,9 +164,9 @@ mod tests {
 
     const LEN: u64 = 3 * STEP;
 
-    /// Removes a large file while the result of `hold` lives, syncs its directory or only another one, and does the thread's work.
-    /// Returns the length that is left.
-    fn left<T>(name: &str, syncs: bool, hold: impl FnOnce(&Path) -> T) -> u64 {
+    /// Removes a large file while the result of `hold` lives. Syncs the file's directory if `syncs` is set, and
+    /// otherwise another directory. Then does the thread's work, and returns the remaining length of the file.
+    fn len_after_removal<T>(name: &str, syncs: bool, hold: impl FnOnce(&Path) -> T) -> u64 {
         let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let path = dir.path().join(name);
         let watched = fs::File::create(&path).expect("created");
@@ -181,12 +183,12 @@ mod tests {
 
     #[test]
     fn a_removed_file_is_shortened_only_when_nothing_needs_it() {
-        assert_eq!(left("1.wal", true, |_| ()), 0);
-        assert_eq!(left("1.snap.tmp", false, |_| ()), 0);
-        assert_eq!(left("1.wal", false, |_| ()), LEN, "a crash may bring it back");
+        assert_eq!(len_after_removal("1.wal", true, |_| ()), 0);
+        assert_eq!(len_after_removal("1.snap.tmp", false, |_| ()), 0);
+        assert_eq!(len_after_removal("1.wal", false, |_| ()), LEN, "a crash may bring it back");
         let link = |path: &Path| fs::hard_link(path, path.with_extension("copy")).expect("linked");
-        assert_eq!(left("1.wal", true, link), LEN, "it has another name");
+        assert_eq!(len_after_removal("1.wal", true, link), LEN, "it has another name");
         let view = |path: &Path| RealVfs.open(path, Access::Read)?.view(0, 1);
-        assert_eq!(left("1.wal", true, view), LEN, "a reader holds bytes of it");
+        assert_eq!(len_after_removal("1.wal", true, view), LEN, "a reader holds bytes of it");
     }
 }

@@ -16,6 +16,9 @@ use parking_lot::Mutex;
 use super::{Access, File, Lock, Vfs};
 use crate::{NoRoom, mmap};
 
+/// The pause before a second attempt to take a lock that another process may only be probing.
+const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(5);
+
 /// The operating system's file system.
 ///
 /// Descriptors are close-on-exec, new files are 0600 and new directories 0700 (less the umask), and new files are never
@@ -30,7 +33,8 @@ pub struct RealVfs;
 
 impl Vfs for RealVfs {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let missing: Vec<&Path> = dir.ancestors().take_while(|d| !named(d).is_dir()).collect();
+        let missing: Vec<&Path> =
+            dir.ancestors().take_while(|d| !or_current_dir(d).is_dir()).collect();
         // A process may have died after it created the deepest existing directory and before it synced the name. If the
         // parent is not readable, another user created that directory, and it is not new.
         let present = dir.ancestors().nth(missing.len());
@@ -76,11 +80,11 @@ impl Vfs for RealVfs {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        fs::read_dir(named(dir))?.map(|entry| Ok(entry?.file_name())).collect()
+        fs::read_dir(or_current_dir(dir))?.map(|entry| Ok(entry?.file_name())).collect()
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::File::open(named(dir))?.sync_all()
+        fs::File::open(or_current_dir(dir))?.sync_all()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
@@ -94,7 +98,7 @@ impl Vfs for RealVfs {
         match file.try_lock() {
             // `is_locked` holds the lock for microseconds, which must not keep a server from starting.
             Err(fs::TryLockError::WouldBlock) => {
-                thread::sleep(Duration::from_millis(5));
+                thread::sleep(LOCK_RETRY_PAUSE);
                 file.try_lock()?;
             }
             locked => locked?,
@@ -122,7 +126,7 @@ impl Vfs for RealVfs {
 }
 
 /// `Path::parent` of a bare name is the empty path, which the operating system rejects.
-fn named(dir: &Path) -> &Path {
+fn or_current_dir(dir: &Path) -> &Path {
     if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
 }
 
@@ -133,7 +137,7 @@ struct RealFile {
     /// The first map. Nearly every view is a slice of it, and needs no lock.
     first: OnceLock<Bytes>,
     /// Whether the file was truncated since, so that the first map may extend beyond its end.
-    cut: AtomicBool,
+    truncated: AtomicBool,
     /// The map for views that the first one cannot serve; empty until then. Locked only to slice or replace it.
     map: Mutex<Bytes>,
     /// Held while the file's cursor is in use.
@@ -144,14 +148,14 @@ struct RealFile {
 
 impl RealFile {
     fn new(file: fs::File, reader: Option<PathBuf>) -> io::Result<Self> {
-        let (file, first, cut) = (Arc::new(file), OnceLock::new(), AtomicBool::new(false));
+        let (file, first, truncated) = (Arc::new(file), OnceLock::new(), AtomicBool::new(false));
         let cursor = Mutex::new(());
-        let mut new = Self { file, first, cut, map: Mutex::default(), cursor, reader };
-        let mut held = new.hold()?;
+        let mut new = Self { file, first, truncated, map: Mutex::default(), cursor, reader };
+        let mut held = new.lock_shared()?;
         if !held && new.reader.is_some() {
             // `is_viewed` holds the exclusive lock for microseconds.
-            thread::sleep(Duration::from_millis(5));
-            held = new.hold()?;
+            thread::sleep(LOCK_RETRY_PAUSE);
+            held = new.lock_shared()?;
         }
         if held {
             new.reader = None;
@@ -159,14 +163,14 @@ impl RealFile {
         Ok(new)
     }
 
-    fn cut(&self) -> bool {
-        self.cut.load(Ordering::Acquire)
+    fn truncated(&self) -> bool {
+        self.truncated.load(Ordering::Acquire)
     }
 
     /// Takes a shared lock, which keeps the file from being overwritten. If the file was opened for reading, it must
     /// still have its name: a writer renames a file first, then checks for locks, and then overwrites it. Returns false
     /// if another process holds the exclusive lock.
-    fn hold(&self) -> io::Result<bool> {
+    fn lock_shared(&self) -> io::Result<bool> {
         match self.file.try_lock_shared() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Ok(false),
@@ -219,7 +223,7 @@ impl File for RealFile {
         }
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = start.checked_add(len).ok_or(io::ErrorKind::UnexpectedEof)?;
-        let first = || self.first.get().filter(|map| end <= map.len() && !self.cut());
+        let first = || self.first.get().filter(|map| end <= map.len() && !self.truncated());
         if let Some(map) = first() {
             return Ok(map.slice(start..end));
         }
@@ -229,11 +233,11 @@ impl File for RealFile {
             if size < end as u64 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if self.reader.is_some() && !self.hold()? {
+            if self.reader.is_some() && !self.lock_shared()? {
                 return Err(io::ErrorKind::NotFound.into());
             }
             let bytes = mmap::map(&self.file, size)?;
-            if self.cut() {
+            if self.truncated() {
                 *map = bytes;
             } else if let Err(bytes) = self.first.set(bytes) {
                 *map = bytes; // the file has grown
@@ -262,7 +266,7 @@ impl File for RealFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut map = self.map.lock();
-        self.cut.store(true, Ordering::Release);
+        self.truncated.store(true, Ordering::Release);
         *map = Bytes::new(); // a map beyond the new end must not be used again
         self.file.set_len(len)
     }
@@ -378,7 +382,7 @@ mod tests {
         file.write_all_at(&[7; 8192], 0).expect("writes");
         assert!(!file.is_viewed());
         drop(file.view(0, 8).expect("views"));
-        assert!(!file.is_viewed(), "what was held is given up");
+        assert!(!file.is_viewed(), "the view was dropped");
         let view = file.view(0, 8).expect("views");
         assert!(file.is_viewed());
         assert!(file.is_viewed(), "asking changes nothing");
@@ -388,7 +392,7 @@ mod tests {
         drop(file);
 
         let mut file = RealVfs.open(&path, Access::ReadWrite).expect("opens");
-        assert!(file.is_viewed(), "by the owner before, that is gone");
+        assert!(file.is_viewed(), "the view outlives its handle");
         drop(view);
         assert!(!file.is_viewed());
         for access in [Access::Read, Access::ReadWrite] {
@@ -406,7 +410,7 @@ mod tests {
 
         let second = tmp.path().join("second");
         fs::hard_link(&path, &second).expect("links");
-        assert!(file.is_viewed(), "by whoever linked it");
+        assert!(file.is_viewed(), "it has a second name");
         fs::remove_file(&second).expect("removes");
         assert!(!file.is_viewed());
 
@@ -427,7 +431,7 @@ mod tests {
         RealVfs.rename(&path, &spare).expect("renames");
         for file in [late, later] {
             let found = RealFile::new(file, Some(path.clone()));
-            assert_eq!(found.expect_err("another's").kind(), io::ErrorKind::NotFound);
+            assert_eq!(found.expect_err("renamed").kind(), io::ErrorKind::NotFound);
             RealVfs.create_new(&path).map(drop).unwrap_or_default(); // and then another file has it
         }
         assert!(!file.is_viewed(), "nobody was left holding it");
@@ -458,7 +462,7 @@ mod tests {
     #[test]
     fn a_lock_needs_no_room() {
         let full = Path::new("/dev/full"); // every write fails with ENOSPC
-        RealVfs.lock(full).expect("given, though nobody can read by whom it is held");
+        RealVfs.lock(full).expect("locked, although the process id cannot be written");
     }
 
     #[test]

@@ -5,19 +5,22 @@ use std::ops::ControlFlow;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, EntryRef, Error, HardState, SnapshotMark, Wal};
 
-use crate::util::{DIR, SMALL, all, append, large, options, run};
+use crate::util::{
+    DIR, LOG_ID, SEGMENT_SIZE, TENTH_OF_SEGMENT, all_entries, append, full_segment, options,
+    sized_entries, small_entries,
+};
 
 #[test]
 fn what_was_appended_is_read_back_now_and_after_reopening() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
-    assert_eq!((log.first_index(), log.last_index(), log.log_id()), (1, 0, 7));
-    let entries = run(1..=5, 1);
+    assert_eq!((log.first_index(), log.last_index(), log.log_id()), (1, 0, LOG_ID));
+    let entries = small_entries(1..=5, 1);
     let state = HardState { term: 1, vote: 2, commit: 3 };
     append(&log, &Batch { hard_state: Some(state), ..Batch::of(&entries) });
     append(&log, &Batch::compact(SnapshotMark::new(2, 1, "conf")));
     let check = |log: &Wal| {
-        assert_eq!(all(log), entries);
+        assert_eq!(all_entries(log), entries);
         assert_eq!(log.entry(3).expect("reads"), entries[2]);
         assert_eq!(log.hard_state(), state);
         assert_eq!(log.snapshot(), Some(SnapshotMark::new(2, 1, "conf")));
@@ -41,13 +44,13 @@ fn what_was_appended_is_read_back_now_and_after_reopening() {
 fn a_conflicting_suffix_gives_way() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&large(1..=15, 1, 1000)));
-    append(&log, &Batch::of(&large(16..=30, 1, 1000))); // in the next segment
-    append(&log, &Batch::of(&run(18..=19, 2)));
+    append(&log, &Batch::of(&sized_entries(1..=15, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(16..=30, 1, 1000))); // in the next segment
+    append(&log, &Batch::of(&small_entries(18..=19, 2)));
     let check = |log: &Wal| {
         assert_eq!(log.last_index(), 19);
         assert_eq!((log.term(17).expect("kept"), log.term(18).expect("new")), (1, 2));
-        assert_eq!(log.entries(17..20, u64::MAX).expect("reads")[1..], run(18..=19, 2));
+        assert_eq!(log.entries(17..20, u64::MAX).expect("reads")[1..], small_entries(18..=19, 2));
     };
     check(&log);
     log.close().expect("closes");
@@ -55,11 +58,11 @@ fn a_conflicting_suffix_gives_way() {
 }
 
 #[test]
-fn a_visit_shows_what_entries_collect() {
+fn visit_shows_the_entries_in_order_until_it_breaks() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     for first in (1..=600).step_by(50) {
-        append(&log, &Batch::of(&run(first..first + 50, 1)));
+        append(&log, &Batch::of(&small_entries(first..first + 50, 1)));
     }
     log.finish_segment().expect("finishes");
     let mut seen = Vec::new();
@@ -68,10 +71,10 @@ fn a_visit_shows_what_entries_collect() {
         if e.index == 590 { ControlFlow::Break("enough") } else { ControlFlow::Continue(()) }
     });
     assert_eq!(ended.expect("reads"), ControlFlow::Break("enough"));
-    assert_eq!(seen, run(3..=590, 1));
-    let nobody = |_: EntryRef<'_>| -> ControlFlow<()> { panic!("nothing to show") };
-    assert_eq!(log.visit(7..7, nobody).expect("nothing"), ControlFlow::Continue(()));
-    assert!(matches!(log.visit(600..602, nobody), Err(Error::OutOfRange { index: 602, .. })));
+    assert_eq!(seen, small_entries(3..=590, 1));
+    let never_called = |_: EntryRef<'_>| -> ControlFlow<()> { panic!("nothing to show") };
+    assert_eq!(log.visit(7..7, never_called).expect("nothing"), ControlFlow::Continue(()));
+    assert!(matches!(log.visit(600..602, never_called), Err(Error::OutOfRange { index: 602, .. })));
 }
 
 #[test]
@@ -79,17 +82,17 @@ fn retention_by_size_keeps_what_no_snapshot_covers() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     for first in (1..=60).step_by(10) {
-        append(&log, &Batch::of(&large(first..first + 10, 1, 1800)));
+        append(&log, &Batch::of(&full_segment(first, 1)));
     }
-    let (one, all_of_them) = (SMALL, log.size());
-    assert_eq!(all_of_them, 6 * one);
+    let (segment_size, total_size) = (SEGMENT_SIZE, log.size());
+    assert_eq!(total_size, 6 * segment_size);
     assert_eq!(log.release_to_size(0).expect("nothing is covered").segments, 0);
     append(&log, &Batch::compact(SnapshotMark::new(45, 1, "")));
-    assert_eq!(log.release_to_size(all_of_them).expect("fits").segments, 0);
-    assert_eq!(log.release_to_size(5 * one + 1).expect("covered").segments, 1);
-    assert_eq!((log.size(), log.first_index()), (5 * one, 11));
+    assert_eq!(log.release_to_size(total_size).expect("fits").segments, 0);
+    assert_eq!(log.release_to_size(5 * segment_size + 1).expect("covered").segments, 1);
+    assert_eq!((log.size(), log.first_index()), (5 * segment_size, 11));
     assert_eq!(log.release_to_size(0).expect("covered").segments, 3, "as far as is covered");
-    assert_eq!((log.size(), log.first_index()), (2 * one, 41));
+    assert_eq!((log.size(), log.first_index()), (2 * segment_size, 41));
     assert_eq!(log.entries(46..61, u64::MAX).expect("kept").len(), 15);
     log.close().expect("closes");
     let log = options(&disk).open(DIR).expect("opens");
@@ -98,18 +101,21 @@ fn retention_by_size_keeps_what_no_snapshot_covers() {
 
 /// Raft paper, section 5.3: a new leader's entries replace a tail that reaches over several segments.
 #[test]
-fn a_conflicting_suffix_of_several_segments_gives_way() {
+fn a_conflicting_suffix_of_several_segments_is_replaced() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     for first in (1..=50).step_by(10) {
-        append(&log, &Batch::of(&large(first..first + 10, 1, 1800)));
+        append(&log, &Batch::of(&full_segment(first, 1)));
     }
     log.finish_segment().expect("finishes");
-    append(&log, &Batch::of(&run(14..=15, 2)));
+    append(&log, &Batch::of(&small_entries(14..=15, 2)));
     let check = |log: &Wal| {
         assert_eq!((log.first_index(), log.last_index()), (1, 15));
-        assert_eq!(log.entries(1..14, u64::MAX).expect("kept"), large(1..=13, 1, 1800));
-        assert_eq!(log.entries(14..16, u64::MAX).expect("new"), run(14..=15, 2));
+        assert_eq!(
+            log.entries(1..14, u64::MAX).expect("kept"),
+            sized_entries(1..=13, 1, TENTH_OF_SEGMENT)
+        );
+        assert_eq!(log.entries(14..16, u64::MAX).expect("new"), small_entries(14..=15, 2));
         assert!(matches!(log.entry(16), Err(Error::OutOfRange { .. })));
     };
     check(&log);
@@ -122,13 +128,16 @@ fn a_conflicting_suffix_of_several_segments_gives_way() {
     // A snapshot far beyond the end, then one more roll: no earlier entry comes back.
     let log = options(&disk).open(DIR).expect("opens");
     let mark = SnapshotMark::new(100, 3, "");
-    append(&log, &Batch { install: Some(mark), ..Batch::of(&large(101..=109, 3, 1800)) });
-    append(&log, &Batch::of(&large(110..=115, 3, 1800)));
+    append(
+        &log,
+        &Batch { install: Some(mark), ..Batch::of(&sized_entries(101..=109, 3, TENTH_OF_SEGMENT)) },
+    );
+    append(&log, &Batch::of(&sized_entries(110..=115, 3, TENTH_OF_SEGMENT)));
     log.close().expect("closes");
     for verify in [false, true] {
         let log = options(&disk).verify(verify).open(DIR).expect("opens");
         assert_eq!((log.first_index(), log.last_index()), (101, 115));
-        assert_eq!(all(&log), large(101..=115, 3, 1800));
+        assert_eq!(all_entries(&log), sized_entries(101..=115, 3, TENTH_OF_SEGMENT));
         assert!(matches!(log.entry(13), Err(Error::OutOfRange { .. })));
         assert_eq!(log.term(100).expect("the snapshot's"), 3);
     }
@@ -140,19 +149,19 @@ fn the_segment_size_may_change_between_openings() {
     let disk = SimDisk::new();
     let sized = |size: u64| options(&disk).segment_size(size);
     let log = sized(256 << 10).create(DIR, &[7; 50 << 10]).expect("creates");
-    append(&log, &Batch::of(&run(1..=3, 1)));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.close().expect("closes");
-    let log = sized(32 << 10).open(DIR).expect("opens");
+    let log = sized(SEGMENT_SIZE).open(DIR).expect("opens");
     log.prepare().expect("prepares");
-    let refused = log.append(&Batch::of(&large(4..=200, 1, 2000)));
+    let refused = log.append(&Batch::of(&sized_entries(4..=200, 1, 2000)));
     assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");
     log.close().expect("closes");
     let log = sized(256 << 10).open(DIR).expect("opens");
-    (4..200).for_each(|index| append(&log, &Batch::of(&large(index..=index, 1, 2000))));
+    (4..200).for_each(|index| append(&log, &Batch::of(&sized_entries(index..=index, 1, 2000))));
     assert!(log.stats().rolls > 1);
     let disk = disk.reboot(Unsynced::Lost);
     let log = options(&disk).segment_size(1 << 20).verify(true).open(DIR).expect("opens");
     assert_eq!(log.last_index(), 199);
-    append(&log, &Batch::of(&large(200..=500, 1, 2000)));
-    assert_eq!(all(&log).len(), 500);
+    append(&log, &Batch::of(&sized_entries(200..=500, 1, 2000)));
+    assert_eq!(all_entries(&log).len(), 500);
 }

@@ -3,12 +3,15 @@
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, HardState, SnapshotMark, Wal};
 
-use crate::util::{DIR, Model, Spec, append, large, options, reopen, run, segment};
+use crate::util::{
+    DIR, Model, OwnedBatch, append, end_of, full_segment, options, reopen, segment, sized_entries,
+    small_entries,
+};
 
-/// What a workload does besides appending.
+/// One step of a workload.
 pub(crate) enum Step {
     /// Appends and does not wait.
-    Append(Spec),
+    Append(OwnedBatch),
     Sync,
     Release(u64),
     Prepare,
@@ -21,34 +24,41 @@ use Step::{Append, Finish, Idle, Prepare, Release, Sync};
 pub(crate) fn workload() -> Vec<Step> {
     let state = |term, commit| Some(HardState { term, vote: 1, commit });
     vec![
-        Append(Spec { hard_state: state(1, 0), ..Spec::of(run(1..=3, 1)) }),
+        Append(OwnedBatch { hard_state: state(1, 0), ..OwnedBatch::of(small_entries(1..=3, 1)) }),
         Sync,
         Prepare,
-        Append(Spec::of(large(4..=10, 1, 1000))),
-        Append(Spec { hard_state: state(1, 9), ..Spec::of(large(11..=19, 1, 1000)) }),
+        Append(OwnedBatch::of(sized_entries(4..=10, 1, 1000))),
+        Append(OwnedBatch {
+            hard_state: state(1, 9),
+            ..OwnedBatch::of(sized_entries(11..=19, 1, 1000))
+        }),
         Sync,
         Idle,
-        Append(Spec::of(large(20..=24, 1, 1500))), // rolls, with the first segment synced
-        Append(Spec { hard_state: state(2, 9), ..Spec::of(run(18..=20, 2)) }), // overwrites across the roll
+        Append(OwnedBatch::of(sized_entries(20..=24, 1, 1500))), // rolls, with the first segment synced
+        // Overwrites across the roll.
+        Append(OwnedBatch { hard_state: state(2, 9), ..OwnedBatch::of(small_entries(18..=20, 2)) }),
         Sync,
         Finish,
         Idle,
-        Append(Spec { compact: Some(SnapshotMark::new(18, 2, "one")), ..Spec::default() }),
+        Append(OwnedBatch {
+            compact: Some(SnapshotMark::new(18, 2, "one")),
+            ..OwnedBatch::default()
+        }),
         Release(19),
-        Append(Spec::of(large(21..=30, 2, 1400))),
-        Append(Spec::of(large(31..=40, 2, 1400))), // rolls with the segment before unsynced
-        Append(Spec { metadata: Some("more".into()), ..Spec::default() }),
+        Append(OwnedBatch::of(sized_entries(21..=30, 2, 1400))),
+        Append(OwnedBatch::of(sized_entries(31..=40, 2, 1400))), // rolls with the segment before unsynced
+        Append(OwnedBatch { metadata: Some("more".into()), ..OwnedBatch::default() }),
         Sync,
-        Append(Spec {
+        Append(OwnedBatch {
             install: Some(SnapshotMark::new(35, 3, "two")), // below the last entry: a stale tail must not come back
-            entries: run(36..=37, 3),
+            entries: small_entries(36..=37, 3),
             hard_state: state(3, 36),
-            ..Spec::default()
+            ..OwnedBatch::default()
         }),
         Sync,
         Finish,
         Release(36),
-        Append(Spec::of(run(38..=39, 3))),
+        Append(OwnedBatch::of(small_entries(38..=39, 3))),
         Idle,
         Sync,
         Idle,
@@ -56,22 +66,22 @@ pub(crate) fn workload() -> Vec<Step> {
     ]
 }
 
-/// Does a step, updates the model, and notes in the recording what was promised.
-pub(crate) fn take(step: &Step, log: &Wal, disk: &SimDisk, history: &mut Vec<Model>) {
+/// Runs a step, updates the model, and notes in the recording which state was promised to be durable.
+pub(crate) fn run_step(step: &Step, log: &Wal, disk: &SimDisk, history: &mut Vec<Model>) {
     match step {
-        Append(spec) => {
-            let mut model = history.last().expect("begins with one").clone();
-            model.apply(spec);
+        Append(batch) => {
+            let mut model = history.last().expect("never empty").clone();
+            model.apply(batch);
             history.push(model);
             disk.note(format!("begun {}", history.len() - 1));
-            let _ = log.append(&spec.batch()).expect("appends");
+            let _ = log.append(&batch.as_batch()).expect("appends");
         }
         Sync => {
             log.sync().expect("syncs");
             disk.note(format!("synced {}", history.len() - 1));
         }
         Release(before) => {
-            let model = history.last_mut().expect("begins with one");
+            let model = history.last_mut().expect("never empty");
             model.released = model.released.max(*before);
             disk.note(format!("released {before}"));
             log.release(*before).expect("releases"); // syncs, too
@@ -83,17 +93,17 @@ pub(crate) fn take(step: &Step, log: &Wal, disk: &SimDisk, history: &mut Vec<Mod
     }
 }
 
-/// The last number noted behind `word`.
-pub(crate) fn noted(notes: &[String], word: &str) -> Option<usize> {
+/// The number in the last note that begins with `word`.
+pub(crate) fn last_noted(notes: &[String], word: &str) -> Option<usize> {
     let number = |note: &String| note.strip_prefix(word)?.trim().parse().ok();
     notes.iter().rev().find_map(number)
 }
 
 /// The state that the log is in: one of those between the last promised and the last begun.
 pub(crate) fn state_of(log: &Wal, history: &[Model], notes: &[String], context: &str) -> usize {
-    let promised = noted(notes, "synced").unwrap_or(0);
-    let begun = noted(notes, "begun").unwrap_or(0);
-    let released = noted(notes, "released").unwrap_or(0) as u64;
+    let promised = last_noted(notes, "synced").unwrap_or(0);
+    let begun = last_noted(notes, "begun").unwrap_or(0);
+    let released = last_noted(notes, "released").unwrap_or(0) as u64;
     let mut differences = Vec::new();
     for number in (promised..=begun).rev() {
         let model = Model { released: released.max(1), ..history[number].clone() };
@@ -112,7 +122,7 @@ fn a_power_cut_anywhere_costs_at_most_what_was_not_synced() {
     disk.record();
     let mut history = vec![Model { metadata: "me".into(), ..Model::default() }];
     for step in workload() {
-        take(&step, &log, &disk, &mut history);
+        run_step(&step, &log, &disk, &mut history);
     }
     let (mut states, mut torn) = (0, 0);
     for point in disk.crash_points() {
@@ -138,7 +148,7 @@ fn a_power_cut_anywhere_costs_at_most_what_was_not_synced() {
 
             // The log accepts further entries.
             let next = history[state].last + 1;
-            let entries = run(next..=next, 9);
+            let entries = small_entries(next..=next, 9);
             let ticket =
                 log.append(&Batch::of(&entries)).unwrap_or_else(|e| panic!("{context}: {e}"));
             log.wait(ticket).unwrap_or_else(|e| panic!("{context}: {e}"));
@@ -157,7 +167,7 @@ fn a_crash_inside_the_recovery_changes_nothing() {
     disk.record();
     let mut history = vec![Model { metadata: "me".into(), ..Model::default() }];
     for step in workload() {
-        take(&step, &log, &disk, &mut history);
+        run_step(&step, &log, &disk, &mut history);
     }
     let mut inside = 0;
     for point in disk.crash_points().step_by(3) {
@@ -187,7 +197,7 @@ fn a_crash_inside_the_recovery_changes_nothing() {
 fn a_killed_process_leaves_what_it_wrote_and_the_next_makes_it_durable() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    let entries = run(1..=4, 1);
+    let entries = small_entries(1..=4, 1);
     let _ = log.append(&Batch::of(&entries)).expect("appends");
     let disk = disk.kill();
     let log = reopen(&disk).expect("opens");
@@ -205,7 +215,7 @@ fn a_power_cut_after_a_kill_costs_nothing_that_the_next_process_acknowledged() {
     disk.record();
     let mut history = vec![Model { metadata: "me".into(), ..Model::default() }];
     for step in workload() {
-        take(&step, &log, &disk, &mut history);
+        run_step(&step, &log, &disk, &mut history);
     }
     for point in disk.crash_points() {
         let context = format!("killed after change {}", point.changes);
@@ -214,7 +224,7 @@ fn a_power_cut_after_a_kill_costs_nothing_that_the_next_process_acknowledged() {
         let state = state_of(&log, &history, &point.notes, &context);
         let last = history[state].last;
         for first in [last + 1, last + 11] {
-            let entries = large(first..first + 10, 9, 1800); // one segment each
+            let entries = full_segment(first, 9); // one segment each
             log.wait(log.append(&Batch::of(&entries)).expect("appends")).expect("syncs");
             let after = killed.fork().reboot(Unsynced::Lost);
             let log = reopen(&after).unwrap_or_else(|e| panic!("{context}: {e}"));
@@ -230,8 +240,7 @@ fn a_power_cut_while_releasing_leaves_no_hole() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     for first in [1, 11, 21, 31, 41] {
-        log.wait(log.append(&Batch::of(&large(first..first + 10, 1, 1800))).expect("appends"))
-            .expect("syncs");
+        log.wait(log.append(&Batch::of(&full_segment(first, 1))).expect("appends")).expect("syncs");
     }
     log.wait(log.append(&Batch::compact(SnapshotMark::new(45, 1, ""))).expect("appends"))
         .expect("syncs");
@@ -254,11 +263,11 @@ fn a_power_cut_while_releasing_leaves_no_hole() {
 fn a_batch_in_flight_is_there_whole_or_not_at_all() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    log.wait(log.append(&Batch::of(&run(1..=2, 1))).expect("appends")).expect("syncs");
-    let spec = Spec {
+    log.wait(log.append(&Batch::of(&small_entries(1..=2, 1))).expect("appends")).expect("syncs");
+    let batch = OwnedBatch {
         metadata: Some("new".into()),
         install: Some(SnapshotMark::new(10, 4, "conf")),
-        entries: large(11..=13, 4, 600),
+        entries: sized_entries(11..=13, 4, 600),
         hard_state: Some(HardState { term: 4, vote: 0, commit: 11 }),
         compact: Some(SnapshotMark::new(11, 4, "conf")),
     };
@@ -270,12 +279,12 @@ fn a_batch_in_flight_is_there_whole_or_not_at_all() {
         let disk = disk.kill();
         let log = reopen(&disk).expect("opens");
         disk.cut_power_after_bytes(bytes);
-        let _ = log.append(&spec.batch());
+        let _ = log.append(&batch.as_batch());
         let log = reopen(&disk.reboot(Unsynced::Kept)).expect("a torn tail is no damage");
         let whole = log.last_index() == 13;
         let state = (log.last_index(), log.metadata(), log.hard_state().term, log.snapshot());
         let expected = if whole {
-            (13, "new".into(), 4, spec.compact.clone())
+            (13, "new".into(), 4, batch.compact.clone())
         } else {
             (2, "".into(), 0, None)
         };
@@ -291,11 +300,12 @@ fn a_batch_in_flight_is_there_whole_or_not_at_all() {
 fn a_kill_anywhere_in_an_opening_and_a_power_cut_later_bring_nothing_back() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&run(1..=3, 1)));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.prepare().expect("prepares");
-    append(&log, &Batch::of(&large(4..=13, 1, 1900)));
+    append(&log, &Batch::of(&sized_entries(4..=13, 1, 1900)));
     log.idle().expect("marks");
-    let (next, after) = (large(14..=14, 1, 1500), large(15..=15, 1, 1500)); // the second one in another segment
+    // The second one in another segment.
+    let (next, after) = (sized_entries(14..=14, 1, 1500), sized_entries(15..=15, 1, 1500));
     let _ = log.append(&Batch::of(&next)).expect("appends");
     let _ = log.append(&Batch::of(&after)).expect("appends");
     let mut tried = 0;
@@ -325,15 +335,15 @@ fn a_kill_anywhere_in_an_opening_and_a_power_cut_later_bring_nothing_back() {
     assert!(tried > 300, "{tried} outcomes");
 }
 
-/// The clean end of a closed log is taken back durably before anything is written behind it, even if earlier processes
-/// died while they tried that.
+/// The clean flag of a closed log is cleared durably before any frame is written, even if earlier processes died while
+/// they cleared it.
 #[test]
 fn a_kill_in_an_opening_leaves_no_clean_end_in_front_of_new_frames() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&run(1..=3, 1)));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.close().expect("closes");
-    let (four, five) = (large(4..=4, 1, 1000), large(5..=5, 1, 1000));
+    let (four, five) = (sized_entries(4..=4, 1, 1000), sized_entries(5..=5, 1, 1000));
     let mut cut = 0;
     for changes in 0.. {
         let disk = disk.fork();
@@ -341,7 +351,7 @@ fn a_kill_in_an_opening_leaves_no_clean_end_in_front_of_new_frames() {
         let whole = reopen(&disk).is_ok();
         let killed = disk.kill();
         let log = reopen(&killed).expect("opens");
-        let end = log.append(&Batch::default()).expect("empty").lsn().offset() as usize;
+        let end = end_of(&log).offset() as usize;
         let _ = log.append(&Batch::of(&four)).expect("appends");
         let _ = log.append(&Batch::of(&five)).expect("appends");
         for outcome in killed.every_outcome(60, 1) {
@@ -350,13 +360,13 @@ fn a_kill_in_an_opening_leaves_no_clean_end_in_front_of_new_frames() {
             if log.last_index() == 3 {
                 let bytes = disk.contents(segment(1)).expect("a segment");
                 let zero = bytes[end..].iter().all(|byte| *byte == 0);
-                assert!(zero, "killed after {changes} changes, {outcome:?}: junk is left");
+                assert!(zero, "killed after {changes} changes, {outcome:?}: torn bytes remain");
                 cut += u64::from(log.recovery().torn.is_some());
                 append(&log, &Batch::of(&four));
                 let last = reopen(&disk.reboot(Unsynced::Lost)).expect("opens").last_index();
                 assert_eq!(
                     last, 4,
-                    "killed after {changes} changes, {outcome:?}: back from nowhere"
+                    "killed after {changes} changes, {outcome:?}: a torn batch came back"
                 );
             }
         }

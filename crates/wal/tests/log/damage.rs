@@ -4,9 +4,10 @@
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Damage, Error, HardState, SnapshotMark, Vfs};
 
-use crate::util::{DIR, Model, Spec, append, large, options, reopen, run, segment};
-
-const SECTOR: usize = 512;
+use crate::util::{
+    BLOCK, DIR, FRAMES_START, HEADER_LEN, LOG_ID, MARK_SLOTS, Model, OwnedBatch, SECTOR,
+    SEGMENT_SIZE, SLOT_LEN, append, options, reopen, segment, sized_entries, small_entries,
+};
 
 /// A log of three segments with a mark, and the model of its content.
 fn sample() -> (SimDisk, Model) {
@@ -15,16 +16,16 @@ fn sample() -> (SimDisk, Model) {
     let mut model = Model { metadata: "me".into(), released: 1, ..Model::default() };
     let state = |commit| Some(HardState { term: 1, vote: 1, commit });
     let batches = [
-        Spec { hard_state: state(0), ..Spec::of(run(1..=9, 1)) },
-        Spec::of(large(10..=27, 1, 1000)),
-        Spec { hard_state: state(20), ..Spec::of(large(28..=45, 1, 1000)) },
-        Spec { compact: Some(SnapshotMark::new(12, 1, "conf")), ..Spec::default() },
-        Spec::of(large(46..=56, 1, 1000)),
-        Spec { hard_state: state(50), ..Spec::of(run(57..=60, 1)) },
+        OwnedBatch { hard_state: state(0), ..OwnedBatch::of(small_entries(1..=9, 1)) },
+        OwnedBatch::of(sized_entries(10..=27, 1, 1000)),
+        OwnedBatch { hard_state: state(20), ..OwnedBatch::of(sized_entries(28..=45, 1, 1000)) },
+        OwnedBatch { compact: Some(SnapshotMark::new(12, 1, "conf")), ..OwnedBatch::default() },
+        OwnedBatch::of(sized_entries(46..=56, 1, 1000)),
+        OwnedBatch { hard_state: state(50), ..OwnedBatch::of(small_entries(57..=60, 1)) },
     ];
-    for spec in &batches {
-        append(&log, &spec.batch());
-        model.apply(spec);
+    for batch in &batches {
+        append(&log, &batch.as_batch());
+        model.apply(batch);
     }
     assert_eq!(log.stats().segments, 3);
     log.close().expect("closes");
@@ -45,7 +46,7 @@ fn refused_or_whole(disk: &SimDisk, model: &Model, number: u32, at: usize, what:
         }
         other => panic!("{context}: {other}"),
     };
-    let quick = match reopen(&disk.fork()) {
+    let refused_by_default = match reopen(&disk.fork()) {
         Ok(log) => match log.entries(1..log.last_index() + 1, u64::MAX) {
             Ok(_) => {
                 assert_eq!(model.difference(&log), None, "{context}: SILENT LOSS");
@@ -58,7 +59,7 @@ fn refused_or_whole(disk: &SimDisk, model: &Model, number: u32, at: usize, what:
     match options(disk).verify(true).open(DIR) {
         Ok(log) => {
             assert_eq!(model.difference(&log), None, "{context}: SILENT LOSS");
-            assert!(!quick, "{context}: refused without need");
+            assert!(!refused_by_default, "{context}: refused without need");
             false
         }
         Err(error) => in_place(error),
@@ -66,7 +67,7 @@ fn refused_or_whole(disk: &SimDisk, model: &Model, number: u32, at: usize, what:
 }
 
 /// Where the frames of a segment end.
-fn end(disk: &SimDisk, number: u32) -> usize {
+fn frames_end(disk: &SimDisk, number: u32) -> usize {
     let log = options(disk).open_read_only(DIR).expect("whole");
     log.segments()[number as usize - 1].end.expect("has frames") as usize
 }
@@ -75,17 +76,25 @@ fn end(disk: &SimDisk, number: u32) -> usize {
 fn a_flipped_bit_is_refused_at_its_place_or_harmless() {
     let (disk, model) = sample();
     for number in 1..=3 {
-        let used = end(&disk, number);
+        let used = frames_end(&disk, number);
         // Many places among headers, slots and the first frames, few in the payloads.
-        let places = (0..72).chain(4096..4160).chain(4600..4664).chain(8700..8760);
-        let places = places.chain(12288..12700).chain((12700..used).step_by(61)).chain([used + 9]);
+        let [slot_0, slot_1] = MARK_SLOTS;
+        let headers = (0..HEADER_LEN + 8).chain(BLOCK..BLOCK + HEADER_LEN);
+        let slots = (slot_0 - 8..slot_0 + SLOT_LEN + 8).chain(slot_1 - 4..slot_1 + SLOT_LEN + 8);
+        let first_frames = FRAMES_START..12_700;
+        let payloads = (first_frames.end..used).step_by(61);
+        let places = headers.chain(slots).chain(first_frames).chain(payloads).chain([used + 9]);
         let (mut tried, mut refused) = (0, 0);
         for at in places {
             let disk = disk.fork();
             disk.tamper(segment(number), |bytes| bytes[at] ^= 1 << (at % 8));
-            let no = refused_or_whole(&disk, &model, number, at, "a flipped bit");
-            assert_eq!(no, (12288..used).contains(&at), "at {at} of segment {number}");
-            (tried, refused) = (tried + 1, refused + usize::from(no));
+            let was_refused = refused_or_whole(&disk, &model, number, at, "a flipped bit");
+            assert_eq!(
+                was_refused,
+                (FRAMES_START..used).contains(&at),
+                "at {at} of segment {number}"
+            );
+            (tried, refused) = (tried + 1, refused + usize::from(was_refused));
         }
         assert!(tried > 800 && refused > 400, "{tried} tried, {refused} refused");
     }
@@ -101,7 +110,7 @@ fn a_lost_or_stale_sector_is_refused_at_its_place_or_harmless() {
     for number in 1..=3 {
         let bytes = disk.contents(segment(number)).expect("a segment");
         let stale = before.contents(segment(number)).expect("a segment");
-        let used = end(&disk, number);
+        let used = frames_end(&disk, number);
         let mut refused = 0;
         for sector in 0..bytes.len() / SECTOR {
             let range = sector * SECTOR..(sector + 1) * SECTOR;
@@ -112,10 +121,10 @@ fn a_lost_or_stale_sector_is_refused_at_its_place_or_harmless() {
                     Some(old) => bytes[range.clone()].copy_from_slice(&old[range.clone()]),
                 });
                 let changed = disk.contents(segment(number)) != Some(bytes.clone());
-                let no = refused_or_whole(&disk, &model, number, range.start, what);
-                let proven = changed && range.start >= 12288 && range.start < used;
-                assert_eq!(no, proven, "{what}, sector {sector} of segment {number}");
-                refused += usize::from(no);
+                let was_refused = refused_or_whole(&disk, &model, number, range.start, what);
+                let proven = changed && range.start >= FRAMES_START && range.start < used;
+                assert_eq!(was_refused, proven, "{what}, sector {sector} of segment {number}");
+                refused += usize::from(was_refused);
             }
         }
         assert!(refused >= 20, "only {refused} refused in segment {number}");
@@ -164,11 +173,11 @@ fn renamed_swapped_doubled_cut_grown_and_foreign_segments_are_refused() {
     let cut = refused("cut", &|disk| {
         disk.tamper(segment(2), |bytes| bytes.truncate(20_000));
     });
-    assert_eq!(cut, (2, Damage::Length { expected: 32768, found: 20_000 }));
+    assert_eq!(cut, (2, Damage::Length { expected: SEGMENT_SIZE, found: 20_000 }));
     let grown = refused("grown", &|disk| {
         disk.tamper(segment(3), |bytes| bytes.push(0));
     });
-    assert_eq!(grown, (3, Damage::Length { expected: 32768, found: 32769 }));
+    assert_eq!(grown, (3, Damage::Length { expected: SEGMENT_SIZE, found: SEGMENT_SIZE + 1 }));
     assert_eq!(
         refused("emptied", &|disk| {
             disk.tamper(segment(2), Vec::clear);
@@ -176,18 +185,18 @@ fn renamed_swapped_doubled_cut_grown_and_foreign_segments_are_refused() {
         (2, Damage::Header)
     );
     let other = SimDisk::new();
-    let log = options(&other).log_id(8).create(DIR, b"me").expect("creates");
+    let log = options(&other).log_id(LOG_ID + 1).create(DIR, b"me").expect("creates");
     log.prepare().expect("prepares");
     let foreign = refused("foreign", &|disk| {
         disk.tamper(segment(2), |bytes| *bytes = other.contents(segment(2)).expect("prepared"));
     });
-    assert_eq!(foreign, (2, Damage::Foreign { expected: 7, found: 8 }));
+    assert_eq!(foreign, (2, Damage::Foreign { expected: LOG_ID, found: LOG_ID + 1 }));
 }
 
 #[test]
 fn damage_names_the_last_good_entry_and_the_first_after() {
     let (disk, _) = sample();
-    disk.tamper(segment(1), |bytes| bytes[12_500] ^= 1); // in the entries 1..=9
+    disk.tamper(segment(1), |bytes| bytes[FRAMES_START + 212] ^= 1); // in the entries 1..=9
     let error = options(&disk).verify(true).open(DIR).expect_err("damaged");
     let Error::Corrupt { last_good, first_after, proven, .. } = &error else { panic!("{error}") };
     assert_eq!(*last_good, None, "nothing of the batch counts");
@@ -215,9 +224,9 @@ fn the_last_batch_is_proven_once_the_log_has_been_idle() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     for index in 1..=3 {
-        append(&log, &Batch::of(&run(index..=index, 1)));
+        append(&log, &Batch::of(&small_entries(index..=index, 1)));
     }
-    let last = end(&disk, 1) - 1;
+    let last = frames_end(&disk, 1) - 1;
     let flip = |disk: &SimDisk, at: usize| {
         let disk = disk.fork();
         disk.tamper(segment(1), |bytes| bytes[at] ^= 1);
@@ -233,7 +242,7 @@ fn the_last_batch_is_proven_once_the_log_has_been_idle() {
 #[test]
 fn one_damaged_header_copy_is_reported_and_harmless() {
     let (disk, model) = sample();
-    disk.tamper(segment(2), |bytes| bytes[..512].fill(0));
+    disk.tamper(segment(2), |bytes| bytes[..SECTOR].fill(0));
     let log = reopen(&disk).expect("two copies are left");
     assert_eq!(model.difference(&log), None);
     assert_eq!(log.recovery().damaged_headers, [(oarlock_wal::SegmentId(2), 0)]);

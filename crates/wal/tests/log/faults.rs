@@ -5,8 +5,11 @@ use std::path::Path;
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, HardState, NoRoom, SnapshotMark, Vfs, Wal};
 
-use crate::crash::{noted, workload};
-use crate::util::{DIR, Model, Spec, all, append, large, options, reopen, run, segment};
+use crate::crash::{last_noted, workload};
+use crate::util::{
+    DIR, ENTRY_HEADER, FRAME_HEADER, Model, OwnedBatch, SECTOR, SEGMENT_LEN, all_entries, append,
+    end_of, options, reopen, room_for, segment, sized_entries, small_entries,
+};
 
 /// O13. The kernel may report a failed sync only once (fsyncgate): a second sync would succeed without writing
 /// anything.
@@ -14,9 +17,9 @@ use crate::util::{DIR, Model, Spec, all, append, large, options, reopen, run, se
 fn a_failed_sync_is_never_retried() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&run(1..=2, 1)));
+    append(&log, &Batch::of(&small_entries(1..=2, 1)));
     let early = log.append(&Batch::default()).expect("nothing to write");
-    let ticket = log.append(&Batch::of(&run(3..=4, 1))).expect("appends");
+    let ticket = log.append(&Batch::of(&small_entries(3..=4, 1))).expect("appends");
     disk.fail_nth(Op::Sync, 1, Fault::Io);
     assert!(matches!(log.wait(ticket), Err(Error::Io { op: "sync", .. })));
     let syncs = disk.count(Op::Sync);
@@ -27,20 +30,23 @@ fn a_failed_sync_is_never_retried() {
         format!("cannot sync {}", segment(1).display()),
         "why, and where"
     );
-    assert!(matches!(log.append(&Batch::of(&run(5..=5, 1))), Err(Error::Poisoned { .. })));
+    assert!(matches!(
+        log.append(&Batch::of(&small_entries(5..=5, 1))),
+        Err(Error::Poisoned { .. })
+    ));
     assert!(matches!(log.release(1), Err(Error::Poisoned { .. })));
     assert!(matches!(log.prepare(), Err(Error::Poisoned { .. })));
     assert!(matches!(log.idle(), Err(Error::Poisoned { .. })));
     log.wait(early).expect("was durable before");
-    assert_eq!(all(&log).len(), 4, "reads go on");
+    assert_eq!(all_entries(&log).len(), 4, "reads go on");
     assert!(matches!(log.close(), Err(Error::Poisoned { .. })));
     assert_eq!(disk.count(Op::Sync), syncs, "nobody tried again");
 
     // The page cache still shows bytes that never reached the disk. Recovery writes again what it accepts (O20).
     let disk = disk.kill();
-    let accepted = all(&reopen(&disk).expect("opens"));
+    let accepted = all_entries(&reopen(&disk).expect("opens"));
     let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
-    assert_eq!(all(&log), accepted);
+    assert_eq!(all_entries(&log), accepted);
 }
 
 #[test]
@@ -48,11 +54,14 @@ fn a_failed_or_short_write_poisons() {
     for fault in [Fault::Io, Fault::NoSpace, Fault::Short(30)] {
         let disk = SimDisk::new();
         let log = options(&disk).create(DIR, b"").expect("creates");
-        append(&log, &Batch::of(&run(1..=2, 1)));
+        append(&log, &Batch::of(&small_entries(1..=2, 1)));
         disk.fail_nth(Op::Write, 1, fault);
-        let error = log.append(&Batch::of(&run(3..=3, 1))).expect_err("fails");
+        let error = log.append(&Batch::of(&small_entries(3..=3, 1))).expect_err("fails");
         assert!(matches!(error, Error::Io { op: "write to", .. }), "{error}");
-        assert!(matches!(log.append(&Batch::of(&run(3..=3, 1))), Err(Error::Poisoned { .. })));
+        assert!(matches!(
+            log.append(&Batch::of(&small_entries(3..=3, 1))),
+            Err(Error::Poisoned { .. })
+        ));
         assert_eq!(log.last_index(), 2, "not readable either");
         drop(log);
         assert_eq!(reopen(&disk.kill()).expect("opens").last_index(), 2);
@@ -63,19 +72,19 @@ fn a_failed_or_short_write_poisons() {
 fn a_full_disk_refuses_the_roll_and_the_log_goes_on_when_there_is_space_again() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    disk.set_capacity(Some(32_800)); // the first segment and the lock
+    disk.set_capacity(Some(SEGMENT_LEN + 32)); // the first segment and the lock file
     assert!(matches!(log.prepare(), Err(Error::NoSpace { .. })));
-    append(&log, &Batch::of(&large(1..=18, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(1..=18, 1, 1000)));
     let left = log.space_left();
     assert!(left < 3000, "{left} left");
     for _ in 0..3 {
-        let refused = log.append(&Batch::of(&large(19..=21, 1, 1000)));
+        let refused = log.append(&Batch::of(&sized_entries(19..=21, 1, 1000)));
         assert!(matches!(refused, Err(Error::NoSpace { .. })));
     }
-    append(&log, &Batch::of(&run(19..=19, 1))); // an entry that fits is still accepted
+    append(&log, &Batch::of(&small_entries(19..=19, 1))); // an entry that fits is still accepted
     assert_eq!(log.last_index(), 19);
     disk.set_capacity(None);
-    append(&log, &Batch::of(&large(20..=21, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(20..=21, 1, 1000)));
     assert_eq!(log.last_index(), 21);
     let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
     assert_eq!((log.last_index(), log.recovery().torn.clone()), (21, None));
@@ -103,14 +112,14 @@ fn any_failing_call_loses_nothing_acknowledged() {
                     notes.push(format!("synced {}", history.len() - 1));
                 };
                 let done = match step {
-                    Append(spec) => log.append(&spec.batch()).map(|_| {
-                        let mut model = history.last().expect("has one").clone();
-                        model.apply(&spec);
+                    Append(batch) => log.append(&batch.as_batch()).map(|_| {
+                        let mut model = history.last().expect("never empty").clone();
+                        model.apply(&batch);
                         history.push(model);
                     }),
                     Sync => log.sync().map(|()| synced(&mut notes, &history)),
                     Release(before) => {
-                        history.last_mut().expect("has one").released = before;
+                        history.last_mut().expect("never empty").released = before;
                         log.release(before).map(|_| synced(&mut notes, &history))
                     }
                     Prepare => log.prepare().map(drop),
@@ -124,10 +133,10 @@ fn any_failing_call_loses_nothing_acknowledged() {
             }
             drop(log);
             let hit = disk.count(op) - begun >= nth;
-            let promised = noted(&notes, "synced").unwrap_or(0);
+            let promised = last_noted(&notes, "synced").unwrap_or(0);
             let log = reopen(&disk.reboot(Unsynced::Random(nth)))
                 .unwrap_or_else(|e| panic!("{context} ({error:?}): {e}"));
-            let released = history.last().expect("has one").released.max(1);
+            let released = history.last().expect("never empty").released.max(1);
             let found = history[promised..]
                 .iter()
                 .any(|model| Model { released, ..model.clone() }.difference(&log).is_none());
@@ -141,22 +150,22 @@ fn any_failing_call_loses_nothing_acknowledged() {
     assert!(failed > 60, "only {failed} calls failed");
 }
 
-/// A preparation touches no file that counts. Whatever fails in it can be tried again, and does not poison the log.
+/// A preparation touches no segment of the log. So any failure in it can be retried, and does not poison the log.
 #[test]
 fn a_preparation_that_fails_can_be_tried_again() {
     for op in [Op::Create, Op::Write, Op::Sync, Op::Rename] {
         let disk = SimDisk::new();
         let log = options(&disk).create(DIR, b"").expect("creates");
-        append(&log, &Batch::of(&large(1..=18, 1, 1000)));
+        append(&log, &Batch::of(&sized_entries(1..=18, 1, 1000)));
         disk.fail_from(op, 1, Fault::Io);
         let error = log.prepare().expect_err("fails");
         assert!(matches!(error, Error::NotPrepared { .. }), "{op:?}: {error}");
         disk.heal();
         disk.fail_nth(op, 1, Fault::Io);
-        let batch = large(19..=30, 1, 1000);
+        let batch = sized_entries(19..=30, 1, 1000);
         let error = log.append(&Batch::of(&batch)).expect_err("has to prepare a segment itself");
         assert!(matches!(error, Error::NotPrepared { .. }), "{op:?}: {error}");
-        assert_eq!((log.last_index(), all(&log).len()), (18, 18), "{op:?}");
+        assert_eq!((log.last_index(), all_entries(&log).len()), (18, 18), "{op:?}");
         append(&log, &Batch::of(&batch));
         assert_eq!(log.prepare().expect("prepares"), 2, "{op:?}");
         let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
@@ -164,19 +173,22 @@ fn a_preparation_that_fails_can_be_tried_again() {
     }
 }
 
-/// Syncing the directory concerns names that count, unlike the rest of a preparation.
+/// Unlike the rest of a preparation, the sync of the directory also concerns the names of the log's segments.
 #[test]
 fn a_failed_sync_of_the_directory_poisons() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     disk.fail_nth(Op::SyncDir, 1, Fault::Io);
     assert!(matches!(log.prepare(), Err(Error::Io { .. })));
-    assert!(matches!(log.append(&Batch::of(&run(1..=1, 1))), Err(Error::Poisoned { .. })));
+    assert!(matches!(
+        log.append(&Batch::of(&small_entries(1..=1, 1))),
+        Err(Error::Poisoned { .. })
+    ));
 
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&large(1..=18, 1, 1000)));
-    append(&log, &Batch::of(&large(19..=30, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(1..=18, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(19..=30, 1, 1000)));
     append(&log, &Batch::compact(SnapshotMark::new(20, 1, "")));
     disk.fail_nth(Op::SyncDir, 1, Fault::Io);
     assert!(matches!(log.release(21), Err(Error::Io { .. })));
@@ -188,33 +200,33 @@ fn a_full_disk_does_not_keep_the_log_from_opening() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     log.prepare().expect("prepares");
-    let _ = log.append(&Batch::of(&run(1..=5, 1))).expect("appends");
+    let _ = log.append(&Batch::of(&small_entries(1..=5, 1))).expect("appends");
     let disk = disk.kill();
-    disk.set_capacity(Some(3 * 32_768 + 100)); // no room for more
-    let log = reopen(&disk).expect("prepared segments give way");
+    disk.set_capacity(room_for(3)); // no room for more
+    let log = reopen(&disk).expect("prepared segments are removed");
     assert!(log.recovery().rewritten > 0);
     assert_eq!((log.last_index(), log.stats().segments), (5, 2));
     let disk = disk.reboot(Unsynced::Lost);
     assert_eq!(reopen(&disk).expect("opens").last_index(), 5);
 
     let log = reopen(&disk).expect("opens");
-    let _ = log.append(&Batch::of(&run(6..=6, 1))).expect("appends");
+    let _ = log.append(&Batch::of(&small_entries(6..=6, 1))).expect("appends");
     let disk = disk.kill();
-    disk.set_capacity(Some(2 * 32_768 + 100));
-    assert_eq!(reopen(&disk).expect("the last one gives way").last_index(), 6);
+    disk.set_capacity(room_for(2));
+    assert_eq!(reopen(&disk).expect("the last one is removed").last_index(), 6);
     let disk = disk.kill();
     let log = reopen(&disk).expect("opens");
-    let _ = log.append(&Batch::of(&run(7..=7, 1))).expect("appends");
+    let _ = log.append(&Batch::of(&small_entries(7..=7, 1))).expect("appends");
     let disk = disk.kill();
-    disk.set_capacity(Some(32_768 + 100));
-    assert!(matches!(reopen(&disk), Err(Error::NoSpace { .. })), "nothing is left to give way");
+    disk.set_capacity(room_for(1));
+    assert!(matches!(reopen(&disk), Err(Error::NoSpace { .. })), "nothing is left to remove");
     disk.set_capacity(None);
     assert_eq!(reopen(&disk).expect("nothing was lost").last_index(), 7);
 }
 
 /// A quota, or a limit on the size of files, does not poison the log either.
 #[test]
-fn whatever_room_there_is_none_of_can_be_made_later() {
+fn every_kind_of_lack_of_space_can_be_retried() {
     for (fault, missing) in [
         (Fault::NoSpace, NoRoom::Disk),
         (Fault::Quota, NoRoom::Quota),
@@ -228,7 +240,7 @@ fn whatever_room_there_is_none_of_can_be_made_later() {
         disk.fail_nth(Op::Write, 1, fault);
         let Err(Error::NoSpace { source, .. }) = log.prepare() else { panic!("{fault:?}") };
         assert_eq!(NoRoom::of(&source), Some(missing));
-        append(&log, &Batch::of(&run(1..=1, 1)));
+        append(&log, &Batch::of(&small_entries(1..=1, 1)));
         assert_eq!(log.prepare().expect("there is room now"), 2);
     }
 }
@@ -239,14 +251,14 @@ fn whatever_room_there_is_none_of_can_be_made_later() {
 fn a_torn_tail_does_not_keep_the_log_from_opening_on_a_full_disk() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&run(1..=3, 1)));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.prepare().expect("prepares");
     disk.cut_power_after_bytes(700);
-    let _ = log.append(&Batch::of(&large(4..=4, 1, 4000)));
+    let _ = log.append(&Batch::of(&sized_entries(4..=4, 1, 4000)));
     let disk = disk.reboot(Unsynced::Kept);
     let full = disk.fork();
     full.set_capacity(Some(disk.used() + 100));
-    let log = reopen(&full).expect("prepared segments give way");
+    let log = reopen(&full).expect("prepared segments are removed");
     assert_eq!((log.last_index(), log.recovery().torn.is_some()), (3, true));
 
     for number in [3, 2] {
@@ -268,20 +280,20 @@ fn a_torn_tail_does_not_keep_the_log_from_opening_on_a_full_disk() {
     assert_eq!((log.last_index(), log.recovery().torn.is_some()), (3, true));
 }
 
-/// Each sync of an opening fails, and the next process opens the log. The clean end of the last close is taken back on
-/// the disk, too, before anything is written behind it. Otherwise proven batches could rot unnoticed.
+/// Each sync of an opening fails in turn, and the next process opens the log. That process clears the clean flag on the
+/// disk too, before it writes a frame. Otherwise damage to proven batches could go unnoticed.
 #[test]
 fn a_sync_that_failed_while_opening_hides_no_damage_later() {
     for nth in 1.. {
         let disk = SimDisk::new();
         let log = options(&disk).create(DIR, b"").expect("creates");
-        append(&log, &Batch::of(&run(1..=3, 1)));
+        append(&log, &Batch::of(&small_entries(1..=3, 1)));
         log.close().expect("closes");
         disk.fail_nth(Op::Sync, nth, Fault::Io);
         let failed = reopen(&disk).is_err();
         let log = reopen(&disk).expect("opens");
-        let end = log.append(&Batch::default()).expect("nothing to write").lsn();
-        (4..=6).for_each(|index| append(&log, &Batch::of(&run(index..=index, 1))));
+        let end = end_of(&log);
+        (4..=6).for_each(|index| append(&log, &Batch::of(&small_entries(index..=index, 1))));
         let disk = disk.reboot(Unsynced::Lost);
         assert_eq!(reopen(&disk.fork()).expect("opens").last_index(), 6);
         assert!(disk.tamper(segment(1), |bytes| bytes[end.offset() as usize + 60] ^= 1));
@@ -302,11 +314,12 @@ fn a_sync_that_failed_while_opening_hides_no_damage_later() {
 fn a_tail_whose_cut_failed_does_not_come_back() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&run(1..=3, 1)));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.idle().expect("marks");
-    let end = log.append(&Batch::default()).expect("nothing to write").lsn().offset() as usize;
-    let fits = (end + 56 + 400).next_multiple_of(512) - end - 56; // the next batch begins a sector
-    let (four, five) = (large(4..=4, 1, fits), large(5..=5, 1, 300));
+    let end = end_of(&log).offset() as usize;
+    let headers = FRAME_HEADER + ENTRY_HEADER;
+    let fits = (end + headers + 400).next_multiple_of(SECTOR) - end - headers; // the next batch begins a sector
+    let (four, five) = (sized_entries(4..=4, 1, fits), sized_entries(5..=5, 1, 300));
     let _ = log.append(&Batch::of(&four)).expect("appends");
     let _ = log.append(&Batch::of(&five)).expect("appends");
     let mut failed = 0;
@@ -322,27 +335,27 @@ fn a_tail_whose_cut_failed_does_not_come_back() {
             if log.last_index() == 3 {
                 append(&log, &Batch::of(&four));
                 let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
-                assert_eq!(log.last_index(), 4, "{outcome:?}, sync {nth}: back from nowhere");
+                assert_eq!(log.last_index(), 4, "{outcome:?}, sync {nth}: a torn batch came back");
             }
         }
     }
     assert!(failed > 50, "{failed} openings failed");
 }
 
-/// What a script of two processes did before a call failed.
-struct Lives {
+/// A script for two consecutive processes, and the states that it reached before a call failed.
+struct TwoProcesses {
     disk: SimDisk,
     history: Vec<Model>,
     /// The newest state that was promised to be durable.
     promised: usize,
 }
 
-impl Lives {
-    fn append(&mut self, log: &Wal, spec: Spec) -> Result<(), Error> {
-        let mut model = self.history.last().expect("has one").clone();
-        model.apply(&spec);
+impl TwoProcesses {
+    fn append(&mut self, log: &Wal, batch: OwnedBatch) -> Result<(), Error> {
+        let mut model = self.history.last().expect("never empty").clone();
+        model.apply(&batch);
         self.history.push(model); // the disk may hold it even if the write reported a failure
-        log.append(&spec.batch()).map(drop)
+        log.append(&batch.as_batch()).map(drop)
     }
 
     fn sync(&mut self, log: &Wal) -> Result<(), Error> {
@@ -352,37 +365,40 @@ impl Lives {
     }
 
     fn release(&mut self, log: &Wal, before: u64) -> Result<(), Error> {
-        let model = self.history.last_mut().expect("has one");
+        let model = self.history.last_mut().expect("never empty");
         model.released = model.released.max(before);
         log.release(before)?;
         self.promised = self.history.len() - 1;
         Ok(())
     }
 
-    /// Everything that touches the disk: creation, appends, rolls with and without segments prepared, overwriting, marks,
-    /// footers, release, spares, recycling, close; a kill, the recovery from it, an opening that verifies.
-    fn run(&mut self) -> Result<(), Error> {
+    /// The first process, which uses every operation on the disk: creation, appends, rolls with and without prepared
+    /// segments, overwriting, marks, footers, release, spares, recycling, closing and opening. It ends as if killed.
+    fn first_process(&mut self) -> Result<(), Error> {
         let log = options(&self.disk).create(DIR, b"me")?;
         let state = |term, commit| Some(HardState { term, vote: 1, commit });
-        self.append(&log, Spec { hard_state: state(1, 0), ..Spec::of(run(1..=3, 1)) })?;
+        self.append(
+            &log,
+            OwnedBatch { hard_state: state(1, 0), ..OwnedBatch::of(small_entries(1..=3, 1)) },
+        )?;
         self.sync(&log)?;
-        self.append(&log, Spec::of(large(4..=14, 1, 1600)))?; // rolls, nothing prepared
+        self.append(&log, OwnedBatch::of(sized_entries(4..=14, 1, 1600)))?; // rolls, nothing prepared
         self.sync(&log)?;
         log.prepare()?;
-        self.append(&log, Spec::of(large(15..=25, 1, 1600)))?;
-        self.append(&log, Spec::of(run(20..=21, 2)))?;
+        self.append(&log, OwnedBatch::of(sized_entries(15..=25, 1, 1600)))?;
+        self.append(&log, OwnedBatch::of(small_entries(20..=21, 2)))?;
         self.sync(&log)?;
         log.finish_segment()?;
         log.idle()?;
         let mark = SnapshotMark::new(19, 1, "conf");
         self.append(
             &log,
-            Spec { compact: Some(mark), hard_state: state(2, 19), ..Spec::default() },
+            OwnedBatch { compact: Some(mark), hard_state: state(2, 19), ..OwnedBatch::default() },
         )?;
         self.release(&log, 15)?; // two segments become spares
         log.prepare()?; // the next segments are made of them
-        self.append(&log, Spec::of(large(22..=32, 2, 1600)))?;
-        self.append(&log, Spec::of(large(33..=43, 2, 1600)))?;
+        self.append(&log, OwnedBatch::of(sized_entries(22..=32, 2, 1600)))?;
+        self.append(&log, OwnedBatch::of(sized_entries(33..=43, 2, 1600)))?;
         self.sync(&log)?;
         log.close()?;
         self.promised = self.history.len() - 1;
@@ -390,27 +406,30 @@ impl Lives {
         let log = options(&self.disk).open(DIR)?;
         self.append(
             &log,
-            Spec { install: Some(SnapshotMark::new(50, 3, "two")), ..Spec::of(run(51..=52, 3)) },
+            OwnedBatch {
+                install: Some(SnapshotMark::new(50, 3, "two")),
+                ..OwnedBatch::of(small_entries(51..=52, 3))
+            },
         )?;
         self.sync(&log)?;
         self.release(&log, 51)?;
-        self.append(&log, Spec::of(large(53..=63, 3, 1600)))?;
+        self.append(&log, OwnedBatch::of(sized_entries(53..=63, 3, 1600)))?;
         log.prepare()?;
-        self.append(&log, Spec::of(run(60..=61, 4)))?;
+        self.append(&log, OwnedBatch::of(small_entries(60..=61, 4)))?;
         self.disk.note("killed");
-        let _ = log.append(&Batch::of(&run(62..=62, 4)))?;
-        let mut last = self.history.last().expect("has one").clone();
-        last.apply(&Spec::of(run(62..=62, 4)));
+        let _ = log.append(&Batch::of(&small_entries(62..=62, 4)))?;
+        let mut last = self.history.last().expect("never empty").clone();
+        last.apply(&OwnedBatch::of(small_entries(62..=62, 4)));
         self.history.push(last);
         std::mem::forget(log); // a process that dies closes nothing
         Ok(())
     }
 
     /// The second process, on the same disk with the same planned failures.
-    fn recover(&mut self) -> Result<(), Error> {
+    fn second_process(&mut self) -> Result<(), Error> {
         let log = options(&self.disk).verify(true).open(DIR)?;
         self.promised = self.history.len() - 1;
-        self.append(&log, Spec::of(run(63..=64, 5)))?;
+        self.append(&log, OwnedBatch::of(small_entries(63..=64, 5)))?;
         self.sync(&log)?;
         log.finish_segment()?;
         log.close()
@@ -420,7 +439,7 @@ impl Lives {
 /// Each call of each kind fails once, in each way: nothing acknowledged is lost, nothing that failed is said to have
 /// worked, nothing panics, and the next process finds a whole log.
 #[test]
-fn every_call_of_two_lives_may_fail_in_every_way() {
+fn every_call_of_two_processes_may_fail_in_every_way() {
     let ops = [
         Op::Create,
         Op::Open,
@@ -444,32 +463,33 @@ fn every_call_of_two_lives_may_fail_in_every_way() {
                 let disk = SimDisk::new();
                 disk.fail_nth(op, nth, fault);
                 let first = Model { metadata: "me".into(), ..Model::default() };
-                let mut lives = Lives { disk: disk.clone(), history: vec![first], promised: 0 };
-                let mut done = lives.run();
+                let mut script =
+                    TwoProcesses { disk: disk.clone(), history: vec![first], promised: 0 };
+                let mut done = script.first_process();
                 let mut calls = disk.count(op);
                 if done.is_ok() {
                     // Killed, and opened by the next process. The count of its calls continues.
-                    lives.disk = disk.kill();
+                    script.disk = disk.kill();
                     if nth > calls {
-                        lives.disk.fail_nth(op, nth - calls, fault);
+                        script.disk.fail_nth(op, nth - calls, fault);
                     }
-                    done = lives.recover();
-                    calls += lives.disk.count(op);
+                    done = script.second_process();
+                    calls += script.disk.count(op);
                 }
                 for seed in 0..2 {
-                    let after = lives.disk.after(Unsynced::Random(nth * 2 + seed));
+                    let after = script.disk.after(Unsynced::Random(nth * 2 + seed));
                     let log = match reopen(&after) {
-                        Err(Error::NotFound { .. }) if lives.history.len() == 1 => continue,
+                        Err(Error::NotFound { .. }) if script.history.len() == 1 => continue,
                         log => log.unwrap_or_else(|e| panic!("{context} ({done:?}): {e}")),
                     };
-                    let released = lives.history.iter().map(|model| model.released).max();
+                    let released = script.history.iter().map(|model| model.released).max();
                     let released = released.unwrap_or(0).max(1);
-                    let mut states = lives.history[lives.promised..].iter();
+                    let mut states = script.history[script.promised..].iter();
                     let found =
                         states.any(|m| Model { released, ..m.clone() }.difference(&log).is_none());
                     assert!(found, "{context} ({done:?}), seed {seed}: lost or invented something");
                     let next = log.last_index() + 1;
-                    append(&log, &Batch::of(&run(next..=next, 9)));
+                    append(&log, &Batch::of(&small_entries(next..=next, 9)));
                 }
                 tried += 1;
                 if calls < nth {

@@ -7,7 +7,9 @@ use std::fmt::Write;
 use oarlock_wal::testing::SimDisk;
 use oarlock_wal::{Batch, Entry, HardState, SnapshotMark, Vfs, Wal};
 
-use crate::util::{DIR, all, append, large, options, reopen, run, segment};
+use crate::util::{
+    DIR, all_entries, append, options, reopen, segment, sized_entries, small_entries,
+};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/v1.txt");
 
@@ -51,21 +53,25 @@ fn write() -> SimDisk {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"member 1").expect("creates");
     let state = |term, commit| Some(HardState { term, vote: 2, commit });
-    append(&log, &Batch { hard_state: state(1, 2), ..Batch::of(&run(1..=3, 1)) });
-    append(&log, &Batch::of(&large(4..=21, 1, 1000)));
-    append(&log, &Batch { metadata: Some("renamed".into()), ..Batch::default() });
-    append(&log, &Batch::of(&large(20..=24, 2, 1000)));
-    append(&log, &Batch::compact(SnapshotMark::new(21, 2, "compact")));
-    append(&log, &Batch::of(&large(25..=40, 2, 1000)));
-    let install = Some(SnapshotMark::new(30, 3, "install"));
-    append(&log, &Batch { install, hard_state: state(3, 30), ..Batch::of(&run(31..=33, 3)) });
+    append(&log, &Batch { hard_state: state(1, 2), ..Batch::of(&small_entries(1..=3, 1)) });
+    append(&log, &Batch::of(&sized_entries(4..=21, 1, 1000)));
+    append(&log, &Batch::metadata("renamed"));
+    append(&log, &Batch::of(&sized_entries(20..=24, 2, 1000)));
+    append(&log, &Batch::default().with_compact(SnapshotMark::new(21, 2, "compact")));
+    append(&log, &Batch::of(&sized_entries(25..=40, 2, 1000)));
+    let install = SnapshotMark::new(30, 3, "install");
+    let state = HardState::new(3, 2, 30);
+    append(
+        &log,
+        &Batch::of(&small_entries(31..=33, 3)).with_install(install).with_hard_state(state),
+    );
     log.close().expect("closes");
     disk
 }
 
 fn check(log: &Wal) {
     assert_eq!((log.first_index(), log.last_index()), (31, 33));
-    assert_eq!(all(log), run(31..=33, 3));
+    assert_eq!(all_entries(log), small_entries(31..=33, 3));
     assert_eq!(log.metadata(), "renamed");
     assert_eq!(log.hard_state(), HardState { term: 3, vote: 2, commit: 30 });
     assert_eq!(log.snapshot(), Some(SnapshotMark::new(30, 3, "install")));

@@ -1,4 +1,4 @@
-//! The log as its users see it: what it does, what it refuses, and how it comes through crashes, faults and rot.
+//! The log through its public interface: normal use, refused requests, crashes, failing calls and damage.
 #![cfg(feature = "testing")]
 
 mod basics;

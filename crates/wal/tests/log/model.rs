@@ -4,7 +4,9 @@ use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Error, HardState, Recovery, SnapshotMark};
 use proptest::prelude::*;
 
-use crate::util::{DIR, Model, SMALL, Spec, large, options, reopen};
+use crate::util::{
+    DIR, FRAMES_START, Model, OwnedBatch, SEGMENT_LEN, SEGMENT_SIZE, options, reopen, sized_entries,
+};
 
 /// Raw numbers, whose meaning depends on the state in which the operation runs.
 #[derive(Clone, Debug)]
@@ -42,9 +44,10 @@ enum Op {
         verify: bool,
     },
     /// Opens the log read-only beside its writer.
-    Beside,
+    ReadOnly,
     PowerCut(u64),
-    Wrong(u8),
+    /// Appends one of six invalid batches.
+    Invalid(u8),
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -63,9 +66,9 @@ fn op() -> impl Strategy<Value = Op> {
         1 => Just(Op::Idle),
         1 => any::<bool>().prop_map(|verify| Op::Close { verify }),
         1 => any::<bool>().prop_map(|verify| Op::Kill { verify }),
-        1 => Just(Op::Beside),
+        1 => Just(Op::ReadOnly),
         1 => any::<u64>().prop_map(Op::PowerCut),
-        1 => (0_u8..6).prop_map(Op::Wrong),
+        1 => (0_u8..6).prop_map(Op::Invalid),
     ]
 }
 
@@ -75,29 +78,29 @@ fn term_of(model: &Model, index: u64) -> Option<u64> {
 }
 
 /// The batch that a correct owner would write for this operation.
-fn spec_of(op: &Op, model: &Model, term: u64) -> Option<Spec> {
+fn batch_for(op: &Op, model: &Model, term: u64) -> Option<OwnedBatch> {
     let covered = model.mark.as_ref().map_or(0, |mark| mark.index);
     match *op {
         Op::Append { back, count, len, state, metadata } => {
             let first = (model.last + 1).saturating_sub(back).max(covered + 1);
-            Some(Spec {
-                entries: large(first..first + count, term, len),
+            Some(OwnedBatch {
+                entries: sized_entries(first..first + count, term, len),
                 hard_state: state.then_some(HardState { term, vote: back, commit: covered }),
                 metadata: metadata.then(|| format!("{term} {len}").into()),
-                ..Spec::default()
+                ..OwnedBatch::default()
             })
         }
         Op::Compact { back } => {
             let index = model.last.saturating_sub(back).max(covered);
             let term = term_of(model, index)?;
             let mark = SnapshotMark::new(index, term, format!("conf {index}"));
-            Some(Spec { compact: Some(mark), ..Spec::default() })
+            Some(OwnedBatch { compact: Some(mark), ..OwnedBatch::default() })
         }
         Op::Install { ahead, count } => {
             let index = covered.max((model.last + ahead).saturating_sub(4));
             let mark = SnapshotMark::new(index, term, "installed");
-            let entries = large(index + 1..index + 1 + count, term, 50);
-            Some(Spec { install: Some(mark), entries, ..Spec::default() })
+            let entries = sized_entries(index + 1..index + 1 + count, term, 50);
+            Some(OwnedBatch { install: Some(mark), entries, ..OwnedBatch::default() })
         }
         _ => None,
     }
@@ -120,11 +123,11 @@ proptest! {
         // The states since the last one that was promised. The present one is the last.
         let mut since = vec![first];
         for (number, op) in ops.iter().enumerate() {
-            let mut model = since.last().expect("has one").clone();
-            if let Some(spec) = spec_of(op, &model, 1 + number as u64) {
-                let ticket = log.append(&spec.batch()).expect("a valid batch");
-                prop_assert!(ticket <= log.append(&Spec::default().batch()).expect("empty"));
-                model.apply(&spec);
+            let mut model = since.last().expect("never empty").clone();
+            if let Some(batch) = batch_for(op, &model, 1 + number as u64) {
+                let ticket = log.append(&batch.as_batch()).expect("a valid batch");
+                prop_assert!(ticket <= log.append(&OwnedBatch::default().as_batch()).expect("empty"));
+                model.apply(&batch);
                 since.push(model);
             } else {
                 let covered = model.mark.as_ref().map_or(0, |mark| mark.index);
@@ -142,7 +145,7 @@ proptest! {
                         since = vec![model];
                     }
                     Op::Retain { segments } => {
-                        let size = segments * SMALL;
+                        let size = segments * SEGMENT_SIZE;
                         log.release_to_size(size).expect("releases what is covered");
                         prop_assert!(log.first_index() <= first.max(covered + 1));
                         // After reopening, the first entry may only provide the term before the next one, so one entry
@@ -154,7 +157,7 @@ proptest! {
                     Op::Prepare => drop(log.prepare().expect("prepares")),
                     Op::Finish => drop(log.finish_segment().expect("finishes")),
                     Op::Idle => drop(log.idle().expect("marks")),
-                    Op::Beside => {
+                    Op::ReadOnly => {
                         let beside = options(&disk).open_read_only(DIR).expect("whole");
                         // A reader knows only the files, so one released entry more may be missing there.
                         let begin = beside.first_index();
@@ -191,17 +194,17 @@ proptest! {
                         prop_assert!(found.is_some(), "lost or invented something");
                         since = found.into_iter().collect();
                     }
-                    Op::Wrong(which) => {
-                        let gap = Spec::of(large(last + 2..last + 3, 1, 1));
-                        let below = Spec::of(large(covered..covered + 1, 1, 1));
-                        let mut hole = Spec::of(large(last + 1..last + 4, 1, 1));
+                    Op::Invalid(which) => {
+                        let gap = OwnedBatch::of(sized_entries(last + 2..last + 3, 1, 1));
+                        let below = OwnedBatch::of(sized_entries(covered..covered + 1, 1, 1));
+                        let mut hole = OwnedBatch::of(sized_entries(last + 1..last + 4, 1, 1));
                         hole.entries.remove(1);
                         let mark = |index| Some(SnapshotMark::new(index, 1, ""));
-                        let beyond = Spec { compact: mark(last + 1), ..Spec::default() };
-                        let term = Spec::of(large(last + 1..last + 2, 1 << 56, 1));
-                        let huge = Spec::of(large(last + 1..last + 2, 1, 20_480));
-                        let specs = [gap, below, hole, beyond, term, huge];
-                        let refused = log.append(&specs[which as usize].batch());
+                        let beyond = OwnedBatch { compact: mark(last + 1), ..OwnedBatch::default() };
+                        let term = OwnedBatch::of(sized_entries(last + 1..last + 2, 1 << 56, 1));
+                        let huge = OwnedBatch::of(sized_entries(last + 1..last + 2, 1, SEGMENT_LEN - FRAMES_START));
+                        let batches = [gap, below, hole, beyond, term, huge];
+                        let refused = log.append(&batches[which as usize].as_batch());
                         let expected = match which {
                             0..=2 => matches!(refused, Err(Error::Gap { .. })),
                             3 => matches!(refused, Err(Error::MarkOutOfRange { .. })),
@@ -215,7 +218,7 @@ proptest! {
                     _ => {} // a mark whose term the model does not know
                 }
             }
-            let difference = since.last().expect("has one").difference(&log);
+            let difference = since.last().expect("never empty").difference(&log);
             prop_assert_eq!(difference, None, "after operation {} of {:?}", number, ops);
         }
     }

@@ -6,14 +6,20 @@ use std::sync::Arc;
 use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Options, SnapshotMark, Wal};
 
-use crate::crash::{Step, state_of, take};
-use crate::util::{DIR, Model, Spec, append, large, options, reopen, run};
+use crate::crash::{Step, run_step, state_of};
+use crate::util::{
+    DIR, Model, OwnedBatch, SEGMENT_LEN, SEGMENT_SIZE, TENTH_OF_SEGMENT, append, full_segment,
+    options, reopen, room_for, sized_entries, small_entries,
+};
+
+/// The number of released segments that a log keeps for recycling.
+const MAX_SPARES: usize = 4;
 
 /// Fills segments, one batch each, and releases all but the last.
-fn used(log: &Wal, segments: u64) {
+fn fill_and_release(log: &Wal, segments: u64) {
     let last = segments * 10;
     for first in (1..last).step_by(10) {
-        append(log, &Batch::of(&large(first..first + 10, 1, 1800)));
+        append(log, &Batch::of(&full_segment(first, 1)));
     }
     append(log, &Batch::compact(SnapshotMark::new(last - 1, 1, "")));
     log.finish_segment().expect("finishes");
@@ -40,18 +46,18 @@ fn written(disk: &SimDisk, from: usize, name: &str) -> u64 {
 fn a_released_segment_becomes_the_next_one_without_zeros() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    used(&log, 4);
+    fill_and_release(&log, 4);
     assert_eq!((spares(&disk), log.stats().recycled), (3, 0));
-    assert_eq!((log.size(), log.stats().spares), (32_768, 3));
+    assert_eq!((log.size(), log.stats().spares), (SEGMENT_SIZE, 3));
     let before = disk.trace().len();
     assert_eq!(log.prepare().expect("prepares"), 2);
     assert_eq!((spares(&disk), log.stats().recycled), (1, 2));
     let written = written(&disk, before, "00000003.free");
     assert!(written < 13_000, "{written} bytes written instead of the head alone");
 
-    let entries = large(41..=50, 1, 1800);
+    let entries = full_segment(41, 1);
     append(&log, &Batch::of(&entries));
-    append(&log, &Batch::of(&large(51..=60, 1, 1800)));
+    append(&log, &Batch::of(&full_segment(51, 1)));
     assert_eq!(log.entries(41..51, u64::MAX).expect("reads"), entries);
     let records: Result<Vec<_>, _> = options(&disk).dump(DIR).expect("dumps").collect();
     records.expect("nothing but records");
@@ -66,10 +72,10 @@ fn a_released_segment_becomes_the_next_one_without_zeros() {
 fn what_a_file_held_before_is_nothing_and_a_torn_tail_is_cut_off() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    used(&log, 4);
+    fill_and_release(&log, 4);
     log.prepare().expect("prepares");
-    append(&log, &Batch::of(&large(41..=50, 1, 1800)));
-    append(&log, &Batch::of(&run(51..=52, 1)));
+    append(&log, &Batch::of(&full_segment(41, 1)));
+    append(&log, &Batch::of(&small_entries(51..=52, 1)));
     let killed = disk.kill();
     let log = reopen(&killed).expect("opens");
     assert_eq!((log.last_index(), log.recovery().torn.clone()), (52, None));
@@ -78,16 +84,16 @@ fn what_a_file_held_before_is_nothing_and_a_torn_tail_is_cut_off() {
     let disk = killed.fork();
     let log = reopen(&disk).expect("opens");
     disk.cut_power_after_bytes(600); // into the second of two frames
-    let spec = Spec { entries: run(53..=60, 1), ..Spec::default() };
-    let _ = log.append(&spec.batch());
-    let _ = log.append(&Batch::of(&large(61..=61, 1, 4000)));
+    let batch = OwnedBatch { entries: small_entries(53..=60, 1), ..OwnedBatch::default() };
+    let _ = log.append(&batch.as_batch());
+    let _ = log.append(&Batch::of(&sized_entries(61..=61, 1, 4000)));
     let torn = disk.reboot(Unsynced::Kept);
     let log = reopen(&torn).expect("opens");
     assert!((52..=60).contains(&log.last_index()), "{}", log.last_index());
     let cut = log.recovery().torn.clone().expect("a torn tail");
     assert!(cut.bytes < 8000, "{cut:?}: no more than what was torn");
     let next = log.last_index() + 1;
-    append(&log, &Batch::of(&run(next..=next, 2)));
+    append(&log, &Batch::of(&small_entries(next..=next, 2)));
     let log = reopen(&torn.reboot(Unsynced::Lost)).expect("opens");
     assert_eq!((log.last_index(), log.recovery().torn.clone()), (next, None));
 }
@@ -98,9 +104,10 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     let mut history = vec![Model { metadata: "me".into(), ..Model::default() }];
-    let fill = |first: u64, term| Append(Spec::of(large(first..first + 10, term, 1800)));
-    let compact =
-        |at| Append(Spec { compact: Some(SnapshotMark::new(at, 1, "")), ..Spec::default() });
+    let fill = |first: u64, term| Append(OwnedBatch::of(full_segment(first, term)));
+    let compact = |at| {
+        Append(OwnedBatch { compact: Some(SnapshotMark::new(at, 1, "")), ..OwnedBatch::default() })
+    };
     disk.record();
     let steps = [
         fill(1, 1),
@@ -111,26 +118,26 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
         Release(22),
         Prepare,
         fill(31, 1), // into a recycled segment
-        Append(Spec::of(run(41..=43, 1))),
+        Append(OwnedBatch::of(small_entries(41..=43, 1))),
         Sync,
-        Append(Spec::of(run(42..=44, 2))),
+        Append(OwnedBatch::of(small_entries(42..=44, 2))),
         Idle,
         fill(45, 2),
         compact(40),
         Finish,
         Release(41),
-        Append(Spec::of(run(55..=56, 2))),
+        Append(OwnedBatch::of(small_entries(55..=56, 2))),
         Sync,
-        Append(Spec::of(large(57..=58, 3, 1000))), // two batches in flight, over old bytes
-        Append(Spec::of(run(59..=60, 3))),
+        Append(OwnedBatch::of(sized_entries(57..=58, 3, 1000))), // two batches in flight, over old bytes
+        Append(OwnedBatch::of(small_entries(59..=60, 3))),
         Prepare,
         Sync,
         fill(61, 3),
-        Append(Spec::of(run(71..=72, 3))),
+        Append(OwnedBatch::of(small_entries(71..=72, 3))),
         Sync,
     ];
     for step in &steps {
-        take(step, &log, &disk, &mut history);
+        run_step(step, &log, &disk, &mut history);
     }
     assert!(log.stats().recycled >= 3, "{:?}", log.stats());
     let (mut states, mut torn) = (0, 0);
@@ -142,7 +149,7 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
             let state = state_of(&log, &history, &point.notes, &context);
             torn += u64::from(log.recovery().torn.is_some());
             states += 1;
-            assert!(spares(&after) <= 4, "{context}");
+            assert!(spares(&after) <= MAX_SPARES, "{context}");
             let again = after.reboot(Unsynced::Lost);
             let log = reopen(&again).unwrap_or_else(|e| panic!("{context}, again: {e}"));
             assert_eq!(
@@ -151,8 +158,8 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
                 "{context}"
             );
             let next = history[state].last + 1;
-            append(&log, &Batch::of(&large(next..next + 10, 9, 1800)));
-            append(&log, &Batch::of(&large(next + 10..next + 20, 9, 1800)));
+            append(&log, &Batch::of(&full_segment(next, 9)));
+            append(&log, &Batch::of(&sized_entries(next + 10..next + 20, 9, TENTH_OF_SEGMENT)));
             let log = reopen(&again.reboot(Unsynced::Lost))
                 .unwrap_or_else(|e| panic!("{context}, later: {e}"));
             assert_eq!(log.last_index(), next + 19, "{context}");
@@ -165,16 +172,16 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
 fn spares_of_the_wrong_length_or_too_many_are_removed() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    used(&log, 8);
-    assert_eq!(spares(&disk), 4);
+    fill_and_release(&log, 8);
+    assert_eq!(spares(&disk), MAX_SPARES);
     log.close().expect("closes");
-    for (name, len) in [("000000a0.free", 100), ("000000a1.free", 32_768)] {
+    for (name, len) in [("000000a0.free", 100), ("000000a1.free", SEGMENT_LEN)] {
         let vfs: &dyn oarlock_wal::Vfs = &disk;
         let file = vfs.create_new(&Path::new(DIR).join(name)).expect("creates");
         file.write_all_at(&vec![1; len], 0).expect("writes");
     }
     let log = reopen(&disk).expect("opens");
-    assert_eq!((spares(&disk), log.recovery().unknown.len()), (4, 0));
+    assert_eq!((spares(&disk), log.recovery().unknown.len()), (MAX_SPARES, 0));
     log.prepare().expect("prepares");
     assert_eq!((spares(&disk), log.stats().recycled), (2, 2));
     assert_eq!(log.last_index(), 80);
@@ -187,30 +194,30 @@ fn spares_of_the_wrong_length_or_too_many_are_removed() {
 /// A failure may leave the head of a spare half written. That spare is not taken for a segment, and the next
 /// preparation succeeds.
 #[test]
-fn a_spare_that_cannot_be_made_a_segment_gives_way_to_zeros() {
+fn a_spare_that_cannot_be_recycled_is_dropped() {
     for op in [Op::Open, Op::Write, Op::Read, Op::Sync, Op::Rename] {
         let disk = SimDisk::new();
         let log = options(&disk).create(DIR, b"").expect("creates");
-        used(&log, 4);
+        fill_and_release(&log, 4);
         disk.fail_nth(op, 1, oarlock_wal::testing::Fault::Io);
         let first = log.prepare();
         assert_eq!(first.is_ok(), op == Op::Open, "{op:?}: {first:?}");
         log.prepare().unwrap_or_else(|e| panic!("{op:?}: {e}"));
         assert_eq!(log.stats().recycled, 2, "{op:?}");
-        append(&log, &Batch::of(&large(41..=50, 1, 1800)));
+        append(&log, &Batch::of(&full_segment(41, 1)));
         let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
         assert_eq!(log.last_index(), 50);
     }
 }
 
 #[test]
-fn spares_give_way_when_a_full_disk_keeps_the_log_from_opening() {
+fn spares_are_removed_to_open_the_log_on_a_full_disk() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    used(&log, 3);
-    let _ = log.append(&Batch::of(&run(31..=32, 1))).expect("appends");
+    fill_and_release(&log, 3);
+    let _ = log.append(&Batch::of(&small_entries(31..=32, 1))).expect("appends");
     let disk = disk.kill();
-    disk.set_capacity(Some(3 * 32_768 + 100)); // no room for more
+    disk.set_capacity(room_for(3)); // no room for more
     let log = reopen(&disk).expect("opens");
     assert!(log.recovery().rewritten > 0);
     assert_eq!((log.last_index(), spares(&disk)), (32, 1), "no more than it takes");
@@ -218,21 +225,21 @@ fn spares_give_way_when_a_full_disk_keeps_the_log_from_opening() {
 
 /// Recovery reports the same findings if spares had to be removed to make room.
 #[test]
-fn what_was_found_is_told_also_where_spares_gave_way() {
+fn removing_spares_does_not_change_the_recovery_report() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    used(&log, 3);
+    fill_and_release(&log, 3);
     let next = log.last_index() + 1;
-    append(&log, &Batch::of(&large(next..=next, 1, 4000)));
-    let _ = log.append(&Batch::of(&run(next + 1..=next + 1, 1))).expect("appends");
+    append(&log, &Batch::of(&sized_entries(next..=next, 1, 4000)));
+    let _ = log.append(&Batch::of(&small_entries(next + 1..=next + 1, 1))).expect("appends");
     disk.cut_power_after_bytes(700);
-    let _ = log.append(&Batch::of(&large(next + 2..=next + 2, 1, 4000)));
+    let _ = log.append(&Batch::of(&sized_entries(next + 2..=next + 2, 1, 4000)));
     let disk = disk.reboot(Unsynced::Kept);
-    let easy = reopen(&disk.fork()).expect("opens").recovery().clone();
-    assert!(easy.torn.is_some() && easy.rewritten > 0, "{easy:?}");
+    let with_space = reopen(&disk.fork()).expect("opens").recovery().clone();
+    assert!(with_space.torn.is_some() && with_space.rewritten > 0, "{with_space:?}");
     disk.set_capacity(Some(disk.used() + 5000));
-    assert_eq!(*reopen(&disk).expect("opens").recovery(), easy);
-    assert!(spares(&disk) < 2, "one gave way");
+    assert_eq!(*reopen(&disk).expect("opens").recovery(), with_space);
+    assert!(spares(&disk) < 2, "a spare was removed");
 }
 
 /// W5, on real files: a payload that a reader holds keeps its file from being written over, by this process and by
@@ -249,10 +256,10 @@ fn what_a_reader_holds_is_never_written_over() {
     ];
     for held_by in holders {
         let tmp = tempfile::tempdir().expect("tempdir");
-        let options = Options::new().segment_size(32 << 10);
+        let options = Options::new().segment_size(SEGMENT_SIZE);
         let mut log = options.create(tmp.path(), b"").expect("creates");
         for first in (1..40).step_by(10) {
-            append(&log, &Batch::of(&large(first..first + 10, 1, 1800)));
+            append(&log, &Batch::of(&full_segment(first, 1)));
         }
         log.finish_segment().expect("finishes");
         let read = log.entries(1..40, u64::MAX).expect("reads");
@@ -273,12 +280,12 @@ fn what_a_reader_holds_is_never_written_over() {
         assert_eq!(log.release(40).expect("covered").segments, 3);
         for first in (41..200).step_by(10) {
             log.prepare().expect("prepares");
-            append(&log, &Batch::of(&large(first..first + 10, 1, 1800)));
+            append(&log, &Batch::of(&full_segment(first, 1)));
         }
         let recycled = log.stats().recycled;
         let expected = if closed.is_some() { 0 } else { 3 - u64::from(held.is_some()) };
         assert_eq!(recycled, expected, "held by {held_by}");
-        let expected = &large(5..=5, 1, 1800)[0].data;
+        let expected = &sized_entries(5..=5, 1, TENTH_OF_SEGMENT)[0].data;
         let held = closed.map(|log| log.entry(5).expect("reads").data).or(held);
         assert!(held.is_none_or(|held| held == expected), "written over under {held_by}");
     }

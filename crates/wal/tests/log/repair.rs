@@ -1,4 +1,4 @@
-//! Repair: damage is planned for, copied, and cut out. No acknowledged entry is dropped without a word in the plan.
+//! Repair: the plan, the copy and the cut. The plan reports every loss of an acknowledged entry.
 
 use std::path::{Path, PathBuf};
 
@@ -6,26 +6,34 @@ use oarlock_wal::repair::{ApplyOptions, Cut, Finding, Plan, Remedy, RepairError,
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SnapshotMark, Vfs, Wal};
 
-use crate::util::{DIR, all, append, large, options, reopen, run, segment};
+use crate::util::{
+    BLOCK, DIR, FRAMES_START, LOG_ID, MARK_SLOTS, SECTOR, SEGMENT_LEN, all_entries, append, end_of,
+    options, reopen, segment, sized_entries, small_entries,
+};
 
 const COPY: &str = "/data/wal.before-repair-1";
+/// The last index in the log of [`closed_log`].
+const LAST_INDEX: u64 = 59;
+/// An offset among the entries of a full segment.
+const MID_SEGMENT: usize = 20_000;
 
-/// A closed log of several segments with the entries 1 to 59. Those up to `commit` are known to be committed.
-fn closed(commit: u64) -> (SimDisk, Vec<Entry>) {
-    closed_of(59, commit)
+/// A closed log of several segments with the entries 1 to [`LAST_INDEX`]. Those up to `commit` are known to be
+/// committed.
+fn closed_log(commit: u64) -> (SimDisk, Vec<Entry>) {
+    closed_log_of(LAST_INDEX, commit)
 }
 
-/// The same with `len` entries.
-fn closed_of(len: u64, commit: u64) -> (SimDisk, Vec<Entry>) {
+/// As [`closed_log`], with `len` entries.
+fn closed_log_of(len: u64, commit: u64) -> (SimDisk, Vec<Entry>) {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     for first in (1..=len).step_by(5) {
-        let entries = large(first..(first + 5).min(len + 1), 1, 1500);
+        let entries = sized_entries(first..(first + 5).min(len + 1), 1, 1500);
         let hard_state = Some(HardState { term: 1, vote: 1, commit: commit.min(first) });
         append(&log, &Batch { hard_state, ..Batch::of(&entries) });
     }
     log.finish_segment().expect("finishes");
-    let entries = all(&log);
+    let entries = all_entries(&log);
     log.close().expect("closes");
     assert_eq!(entries.len() as u64, len);
     (disk, entries)
@@ -55,23 +63,23 @@ fn files(disk: &SimDisk, dir: &str) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// The log accepts entries behind the place where it was cut off.
-fn goes_on(disk: &SimDisk, log: &Wal) {
+fn assert_accepts_entries(disk: &SimDisk, log: &Wal) {
     let next = log.last_index() + 1;
-    append(log, &Batch::of(&run(next..next + 3, 9)));
+    append(log, &Batch::of(&small_entries(next..next + 3, 9)));
     let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
     assert_eq!(log.entry(next + 2).expect("acknowledged").term, 9);
 }
 
 #[test]
 fn a_whole_or_torn_log_needs_no_repair() {
-    let (disk, entries) = closed(0);
+    let (disk, entries) = closed_log(0);
     let changes =
         |disk: &SimDisk| [Op::Write, Op::Create, Op::Rename, Op::Lock].map(|op| disk.count(op));
     let before = changes(&disk);
     assert_eq!((plan(&disk).finding, plan(&disk).remedy), (Finding::Whole, Remedy::Nothing));
     assert_eq!(changes(&disk), before, "a plan changes nothing");
     let log = reopen(&disk).expect("opens");
-    let used = log.append(&Batch::default()).expect("empty").lsn();
+    let used = end_of(&log);
     disk.tamper(segment(used.segment().0), |bytes| bytes[used.offset() as usize + 8] = 1);
     drop(log);
     let torn = plan(&disk);
@@ -80,27 +88,27 @@ fn a_whole_or_torn_log_needs_no_repair() {
         "{torn}"
     );
     let done = torn.apply(&ApplyOptions::new()).expect("nothing to do");
-    assert_eq!((done.copy, done.last.index), (None, 59));
-    assert_eq!(all(&reopen(&disk).expect("opens")), entries);
+    assert_eq!((done.copy, done.last.index), (None, LAST_INDEX));
+    assert_eq!(all_entries(&reopen(&disk).expect("opens")), entries);
 }
 
 #[test]
 fn damage_in_the_middle_is_cut_off_only_when_told_and_a_copy_is_kept() {
-    let (disk, entries) = closed(0);
-    disk.tamper(segment(2), |bytes| bytes[20_000] ^= 1);
+    let (disk, entries) = closed_log(0);
+    disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
     let before = files(&disk, DIR);
     let plan = plan(&disk);
     let Finding::Damaged { segment: place, offset, damage, first_after } = plan.finding else {
         panic!("{plan}")
     };
     assert!(
-        place.0 == 2 && offset <= 20_000 && matches!(damage, Damage::Checksum { .. }),
+        place.0 == 2 && offset <= MID_SEGMENT as u64 && matches!(damage, Damage::Checksum { .. }),
         "{plan}"
     );
     assert!(first_after.is_some(), "{plan}");
     let cut = cut(&plan);
     assert_eq!((cut.lost.weight, plan.weight()), (Weight::Acknowledged, Weight::Acknowledged));
-    assert_eq!(cut.lost.entries, Some(cut.last.index + 1..=59), "{plan}");
+    assert_eq!(cut.lost.entries, Some(cut.last.index + 1..=LAST_INDEX), "{plan}");
     assert!(cut.lost.proven > cut.at && cut.lost.records > 5, "{plan}");
     assert!(plan.to_string().contains("remove the member"), "{plan}");
 
@@ -123,16 +131,16 @@ fn damage_in_the_middle_is_cut_off_only_when_told_and_a_copy_is_kept() {
     assert!(String::from_utf8_lossy(&why).contains("cut the log off at"));
 
     let log = reopen(&disk).expect("opens");
-    assert_eq!(all(&log), entries[..cut.last.index as usize]);
+    assert_eq!(all_entries(&log), entries[..cut.last.index as usize]);
     assert_eq!((&log.recovery().torn, log.recovery().rewritten), (&None, 0), "its end is proven");
     assert_eq!(log.hard_state(), cut.hard_state);
-    goes_on(&disk, &log);
+    assert_accepts_entries(&disk, &log);
 }
 
 #[test]
-fn what_is_known_to_be_committed_is_called_that() {
-    let (disk, _) = closed(50);
-    disk.tamper(segment(2), |bytes| bytes[20_000] ^= 1);
+fn a_plan_reports_the_loss_of_committed_entries() {
+    let (disk, _) = closed_log(50);
+    disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
     let plan = plan(&disk);
     assert_eq!(plan.weight(), Weight::Committed, "{plan}");
     assert_eq!(cut(&plan).lost.commit, 50);
@@ -142,14 +150,14 @@ fn what_is_known_to_be_committed_is_called_that() {
 /// Damage in front of the log is found late, when a snapshot covers it.
 #[test]
 fn damage_before_the_snapshot_costs_nothing() {
-    let (disk, entries) = closed(50);
+    let (disk, entries) = closed_log(50);
     let log = reopen(&disk).expect("opens");
     append(&log, &Batch::compact(SnapshotMark::new(45, 1, "conf")));
-    append(&log, &Batch::of(&large(60..70, 1, 1500)));
-    append(&log, &Batch::of(&large(70..80, 1, 1500)));
-    let (state, after) = (log.hard_state(), all(&log));
+    append(&log, &Batch::of(&sized_entries(60..70, 1, 1500)));
+    append(&log, &Batch::of(&sized_entries(70..80, 1, 1500)));
+    let (state, after) = (log.hard_state(), all_entries(&log));
     log.close().expect("closes");
-    disk.tamper(segment(2), |bytes| bytes[20_000] ^= 1);
+    disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
     let plan = plan(&disk);
     let Remedy::DropFront(front) = &plan.remedy else { panic!("{plan}") };
     assert!(
@@ -162,16 +170,19 @@ fn damage_before_the_snapshot_costs_nothing() {
     let log = reopen(&disk).expect("opens");
     let first = log.first_index();
     assert!(first > 1 && first <= 46);
-    assert_eq!((log.hard_state(), all(&log)), (state, after[first as usize - 1..].to_vec()));
-    assert_eq!(entries[first as usize - 1..], all(&log)[..60 - first as usize]);
-    goes_on(&disk, &log);
+    assert_eq!(
+        (log.hard_state(), all_entries(&log)),
+        (state, after[first as usize - 1..].to_vec())
+    );
+    assert_eq!(entries[first as usize - 1..], all_entries(&log)[..60 - first as usize]);
+    assert_accepts_entries(&disk, &log);
 }
 
-type Break = fn(&SimDisk);
+type CauseDamage = fn(&SimDisk);
 
 #[test]
 fn every_kind_of_damage_has_a_plan() {
-    let cases: [(&str, Weight, Break); 7] = [
+    let cases: [(&str, Weight, CauseDamage); 7] = [
         ("a segment is missing", Weight::Acknowledged, |disk| {
             disk.remove(&segment(2)).expect("removes");
             disk.sync_dir(Path::new(DIR)).expect("syncs");
@@ -180,27 +191,27 @@ fn every_kind_of_damage_has_a_plan() {
             disk.tamper(segment(2), |bytes| bytes[..12_000].fill(0));
         }),
         ("a file was cut", Weight::Acknowledged, |disk| {
-            disk.tamper(segment(2), |bytes| bytes.truncate(20_000));
+            disk.tamper(segment(2), |bytes| bytes.truncate(MID_SEGMENT));
         }),
         ("another file has the name", Weight::Acknowledged, |disk| {
             let other = disk.contents(segment(1)).expect("there");
             disk.tamper(segment(2), |bytes| *bytes = other);
         }),
         ("the first half of a segment is gone", Weight::Acknowledged, |disk| {
-            disk.tamper(segment(2), |bytes| bytes[12_288..20_000].fill(0));
+            disk.tamper(segment(2), |bytes| bytes[FRAMES_START..MID_SEGMENT].fill(0));
         }),
         ("a file has grown", Weight::Nothing, |disk| {
             disk.tamper(segment(2), |bytes| bytes.extend([1; 4096]));
         }),
         ("both mark slots are gone", Weight::Nothing, |disk| {
             disk.tamper(segment(2), |bytes| {
-                bytes[4096 + 512] ^= 1;
-                bytes[8192 + 512] ^= 1;
+                bytes[MARK_SLOTS[0]] ^= 1;
+                bytes[MARK_SLOTS[1]] ^= 1;
             });
         }),
     ];
     for (name, weight, damage) in cases {
-        let (disk, entries) = closed(0);
+        let (disk, entries) = closed_log(0);
         damage(&disk);
         assert!(matches!(options(&disk).open_read_only(DIR), Err(Error::Corrupt { .. })), "{name}");
         let plan = plan(&disk);
@@ -208,16 +219,16 @@ fn every_kind_of_damage_has_a_plan() {
         let done = plan.apply(&lossy()).unwrap_or_else(|error| panic!("{name}: {error}: {plan}"));
         let log = reopen(&disk).unwrap_or_else(|error| panic!("{name}: {error}: {plan}"));
         assert_eq!(log.last_index(), done.last.index, "{name}");
-        assert_eq!(all(&log), entries[..done.last.index as usize], "{name}");
-        assert_eq!(done.last.index == 59, weight == Weight::Nothing, "{name}: {plan}");
-        goes_on(&disk, &log);
+        assert_eq!(all_entries(&log), entries[..done.last.index as usize], "{name}");
+        assert_eq!(done.last.index == LAST_INDEX, weight == Weight::Nothing, "{name}: {plan}");
+        assert_accepts_entries(&disk, &log);
     }
 }
 
 #[test]
 fn a_log_without_a_beginning_cannot_be_kept() {
-    let (disk, _) = closed(0);
-    disk.tamper(segment(1), |bytes| bytes[12_300] ^= 1);
+    let (disk, _) = closed_log(0);
+    disk.tamper(segment(1), |bytes| bytes[FRAMES_START + 12] ^= 1);
     let plan = plan(&disk);
     assert_eq!(plan.remedy, Remedy::None);
     assert!(matches!(plan.apply(&lossy()), Err(RepairError::NoRemedy)));
@@ -226,24 +237,24 @@ fn a_log_without_a_beginning_cannot_be_kept() {
 /// Any sector may be lost: if the log is refused, the repaired one opens, and holds a prefix of what was there.
 #[test]
 fn any_zeroed_sector_can_be_cut_out() {
-    let (disk, entries) = closed(0);
+    let (disk, entries) = closed_log(0);
     let mut repaired = 0;
     for number in 1..=3 {
-        for sector in 0..64 {
+        for sector in 0..SEGMENT_LEN / SECTOR {
             let disk = disk.fork();
-            disk.tamper(segment(number), |bytes| bytes[sector * 512..][..512].fill(0));
+            disk.tamper(segment(number), |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));
             if options(&disk).open_read_only(DIR).is_ok() {
-                continue; // empty, or a copy of something
+                continue; // the sector was unused, or held redundant data
             }
             let context = format!("sector {sector} of segment {number}");
             let plan = plan(&disk);
             if plan.remedy == Remedy::None {
-                assert!(number == 1 && sector == 24, "{context}: {plan}");
+                assert!(number == 1 && sector == FRAMES_START / SECTOR, "{context}: {plan}");
                 continue;
             }
             let done = plan.apply(&lossy()).unwrap_or_else(|error| panic!("{context}: {error}"));
             let log = reopen(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
-            assert_eq!(all(&log), entries[..done.last.index as usize], "{context}");
+            assert_eq!(all_entries(&log), entries[..done.last.index as usize], "{context}");
             assert_eq!(log.recovery().rewritten, 0, "{context}");
             repaired += 1;
         }
@@ -252,7 +263,7 @@ fn any_zeroed_sector_can_be_cut_out() {
 }
 
 /// A crash anywhere in a repair leaves the damaged log, or what the plan keeps, and a second repair completes the
-/// first. What was there before is in the log or in a whole copy.
+/// first. Each original file is still in the log's directory, or complete in the copy.
 #[test]
 fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
     let front = |disk: &SimDisk| {
@@ -261,16 +272,16 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
         log.close().expect("closes");
     };
     for drop_front in [false, true] {
-        let (disk, _) = closed_of(39, 0);
+        let (disk, _) = closed_log_of(39, 0);
         if drop_front {
             front(&disk);
         }
-        disk.tamper(segment(2), |bytes| bytes[20_000] ^= 1);
+        disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
         let before = files(&disk, DIR);
         let expected = {
             let disk = disk.fork();
             plan(&disk).apply(&lossy()).expect("repairs");
-            all(&reopen(&disk).expect("opens"))
+            all_entries(&reopen(&disk).expect("opens"))
         };
         disk.record();
         plan(&disk).apply(&lossy()).expect("repairs");
@@ -297,7 +308,7 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
                     }
                     Err(error) => panic!("{context}: {error}"),
                 };
-                assert_eq!(all(&log), expected, "{context}");
+                assert_eq!(all_entries(&log), expected, "{context}");
             }
         }
         assert!(refused > 20 && opened > 2, "{refused} refused, {opened} opened");
@@ -306,10 +317,10 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
 
 #[test]
 fn a_plan_is_not_carried_out_on_another_log_than_it_was_made_for() {
-    let (disk, _) = closed(0);
-    disk.tamper(segment(2), |bytes| bytes[20_000] ^= 1);
+    let (disk, _) = closed_log(0);
+    disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
     let old = plan(&disk);
-    disk.tamper(segment(1), |bytes| bytes[20_000] ^= 1);
+    disk.tamper(segment(1), |bytes| bytes[MID_SEGMENT] ^= 1);
     assert!(matches!(old.apply(&lossy()), Err(RepairError::Changed)));
     let lock = disk.lock(&Path::new(DIR).join("LOCK")).expect("free");
     let refused = plan(&disk).apply(&lossy());
@@ -319,8 +330,8 @@ fn a_plan_is_not_carried_out_on_another_log_than_it_was_made_for() {
 
 #[test]
 fn a_copy_that_cannot_be_made_ends_the_repair_before_it_begins() {
-    let (disk, _) = closed(0);
-    disk.tamper(segment(2), |bytes| bytes[20_000] ^= 1);
+    let (disk, _) = closed_log(0);
+    disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
     let before = files(&disk, DIR);
     let taken = plan(&disk).apply(&lossy().copy_to(DIR));
     assert!(matches!(taken, Err(RepairError::CopyExists { .. })), "{taken:?}");
@@ -334,15 +345,15 @@ fn a_copy_that_cannot_be_made_ends_the_repair_before_it_begins() {
 
 /// A log in use, whose newest mark is only in its frames: the last write was acknowledged, and no slot repeats the mark
 /// yet.
-fn killed(commit: u64) -> (SimDisk, Vec<Entry>) {
+fn killed_log(commit: u64) -> (SimDisk, Vec<Entry>) {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     for first in (1..=20).step_by(2) {
-        let entries = large(first..first + 2, 1, 1500);
+        let entries = sized_entries(first..first + 2, 1, 1500);
         let hard_state = Some(HardState { term: 1, vote: 1, commit: commit.min(first) });
         append(&log, &Batch { hard_state, ..Batch::of(&entries) });
     }
-    let entries = all(&log);
+    let entries = all_entries(&log);
     let killed = disk.fork();
     drop(log);
     (killed, entries)
@@ -350,7 +361,7 @@ fn killed(commit: u64) -> (SimDisk, Vec<Entry>) {
 
 /// Lost bytes may have held marks, so finding no mark behind the end proves nothing.
 #[test]
-fn what_cannot_be_looked_at_may_have_been_acknowledged() {
+fn an_unreadable_part_may_have_been_acknowledged() {
     type Case = (&'static str, fn(&SimDisk, u32, usize));
     let cases: [Case; 6] = [
         ("the file was cut", |disk, last, end| {
@@ -358,20 +369,20 @@ fn what_cannot_be_looked_at_may_have_been_acknowledged() {
         }),
         ("its mark slots are gone, and what stood behind them", |disk, last, end| {
             disk.tamper(segment(last), |bytes| {
-                bytes[4096..4096 + 1024].fill(0xa5);
-                bytes[8192..8192 + 1024].fill(0xa5);
+                bytes[BLOCK..MARK_SLOTS[0] + SECTOR].fill(0xa5);
+                bytes[2 * BLOCK..MARK_SLOTS[1] + SECTOR].fill(0xa5);
                 bytes[end..].fill(0);
             });
         }),
         ("its header is gone", |disk, last, _| {
-            disk.tamper(segment(last), |bytes| bytes[..12_288].fill(0));
+            disk.tamper(segment(last), |bytes| bytes[..FRAMES_START].fill(0));
         }),
         ("it has the name of another", |disk, last, _| {
             disk.rename(&segment(last), &segment(last + 7)).expect("renames");
         }),
         ("it is another log's", |disk, last, _| {
             let other = SimDisk::new();
-            let log = options(&other).log_id(8).create(DIR, b"me").expect("creates");
+            let log = options(&other).log_id(LOG_ID + 1).create(DIR, b"me").expect("creates");
             log.close().expect("closes");
             let bytes = other.contents(segment(1)).expect("there");
             disk.tamper(segment(last), |there| *there = bytes);
@@ -383,10 +394,10 @@ fn what_cannot_be_looked_at_may_have_been_acknowledged() {
         }),
     ];
     for (name, damage) in cases {
-        let (disk, entries) = killed(0);
+        let (disk, entries) = killed_log(0);
         let last = options(&disk).open_read_only(DIR).expect("whole").end().segment().0;
         assert!(last > 1, "{last} segments");
-        damage(&disk, last, 12_288 + 200);
+        damage(&disk, last, FRAMES_START + 200);
         let plan = plan(&disk);
         assert_eq!(plan.weight(), Weight::Acknowledged, "{name}: {plan}");
         assert!(cut(&plan).lost.unseen, "{name}: {plan}");
@@ -399,19 +410,19 @@ fn what_cannot_be_looked_at_may_have_been_acknowledged() {
 
 /// Nothing was written behind the clean end of a closed log, so a file that is cut off there has lost nothing.
 #[test]
-fn behind_where_a_log_was_closed_nothing_can_be_lost() {
-    let (disk, entries) = closed(0);
+fn truncation_at_the_end_of_a_closed_log_loses_nothing() {
+    let (disk, entries) = closed_log(0);
     let end = options(&disk).open_read_only(DIR).expect("whole").end();
     disk.tamper(segment(end.segment().0), |bytes| bytes.truncate(end.offset() as usize));
     let plan = plan(&disk);
     assert_eq!(plan.weight(), Weight::Nothing, "{plan}");
     plan.apply(&ApplyOptions::new()).expect("nothing is lost");
-    assert_eq!(all(&reopen(&disk).expect("opens")), entries);
+    assert_eq!(all_entries(&reopen(&disk).expect("opens")), entries);
 }
 
 #[test]
-fn a_loss_is_told_as_the_least_that_it_can_be() {
-    let (disk, entries) = closed(0);
+fn a_loss_is_reported_as_a_lower_bound() {
+    let (disk, entries) = closed_log(0);
     let last = options(&disk).open_read_only(DIR).expect("whole").end().segment().0;
     for number in 2..=last {
         disk.remove(&segment(number)).expect("removes");
@@ -425,7 +436,7 @@ fn a_loss_is_told_as_the_least_that_it_can_be() {
 /// No byte is missing, and the plan says so before anything is cut.
 #[test]
 fn swapped_names_are_to_be_put_back_first() {
-    let (disk, entries) = closed(0);
+    let (disk, entries) = closed_log(0);
     let swap = || {
         let [two, three] = [2, 3].map(|number| disk.contents(segment(number)).expect("there"));
         disk.tamper(segment(2), |bytes| *bytes = three);
@@ -436,5 +447,5 @@ fn swapped_names_are_to_be_put_back_first() {
     assert!(plan.to_string().contains("give 00000002.wal the name 00000003.wal"), "{plan}");
     assert!(plan.weight() > Weight::Nothing, "{plan}");
     swap();
-    assert_eq!(all(&reopen(&disk).expect("opens")), entries);
+    assert_eq!(all_entries(&reopen(&disk).expect("opens")), entries);
 }

@@ -4,7 +4,7 @@
 //!
 //! `cargo xtask crash-states` tries all of it. `OARLOCK_STRIDE` is the distance between two bits, or two lengths, that
 //! are tried; 1 tries all.
-#![expect(clippy::print_stdout, reason = "counts are for whoever started it")]
+#![expect(clippy::print_stdout, reason = "`cargo xtask crash-states` shows the counts")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -17,9 +17,12 @@ use oarlock_wal::snapshot::{self, SnapshotStore};
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Content, Damage, Entry, Error, HardState, SnapshotMark, Vfs};
 
-use crate::util::{DIR, Model, Spec, append, large, options, run, segment};
+use crate::util::{
+    DIR, Model, OwnedBatch, SECTOR, append, options, segment, sized_entries, small_entries,
+};
 
-const SECTOR: usize = 512;
+/// The last entry that the sample's snapshot covers.
+const SNAPSHOT_INDEX: u64 = 58;
 const SNAPSHOTS: &str = "/data/snap";
 
 /// A log of several segments, the first ones released and recycled, with a snapshot file; closed.
@@ -36,7 +39,7 @@ struct Sample {
 
 fn sample() -> &'static Sample {
     static SAMPLE: OnceLock<Sample> = OnceLock::new();
-    SAMPLE.get_or_init(make)
+    SAMPLE.get_or_init(build_sample)
 }
 
 fn content() -> Vec<u8> {
@@ -47,48 +50,57 @@ fn store(disk: &SimDisk) -> SnapshotStore {
     snapshot::Options::new().vfs(Arc::new(disk.clone())).open(SNAPSHOTS).expect("opens")
 }
 
-fn make() -> Sample {
+fn build_sample() -> Sample {
     let disk = SimDisk::new();
     disk.record();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     let mut model = Model { metadata: "me".into(), released: 1, ..Model::default() };
-    let mut write = |spec: Spec| {
-        append(&log, &spec.batch());
-        model.apply(&spec);
+    let mut write = |batch: OwnedBatch| {
+        append(&log, &batch.as_batch());
+        model.apply(&batch);
     };
     let state = |term, commit| Some(HardState { term, vote: 1, commit });
     // Two segments that will be released.
     log.prepare().expect("prepares");
     for first in [1, 31] {
-        write(Spec { hard_state: state(1, first), ..Spec::of(large(first..first + 15, 1, 600)) });
-        write(Spec::of(large(first + 15..first + 30, 1, 600)));
+        write(OwnedBatch {
+            hard_state: state(1, first),
+            ..OwnedBatch::of(sized_entries(first..first + 15, 1, 600))
+        });
+        write(OwnedBatch::of(sized_entries(first + 15..first + 30, 1, 600)));
     }
-    let mut writer = store(&disk).create(58, 1).expect("begins");
+    let mut writer = store(&disk).create(SNAPSHOT_INDEX, 1).expect("begins");
     writer.write_all(&content()).expect("writes");
     writer.commit().expect("commits");
-    write(Spec { compact: Some(SnapshotMark::new(58, 1, "conf")), ..Spec::default() });
+    write(OwnedBatch {
+        compact: Some(SnapshotMark::new(SNAPSHOT_INDEX, 1, "conf")),
+        ..OwnedBatch::default()
+    });
     log.prepare().expect("prepares");
-    write(Spec::of(large(61..70, 1, 900)));
+    write(OwnedBatch::of(sized_entries(61..70, 1, 900)));
     log.finish_segment().expect("finishes");
-    assert!(log.release(59).expect("covered").segments > 0);
+    assert!(log.release(SNAPSHOT_INDEX + 1).expect("covered").segments > 0);
     log.prepare().expect("prepares");
     // And three that stay: batches of all kinds, an overwritten tail.
     for first in (70..118).step_by(6) {
-        write(Spec { hard_state: state(1, first), ..Spec::of(run(first..first + 3, 1)) });
-        write(Spec::of(large(first + 3..first + 6, 1, 700)));
+        write(OwnedBatch {
+            hard_state: state(1, first),
+            ..OwnedBatch::of(small_entries(first..first + 3, 1))
+        });
+        write(OwnedBatch::of(sized_entries(first + 3..first + 6, 1, 700)));
     }
-    write(Spec {
+    write(OwnedBatch {
         metadata: Some("more".into()),
         hard_state: state(2, 90),
-        ..Spec::of(run(115..119, 2))
+        ..OwnedBatch::of(small_entries(115..119, 2))
     });
-    write(Spec::of(large(119..130, 2, 1000)));
+    write(OwnedBatch::of(sized_entries(119..130, 2, 1000)));
     log.finish_segment().expect("finishes");
     log.prepare().expect("prepares");
-    write(Spec::of(large(130..139, 2, 300)));
-    write(Spec { hard_state: state(2, 120), ..Spec::of(run(139..150, 2)) });
+    write(OwnedBatch::of(sized_entries(130..139, 2, 300)));
+    write(OwnedBatch { hard_state: state(2, 120), ..OwnedBatch::of(small_entries(139..150, 2)) });
     log.close().expect("closes");
-    model.released = 59;
+    model.released = SNAPSHOT_INDEX + 1;
 
     let names = disk.list(Path::new(DIR)).expect("lists");
     let number = |name: &str| u32::from_str_radix(name.strip_suffix(".wal")?, 16).ok();
@@ -121,15 +133,15 @@ fn make() -> Sample {
     let name = disk.list(Path::new(SNAPSHOTS)).expect("lists").remove(0);
     let sample =
         Sample { model, segments, frames, before, snapshot: Path::new(SNAPSHOTS).join(name), disk };
-    for look in LOOKS {
-        assert_eq!(sample.look(&sample.disk, look), Seen::Whole);
+    for mode in OPEN_MODES {
+        assert_eq!(sample.open_and_read(&sample.disk, mode), Verdict::Whole);
     }
     sample
 }
 
-/// A way to look at a log.
+/// A way to open a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
+enum OpenMode {
     /// Opened for writing, then everything read.
     Open,
     /// The same, with every byte verified when it is opened.
@@ -138,71 +150,74 @@ enum Look {
     ReadOnly,
 }
 
-const LOOKS: [Look; 3] = [Look::Open, Look::Verify, Look::ReadOnly];
+const OPEN_MODES: [OpenMode; 3] = [OpenMode::Open, OpenMode::Verify, OpenMode::ReadOnly];
 
-/// What was found in a damaged log.
+/// The result of opening and reading a damaged log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Seen {
+enum Verdict {
     Whole,
     Refused { segment: u32, offset: usize, damage: Option<Damage> },
     Lost(String),
 }
 
 /// The content of a log, however it was opened.
-struct Said {
-    registers: (Bytes, HardState, Option<SnapshotMark>),
+struct Contents {
+    state: (Bytes, HardState, Option<SnapshotMark>),
     range: (u64, u64),
     entries: Vec<Result<Entry, Error>>,
 }
 
 impl Sample {
-    fn look(&self, disk: &SimDisk, look: Look) -> Seen {
+    fn open_and_read(&self, disk: &SimDisk, mode: OpenMode) -> Verdict {
         let disk = disk.fork();
-        let said = match look {
-            Look::Open | Look::Verify => {
-                options(&disk).verify(look == Look::Verify).open(DIR).map(|log| {
+        let contents = match mode {
+            OpenMode::Open | OpenMode::Verify => {
+                options(&disk).verify(mode == OpenMode::Verify).open(DIR).map(|log| {
                     let range = (log.first_index(), log.last_index());
                     let entries = (range.0..=range.1).map(|index| log.entry(index)).collect();
-                    Said {
-                        registers: (log.metadata(), log.hard_state(), log.snapshot()),
+                    Contents {
+                        state: (log.metadata(), log.hard_state(), log.snapshot()),
                         range,
                         entries,
                     }
                 })
             }
-            Look::ReadOnly => options(&disk).open_read_only(DIR).map(|log| {
+            OpenMode::ReadOnly => options(&disk).open_read_only(DIR).map(|log| {
                 let range = (log.first_index(), log.last_index());
                 let entries = (range.0..=range.1).map(|index| log.entry(index)).collect();
-                Said {
-                    registers: (log.metadata(), log.hard_state(), log.snapshot()),
+                Contents {
+                    state: (log.metadata(), log.hard_state(), log.snapshot()),
                     range,
                     entries,
                 }
             }),
         };
-        let said = match said {
-            Ok(said) => said,
+        let contents = match contents {
+            Ok(contents) => contents,
             Err(error) => return refused(error),
         };
         let model = &self.model;
-        if said.registers != (model.metadata.clone(), model.hard_state, model.mark.clone()) {
-            return Seen::Lost(format!("registers are {:?}", said.registers));
+        if contents.state != (model.metadata.clone(), model.hard_state, model.mark.clone()) {
+            return Verdict::Lost(format!(
+                "metadata, hard state and mark are {:?}",
+                contents.state
+            ));
         }
-        if said.range.0 > model.released || said.range.1 != model.last {
-            return Seen::Lost(format!("entries are {:?}", said.range));
+        if contents.range.0 > model.released || contents.range.1 != model.last {
+            return Verdict::Lost(format!("entries are {:?}", contents.range));
         }
-        for (index, entry) in (said.range.0..).zip(said.entries) {
+        for (index, entry) in (contents.range.0..).zip(contents.entries) {
             match entry {
                 Ok(entry) if model.entries.get(&index) == Some(&entry) => {}
-                Ok(entry) => return Seen::Lost(format!("entry {index} is {entry:?}")),
+                Ok(entry) => return Verdict::Lost(format!("entry {index} is {entry:?}")),
                 Err(error) => return refused(error),
             }
         }
-        Seen::Whole
+        Verdict::Whole
     }
 
-    /// Whether what is wrong in `place` of a segment may be reported at `offset` of `segment`: in a frame of that place,
-    /// or in the one before or after it in the log.
+    /// Whether damage at `place` of segment `number` may be reported at `offset` of `segment`: in a damaged frame, or
+    /// in the frame before or after it in the log.
     fn is_near(&self, number: u32, place: &Range<usize>, segment: u32, offset: usize) -> bool {
         let frames: Vec<(u32, Range<usize>)> = self
             .frames
@@ -228,35 +243,35 @@ impl Sample {
         let disk = self.disk.fork();
         disk.tamper(segment(number), change);
         let mut refusals = Vec::new();
-        for look in LOOKS {
-            let context = || format!("{what} at {place:?} of segment {number}, {look:?}");
-            match self.look(&disk, look) {
-                Seen::Whole => {}
-                Seen::Refused { segment, offset, damage } => {
+        for mode in OPEN_MODES {
+            let context = || format!("{what} at {place:?} of segment {number}, {mode:?}");
+            match self.open_and_read(&disk, mode) {
+                Verdict::Whole => {}
+                Verdict::Refused { segment, offset, damage } => {
                     let near = self.is_near(number, &place, segment, offset);
                     assert!(near, "{}: reported in {segment} at {offset}: {damage:?}", context());
-                    refusals.push(look);
+                    refusals.push(mode);
                 }
-                Seen::Lost(how) => panic!("{}: SILENT LOSS: {how}", context()),
+                Verdict::Lost(how) => panic!("{}: SILENT LOSS: {how}", context()),
             }
         }
         // Opening with every byte verified finds all damage that another way of opening finds.
-        let verified = matches!(refusals[..], [] | [Look::Verify, Look::ReadOnly])
-            || refusals.len() == LOOKS.len();
+        let verified = matches!(refusals[..], [] | [OpenMode::Verify, OpenMode::ReadOnly])
+            || refusals.len() == OPEN_MODES.len();
         assert!(verified, "{what} at {place:?} of segment {number}: refused by {refusals:?} alone");
         !refusals.is_empty()
     }
 }
 
-fn refused(error: Error) -> Seen {
+fn refused(error: Error) -> Verdict {
     match error {
         Error::Corrupt { segment, offset, damage, .. } => {
-            Seen::Refused { segment: segment.0, offset: offset as usize, damage: Some(damage) }
+            Verdict::Refused { segment: segment.0, offset: offset as usize, damage: Some(damage) }
         }
         Error::UnknownVersion { segment, offset, .. } => {
-            Seen::Refused { segment: segment.0, offset: offset as usize, damage: None }
+            Verdict::Refused { segment: segment.0, offset: offset as usize, damage: None }
         }
-        other => Seen::Lost(format!("an error that names no place: {other}")),
+        other => Verdict::Lost(format!("an error that names no place: {other}")),
     }
 }
 
@@ -264,7 +279,7 @@ fn stride() -> usize {
     std::env::var("OARLOCK_STRIDE").map_or(997, |text| text.parse().expect("a number"))
 }
 
-fn say(what: &str, tried: usize, refused: usize) {
+fn print_counts(what: &str, tried: usize, refused: usize) {
     println!(
         "damage: {what}: {tried} tried, {refused} refused, {} harmless, 0 silent",
         tried - refused
@@ -279,14 +294,14 @@ fn every_bit(nth: usize) {
     let (mut tried, mut refused) = (0, 0);
     for bit in (0..bits).step_by(stride()) {
         let at = bit / 8;
-        let seen =
+        let was_refused =
             sample.damage(number, at..at + 1, "a flipped bit", |bytes| bytes[at] ^= 1 << (bit % 8));
         let in_frame =
             sample.frames.get(&number).is_some_and(|f| f.iter().any(|f| f.contains(&at)));
-        assert!(seen || !in_frame, "bit {bit} of segment {number} is under no checksum");
-        (tried, refused) = (tried + 1, refused + usize::from(seen));
+        assert!(was_refused || !in_frame, "bit {bit} of segment {number} is under no checksum");
+        (tried, refused) = (tried + 1, refused + usize::from(was_refused));
     }
-    say(&format!("bits flipped in segment {number}"), tried, refused);
+    print_counts(&format!("bits flipped in segment {number}"), tried, refused);
 }
 
 #[test]
@@ -319,16 +334,16 @@ fn a_segment_cut_at_any_length_is_refused() {
         for cut in (0..len).step_by(stride()) {
             let disk = sample.disk.fork();
             disk.tamper(segment(number), |bytes| bytes.truncate(cut));
-            for look in LOOKS {
-                match sample.look(&disk, look) {
-                    Seen::Refused { segment, .. } => assert_eq!(segment, number),
-                    other => panic!("segment {number} cut to {cut}, {look:?}: {other:?}"),
+            for mode in OPEN_MODES {
+                match sample.open_and_read(&disk, mode) {
+                    Verdict::Refused { segment, .. } => assert_eq!(segment, number),
+                    other => panic!("segment {number} cut to {cut}, {mode:?}: {other:?}"),
                 }
             }
             (tried, refused) = (tried + 1, refused + 1);
         }
     }
-    say("lengths cut to", tried, refused);
+    print_counts("lengths cut to", tried, refused);
 }
 
 #[test]
@@ -342,15 +357,16 @@ fn a_sector_zeroed_or_stale_is_refused_or_harmless() {
             let zeros = vec![0; SECTOR];
             let stale = sample.before.get(&(number, sector)).into_iter().flatten();
             for old in stale.chain([&zeros]) {
-                let seen = sample.damage(number, place.clone(), "an older sector", |bytes| {
-                    bytes[place.clone()].copy_from_slice(old);
-                });
-                (tried, refused) = (tried + 1, refused + usize::from(seen));
+                let was_refused =
+                    sample.damage(number, place.clone(), "an older sector", |bytes| {
+                        bytes[place.clone()].copy_from_slice(old);
+                    });
+                (tried, refused) = (tried + 1, refused + usize::from(was_refused));
             }
         }
     }
     assert!(tried > sample.segments.len() * 64 && refused > 100, "{tried}, {refused}");
-    say("sectors zeroed or stale", tried, refused);
+    print_counts("sectors zeroed or stale", tried, refused);
 }
 
 /// Changes the segment files, and checks that the log is refused, or everything readable. Returns whether it was
@@ -359,11 +375,11 @@ fn misplaced(sample: &Sample, what: &str, change: &dyn Fn(&SimDisk)) -> bool {
     let disk = sample.disk.fork();
     change(&disk);
     let mut refused = false;
-    for look in LOOKS {
-        match sample.look(&disk, look) {
-            Seen::Whole => {}
-            Seen::Refused { .. } => refused = true,
-            Seen::Lost(how) => panic!("{what}, {look:?}: SILENT LOSS: {how}"),
+    for mode in OPEN_MODES {
+        match sample.open_and_read(&disk, mode) {
+            Verdict::Whole => {}
+            Verdict::Refused { .. } => refused = true,
+            Verdict::Lost(how) => panic!("{what}, {mode:?}: SILENT LOSS: {how}"),
         }
     }
     refused
@@ -376,7 +392,8 @@ fn a_segment_deleted_doubled_renamed_or_swapped_is_refused_or_harmless() {
     let beyond = sample.segments.last().expect("some") + 1;
     let names: Vec<u32> = (1..beyond + 2).collect();
     let (mut tried, mut refused) = (0, 0);
-    let mut count = |seen: bool| (tried, refused) = (tried + 1, refused + usize::from(seen));
+    let mut count =
+        |was_refused: bool| (tried, refused) = (tried + 1, refused + usize::from(was_refused));
     for &number in &sample.segments {
         let bytes = sample.disk.contents(segment(number)).expect("there");
         let put = |disk: &SimDisk, path: &Path, bytes: &[u8]| {
@@ -421,16 +438,16 @@ fn a_segment_deleted_doubled_renamed_or_swapped_is_refused_or_harmless() {
             }));
         }
     }
-    say("segments deleted, doubled, renamed, swapped", tried, refused);
+    print_counts("segments deleted, doubled, renamed, swapped", tried, refused);
 }
 
-/// Whether the snapshot store still has the content after the file was changed. Anything but the content or nothing
-/// fails.
+/// Whether the snapshot store still has the content after the file was changed. Fails if the store returns other
+/// content.
 fn snapshot_is_whole(sample: &Sample, what: &str, change: impl FnOnce(&SimDisk)) -> bool {
     let disk = sample.disk.fork();
     change(&disk);
     let store = store(&disk);
-    let found = match store.newest(|index, term| (index, term) == (58, 1)) {
+    let found = match store.newest(|index, term| (index, term) == (SNAPSHOT_INDEX, 1)) {
         Ok(found) => found,
         Err(snapshot::Error::UnknownVersion { .. }) => return false,
         Err(error) => panic!("{what}: {error}"),
@@ -438,7 +455,10 @@ fn snapshot_is_whole(sample: &Sample, what: &str, change: impl FnOnce(&SimDisk))
     let Some(id) = found else { return false };
     let mut bytes = Vec::new();
     store.open_file(id.index, id.term).expect("found").read_to_end(&mut bytes).expect("verified");
-    assert!(bytes == content() && (id.index, id.term) == (58, 1), "{what}: SILENT LOSS");
+    assert!(
+        bytes == content() && (id.index, id.term) == (SNAPSHOT_INDEX, 1),
+        "{what}: SILENT LOSS"
+    );
     true
 }
 
@@ -490,5 +510,5 @@ fn a_damaged_snapshot_is_never_given_out() {
         }
     }
     assert!(!snapshot_is_whole(sample, "deleted", |disk| disk.remove(path).expect("there")));
-    say("snapshot file flipped, cut, zeroed, misplaced", tried + 1, tried - 1);
+    print_counts("snapshot file flipped, cut, zeroed, misplaced", tried + 1, tried - 1);
 }

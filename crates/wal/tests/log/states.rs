@@ -5,7 +5,7 @@
 //! `cargo xtask crash-states` tries two million states. `OARLOCK_STATES` is how many to try, over all workloads;
 //! `OARLOCK_SEED` is the first seed; `OARLOCK_STATE` names a failed state to try again.
 
-#![expect(clippy::print_stdout, reason = "counts are for whoever started it")]
+#![expect(clippy::print_stdout, reason = "`cargo xtask crash-states` shows the counts")]
 
 mod checker;
 mod player;
@@ -17,7 +17,7 @@ use player::Player;
 /// States that are tried by default, which is in a debug build.
 const STATES: u64 = 1_600;
 
-fn number(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")),
         Err(_) => default,
@@ -36,36 +36,37 @@ fn replay() -> Option<(String, u64, Vec<Crash>)> {
 fn enumerate(workload: &str) {
     let &(name, play) =
         workloads::ALL.iter().find(|(name, _)| *name == workload).expect("a workload");
-    let share = number("OARLOCK_STATES", STATES).div_ceil(workloads::ALL.len() as u64);
+    let share = env_number("OARLOCK_STATES", STATES).div_ceil(workloads::ALL.len() as u64);
     let play = |seed: u64| {
         let mut player = Player::new(seed, workloads::first_segment(name));
         play(&mut player);
-        player.story()
+        player.into_recording()
     };
     if let Some((wanted, seed, crashes)) = replay() {
         if wanted == name {
             let mut checker = Checker::new(u64::MAX, Some(crashes));
             checker.name = format!("{name}/{seed}");
-            checker.story(&play(seed), 0, seed);
+            checker.check_recording(&play(seed), 0, seed);
             println!("replayed {name}/{seed}: {:?}", checker.counts);
         }
         return;
     }
     let mut checker = Checker::new(share, None);
-    let first = number("OARLOCK_SEED", 0);
-    let (mut seeds, mut barren) = (0, 0);
+    let first = env_number("OARLOCK_SEED", 0);
+    let (mut seeds, mut seeds_without_new_states) = (0, 0);
     for seed in first.. {
-        let story = play(seed);
-        let points = story.disk.crash_points().count() as u64;
-        // Several seeds for each workload, and for each crash point as many outcomes as that leaves.
+        let recording = play(seed);
+        let points = recording.disk.crash_points().count() as u64;
+        // Divides the workload's share of states among about four seeds and their crash points.
         let most = (share / (4 * points)).clamp(12, 1024) as usize;
         checker.name = format!("{name}/{seed}");
         let before = checker.counts.states;
-        checker.story(&story, most, seed);
+        checker.check_recording(&recording, most, seed);
         seeds += 1;
         // Two seeds may give the same states. Many such seeds in a row mean that there are no other states.
-        barren = if checker.counts.states > before { 0 } else { barren + 1 };
-        assert!(barren < 16, "nothing new in 16 seeds up to {}", checker.name);
+        seeds_without_new_states =
+            if checker.counts.states > before { 0 } else { seeds_without_new_states + 1 };
+        assert!(seeds_without_new_states < 16, "nothing new in 16 seeds up to {}", checker.name);
         if checker.done() {
             break;
         }
@@ -75,7 +76,7 @@ fn enumerate(workload: &str) {
         "states: {name}: {states} of {seeds} seeds and {points} crash points; {nested} inside a recovery, \
          {torn} torn, {rewritten} rewritten"
     );
-    assert!(torn + rewritten > states / 20, "hardly anything was in doubt");
+    assert!(torn + rewritten > states / 20, "too few states needed a recovery");
 }
 
 macro_rules! workloads {

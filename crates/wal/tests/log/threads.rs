@@ -12,13 +12,13 @@ use oarlock_wal::testing::{Event, Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::vfs::{Access, File, Lock};
 use oarlock_wal::{Batch, Error, Maintainer, Observer, SnapshotMark, Vfs, Wal};
 
-use crate::util::{DIR, append, large, options, reopen, run};
+use crate::util::{DIR, append, full_segment, options, reopen, sized_entries, small_entries};
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Waits until `done` returns true, or fails.
-fn until(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + LIMIT;
+fn wait_until(what: &str, done: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !done() {
         assert!(Instant::now() < deadline, "still waiting for {what}");
         thread::yield_now();
@@ -30,13 +30,13 @@ fn callers_that_wait_together_share_a_sync() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let held = disk.hold_syncs();
-    let first = log.append(&Batch::of(&run(1..=1, 1))).expect("appends");
+    let first = log.append(&Batch::of(&small_entries(1..=1, 1))).expect("appends");
     let threads: Vec<_> = thread::scope(|scope| {
         let one = scope.spawn(|| log.wait(first));
-        assert!(held.wait_for(1, LIMIT), "the first one syncs");
+        assert!(held.wait_for(1, TIMEOUT), "the first one syncs");
         // The append lock is free during the sync.
         let tickets: Vec<_> = (2..=9)
-            .map(|index| log.append(&Batch::of(&run(index..=index, 1))).expect("appends"))
+            .map(|index| log.append(&Batch::of(&small_entries(index..=index, 1))).expect("appends"))
             .collect();
         assert_eq!(log.last_index(), 9);
         let wait = |ticket| {
@@ -56,7 +56,7 @@ fn callers_that_wait_together_share_a_sync() {
 
 /// Waits that begin early, late, alone or together: each ends, and what it acknowledged is there.
 #[test]
-fn every_wait_ends_whoever_comes_and_goes() {
+fn every_wait_ends_while_callers_come_and_go() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let next = parking_lot::Mutex::new(1);
@@ -68,7 +68,7 @@ fn every_wait_ends_whoever_comes_and_goes() {
                 for _ in 0..40 + 20 * seed {
                     let ticket = {
                         let mut next = next.lock();
-                        let ticket = log.append(&Batch::of(&run(*next..=*next, 1)));
+                        let ticket = log.append(&Batch::of(&small_entries(*next..=*next, 1)));
                         *next += 1;
                         ticket.expect("appends")
                     };
@@ -94,7 +94,7 @@ fn a_wait_ends_after_the_sync_that_covers_it() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     for index in 1..=5 {
-        let ticket = log.append(&Batch::of(&run(index..=index, 1))).expect("appends");
+        let ticket = log.append(&Batch::of(&small_entries(index..=index, 1))).expect("appends");
         disk.note("appended");
         log.wait(ticket).expect("syncs");
         disk.note("acknowledged");
@@ -117,14 +117,14 @@ fn a_wait_ends_after_the_sync_that_covers_it() {
 }
 
 #[test]
-fn a_failed_sync_wakes_everybody_who_waits() {
+fn a_failed_sync_wakes_every_waiter() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     disk.fail_nth(Op::Sync, 1, Fault::Io);
     let held = disk.hold_syncs();
     let failed = thread::scope(|scope| {
         let waits: Vec<_> = (1..=4)
-            .map(|index| log.append(&Batch::of(&run(index..=index, 1))).expect("appends"))
+            .map(|index| log.append(&Batch::of(&small_entries(index..=index, 1))).expect("appends"))
             .map(|ticket| (ticket, log.clone()))
             .map(|(ticket, log)| scope.spawn(move || log.wait(ticket)))
             .collect();
@@ -142,7 +142,7 @@ fn writers_and_readers_do_not_disturb_each_other() {
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for index in (1..=300).step_by(3) {
-                let entries = large(index..index + 3, 1, 500);
+                let entries = sized_entries(index..index + 3, 1, 500);
                 let ticket = log.append(&Batch::of(&entries)).expect("appends");
                 if index % 10 == 0 {
                     log.wait(ticket).expect("syncs");
@@ -155,7 +155,7 @@ fn writers_and_readers_do_not_disturb_each_other() {
                     let last = log.last_index();
                     let from = last.saturating_sub(20).max(1);
                     let read = log.entries(from..last + 1, u64::MAX).expect("is there");
-                    assert!(read.iter().eq(&large(from..last + 1, 1, 500)));
+                    assert!(read.iter().eq(&sized_entries(from..last + 1, 1, 500)));
                     thread::yield_now();
                 }
             });
@@ -171,20 +171,20 @@ fn a_maintainer_prepares_marks_when_idle_and_ends_with_its_owner() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let maintainer = Maintainer::spawn(&log).expect("starts");
-    until("two segments ahead", || log.stats().segments == 3);
-    append(&log, &Batch::of(&run(1..=3, 1)));
-    until("the idle mark", || log.stats().marks == 1);
-    let rolled = large(4..=30, 1, 1000);
+    wait_until("two segments ahead", || log.stats().segments == 3);
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
+    wait_until("the idle mark", || log.stats().marks == 1);
+    let rolled = sized_entries(4..=30, 1, 1000);
     append(&log, &Batch::of(&rolled[..14]));
     append(&log, &Batch::of(&rolled[14..]));
-    until("the marks of both segments", || log.stats().marks >= 3);
+    wait_until("the marks of both segments", || log.stats().marks >= 3);
     assert_eq!(log.stats().foreground_rolls, 0, "a segment was ready");
     drop(maintainer); // returns once the thread has ended
     log.close().expect("closes");
     let log = reopen(&disk).expect("opens");
     let maintainer = Maintainer::spawn(&log).expect("starts");
     drop(log); // the maintainer does not keep it open
-    until("the lock", || match reopen(&disk) {
+    wait_until("the lock", || match reopen(&disk) {
         Ok(_) => true,
         Err(Error::Locked { .. }) => false,
         Err(other) => panic!("{other}"),
@@ -192,7 +192,7 @@ fn a_maintainer_prepares_marks_when_idle_and_ends_with_its_owner() {
     drop(maintainer);
 }
 
-/// Without marks, only the frames behind it would prove what was written since the last pause (W3).
+/// Without such marks, only later frames would prove that the batches since the last pause were durable (W3).
 #[test]
 fn a_maintainer_marks_a_log_that_is_never_idle() {
     let disk = SimDisk::new();
@@ -200,11 +200,11 @@ fn a_maintainer_marks_a_log_that_is_never_idle() {
     let log = large.create(DIR, b"").expect("creates");
     let _maintainer = Maintainer::spawn(&log).expect("a thread");
     let mut index = 0;
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + TIMEOUT;
     while log.stats().marks == 0 {
         assert!(Instant::now() < deadline, "no mark after {index} batches");
         index += 1;
-        append(&log, &Batch::of(&run(index..=index, 1)));
+        append(&log, &Batch::of(&small_entries(index..=index, 1)));
         log.sync().expect("no fault");
         thread::sleep(Duration::from_millis(2)); // never long enough to count as idle
     }
@@ -215,9 +215,9 @@ fn a_closed_log_refuses_its_other_handles() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let other = log.clone();
-    let ticket = log.append(&Batch::of(&run(1..=1, 1))).expect("appends");
+    let ticket = log.append(&Batch::of(&small_entries(1..=1, 1))).expect("appends");
     log.close().expect("closes");
-    assert!(matches!(other.append(&Batch::of(&run(2..=2, 1))), Err(Error::Closed)));
+    assert!(matches!(other.append(&Batch::of(&small_entries(2..=2, 1))), Err(Error::Closed)));
     assert!(matches!(other.prepare(), Err(Error::Closed)));
     other.wait(ticket).expect("closing made it durable");
     let again = reopen(&disk).expect("the lock is free");
@@ -226,18 +226,18 @@ fn a_closed_log_refuses_its_other_handles() {
 
 /// A process that opens the log next must not find one of its segments replaced by one that this process prepared.
 #[test]
-fn closing_waits_for_a_segment_in_the_making() {
+fn closing_waits_for_a_preparation() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let held = disk.hold_syncs();
     thread::scope(|scope| {
         let maintainer = log.clone();
         let preparing = scope.spawn(move || maintainer.prepare());
-        assert!(held.wait_for(1, LIMIT), "a segment is being synced");
+        assert!(held.wait_for(1, TIMEOUT), "a segment is being synced");
         let closing = scope.spawn(move || log.close());
-        let patience = Instant::now() + Duration::from_millis(200);
-        while Instant::now() < patience {
-            assert!(!closing.is_finished(), "closed under the hands of whoever prepares");
+        let deadline = Instant::now() + Duration::from_millis(200);
+        while Instant::now() < deadline {
+            assert!(!closing.is_finished(), "closed during a preparation");
             thread::yield_now();
         }
         assert!(matches!(reopen(&disk), Err(Error::Locked { .. })));
@@ -257,8 +257,8 @@ fn a_roll_wakes_the_maintainer() {
     let begun = Instant::now();
     let mut index = 1;
     while log.stats().rolls < 40 {
-        until("two segments ahead", || log.stats().segments >= log.stats().rolls + 3);
-        append(&log, &Batch::of(&large(index..index + 10, 1, 1800)));
+        wait_until("two segments ahead", || log.stats().segments >= log.stats().rolls + 3);
+        append(&log, &Batch::of(&full_segment(index, 1)));
         index += 10;
     }
     assert_eq!(log.stats().foreground_rolls, 0);
@@ -273,17 +273,17 @@ fn a_maintainer_goes_on_when_a_segment_could_not_be_prepared() {
     disk.fail_from(Op::Create, 1, Fault::Io);
     let _maintainer = Maintainer::spawn(&log).expect("starts");
     let tries = disk.count(Op::Create) + 2;
-    until("a second try", || disk.count(Op::Create) > tries);
+    wait_until("a second try", || disk.count(Op::Create) > tries);
     disk.heal();
-    until("two segments ahead", || log.stats().segments == 3);
-    append(&log, &Batch::of(&run(1..=1, 1)));
+    wait_until("two segments ahead", || log.stats().segments == 3);
+    append(&log, &Batch::of(&small_entries(1..=1, 1)));
 }
 
 #[test]
 fn a_ticket_of_another_log_does_not_wait_for_ever() {
     let logs = [SimDisk::new(), SimDisk::new()]
         .map(|disk| options(&disk).create(DIR, b"").expect("creates"));
-    let ticket = logs[0].append(&Batch::of(&run(1..=9, 1))).expect("appends");
+    let ticket = logs[0].append(&Batch::of(&small_entries(1..=9, 1))).expect("appends");
     logs[1].wait(ticket).expect("nothing to wait for");
     logs[0].wait(ticket).expect("syncs");
 }
@@ -292,7 +292,7 @@ fn a_ticket_of_another_log_does_not_wait_for_ever() {
 fn dropping_the_last_handle_closes() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
-    let _ = log.append(&Batch::of(&run(1..=1, 1))).expect("appends");
+    let _ = log.append(&Batch::of(&small_entries(1..=1, 1))).expect("appends");
     drop(log);
     let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
     assert_eq!((log.last_index(), log.recovery().rewritten), (1, 0));
@@ -318,8 +318,8 @@ fn an_observer_hears_of_syncs_appends_and_rolls() {
     let disk = SimDisk::new();
     let counting = Arc::new(Counting::default());
     let log: Wal = options(&disk).observer(counting.clone()).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&large(1..=15, 1, 1000)));
-    append(&log, &Batch::of(&large(16..=30, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(1..=15, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(16..=30, 1, 1000)));
     assert_eq!(*counting.0.lock(), [2, 2, 1]);
     let stats = log.stats();
     assert_eq!((stats.syncs, stats.appends, stats.entries, stats.rolls), (2, 2, 30, 1));
@@ -327,11 +327,11 @@ fn an_observer_hears_of_syncs_appends_and_rolls() {
 
 /// Two handles close the log at once. Both return when it is closed, and both report a failure to close it.
 #[test]
-fn whoever_closes_second_waits_for_the_first() {
+fn a_second_close_waits_for_the_first() {
     for fails in [false, true] {
         let disk = SimDisk::new();
         let log = options(&disk).create(DIR, b"").expect("creates");
-        let _ = log.append(&Batch::of(&run(1..=2, 1))).expect("appends");
+        let _ = log.append(&Batch::of(&small_entries(1..=2, 1))).expect("appends");
         let other = log.clone();
         if fails {
             disk.fail_nth(Op::Sync, 1, Fault::Io);
@@ -357,13 +357,13 @@ fn whoever_closes_second_waits_for_the_first() {
 
 /// A disk on which removing the first segment takes long.
 #[derive(Debug)]
-struct Slow {
+struct PausingDisk {
     disk: SimDisk,
     reached: AtomicBool,
-    go: AtomicBool,
+    resume: AtomicBool,
 }
 
-impl Vfs for Slow {
+impl Vfs for PausingDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.disk.create_dir_all(dir)
     }
@@ -379,7 +379,7 @@ impl Vfs for Slow {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         if from.ends_with("00000001.wal") {
             self.reached.store(true, Ordering::SeqCst);
-            while !self.go.load(Ordering::SeqCst) {
+            while !self.resume.load(Ordering::SeqCst) {
                 thread::sleep(Duration::from_millis(1));
             }
         }
@@ -407,22 +407,23 @@ impl Vfs for Slow {
 #[test]
 fn two_releases_at_once_leave_no_hole() {
     let disk = SimDisk::new();
-    let slow = Arc::new(Slow { disk: disk.clone(), reached: false.into(), go: false.into() });
-    let log = options(&disk).vfs(slow.clone()).create(DIR, b"").expect("creates");
+    let pausing =
+        Arc::new(PausingDisk { disk: disk.clone(), reached: false.into(), resume: false.into() });
+    let log = options(&disk).vfs(pausing.clone()).create(DIR, b"").expect("creates");
     for first in (1..50).step_by(10) {
-        append(&log, &Batch::of(&large(first..first + 10, 1, 1800)));
+        append(&log, &Batch::of(&full_segment(first, 1)));
     }
     append(&log, &Batch::compact(SnapshotMark::new(45, 1, "")));
     thread::scope(|scope| {
         let one = scope.spawn(|| log.release(21));
-        until("the first release", || slow.reached.load(Ordering::SeqCst));
+        wait_until("the first release", || pausing.reached.load(Ordering::SeqCst));
         let two = scope.spawn(|| log.release(41));
         let end = Instant::now() + Duration::from_millis(200);
         while !two.is_finished() && Instant::now() < end {
             thread::sleep(Duration::from_millis(5)); // time enough for the second one to overtake
         }
         let opened = reopen(&disk.after(Unsynced::Lost)).map(|log| log.last_index());
-        slow.go.store(true, Ordering::SeqCst);
+        pausing.resume.store(true, Ordering::SeqCst);
         for done in [one, two] {
             assert_eq!(done.join().expect("no panic").expect("covered").segments, 2);
         }

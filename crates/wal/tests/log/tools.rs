@@ -9,13 +9,16 @@ use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Content, Error, Follow, News, Options, SnapshotMark, Vfs, snapshot};
 use parking_lot::Mutex;
 
-use crate::util::{DIR, SMALL, all, append, large, options, reopen, run, segment};
+use crate::util::{
+    DIR, FRAMES_START, LOG_ID, SEGMENT_SIZE, TENTH_OF_SEGMENT, all_entries, append, end_of,
+    options, reopen, segment, sized_entries, small_entries,
+};
 
 #[test]
 fn a_second_writer_is_refused_and_told_who_holds_the_log() {
     let tmp = tempfile::tempdir().expect("tempdir");
     let dir = tmp.path().join("wal");
-    let options = Options::new().segment_size(SMALL);
+    let options = Options::new().segment_size(SEGMENT_SIZE);
     let log = options.create(&dir, b"").expect("creates");
     match options.open(&dir) {
         Err(error @ Error::Locked { holder, .. }) => {
@@ -29,7 +32,7 @@ fn a_second_writer_is_refused_and_told_who_holds_the_log() {
 }
 
 #[test]
-fn creating_and_opening_know_each_other() {
+fn open_needs_a_log_and_create_refuses_one() {
     let disk = SimDisk::new();
     assert!(!options(&disk).exists(DIR).expect("lists"));
     assert!(matches!(reopen(&disk), Err(Error::NotFound { .. })));
@@ -71,10 +74,10 @@ fn a_crash_while_creating_leaves_no_log_or_a_whole_one() {
 fn read_only_changes_nothing() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
-    append(&log, &Batch::of(&large(1..=15, 1, 1000)));
-    append(&log, &Batch::of(&large(16..=22, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(1..=15, 1, 1000)));
+    append(&log, &Batch::of(&sized_entries(16..=22, 1, 1000)));
     append(&log, &Batch::compact(SnapshotMark::new(3, 1, "conf")));
-    let used = log.append(&Batch::default()).expect("empty").lsn().offset() as usize;
+    let used = end_of(&log).offset() as usize;
     disk.tamper(segment(2), |bytes| bytes[used + 8] = 1); // a frame that is being written
     let changes = |disk: &SimDisk| {
         let kinds =
@@ -83,8 +86,8 @@ fn read_only_changes_nothing() {
     };
     let before = changes(&disk);
     let tool = options(&disk).open_read_only(DIR).expect("needs no lock");
-    assert_eq!((tool.first_index(), tool.last_index(), tool.log_id()), (1, 22, 7));
-    assert_eq!(tool.entries(1..23, u64::MAX).expect("reads"), all(&log));
+    assert_eq!((tool.first_index(), tool.last_index(), tool.log_id()), (1, 22, LOG_ID));
+    assert_eq!(tool.entries(1..23, u64::MAX).expect("reads"), all_entries(&log));
     assert_eq!(tool.entry(22).expect("reads"), log.entry(22).expect("reads"));
     assert_eq!((tool.metadata(), tool.snapshot()), (log.metadata(), log.snapshot()));
     assert_eq!((tool.hard_state(), tool.term(22).expect("term")), (log.hard_state(), 1));
@@ -110,7 +113,7 @@ fn read_only_changes_nothing() {
 fn a_dump_shows_every_record_and_where_it_cannot_go_on() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
-    append(&log, &Batch::of(&run(1..=3, 1)));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     append(&log, &Batch::compact(SnapshotMark::new(2, 1, "conf")));
     log.close().expect("closes");
     let dump = |disk: &SimDisk| options(disk).dump(DIR).expect("opens");
@@ -119,7 +122,7 @@ fn a_dump_shows_every_record_and_where_it_cannot_go_on() {
     assert!(lines[0].contains("segment of 32768 B") && lines[0].contains("mark 1:"), "{lines:#?}");
     assert!(lines[1].contains("checkpoint") && lines[2].contains("entries 1..=3"), "{lines:#?}");
     assert!(lines[3].contains("compact: index 2 of term 1"), "{lines:#?}");
-    disk.tamper(segment(1), |bytes| bytes[12_360] ^= 1);
+    disk.tamper(segment(1), |bytes| bytes[FRAMES_START + 72] ^= 1);
     let records: Vec<_> = dump(&disk).collect();
     let [Ok(_), Ok(_), Err(Error::Corrupt { .. }), Ok(after)] = &records[..] else {
         panic!("{records:#?}");
@@ -132,9 +135,9 @@ fn a_dump_shows_every_record_and_where_it_cannot_go_on() {
 fn a_reader_keeps_what_it_reads() {
     let tmp = tempfile::tempdir().expect("tempdir");
     let dir = tmp.path().join("wal");
-    let log = Options::new().segment_size(SMALL).create(&dir, b"").expect("creates");
+    let log = Options::new().segment_size(SEGMENT_SIZE).create(&dir, b"").expect("creates");
     for first in (1..=60).step_by(10) {
-        append(&log, &Batch::of(&large(first..first + 10, 1, 1000)));
+        append(&log, &Batch::of(&sized_entries(first..first + 10, 1, 1000)));
     }
     let held = log.entries(1..11, u64::MAX).expect("reads");
     append(&log, &Batch::compact(SnapshotMark::new(55, 1, "")));
@@ -147,7 +150,7 @@ fn a_reader_keeps_what_it_reads() {
     let base = log.first_index() - 1;
     assert_eq!(log.term(base).expect("the one before the first"), 1);
     log.close().expect("closes");
-    assert_eq!(held, large(1..11, 1, 1000));
+    assert_eq!(held, sized_entries(1..11, 1, 1000));
     let log = Options::new().open(&dir).expect("opens");
     assert_eq!((log.first_index() - 1, log.last_index()), (base, 60));
     assert_eq!(log.term(base).expect("from the checkpoint"), 1);
@@ -171,7 +174,7 @@ fn unknown_files_and_leftovers_are_reported_and_only_ours_removed() {
 fn without_fsync_nothing_is_synced_and_nothing_is_claimed() {
     let disk = SimDisk::new();
     let log = options(&disk).unsafe_no_fsync(true).create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&run(1..=3, 1)));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.idle().expect("nothing to claim");
     log.close().expect("closes");
     let synced = |event: &Event| matches!(event, Event::Done { op: Op::Sync, .. });
@@ -188,7 +191,7 @@ fn files_and_directories_are_for_their_owner_only() {
     use std::os::unix::fs::PermissionsExt;
     let tmp = tempfile::tempdir().expect("tempdir");
     let dir = tmp.path().join("wal");
-    let log = Options::new().segment_size(SMALL).create(&dir, b"").expect("creates");
+    let log = Options::new().segment_size(SEGMENT_SIZE).create(&dir, b"").expect("creates");
     log.prepare().expect("prepares");
     let mode = |path: &std::path::Path| {
         std::fs::metadata(path).expect("exists").permissions().mode() & 0o777
@@ -200,7 +203,7 @@ fn files_and_directories_are_for_their_owner_only() {
 }
 
 /// All new entries, in order, and how often some were missed.
-fn news(follow: &mut Follow) -> (Vec<u64>, usize) {
+fn poll_all(follow: &mut Follow) -> (Vec<u64>, usize) {
     let (mut indexes, mut missed) = (Vec::new(), 0);
     loop {
         match follow.poll().expect("follows") {
@@ -225,28 +228,28 @@ fn a_follower_sees_every_batch_once_across_rolls_and_restarts() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     let mut follow = options(&disk).follow(DIR).expect("follows");
-    assert_eq!(news(&mut follow), (vec![], 0));
-    append(&log, &Batch::of(&run(1..=3, 1)));
-    assert_eq!(news(&mut follow), (vec![1, 2, 3], 0));
+    assert_eq!(poll_all(&mut follow), (vec![], 0));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
+    assert_eq!(poll_all(&mut follow), (vec![1, 2, 3], 0));
     log.prepare().expect("prepares");
     for first in (4..40).step_by(4) {
-        append(&log, &Batch::of(&large(first..first + 4, 1, 1500)));
+        append(&log, &Batch::of(&sized_entries(first..first + 4, 1, 1500)));
     }
-    assert_eq!(news(&mut follow), ((4..40).collect(), 0));
-    let used = log.append(&Batch::default()).expect("empty").lsn();
+    assert_eq!(poll_all(&mut follow), ((4..40).collect(), 0));
+    let used = end_of(&log);
     assert!(used.segment().0 > 2, "it has rolled");
 
     // A batch that is not whole is not shown, and what takes its place after a recovery is.
     disk.tamper(segment(used.segment().0), |bytes| bytes[used.offset() as usize + 8] = 1);
-    assert_eq!(news(&mut follow), (vec![], 0));
+    assert_eq!(poll_all(&mut follow), (vec![], 0));
     drop(log);
     // The log was closed, so only `verify` looks at its tail.
     let log = options(&disk).verify(true).open(DIR).expect("recovers");
     assert!(log.recovery().torn.is_some());
-    append(&log, &Batch::of(&run(40..=41, 2)));
-    assert_eq!(news(&mut follow), (vec![40, 41], 0));
+    append(&log, &Batch::of(&small_entries(40..=41, 2)));
+    assert_eq!(poll_all(&mut follow), (vec![40, 41], 0));
     log.close().expect("closes");
-    assert_eq!(news(&mut follow), (vec![], 0));
+    assert_eq!(poll_all(&mut follow), (vec![], 0));
 }
 
 #[test]
@@ -254,15 +257,15 @@ fn a_follower_that_is_overtaken_by_a_release_says_so_and_goes_on() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     let mut follow = options(&disk).follow(DIR).expect("follows");
-    append(&log, &Batch::of(&run(1..=3, 1)));
-    assert_eq!(news(&mut follow), (vec![1, 2, 3], 0));
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
+    assert_eq!(poll_all(&mut follow), (vec![1, 2, 3], 0));
     for first in (4..60).step_by(4) {
-        append(&log, &Batch::of(&large(first..first + 4, 1, 1500)));
+        append(&log, &Batch::of(&sized_entries(first..first + 4, 1, 1500)));
     }
     append(&log, &Batch::compact(SnapshotMark::new(59, 1, "")));
     assert!(log.release(50).expect("releases").segments > 1);
     let oldest = log.first_index();
-    assert_eq!(news(&mut follow), ((oldest..60).collect(), 1));
+    assert_eq!(poll_all(&mut follow), ((oldest..60).collect(), 1));
 }
 
 #[test]
@@ -270,7 +273,7 @@ fn a_follower_stops_at_damage_and_names_it() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     for first in (1..40).step_by(4) {
-        append(&log, &Batch::of(&large(first..first + 4, 1, 1500)));
+        append(&log, &Batch::of(&sized_entries(first..first + 4, 1, 1500)));
     }
     log.close().expect("closes");
     disk.tamper(segment(1), |bytes| bytes[15_000] ^= 1);
@@ -290,22 +293,22 @@ fn a_follower_stops_at_damage_and_names_it() {
 }
 
 #[test]
-fn an_examination_tells_a_tail_in_the_making_from_a_torn_one() {
+fn an_examination_tells_a_batch_being_written_from_a_torn_one() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
-    append(&log, &Batch::of(&large(1..=15, 1, 1000)));
-    let used = log.append(&Batch::default()).expect("empty").lsn();
+    append(&log, &Batch::of(&sized_entries(1..=15, 1, 1000)));
+    let used = end_of(&log);
     disk.tamper(segment(1), |bytes| bytes[used.offset() as usize + 8] = 1);
     let examine = |disk: &SimDisk| {
         let seen = Arc::new(Mutex::new((0, 0)));
-        let told = seen.clone();
+        let reported = seen.clone();
         let progress = move |progress: Progress| {
-            let mut seen = told.lock();
+            let mut seen = reported.lock();
             assert!(progress.done >= seen.0 && progress.done <= progress.total);
             *seen = (progress.done, progress.total);
         };
         let found = options(disk).examine(DIR, Some("/data/snap".as_ref()), progress);
-        assert!(seen.lock().1 >= SMALL, "{seen:?}");
+        assert!(seen.lock().1 >= SEGMENT_SIZE, "{seen:?}");
         found.expect("examines")
     };
     let found = examine(&disk);
@@ -321,7 +324,7 @@ fn an_examination_tells_a_tail_in_the_making_from_a_torn_one() {
     // A log that was released needs its snapshot, whole.
     let log = reopen(&disk).expect("opens");
     for first in (16..60).step_by(4) {
-        append(&log, &Batch::of(&large(first..first + 4, 1, 1500)));
+        append(&log, &Batch::of(&sized_entries(first..first + 4, 1, 1500)));
     }
     append(&log, &Batch::compact(SnapshotMark::new(50, 1, "conf")));
     assert!(log.release(50).expect("releases").segments > 0);
@@ -340,10 +343,7 @@ fn an_examination_tells_a_tail_in_the_making_from_a_torn_one() {
     let found = examine(&disk);
     assert!(!found.is_whole() && found.log.is_ok(), "{found:?}");
     assert!(matches!(found.snapshots[0].state, SnapshotState::Damaged { .. }));
-    disk.tamper(
-        segment(log.append(&Batch::default()).expect("empty").lsn().segment().0),
-        |bytes| bytes[12_300] ^= 1,
-    );
+    disk.tamper(segment(end_of(&log).segment().0), |bytes| bytes[FRAMES_START + 12] ^= 1);
     assert!(matches!(examine(&disk).log, Err(Error::Corrupt { .. })));
 }
 
@@ -351,9 +351,9 @@ fn an_examination_tells_a_tail_in_the_making_from_a_torn_one() {
 #[test]
 fn readers_beside_a_writer_that_recycles_see_no_damage() {
     let tmp = tempfile::tempdir().expect("tempdir");
-    let options = Options::new().segment_size(SMALL);
+    let options = Options::new().segment_size(SEGMENT_SIZE);
     let log = options.create(tmp.path(), b"").expect("creates");
-    append(&log, &Batch::of(&large(1..=5, 1, 1800)));
+    append(&log, &Batch::of(&sized_entries(1..=5, 1, TENTH_OF_SEGMENT)));
     let (stop, read) = (AtomicBool::new(false), AtomicU64::new(0));
     let stopped = || stop.load(Ordering::Relaxed);
     std::thread::scope(|scope| {
@@ -363,7 +363,7 @@ fn readers_beside_a_writer_that_recycles_see_no_damage() {
                     let log = options.open_read_only(tmp.path()).expect("opens");
                     for index in log.first_index()..=log.last_index() {
                         let entry = log.entry(index).unwrap_or_else(|e| panic!("{index}: {e}"));
-                        assert_eq!(entry, large(index..=index, 1, 1800)[0]);
+                        assert_eq!(entry, sized_entries(index..=index, 1, TENTH_OF_SEGMENT)[0]);
                         read.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -382,7 +382,7 @@ fn readers_beside_a_writer_that_recycles_see_no_damage() {
             && !readers.iter().any(|r| r.is_finished())
             && !follower.is_finished()
         {
-            append(&log, &Batch::of(&large(next..next + 5, 1, 1800)));
+            append(&log, &Batch::of(&sized_entries(next..next + 5, 1, TENTH_OF_SEGMENT)));
             next += 5;
             if next % 30 == 1 {
                 append(&log, &Batch::compact(SnapshotMark::new(next - 12, 1, "")));

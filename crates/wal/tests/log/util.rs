@@ -6,13 +6,34 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oarlock_wal::testing::SimDisk;
-use oarlock_wal::{Batch, Entry, Error, HardState, Options, SnapshotMark, Wal};
+use oarlock_wal::{Batch, Entry, Error, HardState, Lsn, Options, SnapshotMark, Wal};
 
 pub(crate) const DIR: &str = "/data/wal";
-pub(crate) const SMALL: u64 = 32 << 10;
+pub(crate) const SEGMENT_SIZE: u64 = 32 << 10;
+/// [`SEGMENT_SIZE`], for offsets and capacities.
+pub(crate) const SEGMENT_LEN: usize = SEGMENT_SIZE as usize;
+pub(crate) const LOG_ID: u64 = 7;
+/// A payload length of which ten entries fit into a segment, and twelve do not.
+pub(crate) const TENTH_OF_SEGMENT: usize = 1800;
+
+// Sizes and offsets from `docs/wal-format.md`.
+pub(crate) const SECTOR: usize = 512;
+pub(crate) const BLOCK: usize = 4096;
+pub(crate) const HEADER_LEN: usize = 64;
+pub(crate) const SLOT_LEN: usize = 48;
+pub(crate) const MARK_SLOTS: [usize; 2] = [BLOCK + SECTOR, 2 * BLOCK + SECTOR];
+pub(crate) const FRAMES_START: usize = 3 * BLOCK;
+pub(crate) const FRAME_HEADER: usize = 40;
+pub(crate) const ENTRY_HEADER: usize = 16;
+
+/// The capacity of a disk with room for so many segments and the lock file, and for nothing else.
+pub(crate) fn room_for(segments: usize) -> Option<usize> {
+    const LOCK_FILE: usize = 100;
+    Some(segments * SEGMENT_LEN + LOCK_FILE)
+}
 
 pub(crate) fn options(disk: &SimDisk) -> Options {
-    Options::new().segment_size(SMALL).log_id(7).vfs(Arc::new(disk.clone()))
+    Options::new().segment_size(SEGMENT_SIZE).log_id(LOG_ID).vfs(Arc::new(disk.clone()))
 }
 
 pub(crate) fn segment(number: u32) -> PathBuf {
@@ -20,29 +41,44 @@ pub(crate) fn segment(number: u32) -> PathBuf {
 }
 
 /// Small entries, told apart by index and term.
-pub(crate) fn run(indexes: impl IntoIterator<Item = u64>, term: u64) -> Vec<Entry> {
+pub(crate) fn small_entries(indexes: impl IntoIterator<Item = u64>, term: u64) -> Vec<Entry> {
     let entry =
         |index| Entry::new(index, term, (index % 3) as u8, format!("entry {index} of term {term}"));
     indexes.into_iter().map(entry).collect()
 }
 
 /// Entries of `len` bytes each, so that segments fill up.
-pub(crate) fn large(indexes: impl IntoIterator<Item = u64>, term: u64, len: usize) -> Vec<Entry> {
+pub(crate) fn sized_entries(
+    indexes: impl IntoIterator<Item = u64>,
+    term: u64,
+    len: usize,
+) -> Vec<Entry> {
     let fill = |index: u64| vec![(index + term) as u8; len];
     indexes.into_iter().map(|index| Entry::new(index, term, 0, fill(index))).collect()
 }
 
+/// Ten entries from `first` on: a batch that takes most of a segment, so that the next such batch rolls.
+pub(crate) fn full_segment(first: u64, term: u64) -> Vec<Entry> {
+    sized_entries(first..first + 10, term, TENTH_OF_SEGMENT)
+}
+
+/// The position after the last batch, which is the ticket of an empty batch.
+pub(crate) fn end_of(log: &Wal) -> Lsn {
+    log.append(&Batch::default()).expect("writes nothing").lsn()
+}
+
+/// Appends a batch, and waits until it is durable.
 pub(crate) fn append(log: &Wal, batch: &Batch<'_>) {
     log.wait(log.append(batch).expect("appends")).expect("syncs");
 }
 
-pub(crate) fn all(log: &Wal) -> Vec<Entry> {
+pub(crate) fn all_entries(log: &Wal) -> Vec<Entry> {
     log.entries(log.first_index()..log.last_index() + 1, u64::MAX).expect("reads")
 }
 
 /// A batch that owns its entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Spec {
+pub(crate) struct OwnedBatch {
     pub(crate) metadata: Option<Bytes>,
     pub(crate) install: Option<SnapshotMark>,
     pub(crate) entries: Vec<Entry>,
@@ -50,12 +86,12 @@ pub(crate) struct Spec {
     pub(crate) compact: Option<SnapshotMark>,
 }
 
-impl Spec {
+impl OwnedBatch {
     pub(crate) fn of(entries: Vec<Entry>) -> Self {
         Self { entries, ..Self::default() }
     }
 
-    pub(crate) fn batch(&self) -> Batch<'_> {
+    pub(crate) fn as_batch(&self) -> Batch<'_> {
         Batch {
             metadata: self.metadata.clone(),
             install: self.install.clone(),
@@ -79,24 +115,24 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    pub(crate) fn apply(&mut self, spec: &Spec) {
-        if let Some(metadata) = &spec.metadata {
+    pub(crate) fn apply(&mut self, batch: &OwnedBatch) {
+        if let Some(metadata) = &batch.metadata {
             self.metadata = metadata.clone();
         }
-        if let Some(mark) = &spec.install {
+        if let Some(mark) = &batch.install {
             self.entries.clear();
             self.last = mark.index;
             self.mark = Some(mark.clone());
         }
-        if let Some(first) = spec.entries.first() {
+        if let Some(first) = batch.entries.first() {
             self.entries.split_off(&first.index);
-            self.entries.extend(spec.entries.iter().map(|e| (e.index, e.clone())));
-            self.last = first.index + spec.entries.len() as u64 - 1;
+            self.entries.extend(batch.entries.iter().map(|e| (e.index, e.clone())));
+            self.last = first.index + batch.entries.len() as u64 - 1;
         }
-        if let Some(state) = spec.hard_state {
+        if let Some(state) = batch.hard_state {
             self.hard_state = state;
         }
-        if let Some(mark) = &spec.compact {
+        if let Some(mark) = &batch.compact {
             self.mark = Some(mark.clone());
         }
     }

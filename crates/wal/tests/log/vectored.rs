@@ -3,7 +3,7 @@
 use oarlock_wal::testing::{Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, HardState, Options};
 
-use crate::util::{DIR, append, options, run};
+use crate::util::{DIR, append, options, small_entries};
 
 /// Large and small payloads, with more bytes in all than the limit above which large ones are not copied.
 fn mixed(first: u64) -> Vec<Entry> {
@@ -19,7 +19,7 @@ fn a_torn_write_of_pieces_is_one_batch() {
     let disk = SimDisk::new();
     let options = options(&disk).segment_size(256 << 10);
     let log = options.create(DIR, b"").expect("creates");
-    append(&log, &Batch::of(&run(1..=2, 1)));
+    append(&log, &Batch::of(&small_entries(1..=2, 1)));
     let entries = mixed(3);
     let state = HardState { term: 3, vote: 1, commit: 2 };
     let batch = Batch { hard_state: Some(state), ..Batch::of(&entries) };

@@ -7,11 +7,14 @@ use std::str::FromStr;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, Recovery, Wal};
 
-use super::player::{Story, Window, check_snapshot, find};
-use crate::util::{DIR, large, options};
+use super::player::{Recording, Window, check_snapshot, matching_state};
+use crate::util::{DIR, options, sized_entries};
 
 /// How deep recoveries are crashed: in the recovery from the crash, and in the recovery from that.
 const DEPTH: usize = 2;
+
+/// A term above that of any workload, for entries appended after a recovery.
+const LATER_TERM: u64 = 1 << 40;
 
 /// One crash, as a failing run prints it: how many changes had been made, and what became of the unsynced ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +62,7 @@ impl FromStr for Crash {
 /// Counts of what was tried.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
-    /// Images opened and checked, no two of them equal and with equal promises.
+    /// Disks that were opened and checked. Equal disks with equal promises count once.
     pub(crate) states: u64,
     /// Crash points of the workloads.
     pub(crate) points: u64,
@@ -79,13 +82,13 @@ pub(crate) struct Checker {
     most: u64,
     /// If set, only this sequence of crashes is tried.
     replay: Option<Vec<Crash>>,
-    trail: Vec<Crash>,
+    crashes: Vec<Crash>,
 }
 
 /// Prints the crashes that were tried if the code under test panics.
-struct Trail<'a>(&'a str, &'a [Crash]);
+struct ReplayCommand<'a>(&'a str, &'a [Crash]);
 
-impl fmt::Display for Trail<'_> {
+impl fmt::Display for ReplayCommand<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "cargo xtask crash-states --replay {}", self.0)?;
         self.1.iter().try_for_each(|crash| write!(f, "/{crash}"))
@@ -95,8 +98,8 @@ impl fmt::Display for Trail<'_> {
 impl Checker {
     /// Tries at most `most` states, or only those that lead to the last of `replay`.
     pub(crate) fn new(most: u64, replay: Option<Vec<Crash>>) -> Self {
-        let (name, seen, counts, trail) = Default::default();
-        Self { name, seen, counts, most, replay, trail }
+        let (name, seen, counts, crashes) = Default::default();
+        Self { name, seen, counts, most, replay, crashes }
     }
 
     pub(crate) fn done(&self) -> bool {
@@ -104,21 +107,21 @@ impl Checker {
     }
 
     fn fail(&self, what: impl fmt::Display) -> ! {
-        panic!("{what}\nreplay with: {}", Trail(&self.name, &self.trail));
+        panic!("{what}\nreplay with: {}", ReplayCommand(&self.name, &self.crashes));
     }
 
     /// Crashes a recorded workload at each of its points, with up to `most` outcomes each.
-    pub(crate) fn story(&mut self, story: &Story, most: usize, seed: u64) {
-        for point in story.disk.crash_points() {
+    pub(crate) fn check_recording(&mut self, recording: &Recording, most: usize, seed: u64) {
+        for point in recording.disk.crash_points() {
             self.counts.points += 1;
             let window = Window::at(&point);
             for outcome in self.outcomes(&point.disk, point.changes, most, seed) {
                 if self.done() {
                     return;
                 }
-                self.trail.push(Crash { changes: point.changes, outcome });
-                self.check(story, &point.disk.after(outcome), window);
-                self.trail.pop();
+                self.crashes.push(Crash { changes: point.changes, outcome });
+                self.check(recording, &point.disk.after(outcome), window);
+                self.crashes.pop();
             }
         }
     }
@@ -127,14 +130,14 @@ impl Checker {
         match &self.replay {
             None => disk.every_outcome(most, seed ^ (changes as u64) << 32),
             Some(crashes) => {
-                let next = crashes.get(self.trail.len()).filter(|crash| crash.changes == changes);
+                let next = crashes.get(self.crashes.len()).filter(|crash| crash.changes == changes);
                 next.map(|crash| crash.outcome).into_iter().collect()
             }
         }
     }
 
     /// Opens the disk that a crash left, checks the log, opens it again, and appends to it.
-    fn check(&mut self, story: &Story, disk: &SimDisk, window: Window) {
+    fn check(&mut self, recording: &Recording, disk: &SimDisk, window: Window) {
         // The lock file holds a process id.
         let digest = disk.digest(|path| !path.ends_with("LOCK"));
         let identity =
@@ -143,20 +146,22 @@ impl Checker {
             return;
         }
         self.counts.states += 1;
-        self.counts.nested += u64::from(self.trail.len() > 1);
+        self.counts.nested += u64::from(self.crashes.len() > 1);
+        // Each of the slower checks runs on a fraction of the states. The digest selects them, so a replay does the
+        // same.
         if digest.is_multiple_of(4) {
-            self.look(story, disk, window);
+            self.check_read_only(recording, disk, window);
         }
         if digest % 16 == 1 {
-            self.full(story, disk, window);
+            self.check_full_disk(recording, disk, window);
         }
         if digest % 4 == 1 {
-            self.verify(story, disk, window);
+            self.check_verified(recording, disk, window);
         }
         if digest % 8 == 5 {
-            self.killed(story, disk, window, digest);
+            self.check_killed_recovery(recording, disk, window, digest);
         }
-        let depth = self.trail.len();
+        let depth = self.crashes.len();
         let nested = match &self.replay {
             Some(crashes) => crashes.len() > depth,
             None => depth <= DEPTH && digest % 32 == 2,
@@ -165,28 +170,28 @@ impl Checker {
         if nested {
             recovering.record();
         }
-        let (log, found) = self.open(story, &recovering, window);
+        let (log, found) = self.open(recording, &recovering, window);
         let recovery = log.recovery().clone();
         self.counts.torn += u64::from(recovery.torn.is_some());
         self.counts.rewritten += u64::from(recovery.rewritten > 0);
         if nested {
             recovering.note("opened");
-            self.inside(story, &recovering, window, found, digest);
+            self.crash_recovery(recording, &recovering, window, found, digest);
         }
 
         // What the recovery accepted is durable (O20), and a second recovery finds nothing to do.
         let only = Window { promised: found, begun: found, ..window };
         let again = recovering.after(Unsynced::Lost);
-        let (log, _) = self.open(story, &again, only);
+        let (log, _) = self.open(recording, &again, only);
         if log.recovery().torn.is_some() || log.recovery().rewritten > 0 {
             self.fail(format_args!("recovered twice: {recovery:?}, then {:?}", log.recovery()));
         }
 
         // The log accepts further entries, sometimes beyond the end of the segment.
-        let next = story.history[found].last + 1;
+        let next = recording.history[found].last + 1;
         let (count, len) = if digest % 8 == 3 { (14, 1400) } else { (1, 20) };
         for first in [next, next + count].into_iter().take(if count > 1 { 2 } else { 1 }) {
-            let entries = large(first..first + count, 1 << 40, len);
+            let entries = sized_entries(first..first + count, LATER_TERM, len);
             let done = log.append(&Batch::of(&entries)).and_then(|ticket| log.wait(ticket));
             if let Err(error) = done {
                 self.fail(format_args!("after the recovery: {error}"));
@@ -197,19 +202,20 @@ impl Checker {
             }
             match later.and_then(|log| log.entries(first..first + count, u64::MAX)) {
                 Ok(read) if read == entries => {}
-                other => self.fail(format_args!("lost what the next life acknowledged: {other:?}")),
+                other => self
+                    .fail(format_args!("lost entries acknowledged after the recovery: {other:?}")),
             }
         }
     }
 
-    fn open(&self, story: &Story, disk: &SimDisk, window: Window) -> (Wal, usize) {
+    fn open(&self, recording: &Recording, disk: &SimDisk, window: Window) -> (Wal, usize) {
         let open = || options(disk).open(DIR);
         let log = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(open)) {
             Ok(Ok(log)) => log,
             Ok(Err(error)) => self.fail(format_args!("refused: {error}")),
             Err(_) => self.fail("opening panicked"),
         };
-        let found = match find(&log, &story.history, window) {
+        let found = match matching_state(&log, &recording.history, window) {
             Ok(found) => found,
             Err(why) => {
                 self.fail(format_args!("lost or invented something\n{why}\n{:?}", log.recovery()))
@@ -223,15 +229,21 @@ impl Checker {
 
     /// The process that opens the log is killed on the way and leaves its page cache to the next process. Then the
     /// power fails.
-    fn killed(&self, story: &Story, disk: &SimDisk, window: Window, digest: u64) {
+    fn check_killed_recovery(
+        &self,
+        recording: &Recording,
+        disk: &SimDisk,
+        window: Window,
+        digest: u64,
+    ) {
         let opening = disk.fork();
         opening.cut_power_after((digest >> 8) % 16);
         let opened = options(&opening).open(DIR);
         let killed = opening.kill();
         drop(opened); // closes nothing: its disk is gone
-        let (log, found) = self.open(story, &killed, window);
-        let next = story.history[found].last + 1;
-        let entries = large(next..next + 1, 1 << 40, 600);
+        let (log, found) = self.open(recording, &killed, window);
+        let next = recording.history[found].last + 1;
+        let entries = sized_entries(next..next + 1, LATER_TERM, 600);
         if let Err(error) = log.append(&Batch::of(&entries)) {
             self.fail(format_args!("after a kill in the recovery: {error}"));
         }
@@ -245,7 +257,7 @@ impl Checker {
             };
             let written =
                 log.last_index() == next && log.entry(next).is_ok_and(|e| e == entries[0]);
-            if let Err(why) = find(&log, &story.history, only)
+            if let Err(why) = matching_state(&log, &recording.history, only)
                 && !written
             {
                 self.fail(format_args!("killed in the recovery, {outcome:?}\n{why}"));
@@ -257,14 +269,15 @@ impl Checker {
     }
 
     /// Opening read-only shows the same and changes nothing (W7).
-    fn look(&self, story: &Story, disk: &SimDisk, window: Window) {
+    fn check_read_only(&self, recording: &Recording, disk: &SimDisk, window: Window) {
         let aside = disk.fork();
         let before = aside.digest(|_| true);
         let log = match options(&aside).open_read_only(DIR) {
             Ok(log) => log,
             Err(error) => self.fail(format_args!("refused to read: {error}")),
         };
-        let states = &story.history[window.promised..=window.begun.min(story.history.len() - 1)];
+        let states =
+            &recording.history[window.promised..=window.begun.min(recording.history.len() - 1)];
         let seen = (log.last_index(), log.hard_state(), log.snapshot());
         if !states.iter().any(|s| (s.last, s.hard_state, s.mark.clone()) == seen) {
             self.fail(format_args!("reading only shows something else: {seen:?}"));
@@ -275,12 +288,12 @@ impl Checker {
     }
 
     /// Opening by the frames alone finds what opening by footers finds, and footers that are whole.
-    fn verify(&self, story: &Story, disk: &SimDisk, window: Window) {
+    fn check_verified(&self, recording: &Recording, disk: &SimDisk, window: Window) {
         let log = match options(&disk.fork()).verify(true).open(DIR) {
             Ok(log) => log,
             Err(error) => self.fail(format_args!("refused when verified: {error}")),
         };
-        if let Err(why) = find(&log, &story.history, window) {
+        if let Err(why) = matching_state(&log, &recording.history, window) {
             self.fail(format_args!("lost or invented something, when verified\n{why}"));
         }
         let Recovery { damaged_headers, damaged_footers, .. } = log.recovery();
@@ -290,12 +303,12 @@ impl Checker {
     }
 
     /// On a full disk, opening may fail for want of room. Nothing may be lost once there is room again.
-    fn full(&self, story: &Story, disk: &SimDisk, window: Window) {
+    fn check_full_disk(&self, recording: &Recording, disk: &SimDisk, window: Window) {
         let full = disk.fork();
         full.set_capacity(Some(full.used()));
         match options(&full).open(DIR) {
             Ok(log) => {
-                if let Err(why) = find(&log, &story.history, window) {
+                if let Err(why) = matching_state(&log, &recording.history, window) {
                     self.fail(format_args!("lost or invented something on a full disk\n{why}"));
                 }
             }
@@ -303,27 +316,27 @@ impl Checker {
             Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull => {}
             Err(error) => self.fail(format_args!("refused on a full disk: {error}")),
         }
-        self.open(story, &full.after(Unsynced::Lost), window);
+        self.open(recording, &full.after(Unsynced::Lost), window);
     }
 
     /// Crashes a recorded recovery at each of its points.
-    fn inside(
+    fn crash_recovery(
         &mut self,
-        story: &Story,
+        recording: &Recording,
         recovering: &SimDisk,
         window: Window,
         found: usize,
         seed: u64,
     ) {
         for point in recovering.crash_points() {
-            // What an opening has shown has to stay.
+            // Once an opening has returned, the state that it found must survive.
             let opened = point.notes.iter().any(|note| note == "opened");
             let window =
                 if opened { Window { promised: found, begun: found, ..window } } else { window };
             for outcome in self.outcomes(&point.disk, point.changes, 8, seed) {
-                self.trail.push(Crash { changes: point.changes, outcome });
-                self.check(story, &point.disk.after(outcome), window);
-                self.trail.pop();
+                self.crashes.push(Crash { changes: point.changes, outcome });
+                self.check(recording, &point.disk.after(outcome), window);
+                self.crashes.pop();
             }
         }
     }

@@ -7,21 +7,21 @@ use oarlock_wal::testing::{CrashPoint, SimDisk, Unsynced};
 use oarlock_wal::vfs::Access;
 use oarlock_wal::{Error, HardState, SnapshotMark, Vfs, Wal};
 
-use crate::util::{DIR, Model, Spec, large, options, run};
+use crate::util::{DIR, Model, OwnedBatch, options, sized_entries, small_entries};
 
 /// Beside the log's directory.
 const SNAPSHOTS: &str = "/data/snap";
 
 /// The configuration in a mark whose snapshot has a file.
-const FILED: &str = "filed";
+const HAS_FILE: &str = "filed";
 
 /// A recorded workload: its disk, and the content of the log after each batch.
-pub(crate) struct Story {
+pub(crate) struct Recording {
     pub(crate) disk: SimDisk,
     pub(crate) history: Vec<Model>,
 }
 
-/// Which states of a story's history may be found after a crash.
+/// The states of a recording's history that may be found after a crash.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     /// The newest state that was promised to be durable.
@@ -63,9 +63,9 @@ fn store(disk: &SimDisk) -> Result<SnapshotStore, snapshot::Error> {
     snapshot::Options::new().vfs(std::sync::Arc::new(disk.clone())).open(SNAPSHOTS)
 }
 
-/// Checks that the snapshot which the log vouches for is there, whole, if its mark says that there is a file.
+/// Checks that the snapshot file of the log's mark is intact, if the mark says that there is a file.
 pub(crate) fn check_snapshot(disk: &SimDisk, mark: Option<&SnapshotMark>) -> Result<(), String> {
-    let Some(mark) = mark.filter(|mark| mark.conf == FILED) else { return Ok(()) };
+    let Some(mark) = mark.filter(|mark| mark.conf == HAS_FILE) else { return Ok(()) };
     let read = || -> Result<Vec<u8>, snapshot::Error> {
         let store = store(disk)?;
         store.newest(|index, term| (index, term) == (mark.index, mark.term))?;
@@ -89,15 +89,15 @@ impl Player {
         let history = vec![Model { metadata: "me".into(), ..Model::default() }];
         let rng = fastrand::Rng::with_seed(seed);
         let player = Self { disk, log: Some(log), store: None, history, term: 1, rng };
-        player.quiet();
+        player.sync_lock_file();
         player.disk.record();
         player
     }
 
-    pub(crate) fn story(mut self) -> Story {
+    pub(crate) fn into_recording(mut self) -> Recording {
         // The final close is not part of the recording, unless the workload closed the log.
         let Self { disk, history, .. } = &mut self;
-        Story { disk: disk.clone(), history: std::mem::take(history) }
+        Recording { disk: disk.clone(), history: std::mem::take(history) }
     }
 
     fn log(&self) -> &Wal {
@@ -105,7 +105,7 @@ impl Player {
     }
 
     pub(crate) fn model(&self) -> &Model {
-        self.history.last().expect("begins with one")
+        self.history.last().expect("never empty")
     }
 
     pub(crate) fn covered(&self) -> u64 {
@@ -113,7 +113,7 @@ impl Player {
     }
 
     /// Syncs the lock file. Otherwise the process id in it would be one more unsynced write whose outcomes are tried.
-    fn quiet(&self) {
+    fn sync_lock_file(&self) {
         let lock = self.disk.open(&std::path::Path::new(DIR).join("LOCK"), Access::Read);
         lock.and_then(|file| file.sync_all()).expect("no fault");
     }
@@ -122,17 +122,17 @@ impl Player {
         self.disk.note(format!("synced {}", self.history.len() - 1));
     }
 
-    pub(crate) fn append(&mut self, spec: Spec) {
-        assert!(self.try_append(spec), "there was room");
+    pub(crate) fn append(&mut self, batch: OwnedBatch) {
+        assert!(self.try_append(batch), "there was room");
     }
 
     /// Appends, and says whether there was room.
-    pub(crate) fn try_append(&mut self, spec: Spec) -> bool {
+    pub(crate) fn try_append(&mut self, batch: OwnedBatch) -> bool {
         let mut model = self.model().clone();
-        model.apply(&spec);
+        model.apply(&batch);
         self.history.push(model);
         self.disk.note(format!("begun {}", self.history.len() - 1));
-        match self.log().append(&spec.batch()) {
+        match self.log().append(&batch.as_batch()) {
             Ok(_) => true,
             Err(Error::NoSpace { .. }) => {
                 self.history.pop(); // no part of it may ever be seen; the next batch takes its number
@@ -143,14 +143,14 @@ impl Player {
     }
 
     /// Appends `count` entries of `len` bytes.
-    pub(crate) fn more(&mut self, count: u64, len: usize) {
-        let spec = self.next(count, len);
-        self.append(spec);
+    pub(crate) fn append_entries(&mut self, count: u64, len: usize) {
+        let batch = self.next_batch(count, len);
+        self.append(batch);
     }
 
-    pub(crate) fn next(&self, count: u64, len: usize) -> Spec {
+    pub(crate) fn next_batch(&self, count: u64, len: usize) -> OwnedBatch {
         let first = self.model().last + 1;
-        Spec::of(large(first..first + count, self.term, len))
+        OwnedBatch::of(sized_entries(first..first + count, self.term, len))
     }
 
     /// Appends `count` small entries of a new term, the first of them `back` before the end.
@@ -158,37 +158,37 @@ impl Player {
         self.term += 1;
         let first = (self.model().last + 1).saturating_sub(back).max(self.covered() + 1);
         let state = HardState { term: self.term, vote: 1, commit: self.covered() };
-        self.append(Spec {
+        self.append(OwnedBatch {
             hard_state: Some(state),
-            ..Spec::of(run(first..first + count, self.term))
+            ..OwnedBatch::of(small_entries(first..first + count, self.term))
         });
     }
 
     /// Appends a batch with every kind of frame.
-    pub(crate) fn everything(&mut self, count: u64, len: usize) {
-        let spec = self.next(count, len);
-        let at = spec.entries[0].id();
-        self.append(Spec {
+    pub(crate) fn append_every_kind(&mut self, count: u64, len: usize) {
+        let batch = self.next_batch(count, len);
+        let at = batch.entries[0].id();
+        self.append(OwnedBatch {
             metadata: Some(format!("metadata {}", at.index).into()),
             hard_state: Some(HardState { term: self.term, vote: 2, commit: at.index }),
             compact: Some(SnapshotMark::new(at.index, at.term, "conf")),
-            ..spec
+            ..batch
         });
     }
 
-    pub(crate) fn state(&mut self) {
+    pub(crate) fn append_hard_state(&mut self) {
         let vote = self.rng.u64(..9);
         let state = HardState { term: self.term, vote, commit: self.covered() };
-        self.append(Spec { hard_state: Some(state), ..Spec::default() });
+        self.append(OwnedBatch { hard_state: Some(state), ..OwnedBatch::default() });
     }
 
     /// Writes a mark for a snapshot taken here, `back` before the end.
     pub(crate) fn compact(&mut self, back: u64, conf: &'static str) {
         let index = self.model().last.saturating_sub(back).max(self.covered());
         let Some(term) = self.model().entries.get(&index).map(|entry| entry.term) else { return };
-        self.append(Spec {
+        self.append(OwnedBatch {
             compact: Some(SnapshotMark::new(index, term, conf)),
-            ..Spec::default()
+            ..OwnedBatch::default()
         });
     }
 
@@ -197,8 +197,8 @@ impl Player {
         self.term += 1;
         let index = self.model().last.saturating_add_signed(ahead).max(self.covered());
         let mark = SnapshotMark::new(index, self.term, conf);
-        let entries = run(index + 1..index + 1 + count, self.term);
-        self.append(Spec { install: Some(mark), entries, ..Spec::default() });
+        let entries = small_entries(index + 1..index + 1 + count, self.term);
+        self.append(OwnedBatch { install: Some(mark), entries, ..OwnedBatch::default() });
     }
 
     /// Takes a snapshot as an owner does: file, mark, release, purge (O5, O6).
@@ -208,8 +208,8 @@ impl Player {
         else {
             return;
         };
-        self.file(index, entry.term);
-        self.compact(back, FILED);
+        self.write_snapshot_file(index, entry.term);
+        self.compact(back, HAS_FILE);
         self.release(index + 1);
         self.purge(index);
     }
@@ -217,13 +217,17 @@ impl Player {
     /// Installs a snapshot from elsewhere as an owner does.
     pub(crate) fn receive(&mut self, ahead: i64, count: u64) {
         let index = self.model().last.saturating_add_signed(ahead).max(self.covered() + 1);
-        self.file(index, self.term + 1);
-        self.install(ahead.max(self.covered() as i64 + 1 - self.model().last as i64), count, FILED);
+        self.write_snapshot_file(index, self.term + 1);
+        self.install(
+            ahead.max(self.covered() as i64 + 1 - self.model().last as i64),
+            count,
+            HAS_FILE,
+        );
         self.release(index + 1);
         self.purge(index);
     }
 
-    fn file(&mut self, index: u64, term: u64) {
+    fn write_snapshot_file(&mut self, index: u64, term: u64) {
         let disk = &self.disk;
         let store = self.store.get_or_insert_with(|| store(disk).expect("no fault"));
         let mut writer = store.create(index, term).expect("no fault");
@@ -243,7 +247,7 @@ impl Player {
     }
 
     pub(crate) fn release(&mut self, before: u64) {
-        let model = self.history.last_mut().expect("begins with one");
+        let model = self.history.last_mut().expect("never empty");
         model.released = model.released.max(before);
         self.disk.note(format!("released {before}"));
         self.log().release(before).expect("covered");
@@ -289,17 +293,18 @@ impl Player {
         self.store = None;
         let verify = self.rng.u8(..4) == 0;
         self.log = Some(options(&self.disk).verify(verify).open(DIR).expect("opens"));
-        self.quiet();
-        self.promise(); // all that was accepted (O20)
+        self.sync_lock_file();
+        self.promise(); // opening makes every accepted batch durable (O20)
     }
 
     /// The power fails, and a new recording begins with what is left, so that crashes after a recovery are tried, too.
     pub(crate) fn power_cut(&mut self, seed: u64) {
         let points = self.disk.crash_points();
-        let window = points.last().map(|point| Window::at(&point)).expect("has one");
+        let window = points.last().map(|point| Window::at(&point)).expect("never empty");
         self.disk = self.disk.reboot(Unsynced::Random(seed));
         self.open();
-        let found = find(self.log(), &self.history, window).expect("lost or invented something");
+        let found =
+            matching_state(self.log(), &self.history, window).expect("lost or invented something");
         let model = self.history[found].clone();
         self.history.push(model);
         self.disk.record();
@@ -308,17 +313,21 @@ impl Player {
     }
 
     /// Leaves no room for more bytes than there are now.
-    pub(crate) fn full(&self) {
+    pub(crate) fn limit_capacity(&self) {
         self.disk.set_capacity(Some(self.disk.used()));
     }
 
-    pub(crate) fn room(&self) {
+    pub(crate) fn lift_capacity(&self) {
         self.disk.set_capacity(None);
     }
 }
 
 /// The state that a log is in: the newest of those in the window that it agrees with, or how it differs from each.
-pub(crate) fn find(log: &Wal, history: &[Model], window: Window) -> Result<usize, String> {
+pub(crate) fn matching_state(
+    log: &Wal,
+    history: &[Model],
+    window: Window,
+) -> Result<usize, String> {
     let mut differences = Vec::new();
     for number in (window.promised..=window.begun).rev() {
         let Some(model) = history.get(number) else { continue }; // refused for want of room

@@ -1,14 +1,14 @@
 //! The workloads that are crashed. Each exercises one function of the log, with sizes drawn from the seed.
 
 use super::player::Player;
-use crate::util::SMALL;
+use crate::util::SEGMENT_SIZE;
 
 /// A name, and the workload.
 pub(crate) type Workload = (&'static str, fn(&mut Player));
 
 /// The size of a workload's first segment.
 pub(crate) fn first_segment(workload: &str) -> u64 {
-    if workload == "vectored" { 4 * SMALL } else { SMALL }
+    if workload == "vectored" { 4 * SEGMENT_SIZE } else { SEGMENT_SIZE }
 }
 
 pub(crate) const ALL: [Workload; 18] = [
@@ -35,353 +35,353 @@ pub(crate) const ALL: [Workload; 18] = [
 /// About a segment's worth of entries.
 const SEGMENT: (u64, usize) = (11, 1600);
 
-fn fill(p: &mut Player) {
+fn fill_segment(player: &mut Player) {
     let (count, len) = SEGMENT;
-    let odd = p.rng.usize(..100);
-    p.more(count, len + odd);
+    let extra = player.rng.usize(..100);
+    player.append_entries(count, len + extra);
 }
 
-fn append(p: &mut Player) {
+fn append(player: &mut Player) {
     for _ in 0..6 {
-        let (count, len) = (p.rng.u64(1..5), [0, 7, 30, 600][p.rng.usize(..4)]);
-        p.more(count, len);
-        if p.rng.u8(..3) > 0 {
-            p.sync();
+        let (count, len) = (player.rng.u64(1..5), [0, 7, 30, 600][player.rng.usize(..4)]);
+        player.append_entries(count, len);
+        if player.rng.u8(..3) > 0 {
+            player.sync();
         }
     }
-    p.sync();
-    p.state();
-    p.sync();
+    player.sync();
+    player.append_hard_state();
+    player.sync();
 }
 
-fn frames(p: &mut Player) {
+fn frames(player: &mut Player) {
     for _ in 0..4 {
-        let (count, len) = (p.rng.u64(1..4), p.rng.usize(..400));
-        p.everything(count, len);
-        if p.rng.bool() {
-            p.sync();
+        let (count, len) = (player.rng.u64(1..4), player.rng.usize(..400));
+        player.append_every_kind(count, len);
+        if player.rng.bool() {
+            player.sync();
         }
     }
-    p.install(3, 2, "conf");
-    p.sync();
-    p.everything(2, 100);
+    player.install(3, 2, "conf");
+    player.sync();
+    player.append_every_kind(2, 100);
 }
 
 /// Batches so large that payloads are written without a copy.
-fn vectored(p: &mut Player) {
-    let odd = p.rng.usize(..900);
-    p.more(20, 3300 + odd);
-    if p.rng.bool() {
-        p.sync();
+fn vectored(player: &mut Player) {
+    let extra = player.rng.usize(..900);
+    player.append_entries(20, 3300 + extra);
+    if player.rng.bool() {
+        player.sync();
     }
-    p.overwrite(2, 1);
-    p.sync();
-    p.more(1, 20);
+    player.overwrite(2, 1);
+    player.sync();
+    player.append_entries(1, 20);
 }
 
-fn roll(p: &mut Player) {
-    p.prepare();
+fn roll(player: &mut Player) {
+    player.prepare();
     for _ in 0..3 {
-        fill(p);
-        if p.rng.bool() {
-            p.sync();
+        fill_segment(player);
+        if player.rng.bool() {
+            player.sync();
         }
-        p.more(1, 40);
-        if p.rng.bool() {
-            p.sync();
-            p.prepare();
-            p.finish();
+        player.append_entries(1, 40);
+        if player.rng.bool() {
+            player.sync();
+            player.prepare();
+            player.finish();
         }
     }
-    p.sync();
+    player.sync();
 }
 
-fn roll_unprepared(p: &mut Player) {
+fn roll_unprepared(player: &mut Player) {
     for _ in 0..2 {
-        fill(p);
-        p.more(2, 900);
-        if p.rng.bool() {
-            p.sync();
+        fill_segment(player);
+        player.append_entries(2, 900);
+        if player.rng.bool() {
+            player.sync();
         }
     }
-    p.sync();
-    p.finish();
-    p.idle();
+    player.sync();
+    player.finish();
+    player.idle();
 }
 
-fn overwrite(p: &mut Player) {
-    p.more(5, 60);
-    p.sync();
+fn overwrite(player: &mut Player) {
+    player.append_entries(5, 60);
+    player.sync();
     for _ in 0..4 {
-        let (back, count) = (p.rng.u64(..5), p.rng.u64(1..4));
-        p.overwrite(back, count);
-        if p.rng.bool() {
-            p.sync();
+        let (back, count) = (player.rng.u64(..5), player.rng.u64(1..4));
+        player.overwrite(back, count);
+        if player.rng.bool() {
+            player.sync();
         }
-        p.more(2, 50);
+        player.append_entries(2, 50);
     }
-    p.sync();
+    player.sync();
 }
 
-fn overwrite_across(p: &mut Player) {
-    p.prepare();
-    fill(p);
-    p.sync();
-    fill(p);
+fn overwrite_across(player: &mut Player) {
+    player.prepare();
+    fill_segment(player);
+    player.sync();
+    fill_segment(player);
     // The overwritten entries may be in a footer by then, or be about to go into one.
-    if p.rng.u8(..4) > 0 {
-        p.sync();
+    if player.rng.u8(..4) > 0 {
+        player.sync();
     }
-    if p.rng.bool() {
-        p.finish();
+    if player.rng.bool() {
+        player.finish();
     }
-    let back = p.rng.u64(8..20);
-    p.overwrite(back, 3);
-    if p.rng.bool() {
-        p.sync();
+    let back = player.rng.u64(8..20);
+    player.overwrite(back, 3);
+    if player.rng.bool() {
+        player.sync();
     }
-    p.finish();
-    fill(p);
-    fill(p);
-    p.sync();
-    p.finish();
-    p.idle();
+    player.finish();
+    fill_segment(player);
+    fill_segment(player);
+    player.sync();
+    player.finish();
+    player.idle();
 }
 
-fn release(p: &mut Player) {
-    p.prepare();
+fn release(player: &mut Player) {
+    player.prepare();
     for _ in 0..3 {
-        fill(p);
-        p.sync();
+        fill_segment(player);
+        player.sync();
     }
-    p.finish();
-    let back = p.rng.u64(..12);
-    p.compact(back, "conf");
-    if p.rng.bool() {
-        p.more(1, 10);
+    player.finish();
+    let back = player.rng.u64(..12);
+    player.compact(back, "conf");
+    if player.rng.bool() {
+        player.append_entries(1, 10);
     }
-    p.release(p.covered() + 1);
-    p.more(2, 30);
-    p.sync();
-    p.compact(0, "conf");
-    p.release(p.covered() + 1);
+    player.release(player.covered() + 1);
+    player.append_entries(2, 30);
+    player.sync();
+    player.compact(0, "conf");
+    player.release(player.covered() + 1);
 }
 
 /// Released segments become new ones, again and again.
-fn recycle(p: &mut Player) {
+fn recycle(player: &mut Player) {
     for _ in 0..5 {
-        p.prepare();
-        fill(p);
-        if p.rng.bool() {
-            p.more(3, 200);
+        player.prepare();
+        fill_segment(player);
+        if player.rng.bool() {
+            player.append_entries(3, 200);
         }
-        p.sync();
-        p.compact(1, "conf");
-        p.release(p.covered());
-        p.finish();
-        if p.rng.u8(..4) == 0 {
-            p.idle();
+        player.sync();
+        player.compact(1, "conf");
+        player.release(player.covered());
+        player.finish();
+        if player.rng.u8(..4) == 0 {
+            player.idle();
         }
     }
-    p.overwrite(1, 2);
-    p.sync();
-    assert!(p.recycled() > 1, "nothing was recycled");
-    if p.rng.bool() {
-        p.more(4, 300);
-        p.kill(); // a torn tail over old frames, or what looks like one
-        p.more(3, 500);
+    player.overwrite(1, 2);
+    player.sync();
+    assert!(player.recycled() > 1, "nothing was recycled");
+    if player.rng.bool() {
+        player.append_entries(4, 300);
+        player.kill(); // a torn tail over old frames, or what looks like one
+        player.append_entries(3, 500);
     }
-    p.prepare();
-    fill(p);
-    p.more(2, 700);
-    p.finish();
+    player.prepare();
+    fill_segment(player);
+    player.append_entries(2, 700);
+    player.finish();
 }
 
-fn compact(p: &mut Player) {
-    let (count, len) = (p.rng.u64(5..20), p.rng.usize(..500));
-    p.more(count, len);
-    p.compact(4, "one");
-    p.sync();
-    p.more(2, len / 2);
-    p.compact(1, "two");
-    p.overwrite(1, 2);
-    p.sync();
-    p.compact(0, "three");
+fn compact(player: &mut Player) {
+    let (count, len) = (player.rng.u64(5..20), player.rng.usize(..500));
+    player.append_entries(count, len);
+    player.compact(4, "one");
+    player.sync();
+    player.append_entries(2, len / 2);
+    player.compact(1, "two");
+    player.overwrite(1, 2);
+    player.sync();
+    player.compact(0, "three");
 }
 
-fn install(p: &mut Player) {
-    p.more(6, 80);
-    p.sync();
-    let ahead = p.rng.i64(-4..4);
-    p.install(ahead, 0, "conf");
-    if p.rng.bool() {
-        p.sync();
+fn install(player: &mut Player) {
+    player.append_entries(6, 80);
+    player.sync();
+    let ahead = player.rng.i64(-4..4);
+    player.install(ahead, 0, "conf");
+    if player.rng.bool() {
+        player.sync();
     }
-    p.more(2, 40);
-    fill(p);
-    p.sync();
-    let ahead = p.rng.i64(-9..9);
-    let count = p.rng.u64(..3);
-    p.install(ahead, count, "conf");
-    p.more(1, 10);
-    p.sync();
-    p.release(p.covered() + 1);
-    p.finish();
-    p.more(1, 10);
+    player.append_entries(2, 40);
+    fill_segment(player);
+    player.sync();
+    let ahead = player.rng.i64(-9..9);
+    let count = player.rng.u64(..3);
+    player.install(ahead, count, "conf");
+    player.append_entries(1, 10);
+    player.sync();
+    player.release(player.covered() + 1);
+    player.finish();
+    player.append_entries(1, 10);
 }
 
 /// Snapshots with their files.
-fn snapshot(p: &mut Player) {
-    fill(p);
-    p.sync();
-    p.more(2, 30);
-    let back = p.rng.u64(..3);
-    p.snapshot(back);
-    fill(p);
-    p.snapshot(1);
-    p.receive(5, 1);
-    p.more(2, 60);
-    if p.rng.bool() {
-        p.sync();
+fn snapshot(player: &mut Player) {
+    fill_segment(player);
+    player.sync();
+    player.append_entries(2, 30);
+    let back = player.rng.u64(..3);
+    player.snapshot(back);
+    fill_segment(player);
+    player.snapshot(1);
+    player.receive(5, 1);
+    player.append_entries(2, 60);
+    if player.rng.bool() {
+        player.sync();
     }
-    p.snapshot(0);
-    p.kill();
-    p.more(1, 20);
-    p.snapshot(0);
+    player.snapshot(0);
+    player.kill();
+    player.append_entries(1, 20);
+    player.snapshot(0);
 }
 
 /// Finished segments get their footers, one after the other, and are read by them.
-fn seal(p: &mut Player) {
+fn seal(player: &mut Player) {
     for _ in 0..3 {
-        fill(p);
-        if p.rng.u8(..4) == 0 {
-            let count = p.rng.u64(..3);
-            p.install(2, count, "conf");
+        fill_segment(player);
+        if player.rng.u8(..4) == 0 {
+            let count = player.rng.u64(..3);
+            player.install(2, count, "conf");
         }
-        if p.rng.bool() {
-            p.sync();
+        if player.rng.bool() {
+            player.sync();
         }
     }
-    p.more(1, 10);
-    p.sync();
-    p.finish();
-    let back = p.rng.u64(..25);
-    p.overwrite(back, 2);
-    if p.rng.bool() {
-        p.reopen();
+    player.append_entries(1, 10);
+    player.sync();
+    player.finish();
+    let back = player.rng.u64(..25);
+    player.overwrite(back, 2);
+    if player.rng.bool() {
+        player.reopen();
     }
-    fill(p);
-    fill(p);
-    p.sync();
-    p.finish();
-    if p.rng.bool() {
-        p.kill();
+    fill_segment(player);
+    fill_segment(player);
+    player.sync();
+    player.finish();
+    if player.rng.bool() {
+        player.kill();
     } else {
-        p.close();
+        player.close();
     }
 }
 
-fn idle(p: &mut Player) {
+fn idle(player: &mut Player) {
     for _ in 0..5 {
-        let count = p.rng.u64(1..4);
-        p.more(count, 100);
-        if p.rng.u8(..4) > 0 {
-            p.sync();
+        let count = player.rng.u64(1..4);
+        player.append_entries(count, 100);
+        if player.rng.u8(..4) > 0 {
+            player.sync();
         }
-        p.idle();
+        player.idle();
     }
-    p.prepare();
-    fill(p);
-    p.idle();
-    p.sync();
-    p.idle();
-    p.finish();
-    p.prepare();
+    player.prepare();
+    fill_segment(player);
+    player.idle();
+    player.sync();
+    player.idle();
+    player.finish();
+    player.prepare();
 }
 
 /// Clean closes, with appends in between.
-fn reopen(p: &mut Player) {
+fn reopen(player: &mut Player) {
     for _ in 0..4 {
-        let count = p.rng.u64(1..6);
-        p.more(count, 300);
-        if p.rng.bool() {
-            p.sync();
+        let count = player.rng.u64(1..6);
+        player.append_entries(count, 300);
+        if player.rng.bool() {
+            player.sync();
         }
-        if p.rng.u8(..3) == 0 {
-            fill(p);
+        if player.rng.u8(..3) == 0 {
+            fill_segment(player);
         }
-        p.reopen();
+        player.reopen();
     }
-    p.reopen();
-    p.overwrite(2, 1);
-    p.close();
+    player.reopen();
+    player.overwrite(2, 1);
+    player.close();
 }
 
 /// Processes that die with bytes in the page cache.
-fn kill(p: &mut Player) {
+fn kill(player: &mut Player) {
     for _ in 0..4 {
-        let count = p.rng.u64(1..6);
-        p.more(count, 200);
-        if p.rng.bool() {
-            p.sync();
+        let count = player.rng.u64(1..6);
+        player.append_entries(count, 200);
+        if player.rng.bool() {
+            player.sync();
         }
-        if p.rng.u8(..3) == 0 {
-            p.prepare();
-            fill(p);
+        if player.rng.u8(..3) == 0 {
+            player.prepare();
+            fill_segment(player);
         }
-        p.kill();
-        if p.rng.bool() {
-            p.more(1, 10);
+        player.kill();
+        if player.rng.bool() {
+            player.append_entries(1, 10);
         }
     }
-    p.sync();
+    player.sync();
 }
 
-fn full(p: &mut Player) {
-    p.more(3, 100);
-    p.sync();
-    if p.rng.bool() {
-        p.prepare();
+fn full(player: &mut Player) {
+    player.append_entries(3, 100);
+    player.sync();
+    if player.rng.bool() {
+        player.prepare();
     }
-    p.full();
+    player.limit_capacity();
     let mut refused = 0;
     while refused < 2 {
-        let len = p.rng.usize(..1500);
-        let spec = p.next(6, len);
-        if p.try_append(spec) {
-            p.sync();
+        let len = player.rng.usize(..1500);
+        let batch = player.next_batch(6, len);
+        if player.try_append(batch) {
+            player.sync();
         } else {
             refused += 1;
         }
     }
-    p.idle();
-    p.finish();
-    p.room();
-    fill(p);
-    p.sync();
+    player.idle();
+    player.finish();
+    player.lift_capacity();
+    fill_segment(player);
+    player.sync();
 }
 
 /// A crash, and then every operation again, so that files written by a recovery are crashed, too.
-fn second_life(p: &mut Player) {
-    p.prepare();
-    fill(p);
-    p.sync();
-    p.more(4, 700);
-    if p.rng.bool() {
-        fill(p);
+fn second_life(player: &mut Player) {
+    player.prepare();
+    fill_segment(player);
+    player.sync();
+    player.append_entries(4, 700);
+    if player.rng.bool() {
+        fill_segment(player);
     }
-    p.overwrite(3, 2);
-    let seed = p.rng.u64(..);
-    p.power_cut(seed);
-    p.more(2, 300);
-    p.sync();
-    fill(p);
-    p.compact(2, "conf");
-    if p.rng.bool() {
-        p.release(p.covered());
+    player.overwrite(3, 2);
+    let seed = player.rng.u64(..);
+    player.power_cut(seed);
+    player.append_entries(2, 300);
+    player.sync();
+    fill_segment(player);
+    player.compact(2, "conf");
+    if player.rng.bool() {
+        player.release(player.covered());
     }
-    p.finish();
-    p.more(1, 10);
-    p.reopen();
-    p.more(1, 10);
+    player.finish();
+    player.append_entries(1, 10);
+    player.reopen();
+    player.append_entries(1, 10);
 }

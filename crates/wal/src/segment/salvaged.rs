@@ -1,4 +1,4 @@
-//! Opens damaged segments, to save what can be read.
+//! Opens damaged segments for a repair, which saves their readable part. Opening a log never uses this module.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::{Error, Lsn, SegmentId};
 
 /// A segment that may be damaged.
 #[derive(Debug)]
-pub(crate) struct Loose {
+pub(crate) struct Salvaged {
     pub(crate) segment: Arc<Segment>,
     /// The length of the file, up to its proper length.
     len: u32,
@@ -22,15 +22,15 @@ pub(crate) struct Loose {
     pub(crate) damaged: bool,
 }
 
-impl Loose {
+impl Salvaged {
     /// `None` if nothing can be read: without a header, the key for the checksums is unknown.
     pub(crate) fn open(vfs: &dyn Vfs, dir: &Path, id: SegmentId) -> Result<Option<Self>, Error> {
         let path = dir.join(id.to_string());
         let file = vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
         let len = file.len().map_err(Error::io("read the length of", &path))?;
         let mut head = vec![0; FRAMES_START as usize];
-        let there = len.min(head.len() as u64) as usize;
-        file.read_exact_at(&mut head[..there], 0).map_err(Error::io("read", &path))?;
+        let available = len.min(head.len() as u64) as usize;
+        file.read_exact_at(&mut head[..available], 0).map_err(Error::io("read", &path))?;
         let copies = HEADER_COPIES.map(|at| SegmentHeader::decode(&head[at as usize..]).ok());
         let mut valid = copies.iter().flatten();
         let Some(header) = valid.next().copied() else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Searches for frames behind the end of the log.
+//! Searches for frame headers behind the end of the log. The caller decides what they prove.
 
 use super::frame::{FRAME_HEADER, Kind};
 use super::{Key, padded, read_entry, u32_at, u64_at};
@@ -7,7 +7,7 @@ use crate::{EntryId, Lsn, SegmentId};
 /// The header of a frame behind a place where reading failed. Its own checksum is sufficient: the durable position that
 /// it names was correct when it was written, even if the body is damaged.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stray {
+pub(crate) struct FoundHeader {
     pub(crate) lsn: Lsn,
     /// Where the body ends, if the length in the header is right.
     pub(crate) end: Lsn,
@@ -16,7 +16,7 @@ pub(crate) struct Stray {
     pub(crate) entries_from: Option<u64>,
 }
 
-impl Stray {
+impl FoundHeader {
     /// The first entry, if it reads back.
     pub(crate) fn first_entry(&self, bytes: &[u8], key: Key) -> Option<EntryId> {
         let lsn = self.lsn.plus(FRAME_HEADER);
@@ -28,21 +28,21 @@ impl Stray {
 
 /// Searches for frame headers at every multiple of eight. The time is proportional to the number of bytes, whatever
 /// they contain (W8).
-pub(crate) struct Lookup<'a> {
+pub(crate) struct HeaderSearch<'a> {
     bytes: &'a [u8],
     key: Key,
     segment: SegmentId,
     at: usize,
 }
 
-impl<'a> Lookup<'a> {
+impl<'a> HeaderSearch<'a> {
     /// Searches the segment whose first bytes are `bytes`, from `offset` on.
     pub(crate) fn new(bytes: &'a [u8], key: Key, segment: SegmentId, offset: u32) -> Self {
         Self { bytes, key, segment, at: padded(offset as usize) }
     }
 
-    /// Goes to the next place where a header may stand: the kind is not zero, and a reserved field is, as in every
-    /// version. This skips most places, both zeros and the old contents of a recycled file.
+    /// Goes to the next offset that may hold a header: in every version, the kind is not zero and the reserved field is
+    /// zero. This check skips most offsets, both in zeros and in the old contents of a recycled file.
     fn advance(&mut self) -> Option<usize> {
         let words = self.bytes.get(self.at + 8..)?.chunks_exact(8);
         let plausible = |word: &[u8]| {
@@ -54,7 +54,7 @@ impl<'a> Lookup<'a> {
         Some(at)
     }
 
-    fn stray(&self, at: usize) -> Option<Stray> {
+    fn header_at(&self, at: usize) -> Option<FoundHeader> {
         let lsn = Lsn::new(self.segment, at as u32);
         let header: &[u8; FRAME_HEADER] = self.bytes.get(at..)?.first_chunk()?;
         // A mark always lies before its frame. A recycled file has millions of old bytes to search, so a checksum may
@@ -66,17 +66,17 @@ impl<'a> Lookup<'a> {
         }
         let entries_from = (header[12] == Kind::Entries as u8).then(|| u64_at(header, 24));
         let end = lsn.plus(FRAME_HEADER + u32_at(header, 4) as usize);
-        Some(Stray { lsn, end, mark, entries_from })
+        Some(FoundHeader { lsn, end, mark, entries_from })
     }
 }
 
-impl Iterator for Lookup<'_> {
-    type Item = Stray;
+impl Iterator for HeaderSearch<'_> {
+    type Item = FoundHeader;
 
-    fn next(&mut self) -> Option<Stray> {
+    fn next(&mut self) -> Option<FoundHeader> {
         while let Some(at) = self.advance() {
-            if let Some(stray) = self.stray(at) {
-                return Some(stray);
+            if let Some(header) = self.header_at(at) {
+                return Some(header);
             }
         }
         None

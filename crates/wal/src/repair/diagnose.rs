@@ -1,20 +1,25 @@
-//! Finds out how much of a damaged log reads back. Unlike opening, it continues behind the damage.
+//! Finds out how much of a damaged log reads back. Unlike opening, it continues behind the damage. It writes nothing.
+//!
+//! As in `scan`, P is the end of the last batch that reads back, and M is the highest mark.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::{Cut, DropFront, Lost, Remedy, Weight};
-use crate::format::{FRAMES_START, Kind, Lookup, Position, Slot, is_zero, read_frame};
-use crate::segment::{Listing, Loose, Segment};
+use crate::format::{FRAMES_START, HeaderSearch, Kind, Position, Slot, is_zero, read_frame};
+use crate::segment::{Listing, Salvaged, Segment};
 use crate::state::State;
 use crate::vfs::Vfs;
 use crate::{Error, Lsn, ReadOnly, SegmentId, SnapshotMark};
 
+/// The damaged frame bodies that are tried in one segment. Limits the time of the search.
+const MAX_DAMAGED_BODIES: u32 = 64;
+
 /// The possible repair of the damaged log in `dir`.
 pub(super) fn remedy(vfs: &dyn Vfs, dir: &Path) -> Result<Remedy, Error> {
     let listing = Listing::read(vfs, dir)?.unwrap_or_default();
-    let walk = Walk::along(vfs, dir, &listing.segments)?;
+    let walk = Walk::read(vfs, dir, &listing.segments)?;
     let cut = walk.cut(&listing.segments);
     if let Some(cut) = cut.as_ref().filter(|cut| cut.lost.weight == Weight::Nothing) {
         return Ok(Remedy::Cut(cut.clone()));
@@ -25,8 +30,8 @@ pub(super) fn remedy(vfs: &dyn Vfs, dir: &Path) -> Result<Remedy, Error> {
     Ok(cut.map_or(Remedy::None, Remedy::Cut))
 }
 
-/// The longest end of the log that is a valid log: its first checkpoint has everything but entries, and the newest
-/// snapshot covers the entries before it.
+/// The longest suffix of the segments that is a valid log: its first checkpoint has everything but entries, and the
+/// newest snapshot covers the entries before it.
 fn drop_front(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<Option<DropFront>, Error> {
     let mut from = 1;
     while let Some(rest) = listing.segments.get(from..).filter(|rest| !rest.is_empty()) {
@@ -56,67 +61,68 @@ fn drop_front(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<Option<Dro
 #[derive(Default)]
 struct Walk {
     state: State,
-    /// P: the end of what reads back.
+    /// P: the end of the last batch that reads back.
     end: Position,
     /// M: how far the log is proven to have been durable.
     proven: Lsn,
     /// The segments up to P, with the end of their frames, and whether each must be written again in any case.
     kept: Vec<(Arc<Segment>, u32, bool)>,
     lost: Lost,
+    /// The highest index that a mark, or a frame behind P, names.
     last_lost: u64,
     /// Whether the walk ended at a frame that reads back and contradicts the ones before. No crash causes that.
-    senseless: bool,
+    contradicted: bool,
 }
 
 impl Walk {
-    fn along(vfs: &dyn Vfs, dir: &Path, ids: &[SegmentId]) -> Result<Self, Error> {
+    fn read(vfs: &dyn Vfs, dir: &Path, ids: &[SegmentId]) -> Result<Self, Error> {
         let mut found = BTreeMap::new();
         for &id in ids {
-            found.extend(Loose::open(vfs, dir, id)?.map(|loose| (id, loose)));
+            found.extend(Salvaged::open(vfs, dir, id)?.map(|salvaged| (id, salvaged)));
         }
         // Segments of another log do not belong to this one, even if the oldest file is one of them.
         let mut logs: BTreeMap<u64, usize> = BTreeMap::new();
-        for loose in found.values() {
-            *logs.entry(loose.segment.key.0).or_default() += 1;
+        for salvaged in found.values() {
+            *logs.entry(salvaged.segment.key.0).or_default() += 1;
         }
         let log_id = logs.into_iter().max_by_key(|(_, segments)| *segments).map(|(id, _)| id);
-        found.retain(|_, loose| Some(loose.segment.key.0) == log_id);
+        found.retain(|_, salvaged| Some(salvaged.segment.key.0) == log_id);
 
         let mut walk = Self::default();
         let mut slots = BTreeMap::new();
-        for Slot { durable, .. } in found.values().flat_map(|loose| &loose.slots) {
+        for Slot { durable, .. } in found.values().flat_map(|salvaged| &salvaged.slots) {
             slots.insert(durable.lsn, durable.chain);
             if durable.lsn > walk.proven {
                 (walk.proven, walk.last_lost) = (durable.lsn, durable.last.index);
             }
         }
         let mut expected = ids.first().copied();
-        for (&id, loose) in &found {
-            let bytes = loose.bytes()?;
+        for (&id, salvaged) in &found {
+            let bytes = salvaged.bytes()?;
             let mut from = FRAMES_START;
             if expected == Some(id) {
-                let goes_on = walk.frames(&loose.segment, &bytes, &slots);
-                expected = id.next().filter(|_| goes_on);
+                let continues = walk.frames(&salvaged.segment, &bytes, &slots);
+                expected = id.next().filter(|_| continues);
                 if walk.end.lsn.segment() == id {
                     from = walk.end.lsn.offset();
-                    walk.kept.push((loose.segment.clone(), from, loose.damaged));
+                    walk.kept.push((salvaged.segment.clone(), from, salvaged.damaged));
                 }
             }
-            walk.beyond(&loose.segment, &bytes, from);
+            walk.search_tail(&salvaged.segment, &bytes, from);
         }
-        walk.lost.unseen = walk.unseen(ids, &found);
+        walk.lost.unseen = walk.may_lack_marks(ids, &found);
         Ok(walk)
     }
 
     /// Whether something at P or behind it cannot be read, so that marks may be missing: a segment that is missing,
     /// belongs to another log or has no header, a truncated file, or two damaged mark slots.
-    fn unseen(&self, ids: &[SegmentId], found: &BTreeMap<SegmentId, Loose>) -> bool {
+    fn may_lack_marks(&self, ids: &[SegmentId], found: &BTreeMap<SegmentId, Salvaged>) -> bool {
         let end = self.end.lsn;
-        let lacks = |id: &SegmentId| found.get(id).is_none_or(Loose::may_lack_marks);
+        let lacks = |id: &SegmentId| found.get(id).is_none_or(Salvaged::may_lack_marks);
         let behind = ids.iter().filter(|id| **id >= end.segment());
         let missing = behind.clone().zip(behind.clone().skip(1)).any(|(a, b)| a.next() != Some(*b));
         let beyond = ids.last().is_some_and(|last| *last < self.proven.segment());
-        let closed = found.get(&end.segment()).is_some_and(|loose| loose.closed_at(end));
+        let closed = found.get(&end.segment()).is_some_and(|salvaged| salvaged.closed_at(end));
         (missing || beyond || behind.clone().any(lacks)) && !(closed && self.proven <= end)
     }
 
@@ -132,7 +138,7 @@ impl Walk {
             let first = at == FRAMES_START;
             let Some(kind) = frame.known().filter(|kind| first == (*kind == Kind::Checkpoint))
             else {
-                self.senseless = true;
+                self.contradicted = true;
                 return false;
             };
             if first && oldest {
@@ -158,7 +164,7 @@ impl Walk {
             }
             for (kind, frame) in batch.drain(..) {
                 if self.state.replay(kind, &frame).is_err() {
-                    self.senseless = true;
+                    self.contradicted = true;
                     return false;
                 }
             }
@@ -167,19 +173,19 @@ impl Walk {
     }
 
     /// Searches the bytes behind P.
-    fn beyond(&mut self, segment: &Segment, bytes: &[u8], from: u32) {
+    fn search_tail(&mut self, segment: &Segment, bytes: &[u8], from: u32) {
         if is_zero(bytes.get(from as usize..).unwrap_or_default()) {
             return;
         }
-        let mut tries = 64; // limits the time spent on bodies that do not read back
+        let mut tries = MAX_DAMAGED_BODIES;
         let mut inside = Lsn::default();
-        for stray in Lookup::new(bytes, segment.key, segment.id, from) {
-            self.proven = self.proven.max(stray.mark);
-            if stray.lsn < inside || tries == 0 {
+        for header in HeaderSearch::new(bytes, segment.key, segment.id, from) {
+            self.proven = self.proven.max(header.mark);
+            if header.lsn < inside || tries == 0 {
                 continue;
             }
-            let Ok(frame) = read_frame(bytes, segment.key, segment.id, stray.lsn.offset()) else {
-                self.last_lost = self.last_lost.max(stray.entries_from.unwrap_or(0));
+            let Ok(frame) = read_frame(bytes, segment.key, segment.id, header.lsn.offset()) else {
+                self.last_lost = self.last_lost.max(header.entries_from.unwrap_or(0));
                 tries -= 1;
                 continue;
             };
@@ -213,24 +219,25 @@ impl Walk {
         }
     }
 
-    /// What can be kept of the beginning; `None` if that is no valid log.
+    /// The cut that keeps the log up to P; `None` if that part is no valid log.
     fn cut(mut self, ids: &[SegmentId]) -> Option<Cut> {
         let (last_kept, ..) = self.kept.last()?;
         let last_kept = last_kept.id;
-        if !self.state.settle() {
+        if !self.state.finish_replay() {
             return None;
         }
         let (end, last) = (self.end, self.state.index.last_id());
-        let must = |(segment, _, damaged): &&(Arc<Segment>, u32, bool)| {
+        let needs_rewrite = |(segment, _, damaged): &&(Arc<Segment>, u32, bool)| {
             *damaged || segment.id == last_kept || segment.slot_mark() > end.lsn
         };
-        let rewritten = self.kept.iter().filter(must).map(|(segment, ..)| segment.id).collect();
+        let rewritten =
+            self.kept.iter().filter(needs_rewrite).map(|(segment, ..)| segment.id).collect();
         let hard_state = self.state.hard_state;
         let mut lost = self.lost;
         lost.proven = self.proven;
         lost.commit = lost.commit.max(hard_state.commit);
         lost.entries = (self.last_lost > last.index).then(|| last.index + 1..=self.last_lost);
-        lost.weight = if self.proven <= end.lsn && !lost.unseen && !self.senseless {
+        lost.weight = if self.proven <= end.lsn && !lost.unseen && !self.contradicted {
             Weight::Nothing
         } else if lost.commit > last.index {
             Weight::Committed

@@ -20,14 +20,16 @@ impl fmt::Display for Finding {
             Self::Whole => writeln!(f, "found: it is whole"),
             Self::Torn { segment, offset, bytes } => writeln!(
                 f,
-                "found: a torn end, {bytes} bytes from {segment}, offset {offset}; none of them is known to have been durable"
+                "found: a torn end, {bytes} bytes from {segment}, offset {offset}; none of them is known to have \
+                 been durable"
             ),
             Self::Damaged { segment, offset, damage, first_after } => {
                 writeln!(f, "found: damage at {segment}, offset {offset}: {damage}")?;
                 if let Damage::Renamed { found } = damage {
                     writeln!(
                         f,
-                        "  first copy the directory, give {segment} the name {found} and every other file its own name, and\n  \
+                        "  first copy the directory, give {segment} the name {found} and every other file its own \
+                         name, and\n  \
                          verify again: perhaps nothing is lost; the rest of this plan assumes that nothing is renamed"
                     )?;
                 }
@@ -46,7 +48,8 @@ impl fmt::Display for Remedy {
             Self::Cut(cut) => cut.fmt(f),
             Self::None => f.write_str(
                 "nothing can be kept: neither the beginning nor the end of this log is a valid log\n\
-                 what to do: remove the member from its cluster and add a new one; for the only member, restore a copy\n",
+                 what to do: remove the member from its cluster and add a new one; for the only member, restore \
+                 a copy\n",
             ),
         }
     }
@@ -109,8 +112,10 @@ impl fmt::Display for Lost {
         writeln!(
             f,
             "{what}\n\
-             A member that forgets what it has acknowledged can make its whole cluster lose committed writes. Do not do\n\
-             this to a member of a cluster that has a majority without it. Instead: remove the member, start it with an\n\
+             A member that forgets what it has acknowledged can make its whole cluster lose committed writes. \
+             Do not do\n\
+             this to a member of a cluster that has a majority without it. Instead: remove the member, start it \
+             with an\n\
              empty directory, add it again. Cut a log off only if it is the last copy; this has to be confirmed."
         )
     }

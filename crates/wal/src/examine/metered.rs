@@ -1,4 +1,4 @@
-//! Files that report how much of them has been read.
+//! A file system that reports how many bytes have been read. It does not know what the files hold.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -13,11 +13,11 @@ use super::Progress;
 use crate::vfs::{Access, File, Lock, Vfs};
 
 /// Bytes after which progress is reported; a segment would be too large a step.
-const STEP: usize = 1 << 20;
+const REPORT_EVERY: usize = 1 << 20;
 
 /// A read-only [`Vfs`] that counts the bytes read.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct MeteredVfs {
     vfs: Arc<dyn Vfs>,
     meter: Arc<Meter>,
 }
@@ -25,7 +25,7 @@ pub(super) struct Watched {
 struct Meter {
     done: AtomicU64,
     total: u64,
-    tell: Box<dyn Fn(Progress) + Send + Sync>,
+    report: Box<dyn Fn(Progress) + Send + Sync>,
 }
 
 impl fmt::Debug for Meter {
@@ -38,17 +38,17 @@ impl Meter {
     fn add(&self, bytes: usize) {
         // A segment is read again when a writer interferes; progress never exceeds the total.
         let done = self.done.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
-        (self.tell)(Progress { done: done.min(self.total), total: self.total });
+        (self.report)(Progress { done: done.min(self.total), total: self.total });
     }
 }
 
-impl Watched {
+impl MeteredVfs {
     pub(super) fn new(
         vfs: Arc<dyn Vfs>,
         total: u64,
-        tell: impl Fn(Progress) + Send + Sync + 'static,
+        report: impl Fn(Progress) + Send + Sync + 'static,
     ) -> Self {
-        let meter = Meter { done: AtomicU64::new(0), total, tell: Box::new(tell) };
+        let meter = Meter { done: AtomicU64::new(0), total, report: Box::new(report) };
         Self { vfs, meter: Arc::new(meter) }
     }
 }
@@ -57,7 +57,7 @@ fn read_only<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
-impl Vfs for Watched {
+impl Vfs for MeteredVfs {
     fn create_dir_all(&self, _: &Path) -> io::Result<()> {
         read_only()
     }
@@ -71,7 +71,7 @@ impl Vfs for Watched {
             return read_only();
         }
         let file = self.vfs.open(path, access)?;
-        Ok(Box::new(WatchedFile { file, meter: self.meter.clone() }))
+        Ok(Box::new(MeteredFile { file, meter: self.meter.clone() }))
     }
 
     fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
@@ -100,19 +100,19 @@ impl Vfs for Watched {
 }
 
 #[derive(Debug)]
-struct WatchedFile {
+struct MeteredFile {
     file: Box<dyn File>,
     meter: Arc<Meter>,
 }
 
-impl File for WatchedFile {
+impl File for MeteredFile {
     fn write_all_at(&self, _: &[u8], _: u64) -> io::Result<()> {
         read_only()
     }
 
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         let mut at = offset;
-        for piece in buf.chunks_mut(STEP) {
+        for piece in buf.chunks_mut(REPORT_EVERY) {
             self.file.read_exact_at(piece, at)?;
             at += piece.len() as u64;
             self.meter.add(piece.len());
