@@ -1,12 +1,13 @@
-//! `cargo xtask bench wal | raftnode | transport | server`: ours, its peers and the physical limit in one run. The harness is a workspace
-//! of its own in `tests/bench`, with its own lock file and target directory, so that no peer is built by anything else; and
-//! the benches of the node, the transport and the server build none.
+//! `cargo xtask bench wal | raftnode | transport | server`: measures our crate, its competitors and the physical limit
+//! in one run. The harness is a workspace of its own in `tests/bench`, with its own lock file and target directory.
+//! Only the bench of the log builds competing crates.
 
 use std::process::Command;
 
 use crate::{FIRST_RELEASE, sh, upgrade};
 
-const USAGE: &str = "usage: cargo xtask bench wal|raftnode|transport|server [--only A,B] [--quick] [--list] ...   (--help says more)";
+const USAGE: &str = "usage: cargo xtask bench wal|raftnode|transport|server [--only A,B] [--quick] [--list] ...   \
+                     (--help says more)";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let package = match args.first().map(String::as_str) {

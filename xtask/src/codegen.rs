@@ -8,8 +8,8 @@ use std::{error::Error, fs, path::Path};
 const CRATES: [(&str, &[&str]); 2] =
     [("kv", &["kv.proto"]), ("server", &["rpc.proto", "lock.proto", "election.proto"])];
 
-/// Parses the `.proto` files under `root` (the workspace) and writes messages, servers and clients to the `src/pb` of their
-/// crates; with `check` set, writes nothing and fails if what is checked in differs.
+/// Parses the `.proto` files under `root` (the workspace) and writes messages, servers and clients to the `src/pb` of
+/// their crates; with `check` set, writes nothing and fails if what is checked in differs.
 ///
 /// # Errors
 /// A `.proto` file that does not parse, a folder that cannot be read or written, or (with `check`) stale code.

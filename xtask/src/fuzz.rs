@@ -1,13 +1,14 @@
-//! `cargo xtask fuzz [target ...] [--seconds N]`: libFuzzer on the targets of `tests/fuzz`, one after the other. What it
-//! finds stays in `tests/fuzz/artifacts`, what it learns in the target directory; neither is part of the tree.
+//! `cargo xtask fuzz [target ...] [--seconds N]`: runs libFuzzer on the targets of `tests/fuzz`, one after the other.
+//! Failing inputs go to `tests/fuzz/artifacts`, new corpus files to the target directory. Git ignores both.
 //!
-//! No nightly and no cargo-fuzz are needed: the coverage that libFuzzer wants is a pass of LLVM's. A C++ compiler is.
+//! It needs a C++ compiler. It needs neither nightly nor cargo-fuzz, since an LLVM pass provides the coverage.
 
 use crate::sh;
 use std::fs;
 use std::process::Command;
 
-const USAGE: &str = "usage: cargo xtask fuzz [open|frame|operations|snapshot|kv_entries|kv_image|kv_backup ...] [--seconds N]";
+const USAGE: &str = "usage: cargo xtask fuzz [open|frame|operations|snapshot|kv_entries|kv_image|kv_backup ...] \
+                     [--seconds N]";
 
 const TARGETS: [&str; 7] =
     ["open", "frame", "operations", "snapshot", "kv_entries", "kv_image", "kv_backup"];
@@ -32,17 +33,18 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         targets.extend(TARGETS);
     }
     let dir = sh::root().join("tests/fuzz");
-    // Named, so that the flags are not for build scripts.
-    let said = sh::capture(Command::new("rustc").arg("-vV"))?;
-    let host = said.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("no host triple")?;
+    // With an explicit `--target`, cargo does not apply `RUSTFLAGS` to build scripts.
+    let output = sh::capture(Command::new("rustc").arg("-vV"))?;
+    let host =
+        output.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("no host triple")?;
     let mut build = sh::cargo(&dir);
     build.env("RUSTFLAGS", COVERAGE).args(["build", "--release", "--bins", "--target", host]);
     sh::run(&mut build)?;
     let target_dir = sh::target_dir(&dir);
     for target in targets {
-        let learnt = target_dir.join("corpus").join(target);
+        let new_corpus = target_dir.join("corpus").join(target);
         let artifacts = dir.join("artifacts").join(target);
-        for made in [&learnt, &artifacts] {
+        for made in [&new_corpus, &artifacts] {
             fs::create_dir_all(made).map_err(|error| format!("{}: {error}", made.display()))?;
         }
         println!("fuzz: {target} for {seconds} s");
@@ -53,7 +55,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
             "-max_len=4096",
         ]);
         command.arg(format!("-artifact_prefix={}/", artifacts.display()));
-        command.arg(&learnt).arg(dir.join("corpus").join(target));
+        command.arg(&new_corpus).arg(dir.join("corpus").join(target));
         sh::run(&mut command)?;
     }
     Ok(())

@@ -1,18 +1,20 @@
 //! Tasks of the workspace: `cargo xtask help` lists them.
 //!
-//! Little more than the standard library, so that a fresh clone runs its first check within seconds. Code generation needs
-//! more: it sits behind feature `codegen`, and `cargo xtask codegen` switches it on by itself.
+//! This crate has few dependencies, so that a fresh clone runs its first check within seconds. Those of the code
+//! generator are behind the feature `codegen`, which `cargo xtask codegen` switches on by itself.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a task talks to whoever started it"
+    reason = "a command-line tool prints its results"
 )]
 
 mod bench;
 #[cfg(feature = "codegen")]
 mod codegen;
 mod crash;
+#[cfg(test)]
+mod fixture;
 mod fuzz;
 mod lint;
 mod planted;
@@ -42,13 +44,15 @@ usage: cargo xtask <task>
   crash [options]    kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S
   upgrade --from COMMIT [--seed N]
-                     three members from the server of COMMIT to this one, one by one under load; builds the old one below target/
+                     three members from the server of COMMIT to this one, one by one under load;
+                     builds the old one below target/
   crash-states [options]
                      the log after every crash there can be and with every damage, on a simulated disk
                      --states N   --stride N   --seed S   --replay STATE
   planted [crate ...] [bug ...] | --changed | --shipped
                      deliberate bugs: each must be caught by its named test. --changed: those of the crates that have
-                     changed since all their bugs were caught; --shipped: those that others shipped, each within its time
+                     changed since all their bugs were caught;
+                     --shipped: those that others shipped, each within its time
   sim [options]      whole clusters in one thread each, with faults that each seed chooses; `sim --help` has the options
                      --seeds N   --seed S   --keep-going
   fuzz [target ...] [--seconds N]
@@ -103,7 +107,7 @@ fn codegen(args: &[String]) -> Result<(), String> {
     codegen::run(&sh::root(), check).map_err(|error| error.to_string())
 }
 
-/// Without the feature: build ourselves once more with it.
+/// Builds and runs xtask again, with the feature `codegen`.
 #[cfg(not(feature = "codegen"))]
 fn codegen(args: &[String]) -> Result<(), String> {
     let base = ["run", "--quiet", "--package", "xtask", "--features", "codegen", "--", "codegen"];

@@ -7,7 +7,7 @@ use std::process::Command;
 /// A program that cargo has built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Program {
-    /// The target's name; of a library's unit tests the library's.
+    /// The name of the target. Unit tests have the name of their library.
     pub(crate) name: String,
     pub(crate) path: PathBuf,
     /// The directory of its package, in which cargo would start it.
@@ -17,7 +17,7 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Package and name, for people.
+    /// Package and name, for messages.
     pub(crate) fn title(&self) -> String {
         let package = self.package.file_name().unwrap_or_default().to_string_lossy();
         format!("{package}, {}", self.name)
@@ -48,8 +48,8 @@ struct Profile {
     test: bool,
 }
 
-/// Runs `cargo`, which is told what to build, and says what it built. Diagnostics go to the standard error, or into the error
-/// if that is captured.
+/// Runs the build command `cargo`, and returns the programs that it built. Diagnostics go to the standard error if the
+/// command inherits it, and otherwise into the returned error.
 pub(crate) fn build(cargo: &mut Command) -> Result<Vec<Program>, String> {
     let output = cargo.arg("--message-format=json-render-diagnostics").output();
     let output = output.map_err(|error| format!("cannot run cargo: {error}"))?;
@@ -84,17 +84,23 @@ mod tests {
 
     #[test]
     fn programs_are_found_among_cargos_messages() {
-        let said = r#"{"reason":"compiler-artifact","manifest_path":"/w/wal/Cargo.toml","target":{"name":"oarlock_wal"},"profile":{"test":false},"executable":null}
-{"reason":"compiler-artifact","manifest_path":"/w/wal/Cargo.toml","target":{"name":"log"},"profile":{"test":true},"executable":"/t/log-1e"}
-{"reason":"build-finished","success":true}
-"#;
+        let output = concat!(
+            r#"{"reason":"compiler-artifact","manifest_path":"/w/wal/Cargo.toml","#,
+            r#""target":{"name":"oarlock_wal"},"profile":{"test":false},"executable":null}"#,
+            "\n",
+            r#"{"reason":"compiler-artifact","manifest_path":"/w/wal/Cargo.toml","#,
+            r#""target":{"name":"log"},"profile":{"test":true},"executable":"/t/log-1e"}"#,
+            "\n",
+            r#"{"reason":"build-finished","success":true}"#,
+            "\n",
+        );
         let log = Program {
             name: "log".into(),
             path: "/t/log-1e".into(),
             package: "/w/wal".into(),
             is_test: true,
         };
-        assert_eq!(programs(said), Ok(vec![log]));
+        assert_eq!(programs(output), Ok(vec![log]));
         programs("{not json").expect_err("unreadable");
     }
 }

@@ -1,11 +1,11 @@
-//! `cargo xtask prove [part ...]`: what `cargo xtask test` has no time for. Whoever changes how a promise is kept runs it, and
-//! so does CI at night.
+//! `cargo xtask prove [part ...]`: the tests that take too long for `cargo xtask test`. Run them after a change to code
+//! that keeps a promise. CI runs them every night.
 
 use crate::steps::Steps;
 use crate::{FIRST_RELEASE, crash, planted, sh, states, upgrade};
 use std::path::Path;
 
-/// What is proved, by the name that selects it.
+/// The name that selects a part, and the function that runs it.
 type Part = (&'static str, fn(&Path, &mut Steps));
 
 const PARTS: &[Part] = &[
@@ -24,7 +24,7 @@ const PARTS: &[Part] = &[
 /// Random schedules of several cores; the tests try 40.
 const SCHEDULES: &str = "2000";
 
-/// Random requests that three members have to accept, and live; the tests try 600.
+/// Random requests that three members have to accept and survive; the tests try 600.
 const REQUESTS: &str = "10000";
 
 /// Operations whose answers have to be those of a real etcd; the tests compare 3000.
@@ -33,7 +33,7 @@ const OPERATIONS: &str = "100000";
 /// Keys, with history and leases, that go to a real etcd and back; the tests take 2000.
 const KEYS: &str = "100000";
 
-/// Times that a server is killed under load; the tests do it 6 times alone and 4 times with three members.
+/// Members, and rounds of `kill -9` under load. The tests do 6 rounds with one member and 4 with three.
 const ROUNDS: [(&str, &str); 2] = [("1", "60"), ("3", "30")];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
@@ -58,7 +58,7 @@ fn every_bug_is_caught(_: &Path, steps: &mut Steps) {
     steps.count("planted bugs", || planted::run(&[]));
 }
 
-/// All tests of the node once more, with its failpoints compiled in, and without the log that it brings.
+/// Runs the node's tests again: with its failpoints compiled in, and without the feature `wal`.
 fn raftnode_with_other_features(root: &Path, steps: &mut Steps) {
     let package = ["test", "-p", "oarlock-raftnode", "--no-fail-fast"];
     let failpoints = ["--features", "testing,failpoints", "--lib", "--tests"];

@@ -1,4 +1,4 @@
-//! Running other programs: always from a stated directory, always with the exit status looked at.
+//! Runs other programs, in an explicit directory, and checks their exit status.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -8,7 +8,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What the crates offer to tests, theirs and their users': simulated disks and networks, suites for implementers.
+/// The features for tests, ours and our users': simulated disks and networks, and suites for implementers.
 pub(crate) const TESTING: &str =
     "oarlock-wal/testing,oarlock-transport/testing,oarlock-raftnode/testing";
 
@@ -55,13 +55,13 @@ pub(crate) fn io_error(path: &Path) -> impl Fn(std::io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }
 
-/// Whether the `protoc` on the `PATH` is a 3.x, with which raft-proto's other codec is built: it says `libprotoc 3.21.12`.
+/// Whether the `protoc` on the `PATH` is a 3.x, which raft-proto's prost codec needs. It prints `libprotoc 3.21.12`.
 pub(crate) fn has_protoc() -> bool {
-    let said = capture(Command::new("protoc").arg("--version")).unwrap_or_default();
-    said.split_whitespace().last().is_some_and(|version| version.starts_with("3."))
+    let output = capture(Command::new("protoc").arg("--version")).unwrap_or_default();
+    output.split_whitespace().last().is_some_and(|version| version.starts_with("3."))
 }
 
-/// Runs `command`, its output going where ours goes.
+/// Runs `command` with our standard output and error.
 pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     match command.status() {
         Ok(status) if status.success() => Ok(()),
@@ -70,7 +70,7 @@ pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     }
 }
 
-/// Runs `command` and returns its standard output; an error holds what it said on both streams.
+/// Runs `command` and returns its standard output. An error contains both streams.
 pub(crate) fn capture(command: &mut Command) -> Result<String, String> {
     let output =
         command.output().map_err(|error| format!("cannot run {}: {error}", show(command)))?;
@@ -82,15 +82,15 @@ pub(crate) fn capture(command: &mut Command) -> Result<String, String> {
     Err(format!("{} ended with {}\n{stdout}{stderr}", show(command), output.status))
 }
 
-/// Runs `command` for no longer than `limit`. Returns how it ended, `None` if it had to be killed, and what it said on both
-/// streams, which meanwhile is in the file `said`.
+/// Runs `command` for at most `limit`. Returns its status (`None` if it had to be killed) and its output on both
+/// streams. While the command runs, the output is in `output_file`.
 pub(crate) fn run_within(
     limit: Duration,
     command: &mut Command,
-    said: &Path,
+    output_file: &Path,
 ) -> Result<(Option<ExitStatus>, String), String> {
-    let fault = |error| format!("{}: {error}", said.display());
-    let file = fs::File::create(said).map_err(fault)?;
+    let fault = |error| format!("{}: {error}", output_file.display());
+    let file = fs::File::create(output_file).map_err(fault)?;
     command.stdin(Stdio::null()).stderr(file.try_clone().map_err(fault)?).stdout(file);
     let spawned = command.spawn();
     let mut child = spawned.map_err(|error| format!("cannot run {}: {error}", show(command)))?;
@@ -106,8 +106,9 @@ pub(crate) fn run_within(
             None => thread::sleep(Duration::from_millis(20)),
         }
     };
-    let output = fs::read(said).map_err(|error| format!("{}: {error}", said.display()))?;
-    let _ = fs::remove_file(said);
+    let output =
+        fs::read(output_file).map_err(|error| format!("{}: {error}", output_file.display()))?;
+    let _ = fs::remove_file(output_file);
     Ok((status, String::from_utf8_lossy(&output).into_owned()))
 }
 
@@ -125,7 +126,7 @@ pub(crate) fn working_files(root: &Path) -> Result<BTreeSet<PathBuf>, String> {
     Ok(listing.split('\0').map(PathBuf::from).filter(|file| root.join(file).is_file()).collect())
 }
 
-/// The first directory of `PATH` that holds `tool`, with it.
+/// The path of `tool` in the first directory of `PATH` that has it.
 pub(crate) fn find(tool: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|dir| dir.join(tool)).find(|file| file.is_file())

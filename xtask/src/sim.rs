@@ -1,5 +1,5 @@
-//! `cargo xtask sim`: simulated clusters under faults. The work itself is in `crates/raftnode/src/testing/sim`, the state
-//! machine in `crates/raftnode/tests/sim.rs`; the tests run a few seeds of it.
+//! `cargo xtask sim`: simulated clusters under faults. The work itself is in `crates/raftnode/src/testing/sim`, the
+//! state machine in `crates/raftnode/tests/sim.rs`; the tests run a few seeds of it.
 
 use crate::sh;
 
@@ -26,7 +26,7 @@ struct Options {
     first: Option<u64>,
     keep_going: bool,
     trace: bool,
-    /// What the simulator itself reads.
+    /// Options that are passed on to the simulator.
     case: Vec<String>,
 }
 

@@ -1,6 +1,6 @@
-//! `cargo xtask crash-states`: every state that a crash can leave of the log, two million of them unless told otherwise,
-//! and every damage to a closed one. The work itself is in `crates/wal/tests/log`, `states.rs` and `rot.rs`; the gate
-//! does less of it.
+//! `cargo xtask crash-states`: opens the log in the states that a crash can leave, two million by default, and with
+//! every damage to a closed log. The tests are `states.rs` and `rot.rs` in `crates/wal/tests/log`. `cargo xtask test`
+//! runs shorter forms of them.
 
 use crate::sh;
 use std::io::{BufRead, BufReader};
@@ -13,10 +13,10 @@ const USAGE: &str =
 /// How many states one run tries.
 const STATES: u64 = 2_000_000;
 
-/// How many the gate tries.
+/// How many states `cargo xtask test` tries.
 pub(crate) const IN_TEST: &str = "100000";
 
-/// Of bits and lengths, the gate tries one of so many.
+/// `cargo xtask test` tries only every 17th flipped bit and truncated length.
 pub(crate) const STRIDE_IN_TEST: &str = "17";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
@@ -42,11 +42,11 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     command.args(["--nocapture", "--test-threads"]);
     command.arg(std::thread::available_parallelism().map_or(2, usize::from).to_string());
     let begin = Instant::now();
-    let said = watch(&mut command)?;
+    let output = run_and_tee(&mut command)?;
     if replay {
         return Ok(());
     }
-    let tried = count(&said);
+    let tried = count(&output);
     println!(
         "{tried} states in {:.0} s: nothing lost, nothing wrongly refused",
         begin.elapsed().as_secs_f64()
@@ -54,35 +54,35 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if tried < states { Err(format!("only {tried} states of {states}")) } else { Ok(()) }
 }
 
-/// What cargo is told to build.
+/// The arguments with which cargo builds the test binary.
 pub(crate) const TARGET: [&str; 6] =
     ["--package", "oarlock-wal", "--profile", "checked", "--test", "log"];
 
-/// The states that the workloads say they tried: `states: roll: 2012 of 12 seeds …`.
-pub(crate) fn count(said: &str) -> u64 {
-    let numbers = said.lines().filter_map(|line| {
+/// Adds up the numbers of states in the workloads' lines, such as `states: roll: 2012 of 12 seeds …`.
+pub(crate) fn count(output: &str) -> u64 {
+    let numbers = output.lines().filter_map(|line| {
         let (_, counts) = line.split_once("states: ")?.1.split_once(": ")?;
         counts.split_whitespace().next()?.parse::<u64>().ok()
     });
     numbers.sum()
 }
 
-/// Runs `command`, shows what it prints, and keeps it.
-fn watch(command: &mut Command) -> Result<String, String> {
+/// Runs `command`, and both prints and returns its standard output.
+fn run_and_tee(command: &mut Command) -> Result<String, String> {
     let mut child = command
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| format!("cannot run cargo: {error}"))?;
-    let mut said = String::new();
+    let mut output = String::new();
     for line in BufReader::new(child.stdout.take().expect("piped above")).split(b'\n') {
         let line = line.map_err(|error| error.to_string())?;
         let line = String::from_utf8_lossy(&line);
         println!("{line}");
-        said.push_str(&line);
-        said.push('\n');
+        output.push_str(&line);
+        output.push('\n');
     }
     let status = child.wait().map_err(|error| error.to_string())?;
-    if status.success() { Ok(said) } else { Err(format!("the enumeration ended with {status}")) }
+    if status.success() { Ok(output) } else { Err(format!("the enumeration ended with {status}")) }
 }
 
 #[cfg(test)]
@@ -91,8 +91,9 @@ mod tests {
 
     #[test]
     fn states_are_added_up() {
-        let said = "test states::a ... states: roll: 2012 of 12 seeds\nok\nstates: kill: 30 of 1\n";
-        assert_eq!(count(said), 2042);
+        let output =
+            "test states::a ... states: roll: 2012 of 12 seeds\nok\nstates: kill: 30 of 1\n";
+        assert_eq!(count(output), 2042);
     }
 
     #[test]

@@ -20,37 +20,37 @@ const LIMIT: Duration = Duration::from_secs(1800);
 struct Ended {
     /// Why it counts as failed, if it does.
     failure: Option<String>,
-    /// What it printed.
-    said: String,
+    /// The program's output on both streams.
+    output: String,
 }
 
 impl Ended {
-    /// From the status, which is missing if the program had to be killed; or from why it could not be run.
+    /// Converts the result of [`sh::run_within`].
     fn new(outcome: Result<(Option<ExitStatus>, String), String>) -> Self {
         match outcome {
-            Ok((Some(status), said)) => {
-                Self { failure: (!status.success()).then(|| status.to_string()), said }
+            Ok((Some(status), output)) => {
+                Self { failure: (!status.success()).then(|| status.to_string()), output }
             }
-            Ok((None, said)) => {
-                Self { failure: Some(format!("killed after {} s", LIMIT.as_secs())), said }
+            Ok((None, output)) => {
+                Self { failure: Some(format!("killed after {} s", LIMIT.as_secs())), output }
             }
-            Err(why) => Self { failure: Some(why), said: String::new() },
+            Err(why) => Self { failure: Some(why), output: String::new() },
         }
     }
 }
 
-/// The steps of one task, and what has come of them.
+/// The steps of one task, and their results.
 pub(crate) struct Steps {
-    /// Where tests write down that they were left out for want of a tool.
+    /// The file in which tests record that they were skipped because a tool is missing.
     skips: PathBuf,
     tally: Tally,
     /// The steps that failed, and why.
     broken: Vec<String>,
     /// Programs that failed beside others and passed alone.
-    crowded: Vec<String>,
+    passed_only_alone: Vec<String>,
 }
 
-/// What the test binaries reported, added up.
+/// The sum of the test binaries' results.
 #[derive(Debug, Default, PartialEq)]
 struct Tally {
     passed: usize,
@@ -66,7 +66,7 @@ impl Steps {
     }
 
     fn at(skips: PathBuf) -> Self {
-        Self { skips, tally: Tally::default(), broken: Vec::new(), crowded: Vec::new() }
+        Self { skips, tally: Tally::default(), broken: Vec::new(), passed_only_alone: Vec::new() }
     }
 
     /// Runs `command`, shows what it prints, and adds up the results of the tests in it.
@@ -105,8 +105,8 @@ impl Steps {
 
     /// Runs `programs`, several at a time, and shows what each printed once it has ended.
     ///
-    /// What fails is run once more when nothing else runs: tests that measure time assume that much. The end of the
-    /// task names those that passed only then.
+    /// A program that fails is retried while nothing else runs, because tests that measure time assume an idle machine.
+    /// The summary names the programs that passed only then.
     pub(crate) fn run_side_by_side(
         &mut self,
         programs: &[Program],
@@ -119,9 +119,9 @@ impl Steps {
             command.current_dir(&program.package).env("OARLOCK_SKIPS", &self.skips);
             prepare(&mut command);
             let file = program.path.file_name().unwrap_or_default().to_string_lossy();
-            let said = self.skips.with_file_name(format!("{file}.output"));
-            let ended = Ended::new(sh::run_within(LIMIT, &mut command, &said));
-            println!("{}", ended.said);
+            let output_file = self.skips.with_file_name(format!("{file}.output"));
+            let ended = Ended::new(sh::run_within(LIMIT, &mut command, &output_file));
+            println!("{}", ended.output);
             println!("step: {}: {:.0} s", program.title(), begin.elapsed().as_secs_f64());
             ended
         };
@@ -143,7 +143,7 @@ impl Steps {
             println!("step: {}: once more, alone", program.title());
             let again = run(program);
             match &again.failure {
-                None => self.crowded.push(format!(
+                None => self.passed_only_alone.push(format!(
                     "{} ({})",
                     program.title(),
                     first.failure.unwrap_or_default()
@@ -153,7 +153,7 @@ impl Steps {
             passed.push((program, again));
         }
         for (program, ended) in passed {
-            ended.said.lines().for_each(|line| self.tally.add(line));
+            ended.output.lines().for_each(|line| self.tally.add(line));
             // A program without a test harness, such as an example, counts as one test.
             self.tally.passed += usize::from(!program.is_test && ended.failure.is_none());
         }
@@ -173,7 +173,7 @@ impl Steps {
         }
     }
 
-    /// Notes a step that was left out, as a test does that did not find its tool.
+    /// Records a step as skipped because `tool` is missing.
     pub(crate) fn skip(&mut self, tool: &str, name: &str) {
         if sh::forbids_skips() {
             self.broken.push(format!("{name} (needs {tool})"));
@@ -181,7 +181,7 @@ impl Steps {
         }
         let noted = fs::OpenOptions::new().create(true).append(true).open(&self.skips);
         match noted.and_then(|mut file| writeln!(file, "{tool}\t{name}")) {
-            Ok(()) => self.tally.passed += 1, // as such a test does
+            Ok(()) => self.tally.passed += 1, // as for a skipped test; `conclude` subtracts it
             Err(error) => self.broken.push(format!("{name} (cannot be noted as skipped: {error})")),
         }
     }
@@ -189,7 +189,7 @@ impl Steps {
     /// Prints how much ran; an error if anything failed, or if nothing ran.
     pub(crate) fn conclude(&self) -> Result<(), String> {
         let file = fs::read_to_string(&self.skips).unwrap_or_default();
-        for program in &self.crowded {
+        for program in &self.passed_only_alone {
             println!("failed beside other programs and passed alone: {program}");
         }
         conclude(&self.tally, &skipped(&file), &self.broken)
@@ -217,7 +217,7 @@ impl Tally {
     }
 }
 
-/// Tool to the tests that looked for it in vain; the file has lines `tool<TAB>test`.
+/// The skipped tests, by the missing tool. The file has lines `tool<TAB>test`.
 fn skipped(file: &str) -> BTreeMap<&str, Vec<&str>> {
     let mut by_tool: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (tool, test) in file.lines().filter_map(|line| line.split_once('\t')) {
@@ -286,7 +286,7 @@ mod tests {
         steps.skip("protoc", "a run");
         let noted = fs::read_to_string(&steps.skips).unwrap_or_default();
         let _ = fs::remove_file(&steps.skips);
-        // Where nothing may be skipped it fails the whole instead.
+        // With `OARLOCK_REQUIRE=all` the step fails instead.
         if steps.broken.is_empty() {
             assert_eq!((noted.as_str(), steps.tally.passed), ("protoc\ta run\n", 1));
         } else {
@@ -312,7 +312,7 @@ mod tests {
         });
         assert_eq!(steps.tally, Tally { passed: 3, failed: 0, ignored: 0 });
         assert_eq!(steps.broken, ["tmp, two (exit status: 3)"]);
-        assert!(steps.crowded.is_empty());
+        assert!(steps.passed_only_alone.is_empty());
     }
 
     #[test]
@@ -334,7 +334,7 @@ mod tests {
         });
         let _ = fs::remove_dir_all(dir);
         assert_eq!(steps.tally, Tally { passed: 1, failed: 0, ignored: 0 });
-        assert_eq!(steps.crowded, ["tmp, late (exit status: 4)"]);
+        assert_eq!(steps.passed_only_alone, ["tmp, late (exit status: 4)"]);
         assert!(steps.broken.is_empty());
     }
 

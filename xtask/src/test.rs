@@ -1,12 +1,13 @@
 //! `cargo xtask test`: every behaviour, with one line at the end that says how much ran and what did not.
 //!
-//! On two processors, with all dependencies built, it has ten minutes. `cargo xtask prove` does what takes longer.
+//! Its budget is ten minutes on two processors, with all dependencies built. Longer tests belong to
+//! `cargo xtask prove`.
 
 use crate::programs::Program;
 use crate::steps::Steps;
 use crate::{projects, sh, states};
 
-/// What cargo is told to build.
+/// A named set of arguments for `cargo test --no-run`.
 struct Build {
     name: &'static str,
     args: &'static [&'static str],
@@ -30,7 +31,7 @@ const BUILDS: &[Build] = &[
     },
 ];
 
-/// raft-rs's other codec, where a protoc 3.x is at hand to build it: what converts, stores and sends messages.
+/// The tests that convert, store and send messages, with raft-rs's other codec. It needs a protoc 3.x.
 const PROST: Build = Build {
     name: "raftnode, prost-codec",
     args: &[
@@ -49,7 +50,7 @@ const PROST: Build = Build {
     ],
 };
 
-/// Tests that take longest, by their binaries: they begin first, so that none is left for the end.
+/// The slowest test binaries. They start first, so that none of them runs alone at the end.
 const LONGEST: [&str; 5] = ["failpoints", "cluster", "log", "simdisk_log", "crowd"];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {

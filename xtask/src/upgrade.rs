@@ -1,5 +1,5 @@
-//! `cargo xtask upgrade --from COMMIT`: builds the server of an earlier commit below `target/upgrade`, and upgrades three members
-//! from it to this one under load. The steps are in `oarlock-tests` (`tests/src/upgrade.rs`).
+//! `cargo xtask upgrade --from COMMIT`: builds the server of an earlier commit below `target/upgrade`, and upgrades
+//! three members from it to this one under load. The steps are in `oarlock-tests` (`tests/src/upgrade.rs`).
 
 use crate::sh;
 use std::fs;
@@ -29,7 +29,7 @@ pub(crate) enum Profile {
     Release,
 }
 
-/// The server as of `commit`. Its sources are unpacked beside it; it is built once.
+/// Returns the server binary of `commit`. The first call unpacks the sources and builds it.
 pub(crate) fn build_old(root: &Path, commit: &str, profile: Profile) -> Result<PathBuf, String> {
     let (profile, built, name) = match profile {
         Profile::Dev => ("dev", "debug", "oarlock"),

@@ -71,7 +71,7 @@ fn collect(message: MessageDescriptor, into: &mut Vec<MessageDescriptor>) {
     }
 }
 
-/// The place of the first field of a field's `oneof`, if it is in one.
+/// The position of the first field of the `oneof` that `field` belongs to, if any.
 fn group(message: &MessageDescriptor, field: &FieldDescriptor) -> Option<usize> {
     let union = field.containing_oneof()?;
     message.fields().position(|other| other.containing_oneof().as_ref() == Some(&union))

@@ -1,10 +1,10 @@
-//! Who may depend on whom. A boundary is a command that can fail, not a sentence in a document.
+//! Checks that no crate has a dependency that its layer forbids.
 
 use super::Report;
 use crate::sh;
 use std::path::Path;
 
-/// What the dependency tree of one package must not hold.
+/// The packages that must not be in the dependency tree of one package.
 struct Boundary {
     package: &'static str,
     features: &'static [&'static str],
@@ -70,7 +70,7 @@ const BOUNDARIES: &[Boundary] = &[
     },
 ];
 
-/// Marks the lane that switches the default features off.
+/// The features of the one boundary that is checked without default features.
 const NO_LOG: &[&str] = &["protobuf-codec"];
 
 pub(super) fn boundaries(root: &Path) -> Report {
@@ -82,13 +82,13 @@ pub(super) fn boundaries(root: &Path) -> Report {
         {
             let raft: &[&str] = if boundary.package == "oarlock-raftnode" { &[] } else { RAFT };
             let forbidden: Vec<_> = [boundary.forbidden, raft, ASYNC].concat();
-            report.faults.extend(trespassers(boundary.package, &tree, &forbidden));
+            report.faults.extend(forbidden_dependencies(boundary.package, &tree, &forbidden));
         }
     }
     report
 }
 
-/// The normal dependencies of `package`, one a line; not to know the package is an error, not an empty tree.
+/// The normal dependencies of `package`, one a line. An unknown package is an error.
 fn tree(
     root: &Path,
     package: &str,
@@ -107,7 +107,7 @@ fn tree(
 }
 
 /// The lines of `tree` that name a forbidden package.
-fn trespassers(package: &str, tree: &str, forbidden: &[&str]) -> Vec<String> {
+fn forbidden_dependencies(package: &str, tree: &str, forbidden: &[&str]) -> Vec<String> {
     let mut names: Vec<_> =
         tree.lines().filter_map(|line| line.split_whitespace().next()).collect();
     if names.first() != Some(&package) {
@@ -125,12 +125,12 @@ fn trespassers(package: &str, tree: &str, forbidden: &[&str]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::planted::Planted;
     use super::*;
+    use crate::fixture::Fixture;
 
     /// A package called like the real one, with a dependency called like the forbidden one.
-    fn planted(name: &str) -> Planted {
-        Planted::empty(name)
+    fn planted(name: &str) -> Fixture {
+        Fixture::empty(name)
             .with(
                 "Cargo.toml",
                 "[package]\nname = \"oarlock-wal\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\
@@ -148,7 +148,7 @@ mod tests {
     fn a_forbidden_dependency_is_seen() {
         let planted = planted("boundary");
         let tree = tree(planted.root(), "oarlock-wal", &[], false).expect("a tree");
-        let found = trespassers("oarlock-wal", &tree, RAFT);
+        let found = forbidden_dependencies("oarlock-wal", &tree, RAFT);
         assert_eq!(found.len(), 1, "{tree}");
         assert!(found[0].contains("oarlock-wal must not depend on raft"));
     }
@@ -162,13 +162,14 @@ mod tests {
 
     #[test]
     fn an_empty_tree_is_not_a_clean_one() {
-        assert_eq!(trespassers("oarlock-wal", "", RAFT).len(), 1);
+        assert_eq!(forbidden_dependencies("oarlock-wal", "", RAFT).len(), 1);
     }
 
     #[test]
     fn a_longer_name_is_not_the_forbidden_one() {
         assert!(
-            trespassers("oarlock-wal", "oarlock-wal v0.1.0\nraft-engine v0.4.2\n", RAFT).is_empty()
+            forbidden_dependencies("oarlock-wal", "oarlock-wal v0.1.0\nraft-engine v0.4.2\n", RAFT)
+                .is_empty()
         );
     }
 }

@@ -1,5 +1,5 @@
-//! The planted bugs of `tests/planted` still fit the sources: every edit finds its text exactly once, no edit is in the
-//! way of another, and every bug has a name of its own.
+//! Checks that the planted bugs of `tests/planted` still fit the sources: every edit finds its text exactly once, no
+//! two edits overlap, and every bug's name is unique.
 
 use super::Report;
 use crate::planted;
@@ -11,8 +11,8 @@ pub(super) fn planted(root: &Path) -> Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::planted::Planted;
     use super::*;
+    use crate::fixture::Fixture;
 
     const LIST: &str = "[[bug]]\nname = 'late'\nwhy = 'W1'\nfile = 'src/lib.rs'\nfind = 'a < b'\nreplace = 'true'\n\
                         build = '--lib'\ntest = 't'\nsays = 's'\n";
@@ -20,7 +20,7 @@ mod tests {
     #[test]
     fn an_edit_whose_text_has_changed_is_seen() {
         let workspace = |source| {
-            Planted::empty("bugs")
+            Fixture::empty("bugs")
                 .with("tests/planted/wal/a.toml", LIST)
                 .with("crates/wal/src/lib.rs", source)
         };

@@ -1,4 +1,4 @@
-//! What the compiler and its tools say, over a named matrix of features.
+//! The checks that rustfmt, clippy, rustdoc and the code generator make, over a matrix of features.
 
 use super::Report;
 use crate::{projects, sh};
@@ -10,8 +10,8 @@ struct Lane {
     args: &'static [&'static str],
 }
 
-/// No `--all-features`: raft-rs's two codecs exclude each other. The first lane has what the tests have; the others
-/// see what a user of one crate alone gets, with nothing switched on by a neighbour.
+/// No `--all-features`: raft-rs's two codecs exclude each other. The first lane has the features of the tests. The
+/// others build one crate alone, as a user does, so that no other crate switches features on.
 const MATRIX: &[Lane] = &[
     Lane { name: "workspace", args: &["--workspace", "--all-targets", "--features", sh::TESTING] },
     Lane { name: "wal", args: &["-p", "oarlock-wal"] },
@@ -35,7 +35,7 @@ const MATRIX: &[Lane] = &[
     Lane { name: "xtask, codegen", args: &["-p", "xtask", "--features", "codegen"] },
 ];
 
-/// Only where a protoc 3.x is at hand: this codec generates its code with it.
+/// Checked only if a protoc 3.x is installed, which this codec needs to generate its code.
 const PROST_LANE: Lane = Lane {
     name: "raftnode, prost-codec",
     args: &[
@@ -82,7 +82,7 @@ fn clippy_lane(root: &Path, lane: &Lane) -> Result<(), String> {
     .map_err(|error| format!("lane `{}`: {error}", lane.name))
 }
 
-/// With the features that docs.rs is told to switch on.
+/// Builds the documentation with the `testing` features, which docs.rs also switches on.
 pub(super) fn rustdoc(root: &Path) -> Report {
     let mut report = Report::default();
     report.check(rustdoc_with(root, &["--workspace", "--features", sh::TESTING]));
@@ -106,15 +106,15 @@ pub(super) fn codegen(root: &Path) -> Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::planted::Planted;
     use super::*;
+    use crate::fixture::Fixture;
 
     const PLAIN: Lane = Lane { name: "planted", args: &["--all-targets"] };
 
     #[test]
     fn clean_code_passes() {
         let planted =
-            Planted::package("clean", "//! Clean.\n\n/// Two.\npub fn two() -> u32 {\n    2\n}\n");
+            Fixture::package("clean", "//! Clean.\n\n/// Two.\npub fn two() -> u32 {\n    2\n}\n");
         assert_eq!(fmt(planted.root()).faults, Vec::<String>::new());
         rustdoc_with(planted.root(), &[]).expect("nothing to say");
         clippy_lane(planted.root(), &PLAIN).expect("nothing to say");
@@ -122,13 +122,13 @@ mod tests {
 
     #[test]
     fn bad_layout_is_seen() {
-        let planted = Planted::package("layout", "//! Layout.\nfn  main ( ) { }\n");
+        let planted = Fixture::package("layout", "//! Layout.\nfn  main ( ) { }\n");
         assert_eq!(fmt(planted.root()).faults.len(), 1);
     }
 
     #[test]
     fn clippy_warnings_are_seen() {
-        let planted = Planted::package(
+        let planted = Fixture::package(
             "warning",
             "//! W.\n\n/// One.\npub fn one() -> u32 {\n    return 1;\n}\n",
         );
@@ -139,7 +139,7 @@ mod tests {
     fn layout_and_warnings_of_an_example_project_are_seen() {
         let manifest = "[package]\nname = 'a'\nversion = '0.0.0'\nedition = '2024'\n[workspace]\n";
         let lock = "version = 4\n[[package]]\nname = 'a'\nversion = '0.0.0'\n";
-        let planted = Planted::package("projects", "//! Clean.\n")
+        let planted = Fixture::package("projects", "//! Clean.\n")
             .with("docs/examples/README.md", "Not a project.\n")
             .with("docs/examples/a/Cargo.toml", manifest)
             .with("docs/examples/a/Cargo.lock", lock)
@@ -151,13 +151,13 @@ mod tests {
 
     #[test]
     fn broken_doc_links_are_seen() {
-        let planted = Planted::package("link", "//! See [`Nothing`].\n");
+        let planted = Fixture::package("link", "//! See [`Nothing`].\n");
         rustdoc_with(planted.root(), &[]).expect_err("broken link");
     }
 
     #[test]
     fn a_generator_that_cannot_run_is_a_fault() {
-        let planted = Planted::package("generator", "//! No xtask here.\n");
+        let planted = Fixture::package("generator", "//! No xtask here.\n");
         assert_eq!(codegen(planted.root()).faults.len(), 1);
     }
 }

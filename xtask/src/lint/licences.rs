@@ -4,7 +4,7 @@ use super::Report;
 use crate::sh;
 use std::path::Path;
 
-/// Permissive licences. A new name here is a decision, not a formality.
+/// Permissive licences. Read the terms of a licence before you add it here and to `deny.toml`.
 const ALLOWED: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -116,8 +116,8 @@ fn one(words: &mut Vec<&str>) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::planted::Planted;
     use super::*;
+    use crate::fixture::Fixture;
 
     #[test]
     fn expressions_are_understood() {
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_planted_licence_fails_the_check() {
-        let planted = Planted::package("licence", "");
+        let planted = Fixture::package("licence", "");
         let faults = licences(planted.root()).faults;
         assert_eq!(faults.len(), 1, "the planted package states no licence: {faults:?}");
         assert_eq!(unlicensed("a v1|MIT\nb v1|GPL-3.0\nb v1|GPL-3.0 (*)\n").len(), 1);

@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: what must hold before a change is looked at.
+//! `cargo xtask lint`: the checks that a change must pass before its review.
 //!
 //! Every check is a function from a workspace root to a [`Report`], so that its own test can hand it a small
 //! workspace with a planted fault and see it refuse.
@@ -11,14 +11,11 @@ mod licences;
 mod purity;
 mod tidy;
 
-#[cfg(test)]
-pub(crate) mod planted;
-
 use crate::sh;
 use std::path::Path;
 use std::time::Instant;
 
-/// What a check found: nothing, faults, or that a tool it needs is not here.
+/// The result of a check: its faults, and the parts that it skipped because a tool is missing.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) faults: Vec<String>,
@@ -34,7 +31,7 @@ impl Report {
         self.skipped.push(text.into());
     }
 
-    /// Keeps the error of something that should have worked.
+    /// Records an error as a fault, or returns the value.
     fn check<T>(&mut self, result: Result<T, String>) -> Option<T> {
         result.map_err(|error| self.fault(error)).ok()
     }

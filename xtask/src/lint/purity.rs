@@ -1,7 +1,7 @@
-//! What the pure parts may not name: threads, files, sockets, clocks, unseeded randomness, hash-map order.
+//! Checks that pure modules use no threads, files, sockets, clocks, unseeded randomness or hash-map order.
 //!
-//! A dependency tree cannot show a use of `std`, so this one reads the source. It is not a parser: it drops
-//! comments, literals and test modules, spells `use` groups out, and looks at the paths that remain.
+//! A dependency tree cannot show a use of `std`, so this check reads the source. It is not a parser: it drops comments,
+//! literals and test modules, expands `use` groups, and looks at the paths that remain.
 
 use super::Report;
 use super::tidy::read;
@@ -11,10 +11,10 @@ use std::path::Path;
 /// Folders that must stay pure.
 const PURE: &[&str] = &["crates/membership/src", "crates/raftnode/src/core", "crates/kv/src"];
 
-/// What may lock, although its folder is pure: the wrappers through which threads share a store.
+/// Exceptions within the pure folders: the wrappers through which threads share a store need locks.
 const SHARED: &[&str] = &["crates/kv/src/shared.rs", "crates/kv/src/watch"];
 
-/// Paths that no pure code begins with.
+/// Forbidden beginnings of paths.
 const PREFIXES: &[&[&str]] = &[
     &["std", "thread"],
     &["std", "fs"],
@@ -27,7 +27,7 @@ const PREFIXES: &[&[&str]] = &[
     &["parking_lot"],
 ];
 
-/// Values, whatever module they are in: an address opens no socket.
+/// Exceptions to `PREFIXES`: an address is a plain value, and opens no socket.
 const VALUES: &[&[&str]] = &[
     &["std", "net", "IpAddr"],
     &["std", "net", "Ipv4Addr"],
@@ -35,7 +35,7 @@ const VALUES: &[&[&str]] = &[
     &["std", "net", "SocketAddr"],
 ];
 
-/// Pieces that no path in pure code holds.
+/// Segments that are forbidden anywhere in a path.
 const PIECES: &[&[&str]] = &[
     &["Instant", "now"],
     &["SystemTime"],
@@ -275,8 +275,8 @@ fn paths(tokens: &[String]) -> Vec<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::planted::Planted;
     use super::*;
+    use crate::fixture::Fixture;
 
     #[test]
     fn each_way_to_name_the_outside_is_seen() {
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn a_planted_clock_fails_the_check() {
-        let planted = Planted::empty("purity")
+        let planted = Fixture::empty("purity")
             .with("crates/membership/src/lib.rs", "fn f() { SystemTime::now(); }")
             .with("crates/kv/src/lib.rs", "fn f() {}")
             .with("crates/raftnode/src/core/mod.rs", "fn f() {}");
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn a_folder_that_moved_fails_the_check() {
-        let planted = Planted::empty("purity-moved");
+        let planted = Fixture::empty("purity-moved");
         assert_eq!(purity(planted.root()).faults.len(), PURE.len());
     }
 }

@@ -1,14 +1,14 @@
-//! The tree itself: sizes, files that each crate carries, profiles, leftovers, names of somebody's machine.
+//! Checks of the files: their sizes, the files that each crate needs, profiles, leftovers, and private paths.
 
 use super::Report;
 use crate::sh;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Lines after which a file holds more than one idea.
+/// The most lines of a source file. A longer file has more than one job.
 const MAX_LINES: usize = 700;
 
-/// Ways to leave something for later that nobody will find again.
+/// Markers of unfinished work. They are split so that this file passes its own check.
 const LEFTOVERS: &[&str] = &[
     concat!("to", "do!("),
     concat!("FIX", "ME"),
@@ -18,7 +18,7 @@ const LEFTOVERS: &[&str] = &[
 ];
 
 /// Directories that exist on one machine only.
-const MACHINES: &[&str] = &[
+const PRIVATE_PATHS: &[&str] = &[
     concat!("/ho", "me/"),
     concat!("/ro", "ot/"),
     concat!("/Us", "ers/"),
@@ -26,10 +26,10 @@ const MACHINES: &[&str] = &[
     concat!("../sha", "red/"),
 ];
 
-/// What every published crate carries, because crates.io shows one crate, not a workspace.
-const CARRIED: &[&str] = &["README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"];
+/// The files that every published crate needs, because crates.io shows a crate without its workspace.
+const REQUIRED_FILES: &[&str] = &["README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"];
 
-/// No source file is longer than 700 lines; generated ones say so and are let be.
+/// No source file has more than [`MAX_LINES`] lines, unless it is generated.
 pub(super) fn size(root: &Path) -> Report {
     each_source(root, |file, text| {
         let lines = text.lines().count();
@@ -53,7 +53,7 @@ pub(super) fn leftovers(root: &Path) -> Report {
 
 /// No tracked file names a directory of somebody's machine.
 pub(super) fn paths(root: &Path) -> Report {
-    each_tracked(root, |_| true, |file, text| lines_with(file, text, MACHINES))
+    each_tracked(root, |_| true, |file, text| lines_with(file, text, PRIVATE_PATHS))
 }
 
 /// Every crate carries its licences, a README and a CHANGELOG.
@@ -68,12 +68,12 @@ pub(super) fn files(root: &Path) -> Report {
         report.fault("crates/: no crate found; did they move?");
     }
     for folder in crates.iter().map(PathBuf::as_path).chain([Path::new("")]) {
-        for name in CARRIED
+        for name in REQUIRED_FILES
             .iter()
             .filter(|name| !(folder.as_os_str().is_empty() && **name == "CHANGELOG.md"))
         {
             let file = folder.join(name);
-            // Two lines: a title alone tells nobody anything. Read through links, which is what `cargo package` does.
+            // A title alone counts as empty. Symbolic links are followed, as `cargo package` does.
             if fs::read_to_string(root.join(&file)).map_or(0, |text| text.lines().count()) < 2 {
                 report.fault(format!("{}: missing or empty", file.display()));
             }
@@ -130,7 +130,7 @@ fn each_source(root: &Path, look: impl Fn(&Path, &str) -> Vec<String>) -> Report
     each_tracked(root, |file| file.extension().is_some_and(|ext| ext == "rs"), look)
 }
 
-/// Runs `look` over the text of every tracked file that `wanted` picks; what is not text is passed over.
+/// Runs `look` over the text of every tracked file that `wanted` picks. Binary files are skipped.
 fn each_tracked(
     root: &Path,
     wanted: impl Fn(&Path) -> bool,
@@ -154,13 +154,13 @@ pub(super) fn read(root: &Path, file: &Path) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::planted::Planted;
     use super::*;
+    use crate::fixture::Fixture;
 
     #[test]
     fn a_long_file_is_seen_and_a_generated_one_let_be() {
         let long = "// line\n".repeat(MAX_LINES + 1);
-        let planted = Planted::empty("size")
+        let planted = Fixture::empty("size")
             .with("a.rs", &long)
             .with("b.rs", &format!("// @generated\n{long}"));
         let faults = size(planted.root()).faults;
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn each_leftover_is_seen_with_its_line() {
         for (number, word) in LEFTOVERS.iter().enumerate() {
-            let planted = Planted::empty(&format!("leftover-{number}"))
+            let planted = Fixture::empty(&format!("leftover-{number}"))
                 .with("a.rs", &format!("\n// {word}\n"));
             let faults = leftovers(planted.root()).faults;
             assert_eq!(faults.len(), 1, "{word}");
@@ -181,16 +181,16 @@ mod tests {
 
     #[test]
     fn each_private_path_is_seen_in_any_file() {
-        for (number, path) in MACHINES.iter().enumerate() {
+        for (number, path) in PRIVATE_PATHS.iter().enumerate() {
             let planted =
-                Planted::empty(&format!("paths-{number}")).with("a.md", &format!("see {path}x\n"));
+                Fixture::empty(&format!("paths-{number}")).with("a.md", &format!("see {path}x\n"));
             assert_eq!(paths(planted.root()).faults.len(), 1, "{path}");
         }
     }
 
     #[test]
     fn a_missing_changelog_is_seen() {
-        let mut planted = Planted::empty("files").with("crates/a/Cargo.toml", "");
+        let mut planted = Fixture::empty("files").with("crates/a/Cargo.toml", "");
         for name in ["README.md", "LICENSE-MIT", "LICENSE-APACHE"] {
             planted = planted.with(name, "a\nb\n").with(&format!("crates/a/{name}"), "a\nb\n");
         }
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn no_crates_at_all_is_a_fault() {
         assert!(
-            files(Planted::empty("no-crates").root())
+            files(Fixture::empty("no-crates").root())
                 .faults
                 .iter()
                 .any(|fault| fault.contains("no crate found"))
@@ -212,13 +212,13 @@ mod tests {
     #[test]
     fn an_aborting_profile_is_seen() {
         let good = "[profile.dev]\npanic = \"unwind\"\n[profile.release]\npanic = \"unwind\"\n";
-        let clean = Planted::empty("profiles").with("Cargo.toml", good);
+        let clean = Fixture::empty("profiles").with("Cargo.toml", good);
         assert_eq!(profiles(clean.root()).faults, Vec::<String>::new());
-        let silent = Planted::empty("profiles-silent")
+        let silent = Fixture::empty("profiles-silent")
             .with("Cargo.toml", "[profile.dev]\npanic = \"unwind\"\n");
         assert_eq!(profiles(silent.root()).faults.len(), 1);
         let bench = format!("{good}[profile.bench]\npanic='abort'\n");
-        let abort = Planted::empty("profiles-abort").with("Cargo.toml", &bench);
+        let abort = Fixture::empty("profiles-abort").with("Cargo.toml", &bench);
         assert_eq!(profiles(abort.root()).faults.len(), 1);
         let flags = clean.with(".cargo/config.toml", "rustflags = [\"-Cpanic=abort\"]\n");
         assert_eq!(profiles(flags.root()).faults.len(), 1);

@@ -6,8 +6,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Makes `copy` what the workspace at `root` is, with the files of `edited` in place of its own. A file that is right
-/// already is not touched, so that cargo builds again only what has changed.
+/// Mirrors the workspace at `root` into `copy`, with the texts of `edited` in place of the originals. Unchanged files
+/// are not rewritten, so that cargo rebuilds as little as possible.
 pub(super) fn write(
     root: &Path,
     copy: &Path,
@@ -28,15 +28,15 @@ pub(super) fn write(
         fs::create_dir_all(directory).map_err(|error| fault(directory, error))?;
         fs::write(&to, text).map_err(|error| fault(&to, error))?;
     }
-    tidy(copy, copy, &files).map_err(|error| fault(copy, error))
+    remove_stale_files(copy, copy, &files).map_err(|error| fault(copy, error))
 }
 
-/// Deletes what is in `copy` and not among `files`.
-fn tidy(copy: &Path, directory: &Path, files: &BTreeSet<PathBuf>) -> io::Result<()> {
+/// Deletes the files below `directory` that are not among `files`, whose paths are relative to `copy`.
+fn remove_stale_files(copy: &Path, directory: &Path, files: &BTreeSet<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
-            tidy(copy, &path, files)?;
+            remove_stale_files(copy, &path, files)?;
         } else if path.strip_prefix(copy).is_ok_and(|file| !files.contains(file)) {
             fs::remove_file(path)?;
         }

@@ -8,7 +8,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Stands in a replacement for "this bug is switched on".
+/// In a replacement, the placeholder for the condition "this bug is switched on".
 const PLANTED: &str = "PLANTED";
 
 /// The function that `PLANTED` calls, added to the library of each edited crate.
@@ -19,7 +19,7 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
     let mut edits: BTreeMap<PathBuf, Vec<(&Bug, &Edit)>> = BTreeMap::new();
     for bug in bugs {
         for edit in &bug.edits {
-            let file = Path::new("crates").join(&bug.of).join(&edit.file);
+            let file = Path::new("crates").join(&bug.crate_name).join(&edit.file);
             edits.entry(file).or_default().push((bug, edit));
         }
     }
@@ -34,15 +34,15 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
                 continue;
             }
         };
-        match put_in(&text, &edits) {
+        match apply_edits(&text, &edits) {
             Ok(text) => drop(edited.insert(file, text)),
             Err(found) => {
                 faults.extend(found.iter().map(|fault| format!("{}: {fault}", file.display())));
             }
         }
     }
-    for of in bugs.iter().map(|bug| &bug.of).collect::<BTreeSet<_>>() {
-        let library = Path::new("crates").join(of).join("src/lib.rs");
+    for crate_name in bugs.iter().map(|bug| &bug.crate_name).collect::<BTreeSet<_>>() {
+        let library = Path::new("crates").join(crate_name).join("src/lib.rs");
         let text =
             edited.remove(&library).map_or_else(|| fs::read_to_string(root.join(&library)), Ok);
         match text {
@@ -70,14 +70,14 @@ struct Placed<'a> {
 }
 
 impl Placed<'_> {
-    /// Says itself what happens while the bug is switched off.
+    /// Whether the replacement tests `PLANTED` itself, and so also contains the correct behaviour.
     fn is_explicit(&self) -> bool {
         self.replace.contains(PLANTED)
     }
 }
 
 /// Locates all `edits` in `text` and puts them in.
-fn put_in(text: &str, edits: &[(&Bug, &Edit)]) -> Result<String, Vec<String>> {
+fn apply_edits(text: &str, edits: &[(&Bug, &Edit)]) -> Result<String, Vec<String>> {
     let (mut placed, mut faults) = (Vec::new(), Vec::new());
     for (bug, edit) in edits {
         let mut matches = text.match_indices(&edit.find);
@@ -98,7 +98,7 @@ fn put_in(text: &str, edits: &[(&Bug, &Edit)]) -> Result<String, Vec<String>> {
             }
         }
     }
-    // An edit around another comes first; of several at the same place those that wrap what they find.
+    // An enclosing edit comes first. Among edits of the same text, the explicit one comes last.
     placed.sort_by_key(|edit| (edit.at.start, Reverse(edit.at.end), edit.is_explicit()));
     let edited = splice(text, 0..text.len(), &placed);
     match edited {
@@ -111,7 +111,7 @@ fn put_in(text: &str, edits: &[(&Bug, &Edit)]) -> Result<String, Vec<String>> {
     }
 }
 
-/// `text[within]` with all of `edits` made in it. An edit that lies inside another is made in what that one finds.
+/// Returns `text[within]` with all `edits` made. A nested edit goes into the original branch of the enclosing edit.
 fn splice(text: &str, within: Range<usize>, edits: &[Placed<'_>]) -> Result<String, String> {
     let mut edited = String::new();
     let mut copied = within.start;
@@ -135,7 +135,7 @@ fn splice(text: &str, within: Range<usize>, edits: &[Placed<'_>]) -> Result<Stri
     Ok(edited)
 }
 
-/// What stands in the place of `found`, so that the bug can be switched on and off.
+/// The code that replaces `found`: it chooses between the bug and the original at run time.
 fn switched(edit: &Placed<'_>, found: &str) -> String {
     let on = format!("crate::{FUNCTION}({:?})", edit.bug);
     let replace = edit.replace;
@@ -165,7 +165,7 @@ mod tests {
             })
             .collect();
         let edits: Vec<_> = bugs.iter().map(|bug| (bug, &bug.edits[0])).collect();
-        put_in(text, &edits).map(|text| text.replace("crate::planted_bug_is_on", "on"))
+        apply_edits(text, &edits).map(|text| text.replace("crate::planted_bug_is_on", "on"))
     }
 
     #[test]

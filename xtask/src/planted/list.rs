@@ -12,19 +12,19 @@ const LISTS: &str = "tests/planted";
 /// A test that runs longer than this hangs.
 pub(super) const LIMIT: Duration = Duration::from_secs(300);
 
-/// In this time a test finds a bug that others shipped, unless the list gives a shorter one.
+/// The time in which a test must find a bug that other projects shipped, unless the list gives a shorter one.
 const SHIPPED_LIMIT: Duration = Duration::from_secs(60);
 
 /// One bug, and the tests that must catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Bug {
     /// The directory of its crate below `crates/`.
-    pub(super) of: String,
+    pub(super) crate_name: String,
     pub(super) name: String,
     /// The behaviour that the bug breaks.
     pub(super) why: String,
     pub(super) edits: Vec<Edit>,
-    /// At least one; of a bug that others shipped, the last one has to find it in time.
+    /// At least one test. For a bug that other projects shipped, the last test has the time limit.
     pub(super) catches: Vec<Catch>,
     /// Its number in the table of bugs that others shipped.
     pub(super) shipped: Option<u32>,
@@ -32,7 +32,7 @@ pub(super) struct Bug {
 
 impl Bug {
     pub(super) fn is_called(&self, name: &str) -> bool {
-        self.name == name || self.of == name
+        self.name == name || self.crate_name == name
     }
 
     /// A bug that others shipped, with the one test that has to find it in time.
@@ -48,7 +48,7 @@ impl Bug {
 pub(super) struct Catch {
     pub(super) target: Target,
     pub(super) test: String,
-    /// Part of what the test says when it fails for this reason.
+    /// A text that the test prints when this bug makes it fail.
     pub(super) says: String,
     /// The time that the test may take.
     pub(super) within: Duration,
@@ -78,7 +78,7 @@ struct List {
     bug: Vec<Listed>,
 }
 
-/// A bug as it is written.
+/// A bug as the TOML file has it, before validation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Listed {
@@ -95,7 +95,7 @@ struct Listed {
     shipped: Option<Shipped>,
 }
 
-/// What the list says of a bug that others shipped.
+/// The table `[bug.shipped]`, for a bug that other projects shipped.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Shipped {
@@ -112,11 +112,12 @@ struct Shipped {
 pub(super) fn read(root: &Path) -> Result<Vec<Bug>, String> {
     let mut bugs = Vec::new();
     for directory in sorted(&root.join(LISTS))?.iter().filter(|path| path.is_dir()) {
-        let of = directory.file_name().unwrap_or_default().to_string_lossy();
+        let crate_name = directory.file_name().unwrap_or_default().to_string_lossy();
         for file in sorted(directory)? {
             let text = fs::read_to_string(&file);
             let text = text.map_err(|error| format!("{}: {error}", file.display()))?;
-            let found = parse(&of, &text).map_err(|why| format!("{}: {why}", file.display()))?;
+            let found =
+                parse(&crate_name, &text).map_err(|why| format!("{}: {why}", file.display()))?;
             bugs.extend(found);
         }
     }
@@ -132,13 +133,13 @@ fn sorted(directory: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 /// Reads one list of the crate in `crates/<of>`.
-fn parse(of: &str, text: &str) -> Result<Vec<Bug>, String> {
+fn parse(crate_name: &str, text: &str) -> Result<Vec<Bug>, String> {
     let list: List = toml::from_str(text).map_err(|error| error.to_string())?;
-    list.bug.into_iter().map(|listed| listed.checked(of)).collect()
+    list.bug.into_iter().map(|listed| listed.checked(crate_name)).collect()
 }
 
 impl Listed {
-    fn checked(self, of: &str) -> Result<Bug, String> {
+    fn checked(self, crate_name: &str) -> Result<Bug, String> {
         let Self { name, why, file, find, replace, edit, build, test, says, shipped } = self;
         let edits = match (file, find, replace) {
             (Some(file), Some(find), Some(replace)) if edit.is_empty() => {
@@ -153,7 +154,8 @@ impl Listed {
             return Err(format!("{name}: name, why and find must not be empty"));
         }
         let catch = |build: &str, test, says, within| {
-            Catch::new(of, build, test, says, within).map_err(|why| format!("{name}: {why}"))
+            Catch::new(crate_name, build, test, says, within)
+                .map_err(|why| format!("{name}: {why}"))
         };
         let mut catches = vec![catch(&build, test, says, LIMIT)?];
         let number = shipped.as_ref().map(|shipped| shipped.number);
@@ -167,13 +169,13 @@ impl Listed {
                 _ => return Err(format!("{name}: another test needs build, test and says")),
             }
         }
-        Ok(Bug { of: of.to_owned(), name, why, edits, catches, shipped: number })
+        Ok(Bug { crate_name: crate_name.to_owned(), name, why, edits, catches, shipped: number })
     }
 }
 
 impl Catch {
     fn new(
-        of: &str,
+        crate_name: &str,
         build: &str,
         test: String,
         says: String,
@@ -182,7 +184,7 @@ impl Catch {
         if test.trim().is_empty() || says.trim().is_empty() {
             return Err("test and says must not be empty".to_owned());
         }
-        let target = Target::parse(&format!("oarlock-{of}"), build)
+        let target = Target::parse(&format!("oarlock-{crate_name}"), build)
             .ok_or("build is `--lib` or `--test NAME`, perhaps after `-p PACKAGE`")?;
         Ok(Self { target, test, says, within })
     }
@@ -205,24 +207,26 @@ impl Target {
     }
 }
 
-/// Names that several bugs have: one is switched on by its name alone.
-pub(super) fn doubled(bugs: &[Bug]) -> Vec<String> {
+/// A fault for each name that several bugs share. Names must be unique, because the name switches a bug on.
+pub(super) fn duplicate_names(bugs: &[Bug]) -> Vec<String> {
     let mut by_name: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for bug in bugs {
-        by_name.entry(&bug.name).or_default().push(&bug.of);
+        by_name.entry(&bug.name).or_default().push(&bug.crate_name);
     }
-    let doubled = by_name.into_iter().filter(|(_, crates)| crates.len() > 1);
-    doubled.map(|(name, crates)| format!("{name}: {} bugs have this name", crates.len())).collect()
+    let duplicate_names = by_name.into_iter().filter(|(_, crates)| crates.len() > 1);
+    duplicate_names
+        .map(|(name, crates)| format!("{name}: {} bugs have this name", crates.len()))
+        .collect()
 }
 
 /// A bug for the tests of this module and its neighbours.
 #[cfg(test)]
-pub(super) fn sample(of: &str, name: &str) -> Bug {
+pub(super) fn sample(crate_name: &str, name: &str) -> Bug {
     let list = format!(
         "[[bug]]\nname = '{name}'\nwhy = 'W1'\nfile = 'src/a.rs'\nfind = 'x < 5'\nreplace = 'true'\n\
          build = '--test log'\ntest = 'crash::keeps'\nsays = 'LOST'\n"
     );
-    parse(of, &list).expect("a list").remove(0)
+    parse(crate_name, &list).expect("a list").remove(0)
 }
 
 #[cfg(test)]
@@ -232,7 +236,7 @@ mod tests {
     #[test]
     fn a_list_names_edit_target_test_and_reason() {
         let bug = sample("wal", "lost");
-        assert_eq!((bug.of.as_str(), bug.edits.len()), ("wal", 1));
+        assert_eq!((bug.crate_name.as_str(), bug.edits.len()), ("wal", 1));
         let target = Target { package: "oarlock-wal".into(), test: Some("log".into()) };
         let says = "LOST".to_owned();
         let catch = Catch { target, test: "crash::keeps".into(), says, within: LIMIT };
@@ -284,6 +288,6 @@ mod tests {
     #[test]
     fn a_name_that_two_bugs_have_is_seen() {
         let bugs = [sample("wal", "a"), sample("core", "a"), sample("wal", "b")];
-        assert_eq!(doubled(&bugs), ["a: 2 bugs have this name"]);
+        assert_eq!(duplicate_names(&bugs), ["a: 2 bugs have this name"]);
     }
 }

@@ -1,11 +1,11 @@
-//! `cargo xtask planted [crate ...] [bug ...]`: deliberate bugs, each of which its named test must catch. With `--changed`
-//! only those of crates that changed since all their bugs were caught; with `--shipped` those that others shipped, which
-//! `docs/shipped-bugs.md` lists, each within its time.
+//! `cargo xtask planted [crate ...] [bug ...]`: deliberate bugs, each of which its named test must catch. With
+//! `--changed` only those of crates that changed since all their bugs were caught; with `--shipped` those that others
+//! shipped, which `docs/shipped-bugs.md` lists, each within its time.
 //!
 //! A bug is an edit of a crate's source, listed below `tests/planted/<crate>`. All edits are made together in a copy of
-//! the workspace below `target/`, where each test binary is built once; the environment variable `OARLOCK_PLANTED` names
-//! the bug that is switched on while a test runs. Every test must pass with none switched on, and with its own it must
-//! fail and say what the list says.
+//! the workspace below `target/`, where each test binary is built once. The environment variable `OARLOCK_PLANTED`
+//! names the bug that is switched on while a test runs. Every test must pass without a bug. With its bug it must fail,
+//! and print the text that the list expects.
 
 mod copy;
 mod edit;
@@ -38,29 +38,34 @@ const SHIPPED: &str = "--shipped";
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let all = list::read(&root)?;
-    let states: BTreeMap<&str, Option<String>> =
-        all.iter().map(|bug| (bug.of.as_str(), proved::state(&root, &bug.of))).collect();
+    let states: BTreeMap<&str, Option<String>> = all
+        .iter()
+        .map(|bug| (bug.crate_name.as_str(), proved::state(&root, &bug.crate_name)))
+        .collect();
     let bugs: Vec<Bug> = match args {
         [flag] if flag == CHANGED => {
-            let proved = |of: &str| proved::holds(&root, of, states[of].as_deref());
-            all.iter().filter(|bug| !proved(&bug.of)).cloned().collect()
+            let proved =
+                |crate_name: &str| proved::holds(&root, crate_name, states[crate_name].as_deref());
+            all.iter().filter(|bug| !proved(&bug.crate_name)).cloned().collect()
         }
         [flag] if flag == SHIPPED => all.iter().filter_map(Bug::as_shipped).collect(),
         args => select(&all, args)?,
     };
     let copy = sh::target_dir(&root).join("planted").join("workspace");
-    // All edits of a crate whatever was selected: what is built does not depend on it, so the next run builds less.
-    let crates: BTreeSet<&str> = bugs.iter().map(|bug| bug.of.as_str()).collect();
-    let edited: Vec<&Bug> = all.iter().filter(|bug| crates.contains(bug.of.as_str())).collect();
+    // All of a crate's edits are made, also those not selected, so that a run with another selection reuses the build.
+    let crates: BTreeSet<&str> = bugs.iter().map(|bug| bug.crate_name.as_str()).collect();
+    let edited: Vec<&Bug> =
+        all.iter().filter(|bug| crates.contains(bug.crate_name.as_str())).collect();
     let files = edit::files(&root, &edited).map_err(|faults| faults.join("\n"))?;
     copy::write(&root, &copy, &files)?;
     let mut faults = Vec::new();
-    for of in crates {
-        let bugs: Vec<&Bug> = bugs.iter().filter(|bug| bug.of == of).collect();
+    for crate_name in crates {
+        let bugs: Vec<&Bug> = bugs.iter().filter(|bug| bug.crate_name == crate_name).collect();
         let found = try_bugs(&root, &copy, &bugs)?;
-        let all_caught = found.is_empty() && all.iter().filter(|bug| bug.of == of).eq(bugs);
-        if let Some(state) = states[of].as_ref().filter(|_| all_caught) {
-            proved::note(&root, of, state)?;
+        let all_caught =
+            found.is_empty() && all.iter().filter(|bug| bug.crate_name == crate_name).eq(bugs);
+        if let Some(state) = states[crate_name].as_ref().filter(|_| all_caught) {
+            proved::note(&root, crate_name, state)?;
         }
         faults.extend(found);
     }
@@ -71,11 +76,11 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     Err(faults.join("\n\n"))
 }
 
-/// What `cargo xtask lint planted` looks at: every edit finds its text exactly once, and none is in another's way; and the
-/// table of the bugs that others shipped agrees with the lists.
+/// The check behind `cargo xtask lint planted`: every edit finds its text exactly once, no two edits overlap, and
+/// `docs/shipped-bugs.md` agrees with the lists.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>, String> {
     let bugs = list::read(root)?;
-    let mut faults = list::doubled(&bugs);
+    let mut faults = list::duplicate_names(&bugs);
     let edited: Vec<&Bug> = bugs.iter().collect();
     faults.extend(edit::files(root, &edited).err().unwrap_or_default());
     faults.extend(shipped::check(root, &bugs));
@@ -90,14 +95,15 @@ pub(crate) fn names(root: &Path) -> Result<BTreeSet<String>, String> {
 /// The bugs that `args` ask for by crate or by name; all of them if there are no `args`.
 fn select(all: &[Bug], args: &[String]) -> Result<Vec<Bug>, String> {
     if let Some(arg) = args.iter().find(|arg| !all.iter().any(|bug| bug.is_called(arg))) {
-        let crates: BTreeSet<&str> = all.iter().map(|bug| bug.of.as_str()).collect();
+        let crates: BTreeSet<&str> = all.iter().map(|bug| bug.crate_name.as_str()).collect();
         return Err(format!("{arg} is neither a bug nor a crate with bugs: {crates:?}"));
     }
     let wanted = |bug: &&Bug| args.is_empty() || args.iter().any(|arg| bug.is_called(arg));
     Ok(all.iter().filter(wanted).cloned().collect())
 }
 
-/// Builds the test binaries that are to catch `bugs`, which are edited into `copy`, and tries each bug. Returns what went wrong.
+/// Builds the test binaries that are to catch `bugs`, which are edited into `copy`, and tries each bug. Returns what
+/// went wrong.
 fn try_bugs(root: &Path, copy: &Path, bugs: &[&Bug]) -> Result<Vec<String>, String> {
     let trials: Vec<(&Bug, &Catch)> =
         bugs.iter().flat_map(|bug| bug.catches.iter().map(move |catch| (*bug, catch))).collect();
@@ -111,16 +117,18 @@ fn try_bugs(root: &Path, copy: &Path, bugs: &[&Bug]) -> Result<Vec<String>, Stri
     );
     let targets: Vec<(&Target, &Program)> = programs.iter().collect();
     let begin = Instant::now();
-    let mut faults =
-        side_by_side(&targets, |(target, program)| sound(copy, &trials, target, program));
+    let mut faults = side_by_side(&targets, |(target, program)| {
+        passes_without_bugs(copy, &trials, target, program)
+    });
     println!("planted: their tests pass without a bug ({:.0} s)", begin.elapsed().as_secs_f64());
-    let each = |(bug, catch): &(&Bug, &Catch)| caught(copy, bug, catch, &programs[&catch.target]);
+    let each =
+        |(bug, catch): &(&Bug, &Catch)| fails_with_bug(copy, bug, catch, &programs[&catch.target]);
     faults.extend(side_by_side(&trials, each));
     Ok(faults)
 }
 
 /// Runs the tests of `trials` that `program` holds, with no bug switched on: they must pass.
-fn sound(
+fn passes_without_bugs(
     copy: &Path,
     trials: &[(&Bug, &Catch)],
     target: &Target,
@@ -137,7 +145,7 @@ fn sound(
 }
 
 /// Runs a test of `bug` with the bug switched on: it must fail in time, and for the reason that is listed.
-fn caught(copy: &Path, bug: &Bug, catch: &Catch, program: &Program) -> Result<(), String> {
+fn fails_with_bug(copy: &Path, bug: &Bug, catch: &Catch, program: &Program) -> Result<(), String> {
     let begin = Instant::now();
     let ran = trial::execute(copy, program, &[&catch.test], Some(bug), catch.within)?;
     let (name, test, took) = (&bug.name, &catch.test, begin.elapsed().as_secs_f64());
@@ -153,8 +161,9 @@ fn caught(copy: &Path, bug: &Bug, catch: &Catch, program: &Program) -> Result<()
     }
 }
 
-/// Does `work` on each of `items`, as many at a time as there are processors, and returns what failed. The tests mostly wait
-/// for timeouts, and each is a process of its own. What fails is done once more alone, for some tests measure time.
+/// Does `work` on each of `items`, as many at a time as there are processors, and returns the errors. The tests mostly
+/// wait for timeouts, and each is a process of its own. A failed item is retried alone, because some tests measure
+/// time.
 fn side_by_side<T: Sync>(
     items: &[T],
     work: impl Fn(&T) -> Result<(), String> + Sync,

@@ -1,5 +1,5 @@
-//! `.ci/proved`: for each crate, the files with which every planted bug of it was caught. `cargo xtask planted` writes it, and
-//! `cargo xtask planted --changed` passes over the crates that have not changed since.
+//! `.ci/proved` records, for each crate, the hashes of the sources with which all its planted bugs were caught.
+//! `cargo xtask planted` writes the file, and `--changed` skips the crates that have not changed since.
 
 use crate::sh;
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use std::process::Command;
 
 const FILE: &str = ".ci/proved";
 
-/// Git's hashes of the crate `of` and of the list of its bugs; `None` if the files differ from the last commit.
+/// Git's hashes of the crate `crate_name` and of the list of its bugs; `None` if the files differ from the last commit.
 ///
 /// Hashes of contents, not a commit: they outlive a rebase, and a shallow clone can compare them.
-pub(super) fn state(root: &Path, of: &str) -> Option<String> {
-    let paths = [format!("crates/{of}"), format!("tests/planted/{of}")];
+pub(super) fn state(root: &Path, crate_name: &str) -> Option<String> {
+    let paths = [format!("crates/{crate_name}"), format!("tests/planted/{crate_name}")];
     let git = |args: &[&str], rest: &[String]| {
         sh::capture(Command::new("git").current_dir(root).args(args).args(rest)).ok()
     };
@@ -22,24 +22,25 @@ pub(super) fn state(root: &Path, of: &str) -> Option<String> {
     changes.is_empty().then(|| hashes.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Whether every bug of the crate `of` was caught in this state.
-pub(super) fn holds(root: &Path, of: &str, state: Option<&str>) -> bool {
-    state.is_some() && read(root).get(of).map(String::as_str) == state
+/// Whether every bug of the crate `crate_name` was caught in this state.
+pub(super) fn holds(root: &Path, crate_name: &str, state: Option<&str>) -> bool {
+    state.is_some() && read(root).get(crate_name).map(String::as_str) == state
 }
 
-/// Notes that every bug of the crate `of` was caught in this state.
-pub(super) fn note(root: &Path, of: &str, state: &str) -> Result<(), String> {
+/// Notes that every bug of the crate `crate_name` was caught in this state.
+pub(super) fn note(root: &Path, crate_name: &str, state: &str) -> Result<(), String> {
     let mut proved = read(root);
-    proved.insert(of.to_owned(), state.to_owned());
-    let lines: String = proved.iter().map(|(of, state)| format!("{of} {state}\n")).collect();
+    proved.insert(crate_name.to_owned(), state.to_owned());
+    let lines: String =
+        proved.iter().map(|(crate_name, state)| format!("{crate_name} {state}\n")).collect();
     fs::write(root.join(FILE), lines).map_err(|error| format!("{FILE}: {error}"))
 }
 
-/// The state of each crate; without the file, of none.
+/// The recorded state of each crate. Empty if the file is missing.
 fn read(root: &Path) -> BTreeMap<String, String> {
     let text = fs::read_to_string(root.join(FILE)).unwrap_or_default();
     let lines = text.lines().filter_map(|line| line.split_once(' '));
-    lines.map(|(of, state)| (of.to_owned(), state.to_owned())).collect()
+    lines.map(|(crate_name, state)| (crate_name.to_owned(), state.to_owned())).collect()
 }
 
 #[cfg(test)]

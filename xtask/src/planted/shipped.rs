@@ -1,5 +1,5 @@
-//! The table of the bugs that others shipped, `docs/shipped-bugs.md`: what it says of planted bugs and tests has to be what
-//! the lists say.
+//! Checks that `docs/shipped-bugs.md`, the table of bugs that other projects shipped, names the same planted bugs and
+//! tests as the lists.
 
 use super::list::Bug;
 use std::collections::BTreeSet;
@@ -22,14 +22,14 @@ pub(super) fn check(root: &Path, bugs: &[Bug]) -> Vec<String> {
 }
 
 fn differences(page: &str, bugs: &[Bug]) -> Vec<String> {
-    let said: BTreeSet<Row> = page.lines().filter_map(Row::read).collect();
-    let listed: BTreeSet<Row> = bugs.iter().filter_map(Row::of).collect();
-    let unsaid = listed.difference(&said).map(|row| format!("{PAGE} lacks {row:?}"));
-    let unlisted = said.difference(&listed).map(|row| format!("{PAGE}: no list has {row:?}"));
-    let known: BTreeSet<u32> = said.iter().map(|row| row.number).collect();
+    let documented: BTreeSet<Row> = page.lines().filter_map(Row::read).collect();
+    let listed: BTreeSet<Row> = bugs.iter().filter_map(Row::from_bug).collect();
+    let undocumented = listed.difference(&documented).map(|row| format!("{PAGE} lacks {row:?}"));
+    let unlisted = documented.difference(&listed).map(|row| format!("{PAGE}: no list has {row:?}"));
+    let known: BTreeSet<u32> = documented.iter().map(|row| row.number).collect();
     let missing = (1..=known.last().copied().unwrap_or(0)).filter(|number| !known.contains(number));
     let missing = missing.map(|number| format!("{PAGE}: number {number} is missing"));
-    unsaid.chain(unlisted).chain(missing).collect()
+    undocumented.chain(unlisted).chain(missing).collect()
 }
 
 impl Row {
@@ -41,7 +41,7 @@ impl Row {
         Some(Self { number: number.parse().ok()?, bug: name(bug), test: name(test) })
     }
 
-    fn of(bug: &Bug) -> Option<Self> {
+    fn from_bug(bug: &Bug) -> Option<Self> {
         let shipped = bug.as_shipped()?;
         let test = shipped.catches.first()?.test.clone();
         Some(Self { number: shipped.shipped?, bug: shipped.name, test })

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// So many seeds a test tries that looks for a bug among random runs: it ends with the first that fails, or at its limit.
+/// The number of seeds for a test that searches random runs for a bug. The first failure or the time limit ends it.
 const SEEDS: &str = "1000000";
 
 /// Builds `targets`, one call of cargo for each package.
@@ -23,8 +23,8 @@ pub(super) fn build(
     for package in packages {
         let mut command = sh::cargo(copy);
         command.env("CARGO_TARGET_DIR", sh::target_dir(root)).env(SWITCH, "");
-        // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build: both use one
-        // target directory, and what they depend on is built once.
+        // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build: both use
+        // one target directory, and what they depend on is built once.
         command.env("RUSTC_WORKSPACE_WRAPPER", "env");
         command.args(["test", "--no-run", "--package", package]);
         let wanted = || targets.iter().filter(|target| target.package == package);
@@ -53,14 +53,14 @@ pub(super) fn build(
     Ok(programs)
 }
 
-/// What a run of some tests came to.
-pub(super) struct Ran {
+/// The result of one run of a test binary.
+pub(super) struct TestRun {
     pub(super) passed: bool,
     hung: bool,
     pub(super) output: String,
 }
 
-impl Ran {
+impl TestRun {
     /// Whether the test failed, and for the reason that is listed.
     pub(super) fn verdict(&self, catch: &Catch) -> Result<(), String> {
         if self.hung {
@@ -83,7 +83,7 @@ pub(super) fn execute(
     tests: &[&str],
     bug: Option<&Bug>,
     within: Duration,
-) -> Result<Ran, String> {
+) -> Result<TestRun, String> {
     let mut command = Command::new(&program.path);
     command.current_dir(&program.package);
     command.args(["--exact", "--nocapture", "--test-threads=1"]).args(tests);
@@ -98,9 +98,9 @@ pub(super) fn execute(
     let name = bug.map_or("none", |bug| &bug.name);
     let file = program.path.file_name().unwrap_or_default().to_string_lossy();
     let test = tests.first().unwrap_or(&"").replace("::", "-"); // a bug may have several
-    let said = copy.with_file_name(format!("{file}-{name}-{test}.txt"));
-    let (status, output) = sh::run_within(within, &mut command, &said)?;
-    Ok(Ran {
+    let output_file = copy.with_file_name(format!("{file}-{name}-{test}.txt"));
+    let (status, output) = sh::run_within(within, &mut command, &output_file)?;
+    Ok(TestRun {
         passed: status.is_some_and(|status| status.success()),
         hung: status.is_none(),
         output,
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn a_bug_counts_as_caught_only_by_a_failure_for_its_reason() {
         let bug = &list::sample("wal", "lost").catches[0];
-        let ran = |passed, hung, output: &str| Ran { passed, hung, output: output.into() };
+        let ran = |passed, hung, output: &str| TestRun { passed, hung, output: output.into() };
         ran(false, false, "… LOST 5 …").verdict(bug).expect("caught");
         ran(false, false, "something else").verdict(bug).expect_err("another reason");
         ran(true, false, "LOST").verdict(bug).expect_err("passed");

@@ -59,7 +59,7 @@ fn try_package(root: &Path, unpacked: &Path, package: &Package, steps: &mut Step
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lint::planted::Planted;
+    use crate::fixture::Fixture;
 
     #[test]
     fn only_a_dry_run_is_accepted() {
@@ -68,13 +68,13 @@ mod tests {
     }
 
     /// A workspace with one crate, its example, and an example project that uses the crate.
-    fn workspace() -> Planted {
+    fn workspace() -> Fixture {
         let package = |name: &str| {
             format!("[package]\nname = '{name}'\nversion = '0.1.0'\nedition = '2024'\n")
         };
         let project = package("user")
             + "[workspace]\n[dependencies]\noarlock-a = { path = '../../../crates/a', version = '0.1.0' }\n";
-        Planted::empty("release")
+        Fixture::empty("release")
             .with(".gitignore", "target\n")
             .with("Cargo.toml", "[workspace]\nresolver = '3'\nmembers = ['crates/a']\n")
             .with("Cargo.lock", "version = 4\n[[package]]\nname = 'oarlock-a'\nversion = '0.1.0'\n")

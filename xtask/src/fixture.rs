@@ -1,16 +1,16 @@
-//! Small workspaces with a fault in them, for the self-tests of the checks.
+//! Small workspaces for the tests of the tasks and checks.
 
 use crate::sh;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A directory that is gone when this is dropped.
-pub(crate) struct Planted {
+/// A temporary git repository, deleted on drop.
+pub(crate) struct Fixture {
     dir: PathBuf,
 }
 
-impl Planted {
+impl Fixture {
     /// An empty git repository. `name` must differ from that of every other test.
     pub(crate) fn empty(name: &str) -> Self {
         let dir = sh::target_dir(&sh::root())
@@ -30,7 +30,7 @@ impl Planted {
         )
     }
 
-    /// The same with one more file, known to git.
+    /// Adds or replaces a file, and has git track it.
     pub(crate) fn with(self, path: &str, text: &str) -> Self {
         let file = self.dir.join(path);
         fs::create_dir_all(file.parent().expect("inside the directory"))
@@ -50,7 +50,7 @@ impl Planted {
     }
 }
 
-impl Drop for Planted {
+impl Drop for Fixture {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.dir);
     }
