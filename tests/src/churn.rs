@@ -1,13 +1,13 @@
 //! A client that creates and deletes the same few keys, and compacts the history.
 
-use crate::cluster::ANSWERS;
+use crate::cluster::CALL_TIMEOUT;
 use crate::{Client, Cluster};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// Deletions and compactions for as long as this is there.
+/// Deletes keys and compacts the history until it is dropped.
 #[derive(Debug)]
 pub struct Churn {
     stop: Arc<AtomicBool>,
@@ -23,7 +23,7 @@ impl Churn {
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, rng) = (Arc::clone(&stop), rng.fork());
         let thread = thread::spawn(move || {
-            if let Ok(client) = Client::new(&url, ANSWERS) {
+            if let Ok(client) = Client::new(&url, CALL_TIMEOUT) {
                 churn(&client, &stopped, rng);
             }
         });
@@ -31,7 +31,7 @@ impl Churn {
     }
 }
 
-/// A call that fails may have happened or not: nobody relies on these keys.
+/// Failed calls are ignored, since no check relies on their outcome.
 fn churn(client: &Client, stop: &AtomicBool, mut rng: fastrand::Rng) {
     while !stop.load(Ordering::Relaxed) {
         let key = format!("churn/{}", rng.u8(..8));

@@ -13,7 +13,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-/// Talks to one server. A call that fails says so; nothing is tried twice, so that what was acknowledged is known.
+/// A client of one server. It never retries a call, so a test knows exactly which writes were acknowledged.
 #[derive(Debug)]
 pub struct Client {
     runtime: Runtime,
@@ -34,7 +34,7 @@ pub struct KeyValue {
     pub version: i64,
 }
 
-/// What a read answered.
+/// The answer to a range request.
 #[derive(Clone, Debug)]
 pub struct Page {
     /// The store's revision when it was read.
@@ -60,7 +60,7 @@ pub struct ListedMember {
     pub is_learner: bool,
 }
 
-/// What a member says of itself.
+/// A member's answer to `Maintenance.Status`.
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
     /// Its id.
@@ -83,12 +83,21 @@ pub struct MemberStatus {
 
 /// The kind of alarm that a damaged state raises.
 const CORRUPT: i32 = 2;
+/// Actions of an `AlarmRequest`: etcd's `GET` and `DEACTIVATE`.
+const LIST_ALARMS: i32 = 0;
+const CLEAR_ALARM: i32 = 2;
 
-/// Messages as their bytes.
+/// Keys in one page of a long read.
+const PAGE_KEYS: i64 = 1000;
+
+/// The largest gRPC message that a client accepts.
+pub(crate) const MAX_ANSWER_BYTES: usize = 64 << 20;
+
+/// A gRPC codec that passes messages through as bytes.
 #[derive(Clone, Copy, Debug)]
-struct Raw;
+struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Vec<u8>;
     type Decode = Vec<u8>;
     type Encoder = Self;
@@ -103,7 +112,7 @@ impl Codec for Raw {
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -113,7 +122,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -125,10 +134,10 @@ impl Decoder for Raw {
 }
 
 impl Client {
-    /// For the server at `url`; connects with the first call.
+    /// A client of the server at `url`. It connects with the first call.
     ///
     /// # Errors
-    /// If `url` is none.
+    /// If `url` is not a valid URL.
     pub fn new(url: &str, deadline: Duration) -> Outcome<Self> {
         Self::connect(Endpoint::from_shared(url.to_owned())?, deadline)
     }
@@ -137,7 +146,7 @@ impl Client {
     /// are PEM.
     ///
     /// # Errors
-    /// If `url` is none, or the certificates are no certificates.
+    /// If `url` or a certificate is invalid.
     pub fn with_tls(
         url: &str,
         deadline: Duration,
@@ -164,9 +173,9 @@ impl Client {
     /// Calls `path`, such as `/etcdserverpb.KV/Txn`, with a request as its bytes, whatever they are.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn send(&self, path: &'static str, request: Vec<u8>) -> Result<Vec<u8>, Status> {
-        self.call_by(path, request, Raw)
+        self.call_by(path, request, RawCodec)
     }
 
     pub(crate) fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>
@@ -187,7 +196,7 @@ impl Client {
         Q: Send + Sync + 'static,
         A: Send + Sync + 'static,
     {
-        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(64 << 20);
+        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static(path);
@@ -207,7 +216,7 @@ impl Client {
     /// Writes a key and returns the revision that wrote it.
     ///
     /// # Errors
-    /// The server's; the write may still have happened unless the code says otherwise.
+    /// The server's error. The write may still have happened unless the code says otherwise.
     pub fn put(&self, key: &str, value: &str) -> Result<i64, Status> {
         let request = pb::PutRequest { key: key.into(), value: value.into() };
         let answer: pb::PutResponse = self.call("/etcdserverpb.KV/Put", request)?;
@@ -217,7 +226,7 @@ impl Client {
     /// Reads a key, linearizably.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn get(&self, key: &str) -> Result<Option<KeyValue>, Status> {
         Ok(self.range(key, "", 0, false)?.kvs.pop())
     }
@@ -225,15 +234,15 @@ impl Client {
     /// Reads a key from what this member has applied.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn get_serializable(&self, key: &str) -> Result<Option<KeyValue>, Status> {
         Ok(self.range(key, "", 0, true)?.kvs.pop())
     }
 
-    /// Reads the keys in `[key, end)`, or `key` alone if `end` is empty; `limit` 0 is none.
+    /// Reads the keys in `[key, end)`, or `key` alone if `end` is empty. A `limit` of 0 means no limit.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn range(
         &self,
         key: &str,
@@ -259,11 +268,11 @@ impl Client {
     /// How many keys begin with `prefix`, linearizably.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn count(&self, prefix: &str) -> Result<i64, Status> {
         let request = pb::RangeRequest {
             key: prefix.into(),
-            range_end: after(prefix).into(),
+            range_end: prefix_end(prefix).into(),
             count_only: true,
             ..Default::default()
         };
@@ -273,14 +282,14 @@ impl Client {
     /// Every key that begins with `prefix`, linearizably, a thousand at a time.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn prefix(&self, prefix: &str) -> Result<Page, Status> {
-        let end = after(prefix);
+        let end = prefix_end(prefix);
         let first = if prefix.is_empty() { "\0" } else { prefix };
-        let mut all = self.range(first, &end, 1000, false)?;
+        let mut all = self.range(first, &end, PAGE_KEYS, false)?;
         while all.more {
             let from = all.kvs.last().map_or_else(String::new, |kv| format!("{}\0", kv.key));
-            let page = self.range(&from, &end, 1000, false)?;
+            let page = self.range(&from, &end, PAGE_KEYS, false)?;
             all.kvs.extend(page.kvs);
             all.revision = all.revision.max(page.revision);
             all.more = page.more;
@@ -291,7 +300,7 @@ impl Client {
     /// The state at one revision: how many keys there are, and those that were written last after the revision `since`.
     ///
     /// # Errors
-    /// The server's. If the revision is compacted meanwhile, begin again.
+    /// The server's error. If a compaction has removed the revision meanwhile, call again.
     pub fn written_since(&self, since: i64) -> Result<(i64, Page), Status> {
         let mut all = pb::RangeRequest {
             key: vec![0],
@@ -306,7 +315,7 @@ impl Client {
         let revision = first.header.unwrap_or_default().revision;
         all = pb::RangeRequest {
             revision,
-            limit: 1000,
+            limit: PAGE_KEYS,
             count_only: false,
             min_mod_revision: since + 1,
             ..all
@@ -324,7 +333,7 @@ impl Client {
     /// Forgets the history before `revision`.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn compact(&self, revision: i64) -> Result<(), Status> {
         let request = pb::CompactionRequest { revision };
         self.call::<_, pb::CompactionResponse>("/etcdserverpb.KV/Compact", request)?;
@@ -334,7 +343,7 @@ impl Client {
     /// Deletes a key and says whether it was there.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn delete(&self, key: &str) -> Result<bool, Status> {
         let request = pb::DeleteRangeRequest { key: key.into(), range_end: Vec::new() };
         Ok(self
@@ -346,16 +355,16 @@ impl Client {
     /// Writes `value` if the key was last written by `revision`, and says whether it was.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn put_if(&self, key: &str, revision: i64, value: &str) -> Result<bool, Status> {
         self.swap(&[(key, revision, value)])
     }
 
-    /// Writes a value to each key if every one was last written by the revision beside it (0: is not there), and says
-    /// whether that was so.
+    /// Compares and swaps: writes every `(key, revision, value)` if each key's last write has that revision (0 for a
+    /// missing key). Returns whether it wrote.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn swap(&self, puts: &[(&str, i64, &str)]) -> Result<bool, Status> {
         let compare = |&(key, revision, _): &(&str, i64, _)| pb::Compare {
             result: pb::CompareResult::Equal.into(),
@@ -378,7 +387,7 @@ impl Client {
     /// The members, as of a linearizable read.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn members(&self) -> Result<Vec<ListedMember>, Status> {
         let request = pb::MemberListRequest { linearizable: true };
         let answer: pb::MemberListResponse =
@@ -389,7 +398,7 @@ impl Client {
     /// Adds a member and returns its id.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn member_add(&self, peer_url: &str, is_learner: bool) -> Result<u64, Status> {
         let request = pb::MemberAddRequest { peer_urls: vec![peer_url.to_owned()], is_learner };
         let answer: pb::MemberAddResponse =
@@ -400,7 +409,7 @@ impl Client {
     /// Removes a member.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn member_remove(&self, id: u64) -> Result<(), Status> {
         self.call::<_, pb::MemberListResponse>(
             "/etcdserverpb.Cluster/MemberRemove",
@@ -412,7 +421,7 @@ impl Client {
     /// Tells the cluster where a member's peers find it.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn member_update(&self, id: u64, peer_url: &str) -> Result<(), Status> {
         self.call::<_, pb::MemberListResponse>(
             "/etcdserverpb.Cluster/MemberUpdate",
@@ -424,7 +433,7 @@ impl Client {
     /// Gives a learner its vote.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn member_promote(&self, id: u64) -> Result<(), Status> {
         self.call::<_, pb::MemberListResponse>(
             "/etcdserverpb.Cluster/MemberPromote",
@@ -433,10 +442,10 @@ impl Client {
         Ok(())
     }
 
-    /// What this member says of itself.
+    /// The status of this member.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn status(&self) -> Result<MemberStatus, Status> {
         let answer: pb::StatusResponse =
             self.call("/etcdserverpb.Maintenance/Status", pb::StatusRequest {})?;
@@ -456,19 +465,19 @@ impl Client {
     /// The members with the alarm `CORRUPT`.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn corrupt(&self) -> Result<Vec<u64>, Status> {
-        let request = pb::AlarmRequest { action: 0, member_id: 0, alarm: CORRUPT };
+        let request = pb::AlarmRequest { action: LIST_ALARMS, member_id: 0, alarm: CORRUPT };
         let answer: pb::AlarmResponse = self.call("/etcdserverpb.Maintenance/Alarm", request)?;
         Ok(answer.alarms.into_iter().map(|alarm| alarm.member_id).collect())
     }
 
-    /// Clears that alarm of the member `id`.
+    /// Clears the alarm `CORRUPT` of the member `id`.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn clear_corrupt(&self, id: u64) -> Result<(), Status> {
-        let request = pb::AlarmRequest { action: 2, member_id: id, alarm: CORRUPT };
+        let request = pb::AlarmRequest { action: CLEAR_ALARM, member_id: id, alarm: CORRUPT };
         self.call::<_, pb::AlarmResponse>("/etcdserverpb.Maintenance/Alarm", request)?;
         Ok(())
     }
@@ -476,7 +485,7 @@ impl Client {
     /// Asks the leader, which must be this member, to hand over to `target`.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn move_leader(&self, target: u64) -> Result<(), Status> {
         let request = pb::MoveLeaderRequest { target_id: target };
         self.call::<_, pb::MoveLeaderResponse>("/etcdserverpb.Maintenance/MoveLeader", request)?;
@@ -486,7 +495,7 @@ impl Client {
 
 /// The end of the range of all keys that begin with `prefix`: the prefix with its last byte raised (ours are ASCII),
 /// or etcd's spelling of "no end".
-fn after(prefix: &str) -> String {
+fn prefix_end(prefix: &str) -> String {
     let mut bytes = prefix.as_bytes().to_vec();
     match bytes.last_mut() {
         Some(last) => *last += 1,
@@ -539,8 +548,8 @@ mod tests {
 
     #[test]
     fn the_end_of_a_prefix_is_its_successor() {
-        assert_eq!(after("r1/"), "r10");
-        assert_eq!(after("a"), "b");
-        assert_eq!(after(""), "\0");
+        assert_eq!(prefix_end("r1/"), "r10");
+        assert_eq!(prefix_end("a"), "b");
+        assert_eq!(prefix_end(""), "\0");
     }
 }

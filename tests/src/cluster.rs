@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long a member may take from its start to the first answer. Generous: it is a bound, not an expectation.
-pub(crate) const STARTS: Duration = Duration::from_secs(30);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a client waits for one answer: longer than the server's own bound of 5 s and two election timeouts.
-pub(crate) const ANSWERS: Duration = Duration::from_secs(8);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// One member: its flags, and the process while there is one.
 #[derive(Debug)]
 pub struct Member {
-    /// How it is started next time.
+    /// The flags for the next start.
     pub flags: Flags,
-    /// What is started next time.
+    /// The program for the next start.
     pub(crate) binary: PathBuf,
     log: PathBuf,
     process: Option<Process>,
@@ -32,7 +32,7 @@ impl Member {
         Ok(Self::with_binary(scratch.path(), flags, server_binary()?))
     }
 
-    /// The same with another server, such as a real etcd, and the log in `dir`.
+    /// As [`new`](Self::new), with another server, such as a real etcd, and the log in `dir`.
     #[must_use]
     pub fn with_binary(dir: &Path, flags: Flags, binary: PathBuf) -> Self {
         Self { log: dir.join(format!("{}.log", flags.name)), flags, binary, process: None }
@@ -55,7 +55,7 @@ impl Member {
     /// If it ends, or does not answer in time.
     pub fn start(&mut self) -> Outcome {
         self.spawn()?;
-        self.wait_healthy(STARTS)
+        self.wait_healthy(START_TIMEOUT)
     }
 
     /// Waits until `/health` says yes: there is a leader and a read goes through.
@@ -95,15 +95,15 @@ impl Member {
     /// A new client of this member.
     ///
     /// # Errors
-    /// None that a test should see.
+    /// If the client's runtime cannot be created.
     pub fn client(&self) -> Outcome<Client> {
-        self.impatient_client(ANSWERS)
+        self.impatient_client(CALL_TIMEOUT)
     }
 
-    /// The same, with another deadline for every call.
+    /// A new client of this member, with this deadline for every call.
     ///
     /// # Errors
-    /// None that a test should see.
+    /// If the client's runtime cannot be created.
     pub fn impatient_client(&self, deadline: Duration) -> Outcome<Client> {
         Client::new(&self.flags.client_url(), deadline)
     }
@@ -145,15 +145,15 @@ impl Cluster {
     /// `size` members with the server's default flags, started and healthy.
     ///
     /// # Errors
-    /// If one does not get there in time.
+    /// If a member is not healthy in time.
     pub fn start(scratch: &Scratch, size: usize) -> Outcome<Self> {
         Self::start_with(scratch, size, &[])
     }
 
-    /// The same with further flags for every member.
+    /// As [`start`](Self::start), with further flags for every member.
     ///
     /// # Errors
-    /// If one does not get there in time.
+    /// If a member is not healthy in time.
     pub fn start_with(scratch: &Scratch, size: usize, extra: &[&str]) -> Outcome<Self> {
         let mut cluster = Self::prepare(scratch.path(), size, extra, &server_binary()?)?;
         cluster.start_all()?;
@@ -183,13 +183,13 @@ impl Cluster {
     /// Starts every member, then waits for all: none becomes healthy before a majority runs.
     ///
     /// # Errors
-    /// If one does not get there in time.
+    /// If a member is not healthy in time.
     pub fn start_all(&mut self) -> Outcome {
         for member in &mut self.members {
             member.spawn()?;
         }
         for member in &mut self.members {
-            member.wait_healthy(STARTS)?;
+            member.wait_healthy(START_TIMEOUT)?;
         }
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Cluster {
     /// A new client of the member at `position`.
     ///
     /// # Errors
-    /// None that a test should see.
+    /// If the client's runtime cannot be created.
     pub fn client(&self, position: usize) -> Outcome<Client> {
         self.members[position].client()
     }
@@ -250,7 +250,7 @@ mod tests {
         )
     }
 
-    /// Answers every connection to `port` with this status, until dropped with the test's process.
+    /// Answers every connection to `port` with this status, until the test's process ends.
     fn health(port: u16, status: &'static str) {
         let listener = std::net::TcpListener::bind(("127.0.0.1", port)).expect("free");
         std::thread::spawn(move || {

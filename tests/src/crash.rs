@@ -1,19 +1,19 @@
-//! The promise above all, tried: many writers, `kill -9` at a random instant, restart, and every acknowledged write
-//! must be there. Beside them, clients read and change keys that they share, and the linearizability checker judges what
-//! they were told. Others keep copies of all keys by watching them, and each copy must equal the store.
+//! Tests that acknowledged writes are never lost: many clients write, `kill -9` comes at a random instant, and after
+//! the restart every acknowledged write must be there. Other clients read and change shared keys, and the
+//! linearizability checker judges their answers. Watchers keep copies of all keys, and each copy must equal the store.
 //!
 //! The system's page cache survives the death of a process, so this loop proves the order *acknowledge after append*,
 //! recovery, and agreement between members; that the bytes had reached the disk is proved by the tests that cut the
 //! power of a simulated disk (`oarlock-wal`) and by the one that watches `fdatasync` with `strace`.
 
-use crate::cluster::{ANSWERS, Cluster, STARTS};
+use crate::cluster::{CALL_TIMEOUT, Cluster, START_TIMEOUT};
 use crate::scratch::on_disk;
 use crate::{Churn, Failure, Ledger, Outcome, Sharers, Watched, Watchers, Writers};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-/// What the loop does.
+/// The settings of [`crash_loop`].
 #[derive(Clone, Debug)]
 pub struct CrashOptions {
     /// The server.
@@ -24,11 +24,11 @@ pub struct CrashOptions {
     pub members: usize,
     /// Clients that write at once. Half as many share keys.
     pub writers: usize,
-    /// Decides whom to kill, when, and what is written. Not the operating system's scheduling.
+    /// Decides which members are killed, when, and the written values. Thread scheduling still varies.
     pub seed: u64,
 }
 
-/// What came of it.
+/// The result of [`crash_loop`].
 #[derive(Debug, Default)]
 pub struct CrashReport {
     /// Rounds finished.
@@ -43,7 +43,7 @@ pub struct CrashReport {
     pub judged: u64,
     /// Answers that contradict each other. Must be empty.
     pub wrong: Vec<String>,
-    /// What the watchers were told.
+    /// The watchers' counters.
     pub watched: Watched,
     /// Changes that a watcher did not get, or got twice. Must be empty.
     pub missed: Vec<String>,
@@ -67,14 +67,13 @@ struct Loop<'a> {
     watchers: Watchers,
 }
 
-/// Each keeps a copy of all keys, with 250 watches.
+/// The number of watching clients. Each keeps a copy of all keys, with 250 watches.
 const WATCHERS: usize = 4;
 
-/// Runs the loop with its data below `dir`, and `say`s what happens.
+/// Runs the loop with its data below `dir`, and reports its progress through `say`.
 ///
 /// # Errors
-/// If a server does not come back, or answers nothing in time. Lost writes and wrong answers are not an error but the
-/// result.
+/// If a server does not restart or answer in time. Lost writes and wrong answers are returned in the report.
 pub fn crash_loop(
     dir: &Path,
     options: &CrashOptions,
@@ -103,7 +102,7 @@ pub fn crash_loop(
             return Ok(this.report);
         }
     }
-    // Once more everything, from every member.
+    // Reads the keys of all rounds again, from every member.
     for member in 0..options.members {
         this.read_back(member, "", &format!("at the end, m{}", member + 1))?;
     }
@@ -120,7 +119,7 @@ impl Loop<'_> {
         };
         let delay = Duration::from_micros(self.rng.u64(20_000..1_200_000));
         let writers =
-            Writers::start(&self.cluster, self.options.writers, round, ANSWERS, &mut self.rng);
+            Writers::start(&self.cluster, self.options.writers, round, CALL_TIMEOUT, &mut self.rng);
         let sharers = self.options.writers.div_ceil(2);
         let sharers = Sharers::start(&self.cluster, sharers, round, false, &mut self.rng);
         let churn = Churn::start(&self.cluster, &mut self.rng);
@@ -129,7 +128,7 @@ impl Loop<'_> {
         if !all_at_once {
             thread::sleep(Duration::from_millis(self.rng.u64(0..1500))); // the others go on, or elect
         }
-        // Recovery is a time to crash like any other.
+        // One round in four kills the members again while they recover.
         let again = self.rng.u8(0..4) == 0;
         if again {
             self.spawn(&victims)?;
@@ -141,7 +140,7 @@ impl Loop<'_> {
         }
         self.spawn(&victims)?;
         for member in &mut self.cluster.members {
-            member.wait_healthy(STARTS)?;
+            member.wait_healthy(START_TIMEOUT)?;
         }
         drop(churn);
         let (acked, unknown) = writers.collect(&mut self.ledger)?;
@@ -158,7 +157,8 @@ impl Loop<'_> {
         self.report.rounds = round;
         let who: Vec<_> = victims.iter().map(|victim| format!("m{}", victim + 1)).collect();
         say(&format!(
-            "round {round}/{}: killed {} after {} ms{}: acked {acked}, unknown {unknown}, lost {}, judged {judged}, wrong {}, watched {}, missed {}",
+            "round {round}/{}: killed {} after {} ms{}: acked {acked}, unknown {unknown}, lost {}, \
+             judged {judged}, wrong {}, watched {}, missed {}",
             self.options.rounds,
             who.join(" "),
             delay.as_millis(),
@@ -184,7 +184,7 @@ impl Loop<'_> {
         }
     }
 
-    /// Reads everything below `prefix`, linearizably, and notes what is not as it was acknowledged.
+    /// Reads all keys below `prefix`, linearizably, and records those that differ from their acknowledged writes.
     fn read_back(&mut self, member: usize, prefix: &str, when: &str) -> Outcome {
         let missing = self.ledger.read_back(&self.cluster.client(member)?, prefix)?;
         self.report.lost.extend(missing.into_iter().map(|line| format!("{when}: {line}")));

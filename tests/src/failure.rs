@@ -1,15 +1,15 @@
-//! One error for the harness: a sentence for whoever reads the test's output.
+//! The error type of the harness: a message for the test's output.
 
 use std::fmt;
 
 /// Why a step of a test could not be taken.
 pub struct Failure(String);
 
-/// What a step of a test gives.
+/// The result of a step of a test.
 pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
-    /// A failure with this to say.
+    /// A failure with this message.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -28,7 +28,8 @@ impl fmt::Debug for Failure {
     }
 }
 
-/// Any error will do; deliberately not `Error` itself, which would forbid this.
+/// Converts any error, with its causes. `Failure` must not implement `Error`, or this would overlap with
+/// `From<T> for T`.
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
         let mut text = error.to_string();

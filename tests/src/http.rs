@@ -1,11 +1,11 @@
-//! `GET`, over a plain socket: enough for `/health` and `/metrics`, and nothing between us and the server.
+//! A minimal HTTP `GET` over a plain socket, for `/health` and `/metrics`. It uses no library and no proxy.
 
 use crate::{Failure, Outcome};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// What a server answered.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct HttpAnswer {
     /// The status code.

@@ -1,8 +1,8 @@
-//! What was acknowledged, and whether it is still there.
+//! Records acknowledged writes, and checks that the server still has them.
 
 use crate::client::Page;
-use crate::cluster::STARTS;
-use crate::writers::OVER;
+use crate::cluster::START_TIMEOUT;
+use crate::writers::OVERWRITTEN_PREFIX;
 use crate::{Client, Failure, Outcome, eventually};
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ pub(crate) struct Acked {
     pub(crate) revision: i64,
 }
 
-/// What an overwritten key may hold: the value acknowledged last, or one whose writer never got an answer and which
-/// came after it.
+/// The values that an overwritten key may have: the last acknowledged one, or that of an unanswered write which took
+/// effect after it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Register {
     pub(crate) acked: Option<Acked>,
@@ -46,7 +46,7 @@ pub struct Ledger {
     once: BTreeMap<String, Acked>,
     /// Keys that are written over and over, each by one writer.
     over: BTreeMap<String, Register>,
-    /// The highest revision that anybody was told.
+    /// The highest revision in any answer.
     revision: i64,
 }
 
@@ -61,22 +61,24 @@ impl Ledger {
         self.over.entry(key).or_default().merge(seen);
     }
 
-    /// Reads everything below `prefix` and all overwritten keys, linearizably, and says what is not as it was
-    /// acknowledged; one line each.
+    /// Reads all keys below `prefix` and all overwritten keys, linearizably. Returns a line for each difference from
+    /// the acknowledged writes.
     ///
     /// # Errors
     /// If the server does not answer.
     pub fn read_back(&mut self, client: &Client, prefix: &str) -> Outcome<Vec<String>> {
         let mut problem = String::new();
-        let read = eventually("a linearizable read", STARTS, || {
-            let pages = client.prefix(prefix).and_then(|page| Ok((page, client.prefix(OVER)?)));
+        let read = eventually("a linearizable read", START_TIMEOUT, || {
+            let pages = client
+                .prefix(prefix)
+                .and_then(|page| Ok((page, client.prefix(OVERWRITTEN_PREFIX)?)));
             pages.map_err(|status| problem = status.to_string()).ok()
         });
         let (page, over) = read.map_err(|failure| Failure::new(format!("{failure}: {problem}")))?;
         Ok(self.missing(prefix, &page, &over))
     }
 
-    /// What is not as it was acknowledged, in a read of everything below `prefix` and of all overwritten keys.
+    /// Compares the acknowledged writes with `page`, the keys below `prefix`, and with `over`, the overwritten keys.
     fn missing(&mut self, prefix: &str, page: &Page, over: &Page) -> Vec<String> {
         let mut lost = Vec::new();
         let there: BTreeMap<&str, (&str, i64)> = page

@@ -1,8 +1,8 @@
 //! Whole clusters, for tests: real `oarlock` processes on loopback with their data on a real disk, a client of our
 //! own, and the loop that kills servers under load and counts what was lost.
 //!
-//! Everything here is bounded: what is waited for has a deadline, what was started is killed on drop, and a failure
-//! shows the ends of the logs and keeps the data directories.
+//! Every wait has a deadline, and every process is killed on drop. A failed test prints the ends of the logs, and keeps
+//! the data directories.
 //!
 //! ```no_run
 //! use oarlock_tests::{Cluster, scenario};
@@ -17,7 +17,7 @@
 //! # Tools
 //! A test that needs a program which may not be installed asks [`require`] for it, and returns early without it.
 #![forbid(unsafe_code)]
-#![expect(clippy::print_stderr, reason = "what failed, and why, goes to whoever runs the tests")]
+#![expect(clippy::print_stderr, reason = "failures are printed with the test output")]
 
 mod churn;
 pub use churn::Churn;

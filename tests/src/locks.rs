@@ -7,16 +7,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// How long a call may take. A lock is waited for while others hold it, and while a stopped member says nothing.
-const PATIENCE: Duration = Duration::from_secs(6);
+/// How long a call may take. A call for the lock waits while other clients hold it, or while its member is paused.
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a renewal may take before another member is asked.
-const RENEWAL: Duration = Duration::from_millis(700);
+const RENEWAL_TIMEOUT: Duration = Duration::from_millis(700);
 
 impl Client {
     /// Grants a lease, and returns its id and its length in seconds.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn lease_grant(&self, ttl: i64) -> Result<(i64, i64), Status> {
         let answer: pb::LeaseResponse =
             self.call("/etcdserverpb.Lease/LeaseGrant", pb::Lease { ttl, id: 0 })?;
@@ -26,7 +26,7 @@ impl Client {
     /// Renews a lease, and returns the seconds that it has again; 0 if there is no such lease.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn lease_renew(&self, id: i64) -> Result<i64, Status> {
         // One request on a stream, and one answer: the same bytes as a call without streams.
         let answer: pb::LeaseResponse =
@@ -37,7 +37,7 @@ impl Client {
     /// Ends a lease.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn lease_revoke(&self, id: i64) -> Result<(), Status> {
         self.call::<_, pb::LeaseResponse>("/etcdserverpb.Lease/LeaseRevoke", pb::LeaseId { id })?;
         Ok(())
@@ -46,7 +46,7 @@ impl Client {
     /// Waits for the lock `name`, and returns its key.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn lock(&self, name: &str, lease: i64) -> Result<Vec<u8>, Status> {
         let request = pb::LockRequest { name: name.into(), lease };
         let answer: pb::LockResponse = self.call("/v3lockpb.Lock/Lock", request)?;
@@ -56,15 +56,15 @@ impl Client {
     /// Releases the lock whose key this is.
     ///
     /// # Errors
-    /// The server's.
+    /// The server's error.
     pub fn unlock(&self, key: Vec<u8>) -> Result<(), Status> {
         self.call::<_, pb::LockResponse>("/v3lockpb.Lock/Unlock", pb::UnlockRequest { key })?;
         Ok(())
     }
 }
 
-/// A time in which a client could rely on the lock: its call for the lock was answered, it had not released the lock, and less than
-/// the lease's length had passed since it sent a renewal that succeeded.
+/// A time in which a client could rely on the lock: its call for the lock was answered, it had not released the lock,
+/// and less than the lease's length had passed since it sent a renewal that succeeded.
 #[derive(Clone, Copy, Debug)]
 pub struct Hold {
     /// The lease that the lock was attached to.
@@ -75,22 +75,22 @@ pub struct Hold {
     pub until: Duration,
 }
 
-/// What the clients noted.
+/// The observations of all clients.
 #[derive(Debug, Default)]
 struct Notes {
     holds: Vec<Hold>,
     /// Leases that ended before their length was over.
     early: Vec<String>,
-    /// Locks that were left to their leases' ends.
+    /// Locks that were not released, so that their leases had to expire.
     abandoned: usize,
 }
 
 /// A lease that is kept alive.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct KeptLease {
     id: i64,
     ttl: Duration,
-    /// When the last request was sent that gave it its full length.
+    /// When the last successful grant or renewal was sent.
     renewed: Duration,
 }
 
@@ -102,13 +102,13 @@ pub struct LockUsers {
     notes: Arc<Mutex<Notes>>,
 }
 
-/// What one client has, with the thread that keeps its lease alive.
+/// The state that one client shares with the thread that keeps its lease alive.
 struct User {
     begun: Instant,
     urls: Vec<String>,
     stop: Arc<AtomicBool>,
     notes: Arc<Mutex<Notes>>,
-    kept: Mutex<Option<Kept>>,
+    kept: Mutex<Option<KeptLease>>,
 }
 
 impl LockUsers {
@@ -141,8 +141,8 @@ impl LockUsers {
         lock(&self.notes).holds.len()
     }
 
-    /// Ends the clients. Returns the times in which each could rely on the lock, how many locks were left to the ends of their
-    /// leases, and what contradicts the rules.
+    /// Stops the clients. Returns the times in which each could rely on the lock, the number of abandoned locks, and
+    /// the violations: leases that ended early, and holds that overlap.
     #[must_use]
     pub fn judge(mut self) -> (Vec<Hold>, usize, Vec<String>) {
         self.end();
@@ -176,18 +176,18 @@ impl User {
         self.stop.load(Ordering::Relaxed)
     }
 
-    fn client(&self, rng: &mut fastrand::Rng, patience: Duration) -> Outcome<Client> {
-        Client::new(&self.urls[rng.usize(0..self.urls.len())], patience)
+    fn client(&self, rng: &mut fastrand::Rng, timeout: Duration) -> Outcome<Client> {
+        Client::new(&self.urls[rng.usize(0..self.urls.len())], timeout)
     }
 
     /// Takes the lock again and again, each time with a new lease.
     fn take_turns(&self, rng: &mut fastrand::Rng) {
         while !self.is_stopped() {
-            let Ok(client) = self.client(rng, PATIENCE) else { continue };
+            let Ok(client) = self.client(rng, CALL_TIMEOUT) else { continue };
             let sent = self.begun.elapsed();
             let Ok((id, ttl)) = client.lease_grant(1) else { continue };
             let ttl = Duration::from_secs(ttl.unsigned_abs());
-            *lock(&self.kept) = Some(Kept { id, ttl, renewed: sent });
+            *lock(&self.kept) = Some(KeptLease { id, ttl, renewed: sent });
             if let Ok(key) = client.lock("shared", id) {
                 let from = self.begun.elapsed();
                 thread::sleep(Duration::from_millis(rng.u64(1..100)));
@@ -214,7 +214,7 @@ impl User {
         while !self.is_stopped() {
             thread::sleep(Duration::from_millis(200));
             let Some(asked) = *lock(&self.kept) else { continue };
-            let Ok(client) = self.client(rng, RENEWAL) else { continue };
+            let Ok(client) = self.client(rng, RENEWAL_TIMEOUT) else { continue };
             let sent = self.begun.elapsed();
             let answer = client.lease_renew(asked.id);
             let answered = self.begun.elapsed();

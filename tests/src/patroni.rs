@@ -1,11 +1,11 @@
 //! PostgreSQL under Patroni, whose leader lock and configuration are in `oarlock`: two databases and three members.
 //!
 //! 1. The databases come up, and switch over.
-//! 2. The leader of the members is killed. Then every member gets another version, one after the other. The databases must not
-//!    notice: the primary stays, and takes every write.
+//! 2. The leader of the members is killed. Then every member gets another version, one after the other. The databases
+//!    must not notice: the primary stays, and takes every write.
 //! 3. The primary is killed, with its Patroni. The other database takes over, and the former primary follows it.
 //!
-//! Members and databases speak TLS, and each has a certificate, unless it is played without.
+//! With [`Connections::Tls`], members and databases use TLS, and each has a certificate.
 //!
 //! The databases replicate synchronously, so every acknowledged row must be there in the end, on both.
 
@@ -33,10 +33,10 @@ pub struct PatroniPrograms {
 }
 
 impl PatroniPrograms {
-    /// Those on the `PATH`, but for the latest PostgreSQL where Debian keeps it. Otherwise the name of what is missing.
+    /// Finds the programs on the `PATH`. For PostgreSQL it prefers the latest version in Debian's directory.
     ///
     /// # Errors
-    /// If one is not installed.
+    /// The name of a program that is not installed.
     pub fn find() -> Result<Self, &'static str> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let on_path = |tool| std::env::split_paths(&path).find(|dir| dir.join(tool).is_file());
@@ -59,15 +59,16 @@ fn latest(versions: &Path) -> Option<PathBuf> {
     programs.filter(|(_, bin)| bin.join("postgres").is_file()).max().map(|(_, bin)| bin)
 }
 
-/// How long the lock of a primary lasts without renewal, in seconds: Patroni's `ttl`. Its default; a busy machine needs it.
-const LOCK: u64 = 30;
+/// How long the lock of a primary lasts without renewal, in seconds: Patroni's `ttl`. Its default; a busy machine needs
+/// it.
+const LOCK_TTL_SECONDS: u64 = 30;
 /// Seconds between two looks of Patroni at its lock: `loop_wait`.
-const LOOP: u64 = 2;
+const LOOP_WAIT_SECONDS: u64 = 2;
 
 /// How long a step may take: a lock that runs out, and a database that starts, on a busy machine.
-const STEP: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-struct Story<'a> {
+struct FailoverTest<'a> {
     cluster: Cluster,
     databases: [Database; 2],
     /// The database that takes writes.
@@ -86,10 +87,10 @@ pub enum Connections {
     Tls,
 }
 
-/// Plays the story with its logs in `scratch`. The members begin with the version `from`, and go on with `to`.
+/// Runs the steps of this module, with the logs in `scratch`. The members are upgraded from `from` to `to`.
 ///
 /// # Errors
-/// If something does not happen in time, or happens that must not.
+/// If a step times out or a check fails.
 pub fn patroni(
     scratch: &Scratch,
     programs: &PatroniPrograms,
@@ -109,9 +110,9 @@ pub fn patroni(
     let etcd3 = etcd3(&cluster, files.as_ref());
     let database = |name| Database::new(name, &home, scratch.path(), programs, &etcd3);
     let databases = [database("pg1")?, database("pg2")?];
-    let mut story = Story { cluster, databases, primary: 0, rows: 0, say };
-    story.play(to)?;
-    story.databases.iter_mut().try_for_each(Database::stop)
+    let mut test = FailoverTest { cluster, databases, primary: 0, rows: 0, say };
+    test.run(to)?;
+    test.databases.iter_mut().try_for_each(Database::stop)
 }
 
 /// Patroni's section `etcd3`.
@@ -126,11 +127,11 @@ fn etcd3(cluster: &Cluster, files: Option<&ClientFiles>) -> String {
     format!(r#"{hosts}, protocol: https, cacert: "{ca}", cert: "{cert}", key: "{key}""#)
 }
 
-impl Story<'_> {
-    fn play(&mut self, to: &Version) -> Outcome {
+impl FailoverTest<'_> {
+    fn run(&mut self, to: &Version) -> Outcome {
         self.databases.iter_mut().try_for_each(Database::start)?;
-        self.primary = eventually("a primary", STEP, || {
-            self.databases.iter().position(|database| database.is("primary"))
+        self.primary = eventually("a primary", STEP_TIMEOUT, || {
+            self.databases.iter().position(|database| database.has_role("primary"))
         })?;
         self.wait_for_roles()?;
         self.databases[self.primary].sql("create table rows (number int primary key)")?;
@@ -144,8 +145,8 @@ impl Story<'_> {
         self.write()?;
         (self.say)("they have switched over");
 
-        let leader = self.cluster.leader(STEP)?;
-        self.nothing_changes(|cluster| {
+        let leader = self.cluster.leader(STEP_TIMEOUT)?;
+        self.expect_same_primary(|cluster| {
             cluster.members[leader].kill();
             Ok(())
         })?;
@@ -153,7 +154,7 @@ impl Story<'_> {
         (self.say)("the leader of the members was killed, and the primary stayed");
 
         let before = levels(&self.cluster)?;
-        self.nothing_changes(|cluster| {
+        self.expect_same_primary(|cluster| {
             cluster.members.iter_mut().try_for_each(|member| upgrade(member, to))
         })?;
         let after = levels(&self.cluster)?;
@@ -164,7 +165,7 @@ impl Story<'_> {
         self.databases[self.primary].kill();
         self.primary = 1 - self.primary;
         let primary = &self.databases[self.primary];
-        eventually("the other database to take over", STEP, || {
+        eventually("the other database to take over", STEP_TIMEOUT, || {
             primary.takes_writes().then_some(())
         })?;
         self.write()?;
@@ -175,7 +176,7 @@ impl Story<'_> {
         self.write()?;
         (self.say)("the former primary follows it");
         let all = self.rows.to_string();
-        eventually("every acknowledged row in both databases", STEP, || {
+        eventually("every acknowledged row in both databases", STEP_TIMEOUT, || {
             let has_all = |database: &Database| {
                 database.sql("select count(*) from rows").is_ok_and(|found| found == all)
             };
@@ -188,8 +189,8 @@ impl Story<'_> {
     /// Waits until the primary has the lock, and the other database replicates synchronously.
     fn wait_for_roles(&self) -> Outcome {
         let (primary, other) = (&self.databases[self.primary], &self.databases[1 - self.primary]);
-        eventually("a primary and a synchronous replica", STEP, || {
-            (primary.takes_writes() && other.is("synchronous")).then_some(())
+        eventually("a primary and a synchronous replica", STEP_TIMEOUT, || {
+            (primary.takes_writes() && other.has_role("synchronous")).then_some(())
         })
     }
 
@@ -198,9 +199,9 @@ impl Story<'_> {
         self.databases[self.primary].insert(self.rows)
     }
 
-    /// Does something to the members, and goes on until a lock that was not renewed since would have run out. Meanwhile the
-    /// primary takes every write, and in the end it is the same process on the same timeline.
-    fn nothing_changes(&mut self, act: impl FnOnce(&mut Cluster) -> Outcome) -> Outcome {
+    /// Runs `act` on the members, and then waits long enough for a lock to expire unless it is renewed. Meanwhile the
+    /// primary must take every write, and in the end it must be the same process on the same timeline.
+    fn expect_same_primary(&mut self, act: impl FnOnce(&mut Cluster) -> Outcome) -> Outcome {
         let Self { cluster, databases, primary, rows, .. } = self;
         let primary = &databases[*primary];
         let before = primary.history()?;
@@ -215,7 +216,7 @@ impl Story<'_> {
                 Ok(())
             });
             let acted = act(cluster);
-            let until = Instant::now() + Duration::from_secs(LOCK + LOOP);
+            let until = Instant::now() + Duration::from_secs(LOCK_TTL_SECONDS + LOOP_WAIT_SECONDS);
             while acted.is_ok() && !writer.is_finished() && Instant::now() < until {
                 thread::sleep(Duration::from_millis(100));
             }
@@ -225,7 +226,7 @@ impl Story<'_> {
             acted.and(written)
         })?;
         let after = primary.history()?;
-        if before == after && primary.is("primary") {
+        if before == after && primary.has_role("primary") {
             return Ok(());
         }
         Err(Failure::new(format!(
@@ -239,7 +240,7 @@ impl Story<'_> {
 fn upgrade(member: &mut Member, to: &Version) -> Outcome {
     let process = member.process()?;
     process.terminate()?;
-    if !process.wait(STEP)?.success() {
+    if !process.wait(STEP_TIMEOUT)?.success() {
         return Err(process.failure("did not stop in order"));
     }
     member.binary.clone_from(&to.binary);

@@ -1,6 +1,6 @@
 //! The messages of etcd's v3 API that the tests use, from its public field numbers.
 //!
-//! Written by hand and apart from the server's, on purpose: a number that is wrong there does not cancel out here.
+//! They are independent of the server's generated code on purpose, so that a wrong field number there fails a test.
 
 use prost::{Enumeration, Message};
 

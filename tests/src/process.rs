@@ -106,7 +106,7 @@ impl Process {
     /// If it does not after `bound`, or the process ended without it.
     pub fn wait_for_log(&mut self, text: &str, bound: Duration) -> Outcome {
         let found = eventually("a line in the log", bound, || {
-            let ended = self.ended(); // before the look at the log: what it printed last is seen
+            let ended = self.ended(); // before the log is read, so that its last line is not missed
             if self.log_text().contains(text) {
                 return Some(true);
             }

@@ -1,6 +1,13 @@
-//! Random requests to change keys, as the bytes that travel: nested, large and odd, with fields that nobody knows.
+//! Random write requests as protobuf bytes: nested, large, and with unknown fields.
+//!
+//! The first argument of `number` and `bytes` is a field number of etcd's `rpc.proto`.
 
 use fastrand::Rng;
+
+// Protobuf's wire types.
+const LENGTH_DELIMITED: u64 = 2;
+const START_GROUP: u64 = 3;
+const END_GROUP: u64 = 4;
 
 /// A request, and the method that it is for.
 #[derive(Clone, Debug)]
@@ -11,7 +18,7 @@ pub struct RandomRequest {
     pub bytes: Vec<u8>,
 }
 
-/// A random put, delete or transaction. Most make sense.
+/// A random put, delete or transaction. Most are valid.
 #[must_use]
 pub fn random_request(rng: &mut Rng) -> RandomRequest {
     let (path, bytes) = match rng.u8(..10) {
@@ -42,23 +49,23 @@ impl Message {
     }
 
     fn bytes(mut self, field: u64, value: &[u8]) -> Self {
-        varint(field << 3 | 2, &mut self.0);
+        varint(field << 3 | LENGTH_DELIMITED, &mut self.0);
         varint(value.len() as u64, &mut self.0);
         self.0.extend_from_slice(value);
         self
     }
 
-    /// Now and then a field that is in no message: of a later version, as far as a server can tell.
-    fn odd(self, rng: &mut Rng) -> Vec<u8> {
+    /// Returns the bytes. Sometimes it adds an unknown field, as a client of a later version would.
+    fn finish(self, rng: &mut Rng) -> Vec<u8> {
         let field = rng.u64(100..10_000);
         match rng.u8(..40) {
             0 => self.number(field, rng.i64(..)).0,
             1 => self.bytes(field, &[0xff; 20]).0,
             2 => {
                 let mut group = self.0;
-                varint(field << 3 | 3, &mut group);
+                varint(field << 3 | START_GROUP, &mut group);
                 group = Self(group).number(1, 1).0;
-                varint(field << 3 | 4, &mut group);
+                varint(field << 3 | END_GROUP, &mut group);
                 group
             }
             _ => self.0,
@@ -66,7 +73,7 @@ impl Message {
     }
 }
 
-/// One of a few keys, so that requests meet; now and then any bytes.
+/// One of a few keys, so that requests touch the same ones; sometimes random bytes.
 fn key(rng: &mut Rng) -> Vec<u8> {
     match rng.u8(..20) {
         0 => (0..rng.usize(1..100)).map(|_| rng.u8(..)).collect(),
@@ -99,27 +106,32 @@ fn put(rng: &mut Rng) -> Vec<u8> {
         2 => put.number(3, 77).bytes(2, b"a lease that nobody granted"),
         _ => put.bytes(2, &value(rng)),
     };
-    put.odd(rng)
+    put.finish(rng)
 }
 
 fn delete(rng: &mut Rng) -> Vec<u8> {
-    Message::default().bytes(1, &key(rng)).bytes(2, &end(rng)).number(3, rng.i64(..2)).odd(rng)
+    Message::default().bytes(1, &key(rng)).bytes(2, &end(rng)).number(3, rng.i64(..2)).finish(rng)
 }
 
 fn range(rng: &mut Rng) -> Vec<u8> {
     let mut range = Message::default().bytes(1, &key(rng)).bytes(2, &end(rng));
+    // limit, sort_order, sort_target, keys_only, count_only, min_mod_revision, max_create_revision
     for field in [3, 5, 6, 8, 9, 10, 13] {
         if rng.u8(..5) == 0 {
             range = range.number(field, rng.i64(..4));
         }
     }
-    range.odd(rng)
+    range.finish(rng)
 }
 
 fn compare(rng: &mut Rng) -> Vec<u8> {
-    // Kinds beyond the known ones, too; and a value that is not of the kind that is compared.
+    // Includes unknown enum values, and operands that do not match the target.
     let compare = Message::default().number(1, rng.i64(..5)).number(2, rng.i64(..6));
-    compare.bytes(3, &key(rng)).bytes(64, &end(rng)).number(rng.u64(4..7), rng.i64(-1..5)).odd(rng)
+    compare
+        .bytes(3, &key(rng))
+        .bytes(64, &end(rng))
+        .number(rng.u64(4..7), rng.i64(-1..5))
+        .finish(rng)
 }
 
 fn txn(rng: &mut Rng, depth: u8) -> Vec<u8> {
@@ -135,9 +147,9 @@ fn txn(rng: &mut Rng, depth: u8) -> Vec<u8> {
             _ if depth > 0 => Message::default().bytes(4, &txn(rng, depth - 1)),
             _ => Message::default().bytes(2, &put(rng)),
         };
-        message = message.bytes(rng.u64(2..4), &op.odd(rng));
+        message = message.bytes(rng.u64(2..4), &op.finish(rng));
     }
-    message.odd(rng)
+    message.finish(rng)
 }
 
 /// A transaction in up to sixty others, which is more than a server takes.

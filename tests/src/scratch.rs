@@ -1,4 +1,4 @@
-//! Directories for one test, on the disk that the code is built on, and what happens to them when it fails.
+//! A test's temporary directory, on the disk of the build. It is kept if the test fails.
 
 use crate::{Failure, Outcome};
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ impl Scratch {
         Ok(Self { path })
     }
 
-    /// Where it is.
+    /// The path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -52,7 +52,7 @@ impl Scratch {
         logs.iter().map(|log| format!("---- {}\n{}\n", log.display(), tail(log, lines))).collect()
     }
 
-    /// Leaves the directory where it is, and says where that is.
+    /// Keeps the directory, and returns its path.
     #[must_use]
     pub fn keep(self) -> PathBuf {
         let path = self.path.clone();
@@ -71,8 +71,8 @@ impl Drop for Scratch {
     }
 }
 
-/// Runs one test with a cluster in it: one at a time in this process, so that clusters do not starve each other of the
-/// machine and turn a slow one into a failure.
+/// Runs one test that starts a cluster. Such tests run one at a time in this process, so that they do not slow each
+/// other down into timeouts.
 ///
 /// # Panics
 /// If `story` fails; the ends of the logs are printed and the directories kept.
@@ -116,7 +116,7 @@ pub(crate) fn file_system(path: &Path) -> Option<String> {
     holding.max_by_key(|(at, _)| at.len()).map(|(_, kind)| kind.to_owned())
 }
 
-/// Refuses a file system that lives in memory: nothing that is killed there proves anything about a disk.
+/// Refuses a file system in memory, where a crash test says nothing about a disk.
 pub(crate) fn on_disk(path: &Path) -> Outcome {
     match file_system(path).as_deref() {
         Some(kind @ ("tmpfs" | "ramfs")) => Err(Failure::new(format!(

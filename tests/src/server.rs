@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The `oarlock` to test: what `OARLOCK_BIN` names, or the one of this workspace, built first if it is not fresh.
+/// The `oarlock` to test: the program in `OARLOCK_BIN`, or else that of this workspace, rebuilt if necessary.
 ///
 /// # Errors
 /// If it does not build.
@@ -20,8 +20,8 @@ pub fn server_binary() -> Outcome<PathBuf> {
     built.clone().map_err(Failure::new)
 }
 
-/// The same server with failpoints: what the variable `FAILPOINTS` says is set from its first instant, and what
-/// [`Process::tell`](crate::Process::tell) says later.
+/// The server with failpoints. The variable `FAILPOINTS` sets points at its start, and
+/// [`Process::tell`](crate::Process::tell) sets them later.
 ///
 /// # Errors
 /// If it does not build.
@@ -31,7 +31,7 @@ pub fn failpoint_binary() -> Outcome<PathBuf> {
     built.clone().map_err(Failure::new)
 }
 
-/// On its own, without the test features that the rest of the workspace switches on.
+/// Builds the server alone, without the test features that the rest of the workspace switches on.
 fn build(binary: &str, features: &[&str]) -> Result<PathBuf, String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(env!("CARGO_MANIFEST_DIR")).env_remove("PROTOC");
@@ -68,7 +68,7 @@ pub fn free_port() -> Outcome<u16> {
     Err(Failure::new("no free port on 127.0.0.1"))
 }
 
-/// What a peer port accepts.
+/// The connections that a peer port accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accepts {
     /// Connections with and without TLS.
@@ -86,7 +86,7 @@ pub struct PeerTls {
     pub cert: PathBuf,
     /// `--peer-key-file`.
     pub key: PathBuf,
-    /// What `--listen-peer-urls` says.
+    /// Decides the schemes in `--listen-peer-urls`.
     pub accepts: Accepts,
 }
 
@@ -131,11 +131,12 @@ pub struct Flags {
     pub peer_tls: Option<PeerTls>,
     /// The certificate for clients, if they may use TLS.
     pub client_tls: Option<ClientTls>,
-    /// The CA of clients' certificates. If it is set, clients with TLS need one, and only the URL with TLS is advertised.
+    /// The CA of clients' certificates. If it is set, clients with TLS need one, and only the URL with TLS is
+    /// advertised.
     pub client_ca: Option<PathBuf>,
     /// Any others, as on the command line.
     pub extra: Vec<String>,
-    /// What `FAILPOINTS` says to a server that has them; not set if empty.
+    /// The value of `FAILPOINTS`, for a server with failpoints. Not set if empty.
     pub failpoints: String,
 }
 

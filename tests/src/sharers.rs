@@ -1,6 +1,7 @@
-//! Clients that share keys: they read, write, and compare and swap, and note every call for the linearizability checker.
+//! Clients that share keys: they read, write, and compare and swap, and note every call for the linearizability
+//! checker.
 
-use crate::cluster::{ANSWERS, STARTS};
+use crate::cluster::{CALL_TIMEOUT, START_TIMEOUT};
 use crate::{Client, Cluster, Failure, Outcome, eventually};
 use oarlock_raftnode::testing::linearizability::{
     Call, CheckError, Limits, MapAnswer, MapModel, MapOperation, check,
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-type Shared = Call<MapOperation<String, String>, MapAnswer<String>>;
+type MapCall = Call<MapOperation<String, String>, MapAnswer<String>>;
 
 /// How many pairs of keys they share. The two keys of a pair are read and swapped together.
 const PAIRS: usize = 4;
@@ -18,23 +19,23 @@ const PAIRS: usize = 4;
 /// The threads of one round, spread over the members; they end when this is dropped.
 #[derive(Debug)]
 pub struct Sharers {
-    threads: Vec<thread::JoinHandle<Notes>>,
+    threads: Vec<thread::JoinHandle<History>>,
     stop: Arc<AtomicBool>,
     prefix: String,
     begun: Instant,
 }
 
-/// What one client notes.
+/// The history of one client's calls.
 #[derive(Debug)]
-struct Notes {
+struct History {
     client: u64,
-    /// The one clock of all.
+    /// The origin of the times, common to all clients.
     begun: Instant,
-    calls: Vec<Shared>,
+    calls: Vec<MapCall>,
 }
 
-impl Notes {
-    /// Makes a call and notes it. One that fails may have happened at any later time, unless it only reads.
+impl History {
+    /// Makes a call and records it. A failed write may take effect at any later time.
     fn call<T>(
         &mut self,
         operation: MapOperation<String, String>,
@@ -76,8 +77,8 @@ fn keys(pair: &str) -> [String; 2] {
 }
 
 impl Sharers {
-    /// Starts `count` of them. With `serializable`, they read what their member has applied: the wrong answers that this
-    /// gives must be found.
+    /// Starts `count` clients. With `serializable` they read their member's local state, which gives stale answers that
+    /// the checker must find.
     #[must_use]
     pub fn start(
         cluster: &Cluster,
@@ -91,9 +92,9 @@ impl Sharers {
         let threads = (0..count).map(|number| {
             let url = cluster.members[number % cluster.members.len()].flags.client_url();
             let (stop, prefix, mut rng) = (Arc::clone(&stop), prefix.clone(), rng.fork());
-            let mut notes = Notes { client: number as u64, begun, calls: Vec::new() };
+            let mut notes = History { client: number as u64, begun, calls: Vec::new() };
             thread::spawn(move || {
-                if let Ok(client) = Client::new(&url, ANSWERS) {
+                if let Ok(client) = Client::new(&url, CALL_TIMEOUT) {
                     while !stop.load(Ordering::Relaxed) {
                         let pair = format!("{prefix}{}", rng.usize(0..PAIRS));
                         turn(&mut notes, &client, &pair, serializable, &mut rng);
@@ -105,22 +106,22 @@ impl Sharers {
         Self { threads: threads.collect(), stop, prefix, begun }
     }
 
-    /// Ends them, reads every key once more through `client`, and judges what they all were told: how many answers, and what
-    /// contradicts what, if anything does.
+    /// Stops the clients, reads every key once more through `client`, and checks the history. Returns the number of
+    /// answers, and the contradiction if there is one.
     ///
     /// # Errors
-    /// If one panicked, the server does not answer, or the checker cannot decide.
+    /// If a client panicked, the server does not answer, or the checker cannot decide.
     pub fn judge(mut self, client: &Client) -> Outcome<(u64, Option<String>)> {
         self.stop.store(true, Ordering::Relaxed);
         let mut last =
-            Notes { client: self.threads.len() as u64, begun: self.begun, calls: Vec::new() };
+            History { client: self.threads.len() as u64, begun: self.begun, calls: Vec::new() };
         let mut history = Vec::new();
         for thread in self.threads.drain(..) {
             history.extend(thread.join().map_err(|_| Failure::new("a client panicked"))?.calls);
         }
         for pair in 0..PAIRS {
             let pair = format!("{}{pair}", self.prefix);
-            eventually("a linearizable read", STARTS, || last.read(client, &pair, false))?;
+            eventually("a linearizable read", START_TIMEOUT, || last.read(client, &pair, false))?;
         }
         history.extend(last.calls);
         let answers = history.iter().filter(|call| call.answered.is_some()).count() as u64;
@@ -139,10 +140,10 @@ impl Drop for Sharers {
     }
 }
 
-/// Reads a pair, and then writes one key, or swaps one or both if nobody wrote them meanwhile. Nothing is written before a
-/// read has been answered: otherwise a member that is down would leave thousands of writes without an answer.
+/// Reads a pair, and then writes one key, or swaps one or both if nobody wrote them meanwhile. Nothing is written
+/// before a read has been answered: otherwise a member that is down would leave thousands of writes without an answer.
 fn turn(
-    notes: &mut Notes,
+    notes: &mut History,
     client: &Client,
     pair: &str,
     serializable: bool,

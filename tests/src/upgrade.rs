@@ -1,16 +1,16 @@
 //! An upgrade, as an operator does it: member by member, while clients write.
 //!
 //! 1. One member gets the new version, goes back to the old one, and gets the new one again.
-//! 2. It leads the other two, which are old. One of these is away for so long that it needs a snapshot, which the new leader
-//!    sends it.
+//! 2. It leads the other two, which are old. One of these is away for so long that it needs a snapshot, which the new
+//!    leader sends it.
 //! 3. The other two get the new version, one after the other. The levels rise.
 //! 4. The old version refuses to start on the data of a member; the new one goes on.
 //! 5. The members move to TLS, and get new certificates.
 //!
-//! Writers write all the time, through every member. Whatever was acknowledged must be there in the end, on every member, and
-//! no member may end by itself.
+//! Writers write all the time, through every member. Whatever was acknowledged must be there in the end, on every
+//! member, and no member may end by itself.
 
-use crate::cluster::{ANSWERS, Cluster, STARTS};
+use crate::cluster::{CALL_TIMEOUT, Cluster, START_TIMEOUT};
 use crate::scratch::on_disk;
 use crate::{Failure, Ledger, Member, Outcome, Writers, eventually};
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub struct Version {
     pub flags: Vec<String>,
 }
 
-/// What is upgraded, and how hard it has to work meanwhile.
+/// The settings of [`upgrade`].
 #[derive(Clone, Debug)]
 pub struct UpgradeOptions {
     /// The version that founds the cluster.
@@ -40,7 +40,7 @@ pub struct UpgradeOptions {
     pub seed: u64,
 }
 
-/// What came of it.
+/// The result of [`upgrade`].
 #[derive(Debug, Default)]
 pub struct UpgradeReport {
     /// Writes that were acknowledged.
@@ -64,10 +64,10 @@ const FLAGS: [&str; 8] = [
 ];
 
 /// How many writes are acknowledged at least between two steps.
-const BETWEEN: u64 = 200;
+const WRITES_BETWEEN_STEPS: u64 = 200;
 
 /// How long a step may take.
-const STEP: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Upgrade<'a> {
     options: &'a UpgradeOptions,
@@ -75,11 +75,11 @@ struct Upgrade<'a> {
     writers: Writers,
 }
 
-/// Upgrades a cluster of three with its data below `dir`, and `say`s what happens.
+/// Upgrades a cluster of three with its data below `dir`, and reports its progress through `say`.
 ///
 /// # Errors
-/// If a member ends, does not start, or answers nothing in time, or if something happens that must not. Lost writes are not an
-/// error but the result.
+/// If a member ends, does not start or does not answer in time, or if a check fails. Lost writes are returned in the
+/// report.
 pub fn upgrade(
     dir: &Path,
     options: &UpgradeOptions,
@@ -91,9 +91,9 @@ pub fn upgrade(
     let mut cluster = Cluster::prepare(dir, 3, &flags, &options.from.binary)?;
     cluster.start_all()?;
     let mut rng = fastrand::Rng::with_seed(options.seed);
-    let writers = Writers::start(&cluster, options.writers, 1, ANSWERS, &mut rng);
+    let writers = Writers::start(&cluster, options.writers, 1, CALL_TIMEOUT, &mut rng);
     let mut this = Upgrade { options, cluster, writers };
-    this.go_on()?;
+    this.expect_progress()?;
     this.steps(say)?;
     this.secure(dir, say)?;
 
@@ -125,16 +125,16 @@ impl Upgrade<'_> {
         self.expect_level_0("before the last member is upgraded")?;
         self.restart(2, &to)?;
         say("m2 and m3 run the new version");
-        eventually("both levels to rise on every member", STEP, || {
+        eventually("both levels to rise on every member", STEP_TIMEOUT, || {
             let risen = |place: usize| {
                 self.levels(place).is_ok_and(|levels| levels.iter().all(|level| *level >= 1.0))
             };
             (0..3).all(risen).then_some(())
         })?;
-        self.go_on()?;
+        self.expect_progress()?;
         say("the levels have risen on every member");
 
-        // The same program with a cap reads what it does not say it reads.
+        // If the old version is this program with `--max-levels`, it can still read the newer data.
         if from.binary != to.binary {
             self.refuses_old(2, &from)?;
             say(
@@ -144,9 +144,9 @@ impl Upgrade<'_> {
         Ok(())
     }
 
-    /// Waits until writes were acknowledged after this moment, and looks whether every member runs.
-    fn go_on(&mut self) -> Outcome {
-        self.writers.wait_for(BETWEEN, STEP)?;
+    /// Waits for more acknowledged writes, and checks that every member runs.
+    fn expect_progress(&mut self) -> Outcome {
+        self.writers.wait_for(WRITES_BETWEEN_STEPS, STEP_TIMEOUT)?;
         for member in &mut self.cluster.members {
             let process = member.process()?;
             if process.ended().is_some() {
@@ -161,13 +161,13 @@ impl Upgrade<'_> {
         let member = &mut self.cluster.members[place];
         let process = member.process()?;
         process.terminate()?;
-        let end = process.wait(STARTS)?;
+        let end = process.wait(START_TIMEOUT)?;
         if !end.success() {
             return Err(process.failure("did not stop in order"));
         }
         Self::install(version, member);
         member.start()?;
-        self.go_on()
+        self.expect_progress()
     }
 
     fn install(version: &Version, member: &mut Member) {
@@ -179,8 +179,8 @@ impl Upgrade<'_> {
     /// Makes a member the leader. An attempt may fail while it catches up.
     fn lead(&self, place: usize) -> Outcome {
         let id = self.cluster.client(place)?.status()?.id;
-        eventually("the leadership to be handed over", STEP, || {
-            let leader = self.cluster.leader(STARTS).ok()?;
+        eventually("the leadership to be handed over", STEP_TIMEOUT, || {
+            let leader = self.cluster.leader(START_TIMEOUT).ok()?;
             if leader == place {
                 return Some(());
             }
@@ -194,18 +194,19 @@ impl Upgrade<'_> {
         let taken = |this: &Self| this.cluster.members[0].metric("oarlock_snapshots_taken_total");
         self.cluster.members[place].kill();
         let before = taken(self)?;
-        eventually("two snapshots of the new leader", STEP, || {
+        eventually("two snapshots of the new leader", STEP_TIMEOUT, || {
             taken(self).is_ok_and(|taken| taken >= before + 2.0).then_some(())
         })?;
         self.cluster.members[place].start()?;
-        eventually("the snapshot to be installed", STEP, || {
+        eventually("the snapshot to be installed", STEP_TIMEOUT, || {
             let installed = self.cluster.members[place].metric("oarlock_snapshots_installed_total");
             installed.is_ok_and(|installed| installed >= 1.0).then_some(())
         })?;
-        self.go_on()
+        self.expect_progress()
     }
 
-    /// The levels of the library and of the state machine that a member is at. Versions before the levels have no such metrics.
+    /// The levels of the library and of the state machine that a member is at. Versions before the levels have no such
+    /// metrics.
     fn levels(&self, place: usize) -> Outcome<[f64; 2]> {
         let member = &self.cluster.members[place];
         Ok([member.metric("oarlock_library_level")?, member.metric("oarlock_machine_level")?])
@@ -218,13 +219,13 @@ impl Upgrade<'_> {
         }
     }
 
-    /// The old version ends at once on what the new one has written since the levels rose, and changes nothing.
+    /// Checks that the old version refuses data of the higher levels, and leaves it usable for the new version.
     fn refuses_old(&mut self, place: usize, old: &Version) -> Outcome {
         let member = &mut self.cluster.members[place];
         member.kill();
         Self::install(old, member);
         let process = member.spawn()?;
-        let end = process.wait(STARTS)?;
+        let end = process.wait(START_TIMEOUT)?;
         if end.success() {
             return Err(process.failure("started on data that it cannot read"));
         }
@@ -233,6 +234,6 @@ impl Upgrade<'_> {
         }
         Self::install(&self.options.to, member);
         member.start()?;
-        self.go_on()
+        self.expect_progress()
     }
 }

@@ -1,15 +1,15 @@
 //! Clients that keep copies of all keys by watching them, while members are killed and history is compacted.
 //!
-//! Each copy is kept by 250 watches on one stream. It goes from member to member, and begins there after what it got last. A change
-//! that is lost, or comes twice, shows at once by the key's version; what never comes shows when the copy is compared with
-//! the store.
+//! Each copy is kept by 250 watches on one stream. The client moves from member to member, and resumes after the last
+//! revision that it got. A key's version shows at once that a change was skipped or repeated. A missing last change
+//! shows when the copy is compared with the store.
 
 mod connection;
 mod copy;
 
-use crate::cluster::STARTS;
+use crate::cluster::START_TIMEOUT;
 use crate::{Client, Cluster, Failure, Outcome, eventually};
-use copy::{Copied, Copy};
+use copy::{Copied, KeyCopy};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ pub struct Watchers {
     compared: i64,
 }
 
-/// What watchers were told.
+/// Counters of the watchers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watched {
     /// Changes.
@@ -43,14 +43,14 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    copy: Copy,
+    copy: KeyCopy,
     connections: u64,
-    /// What ended the watching.
+    /// The contradiction that stopped this watcher.
     wrong: Option<String>,
 }
 
 impl Watchers {
-    /// Starts so many copies.
+    /// Starts `count` watchers, each with its own copy.
     ///
     /// # Errors
     /// If there are no threads for them.
@@ -59,7 +59,7 @@ impl Watchers {
             cluster.members.iter().map(|member| member.flags.client_url()).collect();
         let mut this = Self { copies: Vec::new(), threads: Vec::new(), compared: 0 };
         for number in 0..count {
-            let copy = Copy::new(number % 2 == 0);
+            let copy = KeyCopy::new(number % 2 == 0);
             let state = Mutex::new(State { copy, connections: 0, wrong: None });
             let shared = Arc::new(Shared { stop: AtomicBool::new(false), state });
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -72,7 +72,7 @@ impl Watchers {
         Ok(this)
     }
 
-    /// What they all were told so far.
+    /// The counters of all watchers, added up.
     #[must_use]
     pub fn told(&self) -> Watched {
         self.copies.iter().fold(Watched::default(), |sum, shared| {
@@ -85,22 +85,24 @@ impl Watchers {
         })
     }
 
-    /// Waits until each copy has everything that the store has, and compares them: the number of keys, and those that were
-    /// written since this was called last. Returns what is different, one line for each copy. Other clients should rest meanwhile.
+    /// Waits until each copy has reached the store's revision, and compares the number of keys, and the keys that were
+    /// written since the last call. Returns a line for each copy that differs. Other clients should not write
+    /// meanwhile.
     ///
     /// # Errors
     /// If the server does not answer, or the copies do not get there in time.
     pub fn compare(&mut self, client: &Client) -> Outcome<Vec<String>> {
         let mut waits_for = String::new();
-        let compared = eventually("copies at the revision of the store", STARTS, || {
-            // A stream tells how far it is only if no watch on it begins after the latest revision. So there has to be a later one.
+        let compared = eventually("copies at the revision of the store", START_TIMEOUT, || {
+            // A stream reports progress only if none of its watches begins after the latest revision, so write one
+            // more.
             let state = client
                 .put("churn/compared", "")
                 .and_then(|_| client.written_since(self.compared))
                 .map_err(|status| waits_for = status.to_string());
             let (count, page) = state.ok()?;
             let wait = || self.copies.iter().all(|shared| shared.is_at(page.revision));
-            eventually("the copies", STARTS / 10, || wait().then_some(())).ok()?;
+            eventually("the copies", START_TIMEOUT / 10, || wait().then_some(())).ok()?;
             let wrong = self.copies.iter().map(|shared| shared.compare(count, &page));
             let wrong: Option<Vec<Option<String>>> = wrong.collect();
             if wrong.is_none() {
@@ -125,7 +127,7 @@ impl Shared {
         state.wrong.is_some() || state.copy.reached() >= revision
     }
 
-    /// What differs from a page of the store, if anything. `None` if the copy is at a later revision.
+    /// The first difference from a page of the store, if any. The outer `None`: the copy is at a later revision.
     fn compare(&self, count: i64, page: &crate::Page) -> Option<Option<String>> {
         let state = self.state.lock();
         if state.wrong.is_some() {

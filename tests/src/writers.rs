@@ -1,4 +1,4 @@
-//! Clients that write all the time, and remember what they were told.
+//! Clients that write all the time, and record the answers.
 
 use crate::ledger::{Acked, Register};
 use crate::{Client, Cluster, Failure, Ledger, Outcome, eventually};
@@ -15,7 +15,7 @@ pub struct Writers {
     acked: Arc<AtomicU64>,
 }
 
-/// What one writer saw in one round.
+/// The answers that one writer got in one round.
 #[derive(Debug, Default)]
 struct Seen {
     acked: Vec<(String, Acked)>,
@@ -25,13 +25,13 @@ struct Seen {
 }
 
 impl Writers {
-    /// Starts `count` of them. Each gives up on a request after `patience`, and goes on with the next.
+    /// Starts `count` writers. Each gives up on a request after `timeout`, and goes on with the next.
     #[must_use]
     pub fn start(
         cluster: &Cluster,
         count: usize,
         round: u32,
-        patience: Duration,
+        timeout: Duration,
         rng: &mut fastrand::Rng,
     ) -> Self {
         let (stop, acked): (Arc<AtomicBool>, Arc<AtomicU64>) = Default::default();
@@ -40,7 +40,7 @@ impl Writers {
             let url = member.flags.client_url();
             let tag = format!("{:08x}-{round}", rng.u32(..));
             let (stop, acked) = (Arc::clone(&stop), Arc::clone(&acked));
-            thread::spawn(move || match Client::new(&url, patience) {
+            thread::spawn(move || match Client::new(&url, timeout) {
                 Ok(client) => write(&client, &tag, round, number, &stop, &acked),
                 Err(_) => Seen::default(),
             })
@@ -48,13 +48,13 @@ impl Writers {
         Self { threads: threads.collect(), stop, acked }
     }
 
-    /// What the keys of a round begin with that are written once.
+    /// The prefix of a round's keys that are written once.
     #[must_use]
     pub fn prefix(round: u32) -> String {
         format!("r{round:05}/")
     }
 
-    /// Tells them to stop; they are in the midst of their last requests then.
+    /// Tells the writers to stop, and does not wait for their last requests.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -69,10 +69,11 @@ impl Writers {
         eventually(&format!("{more} acknowledged writes"), bound, done)
     }
 
-    /// Ends them and books what they saw: how many writes were acknowledged, how many not answered.
+    /// Stops the writers, and records their writes in `ledger`. Returns the numbers of acknowledged and unanswered
+    /// writes.
     ///
     /// # Errors
-    /// If one panicked.
+    /// If a writer panicked.
     pub fn collect(mut self, ledger: &mut Ledger) -> Outcome<(u64, u64)> {
         self.stop();
         let (mut acked, mut unknown) = (0, 0);
@@ -137,8 +138,8 @@ fn write(
 }
 
 fn register_key(writer: usize) -> String {
-    format!("{OVER}{writer:02}")
+    format!("{OVERWRITTEN_PREFIX}{writer:02}")
 }
 
-/// What the keys begin with that are written over and over.
-pub(crate) const OVER: &str = "over/";
+/// The prefix of the keys that are overwritten again and again.
+pub(crate) const OVERWRITTEN_PREFIX: &str = "over/";

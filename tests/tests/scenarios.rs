@@ -48,8 +48,9 @@ fn random_schedules_keep_every_promise() {
     let happened = often.iter().all(|count| *count >= seeds / 2)
         && seldom.iter().all(|count| *count >= seeds / 10);
     assert!(alone || happened, "too little happened: {sum:?}");
-    // Those who are left cannot elect anybody, for whoever was removed has stopped and the news of it was lost with them: the
-    // limit that O19 states, and the only reason for which an end may be stranded. It takes several things at once.
+    // A run is stranded if removed members stopped before the others learnt of the removal, so that no leader can be
+    // elected. O19 states this limit, and no other cause is allowed. It needs several faults at once, so it must be
+    // rare.
     assert!(sum.stranded <= seeds / 200, "too many are left without a leader: {sum:?}");
 }
 

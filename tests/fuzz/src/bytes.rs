@@ -1,4 +1,4 @@
-//! Reading numbers out of what the fuzzer gives; zeros when it is used up.
+//! Reads numbers from the fuzzer's input, and zeros after its end.
 
 pub(crate) struct Bytes<'a>(pub(crate) &'a [u8]);
 
@@ -17,7 +17,7 @@ impl Bytes<'_> {
         u16::from_le_bytes([self.byte(), self.byte()])
     }
 
-    /// Mostly small; now and then anything.
+    /// A number that is mostly small, and sometimes of any size.
     pub(crate) fn number(&mut self) -> u64 {
         match self.byte() {
             255 => u64::from_le_bytes(std::array::from_fn(|_| self.byte())),

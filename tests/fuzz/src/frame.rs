@@ -1,4 +1,4 @@
-//! Frames whose checksums are right and whose contents are anything: no check but the decoder's own stands before them.
+//! Frames with correct checksums and arbitrary contents, so that only the decoder's own checks can refuse them.
 //!
 //! The encoder here is not the log's: it follows `docs/wal-format.md`.
 

@@ -1,4 +1,4 @@
-//! The data model: entries and images of anything.
+//! Arbitrary entries, images and backups for the data model.
 
 use oarlock_kv::pb::{
     Compaction, DeleteRangeRequest, Grant, PutRequest, RangeRequest, Revoke, command::Op,
@@ -51,7 +51,8 @@ pub fn kv_image(data: &[u8]) {
     go_on(store);
 }
 
-/// The pages of a backup after the first two, which have a checksum of their own. The root is the first page of the data.
+/// The pages of a backup after the first two, which have a checksum of their own. The root is the first page of the
+/// data.
 pub fn kv_backup(data: &[u8]) {
     const PAGE: usize = 1024;
     let pages = 2 + data.len().div_ceil(PAGE) as u64;
@@ -78,7 +79,7 @@ pub fn kv_backup(data: &[u8]) {
     kv_image(&[&[0], &image(&restored.store, 0)[..]].concat());
 }
 
-/// Whatever was read goes on as any other store.
+/// Checks that a store which was read works like any other.
 fn go_on(mut store: Store) {
     let everything =
         || RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };

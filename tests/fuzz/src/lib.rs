@@ -1,4 +1,5 @@
-//! Fuzz targets of the log and of the data model: each takes any bytes, and panics if what it tries does, or if it breaks a promise.
+//! Fuzz targets of the log and of the data model. Each takes any bytes, and panics if the code under test panics or
+//! breaks a promise.
 //!
 //! `cargo xtask fuzz` feeds them from libFuzzer; `tests/tests/fuzz.rs` includes this file and replays the corpus.
 

@@ -1,4 +1,4 @@
-//! A directory of anything: refused or opened, never a panic, and what was opened once is opened again.
+//! A log directory with arbitrary contents is refused or opened, without a panic. A log that opened once opens again.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -38,8 +38,8 @@ fn sample() -> SimDisk {
     SAMPLE.get_or_init(make).fork()
 }
 
-/// The first byte says whether what follows is the first segment, whole, or changes to a good log: segment, place,
-/// length, bytes.
+/// The first byte selects the meaning of the rest: the whole first segment, or changes to a good log (segment, offset,
+/// length, bytes).
 pub fn open(data: &[u8]) {
     let mut data = Bytes(data);
     if data.byte() % 2 == 0 {
@@ -72,7 +72,7 @@ pub(crate) fn put(disk: &SimDisk, number: u32, bytes: &[u8]) {
     disk.sync_dir(dir).expect("no fault");
 }
 
-/// Looks at a log in every way there is.
+/// Reads a log in every way that the crate offers.
 pub(crate) fn look(disk: &SimDisk) {
     if let Ok(records) = options(disk).dump(DIR) {
         let lines =

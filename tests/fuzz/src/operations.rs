@@ -28,7 +28,7 @@ impl Model {
         indexes.map(|index| Entry::new(index, term, 0, vec![(index + term) as u8; len])).collect()
     }
 
-    /// Whether the log says this. How much of what a mark covers is still there is its own affair.
+    /// Whether the log matches this state. The log may keep any part of the entries that a mark covers.
     fn is(&self, log: &Wal) -> bool {
         let (first, last) = (log.first_index(), log.last_index());
         let mark = log.snapshot().map_or((0, 0), |mark| (mark.index, mark.term));
@@ -48,7 +48,7 @@ pub fn operations(data: &[u8]) {
     let mut data = Bytes(data);
     let mut disk = SimDisk::new();
     let mut log = options(&disk).create(DIR, b"me").expect("creates");
-    // The states since the last one that was promised, and the present one last.
+    // The states since the last durable one, the present one last.
     let mut since = vec![Model::default()];
     for term in 1..200 {
         if data.is_empty() {

@@ -1,4 +1,4 @@
-//! A snapshot file of anything: set aside, or given out whole.
+//! A snapshot file with arbitrary contents is set aside, or read back whole.
 
 use std::io::{Read, Write};
 use std::sync::{Arc, OnceLock};
@@ -32,7 +32,8 @@ fn sample() -> SimDisk {
     SAMPLE.get_or_init(make).fork()
 }
 
-/// The first byte says whether what follows is the file, or changes to a good one: place, length, bytes; or a cut.
+/// The first byte selects the meaning of the rest: the whole file, changes to a good file (offset, length, bytes), or a
+/// truncation.
 pub fn snapshot(data: &[u8]) {
     let mut data = Bytes(data);
     let disk = sample();

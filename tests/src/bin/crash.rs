@@ -3,7 +3,7 @@
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a tool talks to whoever started it"
+    reason = "a command-line tool prints its results"
 )]
 
 use oarlock_tests::{CrashOptions, Scratch, Watched, crash_loop, server_binary};
@@ -44,7 +44,8 @@ fn run(args: impl Iterator<Item = String>) -> Result<(), String> {
             );
             let Watched { events, connections, compacted, .. } = report.watched;
             println!(
-                "watched {events} changes, {connections} reconnects, {compacted} watches ended by compaction, missed {}",
+                "watched {events} changes, {connections} reconnects, {compacted} watches ended by compaction, \
+                 missed {}",
                 report.missed.len()
             );
             let good = report.is_good();

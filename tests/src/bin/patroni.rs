@@ -3,7 +3,7 @@
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a tool talks to whoever started it"
+    reason = "a command-line tool prints its results"
 )]
 
 use oarlock_tests::{Connections, PatroniPrograms, Scratch, Version, patroni, server_binary};
@@ -11,7 +11,8 @@ use std::process::ExitCode;
 
 const USAGE: &str = "patroni [--without-tls] [EARLIER-BINARY]";
 
-/// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need these.
+/// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
+/// these.
 const EARLIER: &str = "--max-levels=1.1";
 
 fn main() -> ExitCode {

@@ -3,7 +3,7 @@
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a tool talks to whoever started it"
+    reason = "a command-line tool prints its results"
 )]
 
 use oarlock_tests::{Scratch, UpgradeOptions, Version, upgrade};

@@ -5,7 +5,7 @@ use crate::{Cluster, Failure, Member, Outcome, free_port};
 use oarlock_transport::tls::{Authority, Request};
 use std::path::{Path, PathBuf};
 
-/// What a client of the members needs.
+/// The TLS files of a client of the members.
 #[derive(Clone, Debug)]
 pub(super) struct ClientFiles {
     pub(super) ca: PathBuf,
@@ -13,8 +13,8 @@ pub(super) struct ClientFiles {
     pub(super) key: PathBuf,
 }
 
-/// Gives each member a certificate of its own, for its peers and for clients, and makes a certificate for the clients in `home`.
-/// The files of the members are in `dir`.
+/// Gives each member a certificate of its own, for its peers and for clients, and makes a certificate for the clients
+/// in `home`. The files of the members are in `dir`.
 pub(super) fn secure(cluster: &mut Cluster, dir: &Path, home: &Path) -> Outcome<ClientFiles> {
     let authority = Authority::new("the CA of members and databases").map_err(failure)?;
     for Member { flags, .. } in &mut cluster.members {

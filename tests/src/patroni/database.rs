@@ -1,7 +1,7 @@
 //! One database: a Patroni, and the PostgreSQL that it starts.
 
 use super::certificates::{ClientFiles, secure};
-use super::{LOCK, LOOP, PatroniPrograms, STEP};
+use super::{LOCK_TTL_SECONDS, LOOP_WAIT_SECONDS, PatroniPrograms, STEP_TIMEOUT};
 use crate::{Cluster, Failure, Outcome, Process, eventually, free_port, http_get};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// How long a program may take that is asked for one thing.
-const ASKED: Duration = Duration::from_secs(60);
+/// How long `psql` may take for one statement, and PostgreSQL to quit.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The directory of the databases. It is gone when this is dropped, since what they say is in the logs of the test.
+/// The directory of the databases. It is deleted on drop, also after a failure: their output is in the test's logs.
 ///
-/// It is in the system's directory for such: PostgreSQL's user may not reach the target directory, and the path of a socket
-/// must be short.
+/// It is in the system's temporary directory, because PostgreSQL's user may not reach the target directory, and the
+/// path of a socket must be short.
 #[derive(Debug)]
 pub(super) struct Home {
     path: PathBuf,
@@ -40,7 +40,7 @@ impl Home {
         Ok(home)
     }
 
-    /// Has the members speak TLS, with their files in `dir`. What comes back is readable for the databases.
+    /// Configures the members for TLS, with their files in `dir`. Returns client files that the databases can read.
     pub(super) fn secure(&self, cluster: &mut Cluster, dir: &Path) -> Outcome<ClientFiles> {
         let files = secure(cluster, dir, &self.path)?;
         if let Some((user, group)) = self.user {
@@ -58,7 +58,7 @@ impl Drop for Home {
     }
 }
 
-/// What `id` says of a user.
+/// Runs `id`, and returns the user or group id that it prints.
 fn id(args: &[&str]) -> Outcome<u32> {
     let output = Command::new("id").args(args).output()?;
     let number = String::from_utf8_lossy(&output.stdout).trim().parse();
@@ -76,7 +76,7 @@ pub(super) struct Database {
     data: PathBuf,
     log: PathBuf,
     port: u16,
-    /// Of Patroni's own API.
+    /// The port of Patroni's REST API.
     api_port: u16,
     patroni: Option<Process>,
 }
@@ -117,8 +117,8 @@ restapi: {{listen: "127.0.0.1:{api_port}", connect_address: "127.0.0.1:{api_port
 etcd3: {{{etcd3}}}
 bootstrap:
   dcs:
-    ttl: {LOCK}
-    loop_wait: {LOOP}
+    ttl: {LOCK_TTL_SECONDS}
+    loop_wait: {LOOP_WAIT_SECONDS}
     retry_timeout: 10
     synchronous_mode: true
     postgresql: {{use_pg_rewind: true}}
@@ -136,7 +136,7 @@ postgresql:
         )
     }
 
-    /// A command for `program` as the user of the databases, which nothing in our environment configures.
+    /// A command that runs `program` as the user of the databases, with a clean environment.
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
@@ -155,15 +155,15 @@ postgresql:
         Ok(())
     }
 
-    /// Whether Patroni says that its database is `primary`, which includes that it has the lock; or `synchronous`, a replica
-    /// that has every acknowledged row.
-    pub(super) fn is(&self, role: &str) -> bool {
+    /// Whether Patroni says that its database is `primary`, which includes that it has the lock; or `synchronous`, a
+    /// replica that has every acknowledged row.
+    pub(super) fn has_role(&self, role: &str) -> bool {
         http_get(self.api_port, &format!("/{role}")).is_ok_and(|answer| answer.status == 200)
     }
 
     /// Whether it is the primary, and its promotion is complete, which Patroni does not wait for.
     pub(super) fn takes_writes(&self) -> bool {
-        self.is("primary")
+        self.has_role("primary")
             && self.sql("select pg_is_in_recovery()").is_ok_and(|answer| answer == "f")
     }
 
@@ -173,7 +173,7 @@ postgresql:
         command.arg("-c").arg(&self.config);
         command.args(["switchover", "boats", "--force", "--candidate", &self.name]);
         let mut patronictl = Process::spawn("patronictl", &mut command, &self.log)?;
-        if patronictl.wait(STEP)?.success() {
+        if patronictl.wait(STEP_TIMEOUT)?.success() {
             return Ok(());
         }
         Err(patronictl.failure("did not switch over"))
@@ -190,7 +190,7 @@ postgresql:
         )
     }
 
-    /// What the database answers, without headings.
+    /// Runs `statement` with `psql`, and returns the rows without headings.
     pub(super) fn sql(&self, statement: &str) -> Outcome<String> {
         let mut command = self.command(&self.programs.postgresql.join("psql"));
         command.args(["--host=127.0.0.1", &format!("--port={}", self.port), "--username=postgres"]);
@@ -198,7 +198,7 @@ postgresql:
         command.args(["--quiet", "--command", statement]);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn()?;
-        let ended = eventually("an answer", ASKED, || child.try_wait().ok().flatten());
+        let ended = eventually("an answer", COMMAND_TIMEOUT, || child.try_wait().ok().flatten());
         if ended.is_err() {
             let _ = child.kill();
         }
@@ -226,7 +226,7 @@ postgresql:
     pub(super) fn stop(&mut self) -> Outcome {
         let Some(patroni) = &mut self.patroni else { return Ok(()) };
         patroni.terminate()?;
-        patroni.wait(STEP)?;
+        patroni.wait(STEP_TIMEOUT)?;
         if self.postmaster().is_some() {
             return Err(Failure::new(format!("{} still runs without its Patroni", self.name)));
         }
@@ -244,7 +244,8 @@ postgresql:
         is_ours.then_some(id)
     }
 
-    /// The id of the System V shared memory that a killed database leaves behind: the last word of the file's seventh line.
+    /// The id of the System V shared memory that a killed database leaves behind: the last word of the file's seventh
+    /// line.
     fn shared_memory(&self) -> Option<String> {
         let file = fs::read_to_string(self.data.join("postmaster.pid")).ok()?;
         Some(file.lines().nth(6)?.split_whitespace().nth(1)?.to_owned())
@@ -252,14 +253,16 @@ postgresql:
 }
 
 impl Drop for Database {
-    /// Ends what a failed test has left. The database gets a moment to remove its shared memory itself.
+    /// Kills the processes that a failed test has left. The database first gets time to remove its shared memory.
     fn drop(&mut self) {
         if let Some(patroni) = &self.patroni {
             let _ = signal("KILL", &format!("-{}", patroni.id()));
         }
         if let Some(id) = self.postmaster() {
             let _ = signal("QUIT", &id);
-            let ended = eventually("its end", ASKED, || self.postmaster().is_none().then_some(()));
+            let ended = eventually("its end", COMMAND_TIMEOUT, || {
+                self.postmaster().is_none().then_some(())
+            });
             if ended.is_err() {
                 let _ = signal("KILL", &id);
             }

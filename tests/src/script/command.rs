@@ -1,4 +1,4 @@
-//! What a line of a scenario says.
+//! Parses the commands of a scenario.
 
 use oarlock_raftnode::membership::record::ConfChangeTransition;
 use oarlock_raftnode::membership::{Change, ChangeEntry, UncommittedTail};
@@ -62,7 +62,7 @@ pub(super) enum Command {
     Held(Who),
 }
 
-/// What a disk fails to do.
+/// The disk operation that fails.
 pub(super) enum Fault {
     Write,
     Sync,
@@ -77,7 +77,7 @@ pub(super) enum Who {
 #[derive(Clone, Copy)]
 pub(super) enum Links {
     One(Link),
-    /// All from and to a node.
+    /// All links from and to a node.
     Of(u64),
     All,
 }
@@ -140,7 +140,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// How many, or which: `deliver 1->2 3`, `deliver 1->2 append`.
+    /// Parses a number of packets or the label of one: `deliver 1->2 3`, `deliver 1->2 append`.
     fn count_or_label(&mut self) -> Result<(usize, Option<String>), String> {
         match self.rest.next() {
             None => Ok((usize::MAX, None)),

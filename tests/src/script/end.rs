@@ -3,14 +3,14 @@
 use oarlock_raftnode::core::Event;
 use oarlock_raftnode::{ProposeError, Unknown};
 
-use super::node::{Around, Node, append};
+use super::node::{Environment, Node, append};
 
 impl Node {
     /// Power loss. The first `kept` writes that were under way turn out to have reached the disk.
     pub(super) fn crash(&mut self, kept: usize) {
         if let Some(life) = self.life.take() {
             for write in life.writes.iter().take(kept) {
-                // What the log refuses it would have refused before the crash: found by `sync`.
+                // A write that the log refuses here is also refused without a crash, and `sync` reports that.
                 let _ = append(&mut self.store, write);
             }
         }
@@ -18,37 +18,37 @@ impl Node {
         self.store = self.store.crash_keeping(kept);
     }
 
-    /// A new disk: everything it knew and promised is gone.
+    /// Replaces the disk with an empty one: the node forgets its log and its votes.
     pub(super) fn wipe(&mut self) {
         *self = Self { wiped: true, ..Self::new(self.id) };
     }
 
-    /// Leadership goes to whoever is best, so that this node can stop; to whom, if there is anybody.
-    pub(super) fn hand_over(&mut self, around: &mut Around<'_>) -> Option<u64> {
+    /// Transfers leadership to the best successor, so that this node can stop. Returns the successor, if any.
+    pub(super) fn hand_over(&mut self, env: &mut Environment<'_>) -> Option<u64> {
         let successor = self.life.as_ref()?.core.successor()?;
-        self.transfer(successor, around).ok().map(|()| successor)
+        self.transfer(successor, env).ok().map(|()| successor)
     }
 
     /// Stops in order (O14): nothing more is accepted, the writes in hand are finished, nothing is sent any more.
-    pub(super) fn stop(&mut self, around: &mut Around<'_>) {
+    pub(super) fn stop(&mut self, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         life.core.refuse_waiting(&ProposeError::Stopped);
         while let Some(event) = life.core.poll_event() {
             if matches!(event, Event::Refused { .. }) {
-                life.on_event(self.id, event, around);
+                life.on_event(self.id, event, env);
             }
         }
-        self.sync(usize::MAX, around);
-        self.end(around);
+        self.sync(usize::MAX, env);
+        self.end(env);
     }
 
-    /// Whoever still waits is told that nobody knows (O29).
-    pub(super) fn end(&mut self, around: &mut Around<'_>) {
-        around.twins.died(self.id);
+    /// Ends the node. Waiting proposals are answered with an unknown outcome (O29).
+    pub(super) fn end(&mut self, env: &mut Environment<'_>) {
+        env.twins.ended(self.id);
         let waiting = self.life.take().map(|life| life.waiting).unwrap_or_default();
         for what in waiting.into_values() {
             let error = ProposeError::OutcomeUnknown(Unknown::Stopped);
-            around.trace.say(self.id, format!("{what} refused: {error}"));
+            env.trace.say(self.id, format!("{what} refused: {error}"));
         }
     }
 }

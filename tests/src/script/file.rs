@@ -80,7 +80,7 @@ fn replay(text: &str) -> Result<String, String> {
             }
             in_output = true;
         } else if in_output && line.starts_with("  ") {
-            // What it printed before.
+            // The old output is dropped.
         } else {
             in_output = false;
             let _ = writeln!(result, "{line}");

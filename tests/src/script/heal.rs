@@ -1,4 +1,4 @@
-//! The end of a random schedule: everything works from now on, and everybody must come to the same state.
+//! The end of a random schedule: all faults stop, and all members must reach the same state.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,8 +8,11 @@ use oarlock_raftnode::bootstrap::Boot;
 
 use super::random::Simulation;
 
+/// Rounds of ticks within which the members must reach the same state.
+const HEALING_ROUNDS: usize = 200;
+
 impl Simulation {
-    /// Everything heals: somebody leads, everybody has the same, and nobody waits for a read.
+    /// Stops all faults, and runs until there is a leader, all members have the same state, and no read is waiting.
     pub(super) fn converge(&mut self) -> Result<(), String> {
         self.note("everything heals".into());
         self.world.net.heal(None);
@@ -19,19 +22,19 @@ impl Simulation {
             self.world.act(id, |core| core.handle_disk_stall(false));
         }
         let mut proposed = false;
-        for round in 0..200 {
+        for round in 0..HEALING_ROUNDS {
             let down = self.world.down();
             for id in down {
                 self.world.start(id, &Boot::Restart);
             }
             self.world.run(1);
             self.check()?;
-            // One who was removed may lead in vain, as nobody listens who knows of it.
+            // A removed member may still act as a leader, but members that know of its removal ignore it.
             let leads =
                 |id: &u64| self.knows_newest_term(*id) && !self.world.witness.was_removed(*id);
             let Some(leader) = self.leader().filter(leads) else {
                 self.join_any();
-                if self.world.twins.are_on() {
+                if self.world.twins.are_enabled() {
                     self.elect(round);
                 }
                 continue;
@@ -41,7 +44,7 @@ impl Simulation {
             }
             if !proposed {
                 proposed = true;
-                self.world.step(leader, |node, around| node.propose(&["last"], None, around));
+                self.world.step(leader, |node, env| node.propose(&["last"], None, env));
                 continue;
             }
             if self.is_converged(leader) {
@@ -60,19 +63,19 @@ impl Simulation {
         Err("everything healed, and they do not come to the same state".into())
     }
 
-    /// Starts a member that has never run and that somebody who takes part has among the members: whoever added it starts it,
-    /// whether or not somebody leads. Its vote may be what is missing.
+    /// Starts a member that has never run, and that an active node lists. An operator would start it also while there
+    /// is no leader, and the election may need its vote.
     fn join_any(&mut self) {
         let driven = |id: &u64| self.world.life(*id).is_some_and(|life| life.core.is_driven());
         let knowing: Vec<u64> = self.world.running().into_iter().filter(driven).collect();
-        let _ = knowing.into_iter().any(|via| self.join_missing(via)); // one at a time is enough: there will be another round
+        let _ = knowing.into_iter().any(|via| self.join_missing(via)); // one in each round is enough
     }
 
-    /// Whether nobody who still takes part can be elected, for want of those who were removed and have stopped: what told
-    /// the others that their removal was committed was lost (O19 says what can be done then).
+    /// Whether no active node can be elected, because it needs the votes of removed members that have stopped. This
+    /// happens if the messages that announced the commit of their removal were lost (O19 has the way out).
     ///
-    /// Who was removed is what the committed log says, not what anybody believes: one who stops, or does not start, and was
-    /// not removed is a failure. One who was and does not know it still votes, and is not missing.
+    /// Only the committed log decides whether a member was removed. If any other member stops or does not start, the
+    /// schedule fails. A removed member that does not know of its removal still votes, and so counts as present.
     fn is_stranded(&self) -> bool {
         let driven = |id: u64| self.world.life(id).is_some_and(|life| life.core.is_driven());
         let is_there = |id: &&u64| driven(**id) || !self.world.witness.was_removed(**id);
@@ -85,13 +88,13 @@ impl Simulation {
                 lacks(configuration.voters()) || lacks(configuration.voters_outgoing())
             })
         };
-        // One who was removed and has not heard of it asks for votes in vain: those who know do not listen.
+        // Removed members cannot win: the members that know of the removal ignore their requests for votes.
         let is_left = |id: &u64| driven(*id) && !self.world.witness.was_removed(*id);
         let left: Vec<u64> = self.world.running().into_iter().filter(is_left).collect();
         !left.is_empty() && left.iter().all(cannot_be_elected)
     }
 
-    /// Whether no member has been told of a later term than the leader's. Of those who were removed one may have.
+    /// Whether no current member has a later term than the leader. Removed members may have one.
     fn knows_newest_term(&self, leader: u64) -> bool {
         let Some(leading) = self.world.life(leader) else { return false };
         let newest = leading.core.vitals().term;
@@ -101,8 +104,9 @@ impl Simulation {
         members.iter().all(knows)
     }
 
-    /// With twins nobody campaigns unasked. Those with the most in their log can win, once they know that they no longer
-    /// lead; but one of them may have been removed, and not know it. Each tries twice: another may be a term ahead.
+    /// Lets one node campaign, since nodes with twins never do so by themselves. The nodes take turns. Voters with the
+    /// newest logs that know that they do not lead come first, but such a node may have been removed without knowing
+    /// it. Each node tries twice, because another may be a term ahead.
     fn elect(&mut self, round: usize) {
         let mut running = self.world.running();
         running.sort_by_key(|id| {
@@ -117,7 +121,7 @@ impl Simulation {
         }
     }
 
-    /// What a synchronous loop had committed is what there is.
+    /// Checks that the cluster has committed every entry that a twin committed.
     fn twins_agree(&self) -> Result<(), String> {
         let witness = &self.world.witness;
         let differs =
@@ -134,15 +138,15 @@ impl Simulation {
     fn is_converged(&self, leader: u64) -> bool {
         let Some(leading) = self.world.life(leader) else { return false };
         let log = leading.log.last();
-        // Whoever never ran, and is no member any more, is not there to be left out of a joint configuration.
+        // A joint configuration may still list a removed member that never ran. It has no state to compare.
         let mut ids = leading.core.configuration().ids();
         ids.retain(|id| self.world.nodes.contains_key(id));
         ids.iter().all(|id| {
             self.world.life(*id).is_some_and(|life| {
                 life.machine.applied.1 == log
                     && life.machine.digest == leading.machine.digest
-                    // Without time nobody asks again whether a read was lost.
-                    && (life.unread() == 0 || self.world.twins.are_on())
+                    // Followers with twins get no ticks, so they never repeat a lost read.
+                    && (life.pending_reads() == 0 || self.world.twins.are_enabled())
             })
         })
     }

@@ -1,4 +1,4 @@
-//! What a node does while it runs: carries out the stages of each Ready, says what became of requests, applies.
+//! A running node: it carries out the stages of each Ready, reports the outcomes of requests, and applies entries.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,13 +18,13 @@ use oarlock_raftnode::{
 
 use super::machine::{Machine, Outcome};
 use super::net::Packet;
-use super::node::Around;
+use super::node::Environment;
 
-/// What a crash ends.
+/// The volatile state of a node, from one start to the next crash or stop.
 pub(super) struct Life {
     pub(super) core: Core,
     pub(super) held: Held,
-    /// Who can read what the log holds.
+    /// Knows which peers can read the levels that the log holds.
     pub(super) gate: Gate,
     /// Not written yet.
     pub(super) writes: VecDeque<Write>,
@@ -34,23 +34,23 @@ pub(super) struct Life {
     pub(super) jobs: VecDeque<Job>,
     pub(super) machine: Machine,
     pub(super) log: Shadow,
-    /// The commit index when the node was last looked at.
+    /// The commit index when the witness last checked the node.
     pub(super) commit: u64,
-    /// Whether it led then.
+    /// Whether the node was the leader at that check.
     pub(super) led: bool,
     pub(super) incarnation: u64,
     pub(super) sequence: u64,
     pub(super) waiting: BTreeMap<ProposalId, String>,
     pub(super) reads: BTreeMap<u64, Read>,
     pub(super) tokens: u64,
-    /// Outcomes of snapshots for the core.
+    /// Snapshot transfers to report to the core: the peer, and whether the transfer succeeded.
     pub(super) sent: VecDeque<(u64, bool)>,
-    /// Reads, and what those that were made have found.
-    pub(super) fetches: VecDeque<(Fetch, Option<Found>)>,
+    /// Pending reads of the log, each with its result once it has been made.
+    pub(super) fetches: VecDeque<(Fetch, Option<FetchResult>)>,
 }
 
-/// What a read came to.
-type Found = Result<Vec<Entry>, LogError>;
+/// The result of a read of the log.
+type FetchResult = Result<Vec<Entry>, LogError>;
 
 pub(super) enum Write {
     Stage(Persist),
@@ -69,9 +69,9 @@ pub(super) enum Job {
 }
 
 pub(super) struct Read {
-    /// What a client could know when it asked.
+    /// The highest index that any node had applied when the read began.
     pub(super) asked_at: u64,
-    /// What is to be confirmed, if it is the node's leadership.
+    /// Set if the read confirms the node's leadership.
     pub(super) leads: Option<Leads>,
     pub(super) confirmed: Option<u64>,
 }
@@ -92,7 +92,7 @@ impl Life {
         id
     }
 
-    /// Takes the reads that are to be made, and makes all there are unless they are slow; whether it made any.
+    /// Makes all reads of the log that the core asks for; with `slow` it only queues them. Returns whether it made any.
     pub(super) fn fetch_all(&mut self, store: &MemStore, slow: bool) -> Result<bool, LogError> {
         if slow {
             self.fetches
@@ -127,7 +127,7 @@ impl Life {
         effects: Effects,
         store: &MemStore,
         snapshots: &MemSnapshots,
-        around: &mut Around<'_>,
+        env: &mut Environment<'_>,
     ) {
         let Effects { now, persist, after_persist, apply } = effects;
         if let Some(change) = now.role {
@@ -137,20 +137,20 @@ impl Life {
                 leader => format!(", leader {leader}"),
             };
             let role = text::role(vitals.role);
-            around.trace.role(id, format!("{role} of term {}{leader}", vitals.term));
+            env.trace.role(id, format!("{role} of term {}{leader}", vitals.term));
         }
         self.log.follow(&persist);
         self.gate.follow(self.core.rises()); // before anything is sent
         let reads = self.gate.own();
         if let Some(entry) = persist.entries.iter().find(|entry| !text::reads(reads, entry)) {
             let entry = text::entry(entry);
-            around.witness.violation(format!("{id} reads {reads} and holds {entry} (L2)"));
+            env.witness.violation(format!("{id} reads {reads} and holds {entry} (L2)"));
         }
-        around.twins.appended(id, &persist.entries);
+        env.twins.appended(id, &persist.entries);
         if let Some(committed) = now.committed {
-            around.trace.detail(id, || format!("knows {committed} committed"));
+            env.trace.detail(id, || format!("knows {committed} committed"));
             if committed == 0 {
-                around.witness.violation(format!("{id} publishes commit 0 (O28)"));
+                env.witness.violation(format!("{id} publishes commit 0 (O28)"));
             }
         }
         if let Some(reads) = now.reads {
@@ -160,13 +160,13 @@ impl Life {
                 }
             }
         }
-        self.send(id, now.messages, store, snapshots, around);
+        self.send(id, now.messages, store, snapshots, env);
         if !after_persist.messages.is_empty() || after_persist.await_change.is_some() {
-            around.trace.detail(id, || held(&after_persist));
+            env.trace.detail(id, || held(&after_persist));
         }
         self.held.hold(after_persist);
         if !persist.is_empty() {
-            around.trace.detail(id, || written(&persist));
+            env.trace.detail(id, || written(&persist));
         }
         self.jobs.extend(apply.entries.into_iter().map(Job::Entry));
         if persist.is_empty() && self.writes.is_empty() && self.unreported.is_empty() {
@@ -181,9 +181,9 @@ impl Life {
         id: u64,
         store: &MemStore,
         snapshots: &MemSnapshots,
-        around: &mut Around<'_>,
+        env: &mut Environment<'_>,
     ) {
-        // All that is due at once is tidied together, as the node thread does it (O10).
+        // Messages that are released together are pruned together, as in the node thread (O10).
         let mut messages = Vec::new();
         for stage in self.held.release(self.core.acknowledged(), self.core.change_applied()) {
             if let Some(restore) = stage.restore {
@@ -191,7 +191,7 @@ impl Life {
             }
             messages.extend(stage.messages);
         }
-        self.send(id, messages, store, snapshots, around);
+        self.send(id, messages, store, snapshots, env);
     }
 
     pub(super) fn send(
@@ -200,7 +200,7 @@ impl Life {
         messages: Vec<Message>,
         store: &MemStore,
         snapshots: &MemSnapshots,
-        around: &mut Around<'_>,
+        env: &mut Environment<'_>,
     ) {
         for message in prune_messages(messages, self.core.gone()) {
             if !self.gate.may_carry(&message) {
@@ -209,9 +209,9 @@ impl Life {
                 }
                 continue;
             }
-            around.witness.message(id, &message, store);
+            env.witness.message(id, &message, store);
             let text = text::message(&message);
-            around.trace.detail(id, || format!("sends {text}"));
+            env.trace.detail(id, || format!("sends {text}"));
             let to = message.to;
             let packet = if message.get_msg_type() == MessageType::MsgSnapshot {
                 let Some(packet) = snapshot_packet(&message, snapshots, text) else {
@@ -223,40 +223,40 @@ impl Life {
                 wire::encode(&message).map(|envelope| packet(envelope, text))
             };
             match packet {
-                Ok(packet) => around.net.send((id, to), packet),
-                Err(error) => around.witness.violation(format!("{id}: {error}")),
+                Ok(packet) => env.net.send((id, to), packet),
+                Err(error) => env.witness.violation(format!("{id}: {error}")),
             }
         }
     }
 
-    pub(super) fn on_event(&mut self, id: u64, event: Event, around: &mut Around<'_>) {
+    pub(super) fn on_event(&mut self, id: u64, event: Event, env: &mut Environment<'_>) {
         match event {
             Event::Refused { id: proposal, error } => {
                 if error.is_definite() {
-                    around.witness.refused_for_good(id, proposal);
+                    env.witness.refused_for_good(id, proposal);
                 }
                 if let Some(what) = self.waiting.remove(&proposal) {
-                    around.trace.say(id, format!("{what} refused: {error}"));
+                    env.trace.say(id, format!("{what} refused: {error}"));
                 }
             }
             Event::Forward { to, forward } => {
                 let text = text::forward(to, &forward);
-                around.trace.detail(id, || format!("sends {text}"));
+                env.trace.detail(id, || format!("sends {text}"));
                 match wire::encode_forward(to, &forward) {
                     Ok(envelope) => {
-                        around.net.send((id, to), packet(envelope, text));
+                        env.net.send((id, to), packet(envelope, text));
                     }
-                    Err(error) => around.witness.violation(format!("{id}: {error}")),
+                    Err(error) => env.witness.violation(format!("{id}: {error}")),
                 }
             }
             Event::ForwardReply { to, reply } => {
                 let text = text::forward_reply(to, &reply);
-                around.trace.detail(id, || format!("sends {text}"));
+                env.trace.detail(id, || format!("sends {text}"));
                 match wire::encode_forward_reply(to, &reply) {
                     Ok(envelope) => {
-                        around.net.send((id, to), packet(envelope, text));
+                        env.net.send((id, to), packet(envelope, text));
                     }
-                    Err(error) => around.witness.violation(format!("{id}: {error}")),
+                    Err(error) => env.witness.violation(format!("{id}: {error}")),
                 }
             }
             Event::Members { id: proposal, result } => {
@@ -269,7 +269,7 @@ impl Life {
                     }
                     Err(error) => format!("{what} refused: {error}"),
                 };
-                around.trace.say(id, line);
+                env.trace.say(id, line);
             }
             Event::MembersChanged => {
                 let configuration = self.core.configuration();
@@ -281,23 +281,23 @@ impl Life {
                 if !configuration.learners().is_empty() {
                     line += &format!(", learners {}", text::ids(configuration.learners()));
                 }
-                around.trace.detail(id, || line);
+                env.trace.detail(id, || line);
             }
             Event::SnapshotWanted(wish) => {
-                around.trace.say(id, format!("needs a snapshot for {}", wish.to));
+                env.trace.say(id, format!("needs a snapshot for {}", wish.to));
                 self.jobs.push_back(Job::Snapshot);
             }
             Event::Quarantined(quarantine) => {
                 let (commit, last) = (quarantine.commit, quarantine.last_index);
                 let line =
                     format!("goes into quarantine: its log ends at {last}, it held {commit}");
-                around.trace.say(id, line);
+                env.trace.say(id, line);
             }
-            Event::Removed => around.trace.say(id, "is removed"),
+            Event::Removed => env.trace.say(id, "is removed"),
             Event::Disagreement { index, reason } => {
-                around.witness.violation(format!("{id}: disagreement at {index}: {reason}"));
+                env.witness.violation(format!("{id}: disagreement at {index}: {reason}"));
             }
-            other => around.trace.say(id, format!("{other:?}")),
+            other => env.trace.say(id, format!("{other:?}")),
         }
     }
 
@@ -306,23 +306,23 @@ impl Life {
         id: u64,
         entry: &Entry,
         store: &MemStore,
-        around: &mut Around<'_>,
+        env: &mut Environment<'_>,
     ) -> Result<(), String> {
-        around.trace.detail(id, || format!("applies {}", text::entry(entry)));
+        env.trace.detail(id, || format!("applies {}", text::entry(entry)));
         if entry.get_entry_type() == EntryType::EntryNormal {
             match self.machine.apply(entry)? {
                 Outcome::Empty => {}
                 Outcome::Applied(proposal) => {
-                    around.witness.took_effect(id, proposal);
+                    env.witness.took_effect(id, proposal);
                     if let Some(what) = self.waiting.remove(&proposal) {
                         let (term, index) = (entry.term, entry.index);
-                        around.trace.say(id, format!("{what} applied at {term}/{index}"));
+                        env.trace.say(id, format!("{what} applied at {term}/{index}"));
                     }
                 }
-                Outcome::Left(proposal, verdict) => {
+                Outcome::Skipped(proposal, verdict) => {
                     let what =
                         if verdict == Verdict::Duplicate { "a duplicate" } else { "too old" };
-                    around.trace.say(id, format!("leaves out {}: {what}", text::entry(entry)));
+                    env.trace.say(id, format!("leaves out {}: {what}", text::entry(entry)));
                     if verdict == Verdict::Stale {
                         self.waiting.remove(&proposal);
                     }
@@ -330,14 +330,14 @@ impl Life {
                 Outcome::Levels(to) => {
                     let members = self.core.handle_levels_committed(entry.index, to);
                     self.gate.follow(self.core.rises());
-                    around.witness.members(id, entry.index, &members);
+                    env.witness.members(id, entry.index, &members);
                     self.machine.members = Some(members);
                 }
                 Outcome::Attributes(proposal, update) => {
-                    around.witness.took_effect(id, proposal);
+                    env.witness.took_effect(id, proposal);
                     let members =
                         self.core.handle_attributes_committed(entry.index, proposal, &update);
-                    around.witness.members(id, entry.index, &members);
+                    env.witness.members(id, entry.index, &members);
                     self.machine.members = Some(members);
                 }
             }
@@ -345,30 +345,30 @@ impl Life {
             self.machine.follow(entry)?;
             let members = self.core.handle_change_committed(entry);
             if members.changed {
-                around.twins.changed(id, entry);
+                env.twins.changed(id, entry);
             }
-            around.witness.members(id, entry.index, &members);
+            env.witness.members(id, entry.index, &members);
             self.machine.members = Some(members);
         }
-        around.witness.applied_entry(id, entry, self.machine.digest, store);
+        env.witness.applied_entry(id, entry, self.machine.digest, store);
         Ok(())
     }
 
-    pub(super) fn answer_reads(&mut self, id: u64, around: &mut Around<'_>) {
+    pub(super) fn answer_reads(&mut self, id: u64, env: &mut Environment<'_>) {
         let (applied, leads_in) = (self.core.applied(), self.core.leads_in());
         self.reads.retain(|token, read| {
             if let Some(leads) = read.leads.filter(|leads| leads_in != Some(leads.term)) {
-                around.trace.say(id, format!("leads term {} no more", leads.term));
+                env.trace.say(id, format!("leads term {} no more", leads.term));
                 return false;
             }
             let Some(index) = read.confirmed.filter(|index| *index <= applied) else { return true };
-            around.witness.read(id, read.asked_at, index, self.machine.applied.1);
+            env.witness.read(id, read.asked_at, index, self.machine.applied.1);
             match read.leads {
                 Some(Leads { term, led }) => {
-                    around.witness.leadership(id, term, led);
-                    around.trace.say(id, format!("leads term {term}, confirmed at {index}"));
+                    env.witness.leadership(id, term, led);
+                    env.trace.say(id, format!("leads term {term}, confirmed at {index}"));
                 }
-                None => around.trace.say(id, format!("read {token} served at {index}")),
+                None => env.trace.say(id, format!("read {token} served at {index}")),
             }
             false
         });
@@ -387,7 +387,7 @@ impl Life {
     }
 
     /// How many reads wait for an answer.
-    pub(super) fn unread(&self) -> usize {
+    pub(super) fn pending_reads(&self) -> usize {
         self.reads.len()
     }
 

@@ -12,23 +12,23 @@ use oarlock_raftnode::{
     SnapshotStore, Verdict, Window,
 };
 
-/// What a normal entry came to.
+/// The effect of applying a normal entry.
 pub(super) enum Outcome {
     /// Nothing for the state machine.
     Empty,
     /// A word was added.
     Applied(ProposalId),
     /// The id had been applied before, or is too old: no effect (O22).
-    Left(ProposalId, Verdict),
+    Skipped(ProposalId, Verdict),
     /// For the core: the levels rise.
     Levels(Levels),
-    /// For the core: what is known of a member changes.
+    /// For the core: a member's attributes change.
     Attributes(ProposalId, AttributeUpdate),
 }
 
 #[derive(Default)]
 pub(super) struct Machine {
-    /// Term and index of what was applied last.
+    /// Term and index of the last applied entry.
     pub(super) applied: (u64, u64),
     pub(super) words: Vec<String>,
     /// Every id whose proposal took effect, however long ago: the window must never let one through again.
@@ -36,7 +36,7 @@ pub(super) struct Machine {
     pub(super) window: Window,
     pub(super) members: Option<MembersApplied>,
     pub(super) snapshot_index: u64,
-    /// Of everything applied so far: equal on every member at the same index.
+    /// A hash of all applied entries. It is equal on every member at the same index.
     pub(super) digest: u64,
 }
 
@@ -47,9 +47,9 @@ impl Machine {
         let payload = Payload::of(entry).map_err(|error| error.to_string())?;
         if let Some(id) = payload.id() {
             let verdict = self.window.accept(id);
-            self.stir(&(id, verdict == Verdict::First));
+            self.add_to_digest(&(id, verdict == Verdict::First));
             if verdict != Verdict::First {
-                return Ok(Outcome::Left(id, verdict));
+                return Ok(Outcome::Skipped(id, verdict));
             }
             if !self.ids.insert(id) {
                 return Err(format!("{id:?} takes effect twice (O22)"));
@@ -72,17 +72,18 @@ impl Machine {
             return Err(format!("{} is applied after {} (O23)", entry.index, self.applied.1));
         }
         self.applied = (entry.term, entry.index);
-        self.stir(&self.applied.clone());
+        self.add_to_digest(&self.applied.clone());
         Ok(())
     }
 
-    fn stir(&mut self, with: &impl Hash) {
+    fn add_to_digest(&mut self, with: &impl Hash) {
         let mut hasher = DefaultHasher::new();
         (self.digest, with).hash(&mut hasher);
         self.digest = hasher.finish();
     }
 
-    /// Writes a snapshot of what is applied. `None` if nothing was since the last one, or nobody votes yet.
+    /// Writes a snapshot of the applied state. `None` if nothing was applied since the last one, or there are no voters
+    /// yet.
     pub(super) fn snapshot(
         &mut self,
         snapshots: &MemSnapshots,
@@ -116,7 +117,7 @@ impl Machine {
         Ok(Some((head, len)))
     }
 
-    /// Becomes what a snapshot holds; never an older one than what is applied (O23).
+    /// Replaces the state with a snapshot, which must be newer than the applied index (O23).
     pub(super) fn restore(
         &mut self,
         snapshots: &MemSnapshots,

@@ -1,13 +1,14 @@
+//! Scripted and random schedules of several cores in one thread.
 //!
-//! A scenario is a file of commands, each followed by what came of it (the format is described in
+//! A scenario is a file of commands, each followed by its output (the format is described in
 //! `tests/scenarios/README.md`). The nodes are `oarlock_raftnode::core::Core` with its held messages, log view, boot
 //! and stores in memory; only threads, clocks and sockets are missing. A script says who writes, syncs, reports,
 //! applies, sends and crashes, and when.
 //!
 //! Whatever a script does, the same invariants are checked after each of its commands: one leader per term, log
-//! matching, what is committed is on a majority of disks and stays what it is, nothing is said before what it promises
-//! is on disk, nothing is applied before it is committed and durable, members are a fold of the log, reads are not
-//! stale, and no answer is a lie.
+//! matching, committed entries are on a majority of disks and never change, no message is sent before the state that it
+//! promises is on disk, nothing is applied before it is committed and durable, members are a fold of the log, reads are
+//! not stale, and every answer is true.
 //!
 //! ```
 //! use oarlock_tests::script::Script;

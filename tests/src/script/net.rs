@@ -1,19 +1,19 @@
-//! What is on its way between nodes: one queue per direction, in order unless a script says otherwise.
+//! The network between the nodes: one queue for each direction, in order unless a script reorders it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-/// One thing on its way, as bytes: it passes the same encoder and decoder as on a real wire.
+/// A message in flight, as bytes: it passes the same encoder and decoder as on a real wire.
 #[derive(Clone)]
 pub(super) struct Packet {
-    /// What kind, as the metrics name it: `append`, `vote`, `forward`, ...
+    /// The kind of message, as the metrics name it: `append`, `vote`, `forward`, ...
     pub(super) label: &'static str,
-    /// How it reads.
+    /// The message as the trace prints it.
     pub(super) text: String,
     pub(super) head: Bytes,
     pub(super) payloads: Vec<Bytes>,
-    /// What comes with a snapshot: its index, and the content.
+    /// For a snapshot: its index and its content.
     pub(super) content: Option<(u64, Bytes)>,
 }
 
@@ -24,9 +24,9 @@ pub(super) type Link = (u64, u64);
 pub(super) struct Net {
     queues: BTreeMap<Link, VecDeque<Packet>>,
     cut: BTreeSet<Link>,
-    /// Who has shaken hands with whom, the lower id first.
+    /// The pairs of nodes that have completed a handshake, the lower id first.
     connections: BTreeSet<Link>,
-    /// Held up on their way, until they are let go.
+    /// Packets that are held back until `resume`.
     delayed: Vec<(Link, Packet)>,
     /// Snapshots that were lost; their senders have to be told (O10).
     pub(super) lost_snapshots: Vec<Link>,
@@ -81,7 +81,7 @@ impl Net {
         found
     }
 
-    /// Lets go what was held up.
+    /// Sends the delayed packets.
     pub(super) fn resume(&mut self) {
         for (link, packet) in std::mem::take(&mut self.delayed) {
             self.send(link, packet);
@@ -100,12 +100,12 @@ impl Net {
         self.connections.insert((one.min(other), one.max(other)));
     }
 
-    /// Whether these two have shaken hands, and nothing has come between them since.
+    /// Whether the two nodes have completed a handshake, without a cut or a restart since.
     pub(super) fn is_connected(&self, (one, other): Link) -> bool {
         self.connections.contains(&(one.min(other), one.max(other)))
     }
 
-    /// A node starts or ends: who wants to speak with it has to shake hands again.
+    /// Drops the connections of a node that starts or ends. Its peers need a new handshake.
     pub(super) fn disconnect(&mut self, id: u64) {
         self.connections.retain(|(one, other)| *one != id && *other != id);
     }

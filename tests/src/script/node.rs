@@ -21,10 +21,13 @@ use super::trace::Trace;
 use super::twin::Twins;
 
 /// Bytes of entries in memory: few, so that the log itself is read, too.
-const CACHE: u64 = 512;
+const CACHE_BYTES: u64 = 512;
 
-/// What surrounds a node.
-pub(super) struct Around<'a> {
+/// A core that is not idle after so many polls is in an endless loop.
+const MAX_POLLS: usize = 10_000;
+
+/// The parts of the world that a node uses in a step.
+pub(super) struct Environment<'a> {
     pub(super) net: &'a mut Net,
     pub(super) witness: &'a mut Witness,
     pub(super) twins: &'a mut Twins,
@@ -39,9 +42,9 @@ pub(super) struct Node {
     pub(super) snapshots: MemSnapshots,
     /// `None` while it is down.
     pub(super) life: Option<Life>,
-    /// What the program reads that is started next.
+    /// The highest levels that the node can read after its next start.
     pub(super) reads: Levels,
-    /// Its disk was lost, and with it all that it promised.
+    /// Whether the node has lost its disk, and with it its votes and acknowledged entries.
     pub(super) wiped: bool,
 }
 
@@ -62,27 +65,27 @@ impl Node {
         &mut self,
         how: &Boot,
         config: &Config,
-        around: &mut Around<'_>,
+        env: &mut Environment<'_>,
     ) -> Result<(), BootError> {
         let recovered = boot(&mut self.store, &self.snapshots, how)?;
         let (needed, reads) = (recovered.levels(), self.reads);
         if !reads.covers(needed) {
             let line = format!("does not start: the log is at level {needed}, it reads {reads}");
-            around.trace.say(self.id, line);
+            env.trace.say(self.id, line);
             return Ok(());
         }
         let mut machine = Machine::default();
         if let Some(id) = recovered.snapshot_id() {
             match machine.restore(&self.snapshots, id) {
-                Ok(_) => around.witness.state(self.id, id.index, machine.digest),
-                Err(error) => around.witness.violation(format!("{}: {error}", self.id)),
+                Ok(_) => env.witness.state(self.id, id.index, machine.digest),
+                Err(error) => env.witness.violation(format!("{}: {error}", self.id)),
             }
         }
-        let view = recovered.view(self.store.reader(), CACHE)?;
+        let view = recovered.view(self.store.reader(), CACHE_BYTES)?;
         let core = match Core::new(config, &recovered, view) {
             Ok(core) => core,
             Err(error) => {
-                around.witness.violation(format!("{} does not start: {error}", self.id));
+                env.witness.violation(format!("{} does not start: {error}", self.id));
                 return Ok(());
             }
         };
@@ -93,7 +96,7 @@ impl Node {
             "starts life {}: {hard_state} log {first}..{last}{from}",
             recovered.incarnation
         );
-        around.trace.say(self.id, line);
+        env.trace.say(self.id, line);
         let life = self.life.insert(Life {
             gate: Gate::new(reads, core.rises().clone()),
             core,
@@ -113,91 +116,92 @@ impl Node {
             sent: VecDeque::new(),
             fetches: VecDeque::new(),
         });
-        around.twins.born(self.id, life);
-        self.pump(around);
+        env.twins.started(self.id, life);
+        self.pump(env);
         Ok(())
     }
 
-    /// Does something to the core, and then all that follows from it at once.
-    pub(super) fn act(&mut self, around: &mut Around<'_>, act: impl FnOnce(&mut Core)) {
+    /// Calls `act` on the core, and carries out the effects.
+    pub(super) fn act(&mut self, env: &mut Environment<'_>, act: impl FnOnce(&mut Core)) {
         if let Some(life) = &mut self.life {
             act(&mut life.core);
         }
-        self.pump(around);
+        self.pump(env);
     }
 
-    /// Time passes. One with a twin, unless it leads, is not told: its twin would have an election at another time.
-    pub(super) fn tick(&mut self, around: &mut Around<'_>) {
+    /// Ticks the core. With twins only a leader is ticked, because a follower and its twin would time out at different
+    /// ticks.
+    pub(super) fn tick(&mut self, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
-        life.send(self.id, life.core.last_words(), &self.store, &self.snapshots, around);
-        if around.twins.are_on() {
+        life.send(self.id, life.core.last_words(), &self.store, &self.snapshots, env);
+        if env.twins.are_enabled() {
             if life.core.vitals().role != Role::Leader {
                 return;
             }
-            around.twins.ticked(self.id);
+            env.twins.ticked(self.id);
         }
-        self.act(around, Core::handle_tick);
-        self.raise_levels(around);
+        self.act(env, Core::handle_tick);
+        self.raise_levels(env);
     }
 
     /// Proposes the next levels, as the node thread does with each tick.
-    fn raise_levels(&mut self, around: &mut Around<'_>) {
+    fn raise_levels(&mut self, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         if !life.core.could_rise() {
             return;
         }
         let (id, members) = (self.id, life.core.configuration().ids());
-        let connected = |peer| around.net.is_connected((id, peer));
+        let connected = |peer| env.net.is_connected((id, peer));
         let Some(to) = life.gate.rise(id, &members, connected) else { return };
         if life.core.handle_rise(to) {
-            around.trace.say(id, format!("raises the levels to {to}"));
+            env.trace.say(id, format!("raises the levels to {to}"));
         }
         life.gate.follow(life.core.rises());
-        self.pump(around);
+        self.pump(env);
     }
 
-    pub(super) fn campaign(&mut self, around: &mut Around<'_>) {
+    pub(super) fn campaign(&mut self, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         let before = life.core.vitals();
         life.core.handle_campaign();
-        around.twins.campaigned(self.id, &before, &life.core.vitals());
-        self.pump(around);
+        env.twins.campaigned(self.id, &before, &life.core.vitals());
+        self.pump(env);
     }
 
     pub(super) fn transfer(
         &mut self,
         to: u64,
-        around: &mut Around<'_>,
+        env: &mut Environment<'_>,
     ) -> Result<(), TransferError> {
         let Some(life) = &mut self.life else { return Ok(()) };
         let began = life.core.handle_transfer(to);
         if began.is_ok() && to != self.id {
-            around.twins.transfers(self.id, to);
+            env.twins.transfers(self.id, to);
         }
-        self.pump(around);
+        self.pump(env);
         began
     }
 
     /// The state machine has come to `index`.
-    pub(super) fn applied(&mut self, index: u64, around: &mut Around<'_>) {
+    pub(super) fn applied(&mut self, index: u64, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         life.core.handle_applied(index);
         if !life.core.is_removed() {
-            around.twins.applied(self.id, index);
+            env.twins.applied(self.id, index);
         }
-        self.pump(around);
+        self.pump(env);
     }
 
-    /// What the node thread does between two arrivals.
-    pub(super) fn pump(&mut self, around: &mut Around<'_>) {
+    /// Polls the core until it is idle, as the node thread does between two inputs.
+    pub(super) fn pump(&mut self, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
-        for _ in 0..10_000 {
+        for _ in 0..MAX_POLLS {
             let mut idle = true;
             while let Some((peer, ok)) = life.sent.pop_front() {
                 life.core.handle_snapshot_sent(peer, ok);
                 idle = false;
             }
-            life.release(self.id, &self.store, &self.snapshots, around);
+            life.release(self.id, &self.store, &self.snapshots, env);
             while let Some(stage) = life.core.poll_apply() {
                 idle = false;
                 life.jobs.extend(stage.entries.into_iter().map(Job::Entry));
@@ -206,41 +210,41 @@ impl Node {
                 Ok(None) => {}
                 Ok(Some(effects)) => {
                     idle = false;
-                    life.carry_out(self.id, effects, &self.store, &self.snapshots, around);
+                    life.carry_out(self.id, effects, &self.store, &self.snapshots, env);
                 }
                 Err(error) => {
-                    return around.witness.violation(format!("{}: the log: {error}", self.id));
+                    return env.witness.violation(format!("{}: the log: {error}", self.id));
                 }
             }
             while let Some(event) = life.core.poll_event() {
                 idle = false;
-                life.on_event(self.id, event, around);
+                life.on_event(self.id, event, env);
             }
-            match life.fetch_all(&self.store, around.slow_reads) {
+            match life.fetch_all(&self.store, env.slow_reads) {
                 Ok(any) => idle &= !any,
                 Err(error) => {
-                    return around.witness.violation(format!("{}: the log: {error}", self.id));
+                    return env.witness.violation(format!("{}: the log: {error}", self.id));
                 }
             }
             if idle {
-                life.answer_reads(self.id, around);
+                life.answer_reads(self.id, env);
                 return;
             }
         }
-        around.witness.violation(format!("{} never comes to rest", self.id));
+        env.witness.violation(format!("{} never comes to rest", self.id));
     }
 
     /// Makes one of the reads that wait, or reports it if it was made.
-    pub(super) fn fetch(&mut self, place: usize, around: &mut Around<'_>) {
+    pub(super) fn fetch(&mut self, place: usize, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         if let Err(error) = life.fetch(place, &self.store) {
-            around.witness.violation(format!("{}: the log: {error}", self.id));
+            env.witness.violation(format!("{}: the log: {error}", self.id));
         }
-        self.pump(around);
+        self.pump(env);
     }
 
     /// Writes the next `count` stages and syncs, without reporting it.
-    pub(super) fn sync(&mut self, count: usize, around: &mut Around<'_>) {
+    pub(super) fn sync(&mut self, count: usize, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         let (mut must_sync, mut failed) = (false, None);
         let count = count.min(life.writes.len());
@@ -254,28 +258,26 @@ impl Node {
                 }
                 Err(error) => {
                     let what = format!("{}: the log refuses: {error}", self.id);
-                    return around.witness.violation(what);
+                    return env.witness.violation(what);
                 }
             }
             match write {
                 Write::Stage(stage) => {
                     if let Some(hard_state) = &stage.hard_state {
-                        around.witness.hard_state(self.id, &before.hard_state, hard_state);
+                        env.witness.hard_state(self.id, &before.hard_state, hard_state);
                         let old = &before.hard_state;
                         if !stage.must_sync
                             && (old.term, old.vote) != (hard_state.term, hard_state.vote)
                         {
-                            around.witness.violation(format!("{}: a vote is not synced", self.id));
+                            env.witness.violation(format!("{}: a vote is not synced", self.id));
                         }
                     }
                     if let Some(first) = stage.entries.first() {
                         let before =
                             self.store.term(first.index - 1).ok().filter(|term| *term != 0);
-                        around.witness.entries(self.id, before, &stage.entries);
+                        env.witness.entries(self.id, before, &stage.entries);
                         if !stage.must_sync {
-                            around
-                                .witness
-                                .violation(format!("{}: entries are not synced", self.id));
+                            env.witness.violation(format!("{}: entries are not synced", self.id));
                         }
                     }
                     must_sync |= stage.must_sync;
@@ -291,14 +293,14 @@ impl Node {
             failed = self.store.sync().err();
         }
         if let Some(error) = failed {
-            // Nothing of it is reported: nobody knows what the disk holds (O13).
-            around.trace.say(self.id, format!("ends: {error}"));
-            self.end(around);
+            // No stage is reported, because the state of the disk is unknown (O13).
+            env.trace.say(self.id, format!("ends: {error}"));
+            self.end(env);
         }
     }
 
-    /// Reports what is synced, one stage at a time, or all with one number.
-    pub(super) fn report(&mut self, together: bool, around: &mut Around<'_>) {
+    /// Reports the synced stages to the core: each of them, or with `together` only the last.
+    pub(super) fn report(&mut self, together: bool, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         let mut reports: Vec<Report> = life.unreported.drain(..).collect();
         if together {
@@ -313,38 +315,38 @@ impl Node {
             match report {
                 Report::Stage(number) => {
                     life.core.handle_persisted(number);
-                    life.release(self.id, &self.store, &self.snapshots, around);
+                    life.release(self.id, &self.store, &self.snapshots, env);
                 }
                 Report::Mark { mark, announcement } => {
-                    around.trace.say(self.id, format!("has a snapshot at {}", mark.index));
+                    env.trace.say(self.id, format!("has a snapshot at {}", mark.index));
                     life.core.handle_snapshot_ready(mark, announcement);
                 }
             }
         }
-        self.pump(around);
+        self.pump(env);
     }
 
-    /// Applies the next of what waits; its index if it was an entry. `None` if nothing waits.
-    pub(super) fn apply_one(&mut self, around: &mut Around<'_>) -> Option<Option<u64>> {
+    /// Runs the next job. Returns `None` if there is none, and otherwise the index if the job was an entry.
+    pub(super) fn apply_one(&mut self, env: &mut Environment<'_>) -> Option<Option<u64>> {
         let life = self.life.as_mut()?;
         let job = life.jobs.pop_front()?;
         let mut applied = None;
         let done = match job {
             Job::Entry(entry) => {
                 applied = Some(entry.index);
-                life.apply(self.id, &entry, &self.store, around)
+                life.apply(self.id, &entry, &self.store, env)
             }
-            Job::Restore(restore) => self.restore(restore, around),
-            Job::Snapshot => self.snapshot(around),
+            Job::Restore(restore) => self.restore(restore, env),
+            Job::Snapshot => self.snapshot(env),
         };
         if let Err(error) = done {
-            around.witness.violation(format!("{}: {error}", self.id));
+            env.witness.violation(format!("{}: {error}", self.id));
         }
-        self.pump(around);
+        self.pump(env);
         Some(applied)
     }
 
-    fn restore(&mut self, restore: Restore, around: &mut Around<'_>) -> Result<(), String> {
+    fn restore(&mut self, restore: Restore, env: &mut Environment<'_>) -> Result<(), String> {
         let Some(life) = &mut self.life else { return Ok(()) };
         let Restore { mark, head: announcement } = restore;
         let on_disk = self.store.state().ok().and_then(|state| state.snapshot);
@@ -356,10 +358,10 @@ impl Node {
         if !reads.covers(levels) {
             return Err(format!("restores a snapshot of level {levels} and reads {reads} (L2)"));
         }
-        around.trace.say(self.id, format!("restores snapshot {}", text::head(&head)));
-        around.witness.state(self.id, mark.index, life.machine.digest);
+        env.trace.say(self.id, format!("restores snapshot {}", text::head(&head)));
+        env.witness.state(self.id, mark.index, life.machine.digest);
         if let Some(members) = &life.machine.members {
-            around.witness.members(self.id, mark.index, members);
+            env.witness.members(self.id, mark.index, members);
         }
         let index = mark.index;
         life.core.handle_restored(mark, head, announcement);
@@ -368,19 +370,19 @@ impl Node {
     }
 
     /// Takes a snapshot; its mark is written like everything else.
-    pub(super) fn snapshot(&mut self, around: &mut Around<'_>) -> Result<(), String> {
+    pub(super) fn snapshot(&mut self, env: &mut Environment<'_>) -> Result<(), String> {
         let Some(life) = &mut self.life else { return Ok(()) };
         if let Some((head, len)) = life.machine.snapshot(&self.snapshots)? {
-            around.trace.detail(self.id, || format!("takes a snapshot: {}", text::head(&head)));
+            env.trace.detail(self.id, || format!("takes a snapshot: {}", text::head(&head)));
             let announcement = head.announce(len);
             life.writes.push_back(Write::Mark { mark: head.mark, announcement });
         }
         Ok(())
     }
 
-    /// Asks the core to forget entries up to `index`, or, as the node thread does after each snapshot of its own, what nobody
-    /// needs while a snapshot at `sent` is being sent. An index is handed on as it is: not to go beyond what is applied (O18)
-    /// or a mark that is reported durable (O6) is for the core to see to. The log releases as much.
+    /// Compacts the core up to `index`, and releases the same entries in the log. Without an index it compacts as the
+    /// node thread does after a snapshot, given that a snapshot at `sent` is being sent. The index is not clamped here:
+    /// the core must stop at the applied index (O18) and at the last mark that was reported durable (O6).
     pub(super) fn compact(&mut self, index: Option<u64>, sent: Option<u64>) -> Result<u64, String> {
         let Some(life) = &mut self.life else { return Ok(0) };
         let index = index.unwrap_or_else(|| life.core.superseded(sent));
@@ -393,13 +395,13 @@ impl Node {
         Ok(compacted)
     }
 
-    /// A word for the state machine, several together; for one term if one is given.
-    pub(super) fn propose(&mut self, words: &[&str], term: Option<u64>, around: &mut Around<'_>) {
+    /// Proposes `words` in one batch, bound to `term` if one is given.
+    pub(super) fn propose(&mut self, words: &[&str], term: Option<u64>, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         let mut forwards = Vec::new();
         let level = life.core.cluster().levels().machine;
         for word in words {
-            // What a machine writes at a level, only those read that read the level.
+            // The word carries its level, so that a node which holds it and cannot read that level is noticed.
             let word = if level > 0 { format!("{word}@{level}") } else { (*word).to_owned() };
             let id = life.next_id(self.id, format!("{word:?}"));
             let data = Payload::Application { id, data: Bytes::from(word) };
@@ -410,15 +412,15 @@ impl Node {
             None => life.core.handle_propose(forwards),
             Some(term) => {
                 for forward in forwards {
-                    around.witness.binds(forward.id, term);
+                    env.witness.binds(forward.id, term);
                     life.core.handle_propose_in_term(forward);
                 }
             }
         }
-        self.pump(around);
+        self.pump(env);
     }
 
-    pub(super) fn publish(&mut self, name: &str, around: &mut Around<'_>) {
+    pub(super) fn publish(&mut self, name: &str, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         let id = life.next_id(self.id, format!("publish {name}"));
         let update = AttributeUpdate::Publish {
@@ -429,10 +431,10 @@ impl Node {
         };
         let data = Payload::Attributes { id, update }.encode();
         life.core.handle_propose(vec![Forward { id, kind: ForwardKind::Normal, data, term: 0 }]);
-        self.pump(around);
+        self.pump(env);
     }
 
-    pub(super) fn change(&mut self, change: ChangeEntry, around: &mut Around<'_>) {
+    pub(super) fn change(&mut self, change: ChangeEntry, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         let id = life.next_id(self.id, text::change(&change));
         let (kind, data) = change.proposed_by(id).encode();
@@ -441,45 +443,45 @@ impl Node {
             EntryKind::ConfChangeV2 | EntryKind::Normal => ForwardKind::ConfChangeV2,
         };
         life.core.handle_propose(vec![Forward { id, kind, data, term: 0 }]);
-        self.pump(around);
+        self.pump(env);
     }
 
-    pub(super) fn read(&mut self, around: &mut Around<'_>) {
+    pub(super) fn read(&mut self, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         life.tokens += 1;
-        let asked_at = around.witness.applied();
+        let asked_at = env.witness.applied();
         life.reads.insert(life.tokens, Read { asked_at, leads: None, confirmed: None });
         life.core.handle_read(life.tokens);
-        self.pump(around);
+        self.pump(env);
     }
 
     /// Asks for a round that confirms that the node leads, as the node thread does it (O31).
-    pub(super) fn confirm_leadership(&mut self, around: &mut Around<'_>) {
+    pub(super) fn confirm_leadership(&mut self, env: &mut Environment<'_>) {
         let Some(life) = &mut self.life else { return };
         let Some(term) = life.core.leads_in() else {
-            return around.trace.say(self.id, "does not lead");
+            return env.trace.say(self.id, "does not lead");
         };
         life.tokens += 1;
-        let (asked_at, led) = (around.witness.applied(), around.witness.latest_led());
+        let (asked_at, led) = (env.witness.applied(), env.witness.latest_led());
         let leads = Some(Leads { term, led });
         life.reads.insert(life.tokens, Read { asked_at, leads, confirmed: None });
         life.core.handle_read(life.tokens);
-        self.pump(around);
+        self.pump(env);
     }
 
-    /// Something arrives. What a snapshot came to is for its sender.
+    /// Receives a packet. For a snapshot, returns the outcome to report to its sender.
     pub(super) fn receive(
         &mut self,
         from: u64,
         packet: Packet,
-        around: &mut Around<'_>,
+        env: &mut Environment<'_>,
     ) -> Option<bool> {
         let life = self.life.as_mut()?;
         if let Some((_, content)) = packet.content {
             let message = match wire::decode_snapshot(packet.head) {
                 Ok(message) => message,
                 Err(error) => {
-                    around.witness.violation(format!("{}: {error}", self.id));
+                    env.witness.violation(format!("{}: {error}", self.id));
                     return Some(false);
                 }
             };
@@ -496,36 +498,36 @@ impl Node {
             let taken = life.core.handle_snapshot(from, message.clone());
             let stale = matches!(taken, Err(StepError::Stale));
             if stale || matches!(taken, Ok(()) | Err(StepError::NotNamed | StepError::Raft(_))) {
-                around.twins.stepped(self.id, life, message);
+                env.twins.stepped(self.id, life, message);
             }
             if let Err(error) = &taken {
-                around.trace.say(self.id, format!("leaves the snapshot of {from}: {error}"));
+                env.trace.say(self.id, format!("leaves the snapshot of {from}: {error}"));
             }
-            self.pump(around);
+            self.pump(env);
             return Some(taken.is_ok() || stale);
         }
         match wire::decode(packet.head, packet.payloads) {
             Ok(Inbound::Raft(message)) => {
                 let taken = life.core.handle_message(from, (*message).clone());
                 if matches!(taken, Ok(()) | Err(StepError::Raft(_))) {
-                    around.twins.stepped(self.id, life, *message);
+                    env.twins.stepped(self.id, life, *message);
                 }
                 if let Err(error) = taken {
                     let line = format!("refuses {} of {from}: {error}", packet.label);
                     match error {
                         StepError::Refused(refused) if refused.is_fault() => {
-                            around.trace.say(self.id, line);
+                            env.trace.say(self.id, line);
                         }
-                        _ => around.trace.detail(self.id, || line),
+                        _ => env.trace.detail(self.id, || line),
                     }
                 }
             }
             Ok(Inbound::Forward(forward)) => life.core.handle_forward(from, forward),
             Ok(Inbound::ForwardReply(reply)) => life.core.handle_forward_reply(from, &reply),
             Ok(_) => {}
-            Err(error) => around.witness.violation(format!("{}: {error}", self.id)),
+            Err(error) => env.witness.violation(format!("{}: {error}", self.id)),
         }
-        self.pump(around);
+        self.pump(env);
         None
     }
 }

@@ -1,4 +1,4 @@
-//! Random schedules over the same nodes: whatever can happen, in an order that a seed decides.
+//! Random schedules: a seed decides the order of the nodes' steps and faults.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::AddAssign;
@@ -19,13 +19,13 @@ use super::twin::Twins;
 use super::world::{World, member};
 
 /// How many of the last lines a failure shows.
-const SHOWN: usize = 60;
+const SHOWN_LINES: usize = 60;
 
 /// Ids up to this one may become members.
 const MAX_ID: u64 = 8;
 
-/// What the versions of the program read that members run: the first release, one that knows of levels, and two whose state
-/// machine has further forms of its commands.
+/// The levels of the program versions that members run: the first release, a version that knows of levels, and two
+/// whose state machine has further forms of its commands.
 const VERSIONS: [Levels; 4] = [
     Levels::ZERO,
     Levels { library: 1, machine: 0 },
@@ -34,13 +34,13 @@ const VERSIONS: [Levels; 4] = [
 ];
 
 /// How long it may take to find out which steps of a failing schedule matter.
-const PATIENCE: Duration = Duration::from_secs(20);
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a simulation came to.
+/// Counts of the events in a simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Simulated {
-    /// A hash of everything that happened: the same seed gives the same.
+    /// A hash of the trace. The same seed gives the same hash.
     pub trace: u64,
     /// Entries committed.
     pub committed: u64,
@@ -62,26 +62,26 @@ pub struct Simulated {
     pub rises: u64,
     /// Times that a program did not start because its log was at a higher level than it reads.
     pub too_old: u64,
-    /// Ends in which those who were left could not go on without those who were removed.
+    /// Runs in which the remaining members could not elect a leader without the removed ones (O19).
     pub stranded: u64,
     /// Reads for followers that were made, or reported, after something else had happened.
     pub fetches: u64,
-    /// Looks at a leader beside a synchronous loop: with all its writes acknowledged, and as much committed.
+    /// Comparisons in which a leader had all its writes acknowledged, and the same commit index as its twin.
     pub equal: u64,
-    /// The same with less committed than the synchronous loop: its disk was behind.
+    /// Comparisons in which a leader had committed less than its twin, because its disk was behind.
     pub behind: u64,
 }
 
-/// Runs `steps` random steps from `seed`; then everything heals, and everybody must come to the same state. With every
-/// third seed each node has a twin in a synchronous loop beside it.
+/// Runs `steps` random steps from `seed`. Then all faults stop, and all members must reach the same state. With every
+/// third seed each node is compared with a twin: raft-rs in a synchronous loop.
 ///
 /// # Errors
-/// What went wrong, after which steps (as few as were found to show it), and the last things that happened.
+/// The violation, the number of steps that reproduce it after shrinking, and the end of the trace.
 pub fn simulate(seed: u64, steps: usize) -> Result<Simulated, String> {
     let all: Vec<u64> = (0..steps as u64).collect();
     run(seed, &all, usize::MAX).map_err(|(failed_at, first)| {
         let upto = all[..failed_at.min(steps)].to_vec();
-        let few = shrink(upto, PATIENCE, |steps| run(seed, steps, usize::MAX).is_err());
+        let few = shrink(upto, SHRINK_TIMEOUT, |steps| run(seed, steps, usize::MAX).is_err());
         // Once more, with all details of the end.
         let again = run(seed, &few, few.len().saturating_sub(8));
         let (_, detailed) = again.err().unwrap_or((failed_at, first));
@@ -93,7 +93,8 @@ pub fn simulate(seed: u64, steps: usize) -> Result<Simulated, String> {
     })
 }
 
-/// Fails with the number of steps done. Each step is drawn from its own number, so that any may be left out.
+/// Runs a schedule. An error has the number of steps done. Each step has a seed of its own, so that leaving one out
+/// does not change the others.
 fn run(seed: u64, steps: &[u64], detail_from: usize) -> Result<Simulated, (usize, String)> {
     let mut simulation = Simulation::new(seed);
     let mut done = 0;
@@ -125,7 +126,7 @@ fn run(seed: u64, steps: &[u64], detail_from: usize) -> Result<Simulated, (usize
         }
     };
     let recent = &simulation.recent;
-    let shown = recent[recent.len().saturating_sub(SHOWN)..].join("\n  ");
+    let shown = recent[recent.len().saturating_sub(SHOWN_LINES)..].join("\n  ");
     Err((done, format!("{error}\n  {shown}")))
 }
 
@@ -162,10 +163,10 @@ pub(super) struct Simulation {
     pub(super) result: Simulated,
     recent: Vec<String>,
     next_word: u64,
-    /// Ids that were ever given to a member.
-    used: u64,
-    /// How seldom a node leaves lying what it has to do, so that much happens in some runs, and much at once in others.
-    haste: u8,
+    /// The highest id that was given to a member.
+    highest_id: u64,
+    /// A node postpones its work after one in so many deliveries. High values make progress, low ones make backlogs.
+    postpone_one_in: u8,
 }
 
 impl Simulation {
@@ -180,7 +181,7 @@ impl Simulation {
         world.config = Config::new()
             .election_ticks(election_ticks)
             .pre_vote(pre_vote)
-            // It would let a follower's time decide which votes it gives, and a twin has no time of its own.
+            // With check-quorum a follower's ticks decide which votes it grants, and its twin gets no ticks.
             .check_quorum(rng.u8(..4) > 0 && !with_twins)
             .max_inflight_msgs(rng.usize(1..=8))
             .max_size_per_msg(1 << rng.u32(5..=12))
@@ -190,8 +191,8 @@ impl Simulation {
             .snapshot_catchup_entries(rng.u64(..4));
         world.slow_reads = rng.bool();
         let founders: Vec<u64> = (1..=rng.u64(1..=5)).collect();
-        let (used, haste) = (founders.len() as u64, rng.u8(1..=3));
-        // Drawn apart, so that the schedules without levels stay as they are.
+        let (highest_id, postpone_one_in) = (founders.len() as u64, rng.u8(1..=3));
+        // A separate generator, so that versions do not change the other choices of a seed.
         let mut versions = Rng::with_seed(step_seed(seed, u64::MAX));
         if versions.bool() {
             let mut version = || VERSIONS[versions.usize(..VERSIONS.len())];
@@ -204,8 +205,8 @@ impl Simulation {
             result: Simulated::default(),
             recent: Vec::new(),
             next_word: 0,
-            used,
-            haste,
+            highest_id,
+            postpone_one_in,
         };
         if let Err(error) = simulation.world.found(&founders) {
             simulation.world.witness.violation(error);
@@ -217,7 +218,7 @@ impl Simulation {
         self.world.trace.lines.push(format!("-- {what}"));
     }
 
-    /// Takes what was printed.
+    /// Takes the new lines of the trace, hashes them, and counts their events.
     pub(super) fn drain(&mut self) {
         for line in self.world.trace.lines.drain(..) {
             line.hash(&mut self.hasher);
@@ -235,8 +236,8 @@ impl Simulation {
             }
             self.recent.push(line);
         }
-        if self.recent.len() > 4 * SHOWN {
-            self.recent.drain(..2 * SHOWN);
+        if self.recent.len() > 4 * SHOWN_LINES {
+            self.recent.drain(..2 * SHOWN_LINES);
         }
     }
 
@@ -260,7 +261,7 @@ impl Simulation {
         self.rng.choice(running)
     }
 
-    /// The leader, more often than not: it is from its log that others go on, or from its snapshot.
+    /// A running node, mostly the leader: its log and its snapshot are those that followers catch up from.
     fn leader_or_some(&mut self) -> Option<u64> {
         self.leader().filter(|_| self.rng.bool()).or_else(|| self.some_running())
     }
@@ -275,6 +276,7 @@ impl Simulation {
         self.world.running().into_iter().filter(leads).max_by_key(newest)
     }
 
+    /// Takes one random step. The width of each range is its probability, in thousandths.
     fn step(&mut self) {
         match self.rng.u32(..1000) {
             0..180 => {
@@ -286,10 +288,10 @@ impl Simulation {
             520..640 => {
                 if let Some(id) = self.some_running() {
                     let (count, reported) = (self.rng.usize(1..=4), self.rng.bool());
-                    self.world.step(id, |node, around| {
-                        node.sync(count, around);
+                    self.world.step(id, |node, env| {
+                        node.sync(count, env);
                         if reported {
-                            node.report(false, around);
+                            node.report(false, env);
                         }
                     });
                 }
@@ -297,7 +299,7 @@ impl Simulation {
             640..710 => {
                 if let Some(id) = self.some_running() {
                     let together = self.rng.bool();
-                    self.world.step(id, |node, around| node.report(together, around));
+                    self.world.step(id, |node, env| node.report(together, env));
                 }
                 self.fetch();
             }
@@ -311,9 +313,9 @@ impl Simulation {
             870..885 => {
                 if let Some(id) = self.some_running() {
                     if self.rng.bool() {
-                        self.world.step(id, |node, around| node.read(around));
+                        self.world.step(id, |node, env| node.read(env));
                     } else {
-                        self.world.step(id, |node, around| node.confirm_leadership(around));
+                        self.world.step(id, |node, env| node.confirm_leadership(env));
                     }
                 }
             }
@@ -322,9 +324,7 @@ impl Simulation {
             902..917 => {
                 if let Some(id) = self.leader_or_some() {
                     self.note(format!("snapshot {id}"));
-                    if let Some(Err(error)) =
-                        self.world.step(id, |node, around| node.snapshot(around))
-                    {
+                    if let Some(Err(error)) = self.world.step(id, |node, env| node.snapshot(env)) {
                         self.world.witness.violation(error);
                     }
                 }
@@ -342,7 +342,7 @@ impl Simulation {
                 if let (Some(leader), Some(to)) = (self.leader(), self.some_running()) {
                     self.note(format!("transfer {leader} {to}"));
                     // Refused unless `to` votes.
-                    self.world.step(leader, |node, around| drop(node.transfer(to, around)));
+                    self.world.step(leader, |node, env| drop(node.transfer(to, env)));
                 }
             }
             996..998 => {
@@ -352,12 +352,12 @@ impl Simulation {
             }
             998 => {
                 if let Some(id) = self.some_running() {
-                    self.world.step(id, |node, around| node.publish(&format!("m{id}"), around));
+                    self.world.step(id, |node, env| node.publish(&format!("m{id}"), env));
                 }
             }
             _ => {
                 // A twin's disk never stalls.
-                if !self.world.twins.are_on()
+                if !self.world.twins.are_enabled()
                     && let Some(id) = self.some_running()
                 {
                     let stalled = self.rng.bool();
@@ -367,7 +367,7 @@ impl Simulation {
         }
     }
 
-    /// Reads, of those for whom there are some, are made, and then reported, in any order.
+    /// Advances a random pending read of a log: makes it, or reports it if it was made.
     fn fetch(&mut self) {
         let running = self.world.running().into_iter();
         let read =
@@ -377,14 +377,14 @@ impl Simulation {
         if waiting > 0 {
             self.result.fetches += 1;
             let place = self.rng.usize(..waiting);
-            self.world.step(id, |node, around| node.fetch(place, around));
+            self.world.step(id, |node, env| node.fetch(place, env));
         }
     }
 
-    /// With twins elections do not come by themselves.
+    /// Ticks a node. Nodes with twins never time out, so they sometimes campaign instead.
     fn tick(&mut self, id: u64) {
         let leads = self.world.life(id).is_some_and(|life| life.core.vitals().role == Role::Leader);
-        if self.world.twins.are_on() && !leads && self.rng.u8(..24) == 0 {
+        if self.world.twins.are_enabled() && !leads && self.rng.u8(..24) == 0 {
             return self.campaign(id);
         }
         self.world.step(id, Node::tick);
@@ -406,10 +406,10 @@ impl Simulation {
         }
         if self.installs(link.1) && self.rng.bool() {
             let synced = self.rng.usize(..=2);
-            self.world.step(link.1, |node, around| node.sync(synced, around));
+            self.world.step(link.1, |node, env| node.sync(synced, env));
             self.cut_power(link.1);
-        } else if self.rng.u8(..self.haste) > 0 {
-            // What came is written, applied and answered at once.
+        } else if self.rng.u8(..self.postpone_one_in) > 0 {
+            // The messages are written, applied and answered at once.
             self.world.work_on(link.1);
         }
     }
@@ -417,7 +417,7 @@ impl Simulation {
     fn lose(&mut self) {
         let Some(link) = self.rng.choice(self.world.net.busy()) else { return };
         self.world.net.lose_one(link, None);
-        self.world.tell_senders();
+        self.world.report_lost_snapshots();
         if self.rng.bool() {
             self.world.act(link.0, |core| core.handle_unreachable(link.1));
         }
@@ -439,12 +439,12 @@ impl Simulation {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let vitals = self.world.life(id).map(|life| life.core.vitals());
         let term = vitals.filter(|_| self.rng.u8(..3) == 0).map(|vitals| vitals.term);
-        self.world.step(id, |node, around| node.propose(&words, term, around));
+        self.world.step(id, |node, env| node.propose(&words, term, env));
     }
 
     fn compact(&mut self) {
         let Some(id) = self.leader_or_some() else { return };
-        // As the node thread does, or more than it may.
+        // Either as the node thread does, or to any index, also one that the core must not go to.
         let last = self.world.life(id).map_or(0, |life| life.log.last());
         let index = self.rng.bool().then(|| self.rng.u64(..=last));
         self.note(format!("compact {id} {index:?}"));
@@ -453,7 +453,7 @@ impl Simulation {
         }
     }
 
-    /// One loses power, or several at once.
+    /// Cuts the power of one node, or of several at once.
     fn crash(&mut self) {
         let mut running = self.world.running();
         self.rng.shuffle(&mut running);
@@ -473,7 +473,7 @@ impl Simulation {
         self.world.life(id).is_some_and(Life::installs)
     }
 
-    /// Starts one that is down, or one that was added and has never run.
+    /// Starts a node that is down, or a member that was added and has never run.
     fn start(&mut self) {
         let down = self.world.down();
         if let Some(id) = self.rng.choice(down) {
@@ -493,7 +493,7 @@ impl Simulation {
         }
     }
 
-    /// Everybody gets the newest version.
+    /// Gives every node the newest version.
     pub(super) fn upgrade_all(&mut self) {
         let newest = VERSIONS[VERSIONS.len() - 1];
         let older: Vec<u64> = self
@@ -539,7 +539,7 @@ impl Simulation {
         for link in links {
             self.world.net.cut(link);
         }
-        self.world.tell_senders();
+        self.world.report_lost_snapshots();
     }
 
     fn change(&mut self) {
@@ -549,7 +549,7 @@ impl Simulation {
         if configuration.is_joint() && !configuration.auto_leave() {
             self.note(format!("leave-joint {on}"));
             let leave = ChangeEntry::leave_joint();
-            self.world.step(on, |node, around| node.change(leave, around));
+            self.world.step(on, |node, env| node.change(leave, env));
             return;
         }
         let mut changes: Vec<Change> = Vec::new();
@@ -567,20 +567,20 @@ impl Simulation {
             _ => ChangeEntry::joint(changes, ConfChangeTransition::Auto),
         };
         self.note(format!("{on}: {}", text::change(&change)));
-        self.world.step(on, |node, around| node.change(change, around));
+        self.world.step(on, |node, env| node.change(change, env));
     }
 
     fn one_change(&mut self, configuration: &Configuration) -> Option<Change> {
         let voters: Vec<u64> = configuration.voters().iter().copied().collect();
         let learners: Vec<u64> = configuration.learners().iter().copied().collect();
         match self.rng.u8(..6) {
-            0 | 1 if self.used < MAX_ID => {
-                self.used += 1;
-                Some(Change::AddLearner(member(self.used)))
+            0 | 1 if self.highest_id < MAX_ID => {
+                self.highest_id += 1;
+                Some(Change::AddLearner(member(self.highest_id)))
             }
-            2 if self.used < MAX_ID => {
-                self.used += 1;
-                Some(Change::AddVoter(member(self.used)))
+            2 if self.highest_id < MAX_ID => {
+                self.highest_id += 1;
+                Some(Change::AddVoter(member(self.highest_id)))
             }
             3 | 4 if !learners.is_empty() => self.rng.choice(learners).map(Change::Promote),
             5 if voters.len() > 2 => self.rng.choice(voters).map(Change::Remove),

@@ -1,4 +1,4 @@
-//! Carries out commands, and says what came of them.
+//! Carries out commands, and returns their output.
 
 use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::{Config, SnapshotStore};
@@ -97,30 +97,30 @@ impl Script {
                 world.step(id, Node::campaign);
             }
             Command::Transfer { from, to } => {
-                let begun = world.step(from, |node, around| node.transfer(to, around));
+                let begun = world.step(from, |node, env| node.transfer(to, env));
                 if let Some(Err(error)) = begun {
                     world.trace.say(from, format!("does not transfer: {error}"));
                 }
             }
             Command::Propose { on, words } => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                world.step(on, |node, around| node.propose(&words, None, around));
+                world.step(on, |node, env| node.propose(&words, None, env));
             }
             Command::ProposeInTerm { on, term, words } => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                world.step(on, |node, around| node.propose(&words, Some(term), around));
+                world.step(on, |node, env| node.propose(&words, Some(term), env));
             }
             Command::Publish { on, name } => {
-                world.step(on, |node, around| node.publish(&name, around));
+                world.step(on, |node, env| node.publish(&name, env));
             }
             Command::Change { on, change } => {
-                world.step(on, |node, around| node.change(change, around));
+                world.step(on, |node, env| node.change(change, env));
             }
             Command::Read(id) => {
-                world.step(id, |node, around| node.read(around));
+                world.step(id, |node, env| node.read(env));
             }
             Command::Confirm(id) => {
-                world.step(id, |node, around| node.confirm_leadership(around));
+                world.step(id, |node, env| node.confirm_leadership(env));
             }
             Command::Deliver { links, count, label } => {
                 for link in self.links(links) {
@@ -138,7 +138,7 @@ impl Script {
                         self.world.net.lose_one(link, label.as_deref());
                     }
                 }
-                self.world.tell_senders();
+                self.world.report_lost_snapshots();
             }
             Command::Duplicate { link, label } => {
                 world.net.duplicate(link, label.as_deref()).ok_or("nothing to duplicate")?;
@@ -156,7 +156,7 @@ impl Script {
                 for link in self.all_links(links) {
                     self.world.net.cut(link);
                 }
-                self.world.tell_senders();
+                self.world.report_lost_snapshots();
             }
             Command::Heal(None) => world.net.heal(None),
             Command::Heal(Some(links)) => {
@@ -169,20 +169,20 @@ impl Script {
             }
             Command::Persist { who, count } => {
                 for id in self.who(who) {
-                    self.world.step(id, |node, around| {
-                        node.sync(count, around);
-                        node.report(false, around);
+                    self.world.step(id, |node, env| {
+                        node.sync(count, env);
+                        node.report(false, env);
                     });
                 }
             }
             Command::Sync { who, count } => {
                 for id in self.who(who) {
-                    self.world.step(id, |node, around| node.sync(count, around));
+                    self.world.step(id, |node, env| node.sync(count, env));
                 }
             }
             Command::Report { who, together } => {
                 for id in self.who(who) {
-                    self.world.step(id, |node, around| node.report(together, around));
+                    self.world.step(id, |node, env| node.report(together, env));
                 }
             }
             Command::Apply { who, count } => {
@@ -191,7 +191,7 @@ impl Script {
                 }
             }
             Command::Snapshot(id) => {
-                world.step(id, |node, around| node.snapshot(around)).transpose()?;
+                world.step(id, |node, env| node.snapshot(env)).transpose()?;
             }
             Command::Compact { on, index } => {
                 if let Some(index) = world.compact(on, index).transpose()? {
@@ -271,7 +271,7 @@ impl Script {
         }
     }
 
-    /// Those with something on them.
+    /// The selected links. Of several, only those with packets in flight.
     fn links(&self, links: Links) -> Vec<Link> {
         let busy = self.world.net.busy();
         match links {
@@ -281,7 +281,7 @@ impl Script {
         }
     }
 
-    /// Those that there could be.
+    /// The selected links, with or without packets.
     fn all_links(&self, links: Links) -> Vec<Link> {
         let ids: Vec<u64> = self.world.nodes.keys().copied().collect();
         let pairs = |id: u64| ids.iter().flat_map(move |other| [(id, *other), (*other, id)]);
@@ -294,8 +294,8 @@ impl Script {
 }
 
 impl World {
-    /// The senders of lost snapshots learn of it (O10).
-    pub(super) fn tell_senders(&mut self) {
+    /// Reports lost snapshots to their senders (O10).
+    pub(super) fn report_lost_snapshots(&mut self) {
         while let Some((from, to)) = self.net.lost_snapshots.pop() {
             self.snapshot_sent(from, to, false);
         }

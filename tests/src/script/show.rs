@@ -1,4 +1,4 @@
-//! What scenarios ask about: logs, disks, states.
+//! The commands that print logs, disks and states.
 
 use oarlock_raftnode::testing::witness::text;
 use oarlock_raftnode::{LogReader, LogStore};
@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// What waits on a node, and how much is held until it is done.
+    /// Prints a node's pending writes, reports, jobs and proposals, and the number of held stages.
     pub(super) fn show_held(&mut self, id: u64) {
         let Some(life) = self.life(id) else { return self.trace.say(id, "down") };
         let writes: Vec<String> = life

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-/// Leaves out of a schedule that fails whatever it fails without: halves, then quarters, down to single steps, for as
-/// long as there is `patience`.
+/// Removes the steps that a failing schedule does not need to fail: halves, then quarters, down to single steps. Gives
+/// up after `timeout`.
 pub(super) fn shrink(
     mut steps: Vec<u64>,
-    patience: Duration,
+    timeout: Duration,
     mut fails: impl FnMut(&[u64]) -> bool,
 ) -> Vec<u64> {
     let began = Instant::now();
@@ -14,7 +14,7 @@ pub(super) fn shrink(
     while part > 0 {
         let mut at = 0;
         while at < steps.len() {
-            if began.elapsed() >= patience {
+            if began.elapsed() >= timeout {
                 return steps;
             }
             let end = steps.len().min(at + part);

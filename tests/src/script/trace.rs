@@ -1,4 +1,4 @@
-//! What a command prints.
+//! Collects the output of commands.
 
 #[derive(Default)]
 pub(super) struct Trace {

@@ -1,9 +1,11 @@
-//! Beside each core, raft-rs in the plain loop that its documentation shows: write, sync, advance, one Ready at a time.
+//! A reference for each core, its *twin*: raft-rs in the plain loop of its documentation, which writes, syncs and
+//! advances one Ready at a time.
 //!
-//! A twin takes the messages, proposals, campaigns, transfers and applied entries of its core in the same order, and for
-//! it every write is durable at once. Whatever the schedule of acknowledgements, losses and crashes, the core has the
-//! twin's term, role, log and idea of its followers; it commits as much when it follows, never more when it leads, and as
-//! much again when all that it wrote is acknowledged. And what a twin has committed is what the cluster has in the end.
+//! A twin gets the messages, proposals, campaigns, transfers and applied entries of its core in the same order, and its
+//! writes are durable at once. Under any schedule of acknowledgements, losses and crashes, the core must have the
+//! twin's term, role, log and progress of followers. A follower has the twin's commit index. A leader's is never
+//! higher, and is equal once all its writes are acknowledged. In the end the cluster must have every entry that a twin
+//! committed.
 
 use std::collections::BTreeMap;
 
@@ -21,25 +23,25 @@ use super::life::Life;
 struct Twin {
     raw: RawNode<MemStorage>,
     store: MemStorage,
-    /// What was committed under an earlier configuration: its core, a moment later, may need other members' word for it.
-    under_another: u64,
+    /// The commit index at the last conf change. The slower core may need another quorum to commit these entries.
+    commit_at_conf_change: u64,
 }
 
 /// The twins of all cores that run, if there are to be any.
 #[derive(Default)]
 pub(super) struct Twins {
-    /// How a twin is configured; `None` if nobody has one.
+    /// The configuration of the twins; `None` in a run without twins.
     config: Option<Config>,
     twins: BTreeMap<u64, Twin>,
-    /// What each has committed, by index, with its term.
+    /// For each twin, the index and term of the entries that it has committed.
     committed: BTreeMap<u64, BTreeMap<u64, u64>>,
-    /// How often a leader was seen that had all its writes acknowledged, and how often one that knew of less than its twin.
+    /// Counters for `Simulated::equal` and `Simulated::behind`.
     pub(super) equal: u64,
     pub(super) behind: u64,
 }
 
 impl Twin {
-    /// Goes on as a follower from what a core has in memory, and from `state`.
+    /// Starts a twin as a follower, from the core's log in memory and from `state`.
     fn of(config: &Config, life: &Life, state: HardState) -> Result<Self, String> {
         let store = MemStorage::new();
         let (index, term) = life.log.before();
@@ -57,11 +59,10 @@ impl Twin {
         let config = Config { applied: life.core.applied(), ..config.clone() };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&config, store.clone(), &logger);
-        Ok(Self { raw: raw.map_err(|error| error.to_string())?, store, under_another: 0 })
+        Ok(Self { raw: raw.map_err(|error| error.to_string())?, store, commit_at_conf_change: 0 })
     }
 
-    /// Everything that is to be done, at once; returns what it has committed. What it says is of no interest: its core
-    /// speaks.
+    /// Handles every Ready, and returns the committed entries. The twin's messages are dropped: only the core sends.
     fn run(&mut self) -> Vec<Entry> {
         let mut all = Vec::new();
         while self.raw.has_ready() {
@@ -115,13 +116,13 @@ impl Twins {
         Self { config: Some(config), ..Self::default() }
     }
 
-    /// Whether there are any.
-    pub(super) const fn are_on(&self) -> bool {
+    /// Whether this run has twins.
+    pub(super) const fn are_enabled(&self) -> bool {
         self.config.is_some()
     }
 
     /// A core has started.
-    pub(super) fn born(&mut self, id: u64, life: &Life) {
+    pub(super) fn started(&mut self, id: u64, life: &Life) {
         let status = life.core.status();
         let state = HardState {
             term: status.term,
@@ -140,8 +141,8 @@ impl Twins {
         self.run(id);
     }
 
-    /// A core is no more. What its twin has committed rested on a disk that was faster than its own.
-    pub(super) fn died(&mut self, id: u64) {
+    /// A core has ended. Its twin's commits are forgotten, since they relied on writes that the core may have lost.
+    pub(super) fn ended(&mut self, id: u64) {
         self.twins.remove(&id);
         self.committed.remove(&id);
     }
@@ -165,12 +166,12 @@ impl Twins {
         let Some(twin) = self.twins.get(&id) else { return };
         let raft = &twin.raw.raft;
         if raft.state == StateRole::Leader && life.core.vitals().role != Role::Leader {
-            // It was deposed by this. raft-rs repeats to whoever leads next what it knows to be committed, and the twin may
-            // know of more: their conversations would part. It goes on with what its core knew.
+            // This message deposed the core. raft-rs tells the next leader its commit index, and the twin's may be
+            // higher, so the two would diverge. The twin therefore restarts with the core's commit index.
             let (term, vote, commit) = (raft.term, raft.vote, life.commit);
             self.begin(id, life, HardState { term, vote, commit, ..HardState::default() });
         }
-        self.act(id, |raw| drop(raw.step(message))); // as little use to it as to the core
+        self.act(id, |raw| drop(raw.step(message))); // the core ignores these errors too
     }
 
     /// Time has passed for a leader.
@@ -180,7 +181,7 @@ impl Twins {
         });
     }
 
-    /// A core was asked to campaign. Whether it did shows; but a second round of questions looks like the first.
+    /// A core was asked to campaign. A new term or role shows that it did; a repeated pre-vote changes neither.
     pub(super) fn campaigned(&mut self, id: u64, before: &Vitals, after: &Vitals) {
         let began = (before.term, before.role) != (after.term, after.role);
         if began || after.role == Role::PreCandidate {
@@ -193,7 +194,8 @@ impl Twins {
         self.act(id, |raw| raw.transfer_leader(to));
     }
 
-    /// A core has appended entries, perhaps by itself: what was proposed to it, and forwarded.
+    /// A core has appended entries. If it leads, they are its own or forwarded proposals, and the twin proposes them
+    /// too.
     pub(super) fn appended(&mut self, id: u64, entries: &[Entry]) {
         for entry in entries {
             let Some(twin) = self.twins.get_mut(&id) else { return };
@@ -205,7 +207,7 @@ impl Twins {
         }
     }
 
-    /// A core has made a change of the members its own.
+    /// A core has applied a conf change.
     pub(super) fn changed(&mut self, id: u64, entry: &Entry) {
         if entry.get_entry_type() == EntryType::EntryNormal {
             return;
@@ -213,7 +215,7 @@ impl Twins {
         if let Ok(Some(change)) = ChangeEntry::read(&convert::entry_view(entry)) {
             let change = convert::conf_change(&change);
             if let Some(twin) = self.twins.get_mut(&id) {
-                twin.under_another = twin.raw.raft.raft_log.committed;
+                twin.commit_at_conf_change = twin.raw.raft.raft_log.committed;
             }
             self.act(id, |raw| drop(raw.apply_conf_change(&change)));
         }
@@ -228,10 +230,10 @@ impl Twins {
         });
     }
 
-    /// What is different between a core and its twin, and must not be.
+    /// Compares a core with its twin. The error describes a forbidden difference.
     pub(super) fn compare(&mut self, id: u64, life: &Life) -> Result<(), String> {
         if !life.core.is_driven() {
-            self.died(id);
+            self.ended(id);
         }
         let Some(twin) = self.twins.get(&id) else { return Ok(()) };
         let raft = &twin.raw.raft;
@@ -253,12 +255,12 @@ impl Twins {
             ));
         }
         let (ours, theirs) = (vitals.commit, log.committed);
-        // What the twin committed in an earlier leadership the core may learn of only when it commits in this one.
+        // The core may learn of the twin's commits of an earlier term only when it commits in this term.
         let in_this_term = log.term(theirs).is_ok_and(|term| term == raft.term);
-        let under_this = theirs > twin.under_another;
+        let after_conf_change = theirs > twin.commit_at_conf_change;
         let leads = vitals.role == Role::Leader;
         let idle = life.writes.is_empty() && life.unreported.is_empty();
-        let must_be_equal = !leads || (idle && in_this_term && under_this);
+        let must_be_equal = !leads || (idle && in_this_term && after_conf_change);
         if ours > theirs || (must_be_equal && ours != theirs) {
             return Err(format!("{id} has committed {ours}, a synchronous loop {theirs}"));
         }
@@ -267,7 +269,7 @@ impl Twins {
         Ok(())
     }
 
-    /// Everything that twins have committed, where their cores live on: who, the index and the term.
+    /// The entries that the twins of running cores have committed: node, index and term.
     pub(super) fn committed(&self) -> impl Iterator<Item = (u64, u64, u64)> {
         self.committed
             .iter()

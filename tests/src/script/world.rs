@@ -1,4 +1,4 @@
-//! All nodes, what is between them, and who watches.
+//! All nodes, the network between them, and the witness that checks the invariants.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use oarlock_raftnode::{Config, Levels, LogReader, Role};
 
 use super::life::Life;
 use super::net::{Link, Net};
-use super::node::{Around, Node};
+use super::node::{Environment, Node};
 use super::trace::Trace;
 use super::twin::Twins;
 
@@ -27,7 +27,7 @@ pub(super) struct World {
     pub(super) trace: Trace,
     pub(super) config: Config,
     pub(super) seed: u64,
-    /// The levels that the programs read with which nodes are started; 0.0 where nothing else is said.
+    /// The levels that each node can read after its next start. The default is 0.0.
     pub(super) reads: BTreeMap<u64, Levels>,
     /// Nodes write and apply by themselves.
     pub(super) auto: bool,
@@ -55,15 +55,16 @@ impl World {
         }
     }
 
-    /// Lets a node do something, and looks it over.
+    /// Runs `act` on a node, and then checks the invariants.
     pub(super) fn step<T>(
         &mut self,
         id: u64,
-        act: impl FnOnce(&mut Node, &mut Around<'_>) -> T,
+        act: impl FnOnce(&mut Node, &mut Environment<'_>) -> T,
     ) -> Option<T> {
         let Self { nodes, net, witness, twins, trace, slow_reads, .. } = self;
         let node = nodes.get_mut(&id)?;
-        let result = act(node, &mut Around { net, witness, twins, trace, slow_reads: *slow_reads });
+        let result =
+            act(node, &mut Environment { net, witness, twins, trace, slow_reads: *slow_reads });
         if let Some(life) = &node.life
             && let Err(difference) = twins.compare(id, life)
         {
@@ -77,19 +78,19 @@ impl World {
     }
 
     pub(super) fn act(&mut self, id: u64, act: impl FnOnce(&mut Core)) {
-        self.step(id, |node, around| node.act(around, act));
+        self.step(id, |node, env| node.act(env, act));
     }
 
     pub(super) fn snapshot_sent(&mut self, from: u64, to: u64, ok: bool) {
-        self.step(from, |node, around| {
+        self.step(from, |node, env| {
             if let Some(life) = &mut node.life {
                 life.sent.push_back((to, ok));
             }
-            node.pump(around);
+            node.pump(env);
         });
     }
 
-    /// Forgets entries up to `index`, or what nobody needs any more; how far.
+    /// Compacts a node's log up to `index`, or as far as the node thread would. Returns the index reached.
     pub(super) fn compact(&mut self, id: u64, index: Option<u64>) -> Option<Result<u64, String>> {
         let sent = self.net.oldest_snapshot(id);
         self.step(id, |node, _| node.compact(index, sent))
@@ -107,7 +108,7 @@ impl World {
         self.nodes.values().filter(|node| node.life.is_none()).map(|node| node.id).collect()
     }
 
-    /// Founds a cluster, and lets its members apply what they founded it with.
+    /// Founds a cluster, and lets its members apply the founding entries.
     pub(super) fn found(&mut self, ids: &[u64]) -> Result<(), String> {
         let mut cluster = Cluster::new(CLUSTER);
         for id in ids {
@@ -141,7 +142,7 @@ impl World {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.reads = self.reads.get(&id).copied().unwrap_or_default();
         }
-        let started = self.step(id, |node, around| node.start(how, &config, around));
+        let started = self.step(id, |node, env| node.start(how, &config, env));
         if let Some(Err(error)) = started {
             self.trace.say(id, format!("does not start: {error}"));
         }
@@ -152,7 +153,8 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let held = node.store.last_index();
         let kept = (tail == UncommittedTail::Keep).then_some(held);
-        // What it writes is committed by decree, so the witness has to know before the node runs.
+        // A rescue commits entries without a quorum. It is rehearsed on a copy, so that the witness knows them in
+        // advance.
         let mut rehearsal = node.store.crash();
         node.store = node.store.crash();
         let how = Boot::Standalone(Standalone { tail, keep_cluster_id: false, again: false });
@@ -173,11 +175,11 @@ impl World {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.crash(kept);
             self.net.disconnect(id);
-            self.twins.died(id);
+            self.twins.ended(id);
         }
     }
 
-    /// Lets two nodes judge each other, unless they are connected; whether they are now.
+    /// Runs the handshake of two nodes, unless they are connected. Returns whether they are connected now.
     fn shake_hands(&mut self, link: Link) -> bool {
         if self.reads.is_empty() || self.net.is_connected(link) {
             return true;
@@ -211,14 +213,14 @@ impl World {
         let (from, to) = link;
         let is_snapshot = packet.content.is_some();
         self.trace.detail(to, || format!("receives {} from {from}", packet.label));
-        let outcome = self.step(to, |node, around| node.receive(from, packet, around)).flatten();
+        let outcome = self.step(to, |node, env| node.receive(from, packet, env)).flatten();
         if is_snapshot {
             self.snapshot_sent(from, to, outcome.unwrap_or(false));
         }
         true
     }
 
-    /// Applies up to `count` of what waits on a node, and then says how far it has come.
+    /// Runs up to `count` of a node's apply jobs, and then reports the applied index to its core.
     pub(super) fn apply(&mut self, id: u64, count: usize) {
         let mut last = None;
         for _ in 0..count {
@@ -229,7 +231,7 @@ impl World {
             }
         }
         if let Some(index) = last {
-            self.step(id, |node, around| node.applied(index, around));
+            self.step(id, |node, env| node.applied(index, env));
         }
     }
 
@@ -238,15 +240,15 @@ impl World {
         if self.life(id).is_none_or(Life::is_idle) {
             return false;
         }
-        self.step(id, |node, around| {
-            node.sync(usize::MAX, around);
-            node.report(false, around);
+        self.step(id, |node, env| {
+            node.sync(usize::MAX, env);
+            node.report(false, env);
         });
         self.apply(id, usize::MAX);
         true
     }
 
-    /// The same on all nodes, until there is nothing left.
+    /// Calls `work_on` for all nodes, until all are idle.
     pub(super) fn work(&mut self) {
         for _ in 0..ROUNDS {
             let mut busy = false;
@@ -290,7 +292,7 @@ impl World {
         }
     }
 
-    /// Makes `id` the leader of those it can reach, by whatever takes the least time.
+    /// Makes `id` the leader of the nodes that it can reach: by a transfer, a campaign or ticks.
     pub(super) fn elect(&mut self, id: u64) -> Result<(), String> {
         let reachable: Vec<u64> = self
             .running()
@@ -311,7 +313,7 @@ impl World {
             let knows_leader =
                 |other: &u64| self.life(*other).is_some_and(|life| life.core.vitals().leader != 0);
             if let Some(leader) = leader {
-                self.step(leader, |node, around| drop(node.transfer(id, around))); // tried again in the next round
+                self.step(leader, |node, env| drop(node.transfer(id, env))); // tried again in the next round
             } else if round == 0 && !reachable.iter().any(knows_leader) {
                 self.step(id, Node::campaign);
             } else {
@@ -325,7 +327,7 @@ impl World {
     }
 }
 
-/// Looks a node over.
+/// Lets the witness check a node.
 fn observe(nodes: &mut BTreeMap<u64, Node>, witness: &mut Witness, id: u64) {
     let Some(life) = nodes.get(&id).and_then(|node| node.life.as_ref()) else { return };
     let looked_at = witness.observe(&Seen {

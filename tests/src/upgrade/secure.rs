@@ -1,20 +1,22 @@
 //! The members move to TLS, as docs/operations.md says it: one by one, while clients write.
 //!
 //! 1. Each member gets a certificate, and listens with and without TLS on one port.
-//! 2. Each member's peer URL in the cluster changes to `https`. The others dial it again, and nobody loses the leadership.
+//! 2. Each member's peer URL in the cluster changes to `https`. The others dial it again, and nobody loses the
+//!    leadership.
 //! 3. Each member stops listening without TLS.
-//! 4. All certificates are replaced. One member is restarted, so that new connections are made. Nobody loses the leadership.
+//! 4. All certificates are replaced. One member is restarted, so that new connections are made. Nobody loses the
+//!    leadership.
 
-use super::{STEP, Upgrade};
-use crate::cluster::STARTS;
+use super::{STEP_TIMEOUT, Upgrade};
+use crate::cluster::START_TIMEOUT;
 use crate::server::{Accepts, PeerTls};
 use crate::{Failure, Outcome, eventually};
 use oarlock_transport::tls::{Authority, Request};
 use std::path::Path;
 use std::time::Duration;
 
-/// Files are looked at once a second.
-const NOTICED: Duration = Duration::from_millis(1200);
+/// The server checks its certificate files once a second.
+const CERTIFICATE_RELOAD: Duration = Duration::from_millis(1200);
 
 impl Upgrade<'_> {
     pub(super) fn secure(&mut self, dir: &Path, say: &mut dyn FnMut(&str)) -> Outcome {
@@ -34,10 +36,10 @@ impl Upgrade<'_> {
             let id = self.cluster.client(place)?.status()?.id;
             let port = self.cluster.members[place].flags.peer_port;
             let url = format!("https://127.0.0.1:{port}");
-            eventually("the peer URL to be changed", STEP, || {
+            eventually("the peer URL to be changed", STEP_TIMEOUT, || {
                 self.cluster.client(place).ok()?.member_update(id, &url).ok()
             })?;
-            self.go_on()?;
+            self.expect_progress()?;
         }
         self.expect_term(term, "while the members moved to TLS")?;
         say("every member is dialled over TLS, without an election");
@@ -56,8 +58,8 @@ impl Upgrade<'_> {
                 member.flags.peer_tls.as_ref().ok_or_else(|| Failure::new("no files"))?,
             )?;
         }
-        std::thread::sleep(NOTICED);
-        let leader = self.cluster.leader(STARTS)?;
+        std::thread::sleep(CERTIFICATE_RELOAD);
+        let leader = self.cluster.leader(START_TIMEOUT)?;
         let term = self.term()?;
         self.restart((leader + 1) % 3, &to)?;
         self.expect_term(term, "while the certificates were replaced")?;
@@ -70,7 +72,7 @@ impl Upgrade<'_> {
     }
 
     fn term(&self) -> Outcome<u64> {
-        Ok(self.cluster.client(self.cluster.leader(STARTS)?)?.status()?.term)
+        Ok(self.cluster.client(self.cluster.leader(START_TIMEOUT)?)?.status()?.term)
     }
 
     fn expect_term(&self, before: u64, when: &str) -> Outcome {

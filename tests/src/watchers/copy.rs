@@ -3,7 +3,8 @@
 use crate::pb::{KeyValue, WatchCreateRequest, WatchResponse};
 use std::collections::BTreeMap;
 
-/// Where the ranges of the watches begin, but for the first: the writers' keys of some rounds, and what else there is.
+/// The first keys of all ranges but the first. They divide the keys of the churn, the overwritten keys, and the
+/// writers' keys of the first rounds.
 fn bounds() -> impl Iterator<Item = String> {
     let writers = (1..=16).flat_map(|round| (0..15).map(move |at| format!("r{round:05}/{at:02}")));
     let others = (0..7).map(|at| format!("over/{at:02}"));
@@ -13,6 +14,12 @@ fn bounds() -> impl Iterator<Item = String> {
 /// How many watches share the keys.
 pub(crate) const WATCHES: usize = 250;
 
+/// The watch id of a progress notification for the whole stream.
+const ALL_WATCHES: i64 = -1;
+
+/// The kind of event for a deleted key.
+const DELETE: i32 = 1;
+
 /// One watch.
 #[derive(Clone, Debug)]
 struct Watch {
@@ -20,7 +27,7 @@ struct Watch {
     end: Vec<u8>,
     /// The first revision whose changes it has not got.
     next: i64,
-    /// Whether the member has said that it is there. Progress that is told before does not concern it.
+    /// Whether the member has confirmed the watch. Earlier progress notifications do not apply to it.
     is_created: bool,
 }
 
@@ -43,18 +50,19 @@ pub(crate) enum Next {
 
 /// The copy, and the watches that keep it.
 #[derive(Debug)]
-pub(crate) struct Copy {
+pub(crate) struct KeyCopy {
     watches: Vec<Watch>,
     pub(crate) keys: BTreeMap<Vec<u8>, Copied>,
-    /// Whether to begin again after the revision in a header, as APISIX does, or after the last change, as etcd's own client does.
+    /// Whether to begin again after the revision in a header, as APISIX does, or after the last change, as etcd's own
+    /// client does.
     trusts_headers: bool,
-    /// Changes that it was told.
+    /// The number of changes received.
     pub(crate) events: u64,
     /// Watches that a compaction has ended.
     pub(crate) compacted: u64,
 }
 
-impl Copy {
+impl KeyCopy {
     pub(crate) fn new(trusts_headers: bool) -> Self {
         let begins: Vec<Vec<u8>> =
             std::iter::once(vec![0]).chain(bounds().map(String::into_bytes)).collect();
@@ -74,8 +82,8 @@ impl Copy {
         }
     }
 
-    /// The request that begins a watch. The id of one that a compaction has ended stays in use on its stream, so `again` says how
-    /// often watches have begun again there.
+    /// The request that creates a watch. A compacted watch keeps its id on its stream, so the new id depends on
+    /// `again`, the number of watches that were created again on this stream.
     pub(crate) fn begin(&mut self, number: usize, again: usize) -> WatchCreateRequest {
         let watch = &mut self.watches[number];
         watch.is_created = false;
@@ -110,10 +118,10 @@ impl Copy {
     /// Takes a response.
     ///
     /// # Errors
-    /// What contradicts the changes before it.
+    /// If the response contradicts earlier changes.
     pub(crate) fn take(&mut self, response: WatchResponse) -> Result<Next, String> {
         let reached = response.header.unwrap_or_default().revision;
-        if response.watch_id == -1 && !response.created {
+        if response.watch_id == ALL_WATCHES && !response.created {
             for watch in self.watches.iter_mut().filter(|watch| watch.is_created) {
                 if reached + 1 < watch.next {
                     return Err(format!(
@@ -149,14 +157,15 @@ impl Copy {
             }
             last = revision;
             self.events += 1;
-            let before = if event.kind == 1 {
+            let before = if event.kind == DELETE {
                 self.keys.remove(&kv.key)
             } else {
                 let (key, copied) = copied(kv.clone());
                 self.keys.insert(key, copied)
             };
             let version = before.map_or(0, |before| before.version);
-            let follows = if event.kind == 1 { version > 0 } else { kv.version == version + 1 };
+            let follows =
+                if event.kind == DELETE { version > 0 } else { kv.version == version + 1 };
             if !follows {
                 return Err(format!(
                     "a change of {key} is missing before {revision}: version {} comes after {version}",
@@ -195,8 +204,8 @@ mod tests {
         }
     }
 
-    fn copy() -> Copy {
-        let mut copy = Copy::new(true);
+    fn copy() -> KeyCopy {
+        let mut copy = KeyCopy::new(true);
         for id in 1..=WATCHES as i64 {
             let created = WatchResponse { created: true, ..response(id, 1, &[]) };
             assert_eq!(copy.take(created), Ok(Next::Read));
@@ -207,7 +216,7 @@ mod tests {
 
     #[test]
     fn the_watches_share_all_keys_in_order() {
-        let watches = Copy::new(true).watches;
+        let watches = KeyCopy::new(true).watches;
         assert_eq!(watches.len(), WATCHES);
         assert!(watches.windows(2).all(|pair| pair[0].from < pair[1].from));
         assert!(watches.windows(2).all(|pair| pair[0].end == pair[1].from));
@@ -218,7 +227,7 @@ mod tests {
         let mut copy = copy();
         assert_eq!(copy.take(response(1, 6, &[(5, 0), (6, 1)])), Ok(Next::Read));
         assert_eq!((copy.keys[&b"a"[..]].version, copy.reached()), (1, 0));
-        assert_eq!(copy.take(response(-1, 9, &[])), Ok(Next::Read));
+        assert_eq!(copy.take(response(ALL_WATCHES, 9, &[])), Ok(Next::Read));
         assert_eq!(copy.reached(), 9);
     }
 
@@ -234,10 +243,10 @@ mod tests {
         }
         let mut copy = copy();
         copy.begin(0, 1);
-        copy.take(response(-1, 3, &[])).expect("the first watch is not there yet");
+        copy.take(response(ALL_WATCHES, 3, &[])).expect("the first watch is not there yet");
         assert_eq!(copy.reached(), 3);
         copy.take(WatchResponse { created: true, ..response(1, 4, &[]) }).expect("created");
-        copy.take(response(-1, 7, &[])).expect("progress");
+        copy.take(response(ALL_WATCHES, 7, &[])).expect("progress");
         let wrong = copy.take(response(1, 7, &[(7, 3)])).expect_err("it came before the change");
         assert!(wrong.contains("comes again"), "{wrong}");
     }

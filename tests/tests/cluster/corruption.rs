@@ -1,6 +1,6 @@
-//! A member whose state is not that of the others is named, and replaced as docs/operations.md says.
+//! A member whose state differs from the others' is named in an alarm, and replaced as docs/operations.md says.
 
-use crate::util::{SOON, accepted, has_applied, joiner, put_eventually, segments};
+use crate::util::{EX_CONFIG, SOON, accepted, has_applied, joiner, put_eventually, segments};
 use bytes::Bytes;
 use oarlock_tests::{Failure, Outcome, eventually, scenario};
 use oarlock_wal::{Batch, Entry, Options};
@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 use tonic::Code;
 
-/// Changes a byte of `value` in the closed log below `data_dir`, as a faulty memory does before a member writes: every checksum is right.
+/// Changes a byte of `value` in the closed log below `data_dir`, as a faulty memory does before a member writes: every
+/// checksum is right.
 fn change_value(data_dir: &Path, value: &str) -> Outcome {
     let segments = segments(data_dir)?;
     let log = Options::new().open(segments[0].parent().ok_or_else(|| Failure::new("no log"))?)?;
@@ -45,7 +46,7 @@ fn a_member_with_another_state_is_named_and_replaced() {
         cluster.members[2].spawn()?;
         has_applied(&damaged, "boat", "narlock")?;
 
-        // The alarm names it, and nothing is written that could rest on its state. The others are still read.
+        // The alarm names the member, and writes are refused, since they could depend on its state. Reads still work.
         let named =
             eventually("the alarm", SOON, || client.corrupt().ok().filter(|ids| !ids.is_empty()))?;
         assert_eq!(named, [id]);
@@ -63,7 +64,7 @@ fn a_member_with_another_state_is_named_and_replaced() {
 
         // It is replaced, and everything goes on.
         accepted("the removal", || client.member_remove(id))?;
-        assert_eq!(cluster.members[2].process()?.wait(SOON)?.code(), Some(78));
+        assert_eq!(cluster.members[2].process()?.wait(SOON)?.code(), Some(EX_CONFIG));
         cluster.members.pop();
         client.clear_corrupt(id)?;
         put_eventually(&client, "boat", "other", SOON)?;

@@ -1,12 +1,13 @@
-//! A closed log with one bit flipped or one sector zeroed is refused, with file and offset. Never fewer keys.
+//! A closed log with one bit flipped or one sector zeroed is refused, with file and offset. The server never starts
+//! with fewer keys.
 
-use crate::util::{SOON, segments};
+use crate::util::{EX_DATAERR, SOON, segments};
 use oarlock_tests::{Cluster, Outcome, scenario};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Where the frames of a segment begin: after the three blocks of the header and the mark slots.
-const FRAMES: usize = 12288;
+const FRAMES_OFFSET: usize = 12288;
 
 const SECTOR: usize = 512;
 
@@ -24,7 +25,7 @@ fn closed_log(scratch: &oarlock_tests::Scratch) -> Outcome<(Cluster, PathBuf, Ve
     let segment = segments(&cluster.members[0].flags.data_dir)?.remove(0);
     let bytes = fs::read(&segment)?;
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    assert!(end > FRAMES + 40 * 16, "forty entries are in it, up to {end}");
+    assert!(end > FRAMES_OFFSET + 40 * 16, "forty entries are in it, up to {end}");
     Ok((cluster, segment, bytes, end))
 }
 
@@ -34,7 +35,7 @@ fn must_refuse(cluster: &mut Cluster, segment: &Path, damaged: &[u8], what: &str
     let code = cluster.members[0].spawn()?.wait(SOON)?.code();
     let log = cluster.members[0].log_text();
     let last = log.lines().last().unwrap_or_default();
-    assert_eq!(code, Some(65), "{what}: {last}");
+    assert_eq!(code, Some(EX_DATAERR), "{what}: {last}");
     let json: serde_json::Value = serde_json::from_str(last)?;
     let name = segment.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     assert!(
@@ -53,7 +54,7 @@ fn one_flipped_bit_is_refused_with_file_and_offset() {
         let seed = fastrand::u64(..);
         let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..16 {
-            let (at, bit) = (rng.usize(FRAMES..end), rng.u8(0..8));
+            let (at, bit) = (rng.usize(FRAMES_OFFSET..end), rng.u8(0..8));
             let mut damaged = bytes.clone();
             damaged[at] ^= 1 << bit;
             must_refuse(
@@ -63,7 +64,7 @@ fn one_flipped_bit_is_refused_with_file_and_offset() {
                 &format!("seed {seed}: bit {bit} of byte {at}"),
             )?;
         }
-        // Whole again, it is served with every key.
+        // With the original segment, the member serves every key.
         fs::write(&segment, &bytes)?;
         cluster.members[0].start()?;
         assert_eq!(cluster.client(0)?.count("key/")?, 40);
@@ -75,7 +76,7 @@ fn one_flipped_bit_is_refused_with_file_and_offset() {
 fn one_zeroed_sector_is_refused_with_file_and_offset() {
     scenario("zeroed-sector", |scratch| {
         let (mut cluster, segment, bytes, end) = closed_log(scratch)?;
-        for start in (FRAMES..end).step_by(SECTOR) {
+        for start in (FRAMES_OFFSET..end).step_by(SECTOR) {
             let mut damaged = bytes.clone();
             let sector = &mut damaged[start..(start + SECTOR).min(bytes.len())];
             if sector.iter().all(|byte| *byte == 0) {

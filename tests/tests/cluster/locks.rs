@@ -33,7 +33,7 @@ fn a_lock_has_one_holder_whatever_happens_to_the_leader() {
         let mut rng = fastrand::Rng::with_seed(7);
         let users = LockUsers::start(&cluster, 4, &mut rng);
         for fault in [Fault::Paused, Fault::Killed, Fault::CutOff, Fault::Replaced].repeat(2) {
-            befall(&mut cluster, &network, fault)?;
+            inject_into_leader(&mut cluster, &network, fault)?;
             let before = users.holds();
             eventually(&format!("the lock changes hands after {fault:?}"), SOON, || {
                 (users.holds() >= before + 5).then_some(())
@@ -46,7 +46,7 @@ fn a_lock_has_one_holder_whatever_happens_to_the_leader() {
     });
 }
 
-fn befall(cluster: &mut Cluster, network: &Network, fault: Fault) -> Outcome {
+fn inject_into_leader(cluster: &mut Cluster, network: &Network, fault: Fault) -> Outcome {
     let leader = cluster.leader(SOON)?;
     match fault {
         Fault::Killed => {

@@ -1,5 +1,5 @@
-//! What must be seen of the real binary: one file for each thing.
-#![expect(clippy::print_stderr, reason = "how a story went is shown with its result")]
+//! Tests of the real binary, one file for each topic.
+#![expect(clippy::print_stderr, reason = "tests print their progress")]
 
 mod corruption;
 mod crash;

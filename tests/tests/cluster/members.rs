@@ -1,6 +1,6 @@
 //! Members come and go.
 
-use crate::util::{SOON, accepted, has_applied, joiner};
+use crate::util::{EX_CONFIG, SOON, accepted, has_applied, joiner};
 use oarlock_tests::{Cluster, etcdctl, eventually, require, scenario};
 
 #[test]
@@ -61,15 +61,15 @@ fn a_removed_member_learns_it_and_stops() {
         let client = cluster.client(leader)?;
         accepted("the removal", || client.member_remove(id))?;
         let process = cluster.members[gone].process()?;
-        assert_eq!(process.wait(SOON)?.code(), Some(78));
+        assert_eq!(process.wait(SOON)?.code(), Some(EX_CONFIG));
         let log = cluster.members[gone].log_text();
         assert!(log.to_lowercase().contains("removed"), "it says why:\n{log}");
         client.put("k", "v")?;
         assert_eq!(client.members()?.len(), 2);
-        // Started again it is told the same, and disturbs nobody.
+        // After a restart the removed member ends in the same way, and causes no election.
         let term = client.status()?.term;
         let code = cluster.members[gone].spawn()?.wait(SOON)?.code();
-        assert_eq!(code, Some(78), "{}", cluster.members[gone].log_text());
+        assert_eq!(code, Some(EX_CONFIG), "{}", cluster.members[gone].log_text());
         client.put("k", "w")?;
         assert_eq!(client.status()?.term, term, "nobody campaigned");
         Ok(())
@@ -84,7 +84,7 @@ fn a_removed_leader_hands_on() {
         let id = cluster.client(leader)?.status()?.id;
         let other = cluster.client((leader + 1) % 3)?;
         accepted("the removal", || other.member_remove(id))?;
-        assert_eq!(cluster.members[leader].process()?.wait(SOON)?.code(), Some(78));
+        assert_eq!(cluster.members[leader].process()?.wait(SOON)?.code(), Some(EX_CONFIG));
         cluster.members[leader].kill(); // forget the process
         crate::util::put_eventually(&other, "k", "v", SOON)?;
         assert_eq!(other.members()?.len(), 2);
@@ -100,13 +100,13 @@ fn etcdctl_adds_promotes_and_removes() {
         let endpoint = cluster.endpoints();
         let mut second = joiner(scratch, &cluster, "m2")?;
         let peers = format!("--peer-urls={}", second.flags.peer_url());
-        let said = etcdctl(&program, &endpoint, &["member", "add", "m2", "--learner", &peers])?;
+        let output = etcdctl(&program, &endpoint, &["member", "add", "m2", "--learner", &peers])?;
         assert!(
-            said.contains("added to cluster")
-                && said.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
-            "{said}"
+            output.contains("added to cluster")
+                && output.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
+            "{output}"
         );
-        let id = said.split_whitespace().nth(1).unwrap_or_default().to_owned();
+        let id = output.split_whitespace().nth(1).unwrap_or_default().to_owned();
         second.spawn()?;
         eventually("the promotion", SOON, || {
             etcdctl(&program, &endpoint, &["member", "promote", &id]).ok()
@@ -114,7 +114,7 @@ fn etcdctl_adds_promotes_and_removes() {
         let listed = etcdctl(&program, &endpoint, &["member", "list"])?;
         assert_eq!(listed.matches("started").count(), 2, "{listed}");
         etcdctl(&program, &endpoint, &["member", "remove", &id])?;
-        assert_eq!(second.process()?.wait(SOON)?.code(), Some(78));
+        assert_eq!(second.process()?.wait(SOON)?.code(), Some(EX_CONFIG));
         Ok(())
     });
 }

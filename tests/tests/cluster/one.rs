@@ -1,6 +1,6 @@
 //! One member: served with one command, killed, stopped, started with flags that cannot work.
 
-use crate::util::{SOON, has_applied, put_eventually};
+use crate::util::{EX_TEMPFAIL, EX_USAGE, SOON, has_applied, put_eventually};
 use oarlock_tests::{
     Cluster, Failure, Flags, Member, Process, etcdctl, http_get, require, scenario, server_binary,
 };
@@ -104,7 +104,7 @@ fn a_second_server_on_the_same_data_is_told_so() {
         flags.data_dir.clone_from(&cluster.members[0].flags.data_dir);
         let mut second = Member::new(scratch, flags)?;
         let code = second.spawn()?.wait(SOON)?.code();
-        assert_eq!(code, Some(75), "{}", second.log_text());
+        assert_eq!(code, Some(EX_TEMPFAIL), "{}", second.log_text());
         cluster.client(0)?.put("k", "v")?; // the first does not mind
         Ok(())
     });
@@ -118,10 +118,10 @@ fn a_taken_port_is_told_so() {
         let mut member = Member::new(scratch, flags)?;
         let code = member.spawn()?.wait(SOON)?.code();
         let log = member.log_text();
-        assert_eq!(code, Some(75), "{log}");
+        assert_eq!(code, Some(EX_TEMPFAIL), "{log}");
         let last = log.lines().last().unwrap_or_default();
         let json: serde_json::Value = serde_json::from_str(last)?;
-        assert_eq!(json["exit"], 75, "the last line is for machines: {last}");
+        assert_eq!(json["exit"], EX_TEMPFAIL, "the last line is for machines: {last}");
         Ok(())
     });
 }
@@ -132,7 +132,7 @@ fn flags_that_cannot_be_are_a_usage_error() {
         let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
         member.flags.initial_cluster = "somebody-else=http://127.0.0.1:1".to_owned();
         let code = member.spawn()?.wait(SOON)?.code();
-        assert_eq!(code, Some(64), "{}", member.log_text());
+        assert_eq!(code, Some(EX_USAGE), "{}", member.log_text());
         Ok(())
     });
 }

@@ -3,8 +3,8 @@
 use crate::util::{SOON, has_applied, joiner, put_eventually};
 use oarlock_tests::{Cluster, eventually, free_port, scenario};
 
-/// One member is dead, and another came back on a port that nobody knows: it can dial, and nobody can dial it. The two that
-/// are left are a majority, so they go on, and can be told of the port.
+/// One member is dead, and another came back on a port that its peers do not know: it can dial, and cannot be dialled.
+/// The two running members are a majority, so they take writes, and the update of the peer URL.
 #[test]
 fn a_majority_in_which_one_member_cannot_be_dialled_goes_on() {
     scenario("one-way", |scratch| {
@@ -32,7 +32,7 @@ fn a_majority_in_which_one_member_cannot_be_dialled_goes_on() {
     });
 }
 
-/// The same, and the member was away for so long that it needs a snapshot: that takes the way that is open, too.
+/// A member that cannot be dialled was away for so long that it needs a snapshot. It dials for that, too.
 #[test]
 fn a_member_that_cannot_be_dialled_gets_its_snapshot() {
     const FLAGS: &[&str] = &["--snapshot-count", "100", "--snapshot-catchup-entries", "50"];
@@ -56,8 +56,8 @@ fn a_member_that_cannot_be_dialled_gets_its_snapshot() {
     });
 }
 
-/// While a member was away, another one was added and began to lead. The member comes back on a port that nobody knows, and has
-/// never heard of the leader: neither can dial the other. The rest of the cluster knows both.
+/// While a member was away, another one was added and began to lead. The member comes back on a port that nobody knows,
+/// and has never heard of the leader: neither can dial the other. The rest of the cluster knows both.
 #[test]
 fn a_member_that_cannot_be_dialled_finds_a_leader_that_was_added_meanwhile() {
     const FLAGS: &[&str] = &["--strict-reconfig-check=false"];

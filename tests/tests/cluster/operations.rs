@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The command on the page that begins with `start`, on one line, without the `&` that a shell needs. Where the page repeats it,
-/// it is the same.
+/// The command on the page that begins with `start`, on one line, without the `&` that a shell needs. Where the page
+/// repeats it, it is the same.
 fn command(start: &str) -> Outcome<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
     let joined = fs::read_to_string(page)?.replace("\\\n", " ");
@@ -22,7 +22,7 @@ fn command(start: &str) -> Outcome<String> {
     }
 }
 
-/// `text` with every port replaced by a free one, the same for the same.
+/// `text` with every port replaced by a free one. `ports` remembers the replacements.
 fn on_free_ports(text: &str, ports: &mut BTreeMap<String, u16>) -> Outcome<String> {
     let mut out = String::new();
     let mut rest = text;

@@ -1,6 +1,6 @@
-//! Strangers on the peer port.
+//! Connections to the peer port that do not come from members.
 
-use crate::util::SOON;
+use crate::util::{EX_CONFIG, SOON};
 use bytes::Bytes;
 use oarlock_raftnode::transport::{
     FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, TcpOptions, TcpTransport, Transport,
@@ -62,7 +62,7 @@ fn garbage_is_refused_counted_and_hurts_nobody() {
     });
 }
 
-/// A length that asks for gigabytes gets none.
+/// A frame header that announces gigabytes makes the server allocate none of them.
 #[test]
 fn an_oversize_frame_takes_no_memory() {
     scenario("oversize", |scratch| {
@@ -163,7 +163,7 @@ fn a_member_of_another_cluster_and_one_that_looks_for_another_member_are_refused
     });
 }
 
-/// Its peers all belong to another cluster: it says so before it writes anything.
+/// A founder whose peers all belong to another cluster reports that before it writes anything.
 #[test]
 fn a_founder_among_strangers_is_told_so() {
     scenario("strangers", |scratch| {
@@ -175,7 +175,7 @@ fn a_founder_among_strangers_is_told_so() {
         let mut theirs = Member::new(scratch, flags)?;
         theirs.spawn()?;
         let status = eventually("its end", SOON, || theirs.process().ok()?.ended())?;
-        assert_eq!(status.code(), Some(78), "{}", theirs.log_text());
+        assert_eq!(status.code(), Some(EX_CONFIG), "{}", theirs.log_text());
         assert!(theirs.log_text().contains("belong to another one"), "{}", theirs.log_text());
         assert!(ours.members[0].process()?.ended().is_none());
         assert_eq!(ours.client(0)?.members()?.len(), 1);

@@ -1,4 +1,4 @@
-//! Whatever clients send: the members live, and hold the same.
+//! Under random requests no member ends, and all members keep the same state.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -18,7 +18,7 @@ fn wanted() -> usize {
     given.map_or(600, |count| count.parse().expect("a number"))
 }
 
-/// What a member says of its state: applied index, revision, and both digests.
+/// A member's applied index, revision, and both digests.
 fn state(port: u16) -> Outcome<[String; 4]> {
     let status: serde_json::Value =
         serde_json::from_str(&http_get(port, "/debug/raft/status")?.body)?;
@@ -31,7 +31,7 @@ fn members_live_through_whatever_is_accepted_and_agree() {
         let seed = std::env::var("OARLOCK_SEED").ok().and_then(|seed| seed.parse().ok());
         let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
         eprintln!("OARLOCK_SEED={seed}");
-        // Snapshots and restores belong to it.
+        // Frequent snapshots, so that the test also covers them and their restores.
         let mut cluster = Cluster::start_with(scratch, 3, &["--snapshot-count", "200"])?;
         let (wanted, accepted, refused) = (wanted(), AtomicUsize::new(0), AtomicUsize::new(0));
         let begun = Instant::now();
@@ -41,7 +41,7 @@ fn members_live_through_whatever_is_accepted_and_agree() {
                 let mut rng = fastrand::Rng::with_seed(seed + number as u64);
                 let (accepted, refused) = (&accepted, &refused);
                 Ok(scope.spawn(move || {
-                    // As many refusals as there can be, so that a dead cluster ends the test.
+                    // The refusals are bounded too, so that a dead cluster ends the test.
                     while accepted.load(Ordering::Relaxed) < wanted
                         && refused.load(Ordering::Relaxed) < 5 * wanted
                     {
@@ -69,7 +69,7 @@ fn members_live_through_whatever_is_accepted_and_agree() {
                 assert!(member.process()?.ended().is_none(), "{}", member.log_text());
             }
             if !restarted {
-                // What is in the logs can be read again.
+                // The logs must be readable after a restart.
                 cluster.members.iter_mut().for_each(oarlock_tests::Member::kill);
                 cluster.start_all()?;
             }

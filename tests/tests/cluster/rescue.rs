@@ -1,4 +1,4 @@
-//! Two of three are gone for good.
+//! The rescue of a cluster that has lost two of its three members for good.
 
 use crate::util::{SOON, put_eventually};
 use oarlock_tests::{Client, Cluster, Flags, Member, Outcome, scenario};
@@ -62,7 +62,7 @@ fn the_survivor_has_every_acknowledged_write_and_is_rescued_once() {
         put_eventually(&client, "after", "x", SOON)?;
         let rescued = client.status()?;
 
-        // The flag is still set: nothing happens again.
+        // The flag is still set, and must not rescue a second time.
         cluster.members[survivor].kill();
         cluster.members[survivor].start()?;
         let client = cluster.client(survivor)?;
@@ -71,7 +71,7 @@ fn the_survivor_has_every_acknowledged_write_and_is_rescued_once() {
         assert_eq!(client.members()?.len(), 1);
         assert_eq!(client.get("after")?.expect("acknowledged").value, "x");
 
-        // One that returns belongs to a cluster that is no more.
+        // The former members return. They belong to the old cluster, and must not disturb the rescued one.
         cluster.members[first_gone].spawn()?;
         cluster.members[leader].spawn()?;
         let refused = cluster.client(first_gone)?;

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 const FLAGS: &[&str] = &["--snapshot-count", "1000", "--snapshot-catchup-entries", "500"];
 
-/// Enough bytes a value for 5,000 of them to fill the log's first segments.
-const VALUE: usize = 2048;
+/// The bytes of a value: 5,000 values fill the log's first segments.
+const VALUE_BYTES: usize = 2048;
 
 /// Writes `count` keys through several connections and returns how long the slowest took.
 fn write_many(cluster: &Cluster, through: &[usize], count: usize) -> Outcome<Duration> {
     const WRITERS: usize = 8;
-    let value = "x".repeat(VALUE);
+    let value = "x".repeat(VALUE_BYTES);
     let slowest = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..WRITERS)
             .map(|writer| {
@@ -54,7 +54,7 @@ fn snapshots_are_taken_while_writes_go_on_and_old_segments_go() {
             .filter(|file| file.ends_with("snap"))
             .count();
         assert!(snapshots < 10, "{snapshots} snapshot files: old ones go too");
-        // What is left is enough.
+        // The remaining files are enough for a restart.
         cluster.members[0].kill();
         cluster.members[0].start()?;
         assert_eq!(cluster.client(0)?.count("bulk/")?, 5000);
@@ -71,7 +71,7 @@ fn a_member_that_was_away_for_5000_writes_and_an_empty_new_one_catch_up_by_snaps
         cluster.members[away].kill();
         write_many(&cluster, &[leader, (leader + 2) % 3], 5000)?;
         cluster.members[away].start()?;
-        has_applied(&cluster.client(away)?, "bulk/04999", &"x".repeat(VALUE))?;
+        has_applied(&cluster.client(away)?, "bulk/04999", &"x".repeat(VALUE_BYTES))?;
         assert!(cluster.members[away].metric("oarlock_snapshots_installed_total")? >= 1.0);
         assert_eq!(cluster.client(away)?.count("bulk/")?, 5000);
 
@@ -84,9 +84,9 @@ fn a_member_that_was_away_for_5000_writes_and_an_empty_new_one_catch_up_by_snaps
         accepted("the addition", || client.member_add(&flags.peer_url(), false))?;
         let mut fourth = Member::new(scratch, flags)?;
         fourth.start()?;
-        has_applied(&fourth.client()?, "bulk/04999", &"x".repeat(VALUE))?;
+        has_applied(&fourth.client()?, "bulk/04999", &"x".repeat(VALUE_BYTES))?;
         assert!(fourth.metric("oarlock_snapshots_installed_total")? >= 1.0);
-        // What it got is its own: it survives a restart of everybody.
+        // The received snapshot is durable: it survives a restart of all members.
         cluster.members.push(fourth);
         cluster.members.iter_mut().for_each(Member::kill);
         cluster.start_all()?;

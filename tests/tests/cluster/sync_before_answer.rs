@@ -1,6 +1,6 @@
-//! On one member the `fdatasync` that covers a write has ended before its answer begins: watched from outside, where
-//! nothing can be pretended. `strace` stops a thread at the begin and at the end of each call, so the order of its lines
-//! is the order in which things happened.
+//! On one member, the `fdatasync` that covers a write ends before the answer begins. The test watches the system calls
+//! from outside. `strace` stops a thread at the start and at the end of each call, so its lines are in the order of the
+//! events.
 
 use crate::util::{SOON, has_applied};
 use oarlock_tests::{

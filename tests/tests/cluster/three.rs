@@ -86,7 +86,7 @@ fn writes_go_on_within_three_election_timeouts_of_the_leaders_death() {
         let leader = cluster.leader(SOON)?;
         let follower = (leader + 1) % 3;
         cluster.client(leader)?.put("before", "1")?;
-        // What was forwarded to the dead leader has no known outcome, so a client that wants to go on gives up early.
+        // A write that was forwarded to the dead leader gets no answer, so this client gives up early and tries again.
         let survivor = cluster.members[follower].impatient_client(ELECTION_TIMEOUT / 4)?;
         survivor.put("warm", "connection")?;
         cluster.members[leader].kill();

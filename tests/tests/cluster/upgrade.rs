@@ -1,4 +1,5 @@
-//! `cargo xtask upgrade`, without an earlier binary to build: members that are capped at level 0.0 say what the first release says.
+//! `cargo xtask upgrade` without an earlier binary: members that are capped at level 0.0 stand in for the first
+//! release.
 
 use oarlock_tests::{UpgradeOptions, Version, scenario, server_binary, upgrade};
 

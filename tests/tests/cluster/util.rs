@@ -1,4 +1,4 @@
-//! What several of the stories need.
+//! Helpers that several tests share.
 
 use oarlock_tests::{
     Client, Cluster, Failure, Flags, Member, Network, Outcome, Scratch, eventually, server_binary,
@@ -10,6 +10,12 @@ use tonic::Status;
 
 /// A generous bound for what happens within a second or two on an idle machine.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
+
+// The server's exit codes, from BSD's `sysexits.h`.
+pub(crate) const EX_USAGE: i32 = 64;
+pub(crate) const EX_DATAERR: i32 = 65;
+pub(crate) const EX_TEMPFAIL: i32 = 75;
+pub(crate) const EX_CONFIG: i32 = 78;
 
 /// A process for a member that the cluster was already told about.
 pub(crate) fn joiner(scratch: &Scratch, cluster: &Cluster, name: &str) -> Outcome<Member> {

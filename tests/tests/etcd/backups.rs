@@ -20,12 +20,13 @@ fn keys() -> u32 {
 }
 
 /// Puts in a transaction.
-const TOGETHER: u32 = 100;
+const PUTS_PER_TXN: u32 = 100;
 const LEASES: i64 = 10;
 /// Keys that are compared at once.
 const PAGE: i64 = 5000;
 
-/// Writes keys, overwrites half of them twice, deletes some, and compacts in between, on `server` and on the store that it returns.
+/// Writes keys, overwrites half of them twice, deletes some, and compacts in between, on `server` and on the store that
+/// it returns.
 fn fill(server: &Etcd) -> Outcome<Store> {
     let mut store = Store::default();
     let mut change = |op: Op| -> Outcome<i64> {
@@ -45,7 +46,7 @@ fn fill(server: &Etcd) -> Outcome<Store> {
     let mut middle = 0;
     for round in 0..3 {
         let numbers: Vec<_> = (0..keys()).filter(|number| round == 0 || number % 2 == 0).collect();
-        for together in numbers.chunks(TOGETHER as usize) {
+        for together in numbers.chunks(PUTS_PER_TXN as usize) {
             let puts = together.iter().map(|number| Request::RequestPut(put(*number, round)));
             let success = puts.map(|put| RequestOp { request: Some(put) }).collect();
             middle = change(Op::Txn(TxnRequest { success, ..Default::default() }))?;
@@ -85,7 +86,7 @@ fn assert_same(server: &Etcd, store: &Store) -> Outcome {
     Ok(())
 }
 
-/// What `etcdctl snapshot save` gets from `server`, read.
+/// Takes a backup of `server` with `etcdctl snapshot save`, and reads it into a store.
 fn save(server: &Etcd, ctl: &Path, file: &Path) -> Outcome<Store> {
     etcdctl(ctl, &server.url, &["snapshot", "save", &file.to_string_lossy()])?;
     let bytes = fs::read(file)?;

@@ -1,4 +1,4 @@
-//! A real etcd, and its answers in the words of the data model.
+//! A real etcd, with its answers converted to the types of `oarlock-kv`.
 
 use std::path::Path;
 
@@ -64,7 +64,7 @@ struct AlarmResponse {
     alarms: Vec<AlarmMember>,
 }
 
-/// What compactions, grants and revocations answer, as far as the store answers it.
+/// The part of the answers to compactions, grants and revocations that the store decides.
 #[derive(Clone, PartialEq, Message)]
 struct OnlyHeader {
     #[prost(message, optional, tag = "1")]
@@ -95,7 +95,7 @@ impl Etcd {
         Self::start_as(scratch, program, &Flags::new(scratch.path(), "etcd")?)
     }
 
-    /// The same with these flags.
+    /// As `start`, with these flags.
     pub(crate) fn start_as(scratch: &Scratch, program: &Path, flags: &Flags) -> Outcome<Self> {
         let log = scratch.path().join(format!("{}.log", flags.name));
         let mut process = Process::spawn(&flags.name, &mut flags.command(program), &log)?;
@@ -159,10 +159,10 @@ impl Etcd {
                 })
             }
         };
-        Ok(reply.map(|reply| shown(op, reply)))
+        Ok(reply.map(|reply| normalized(op, reply)))
     }
 
-    /// Reads.
+    /// Reads a range, and normalizes the answer.
     pub(crate) fn range(&self, request: &RangeRequest) -> Answer<RangeResponse> {
         let answer = self.call("/etcdserverpb.KV/Range", request)?;
         Ok(answer.map(|mut answer: RangeResponse| {
@@ -172,7 +172,7 @@ impl Etcd {
         }))
     }
 
-    /// The seconds and the keys of a lease that is there.
+    /// The granted seconds and the keys of a lease, if it exists.
     pub(crate) fn lease(&self, id: i64) -> Outcome<Option<(i64, Vec<Bytes>)>> {
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let answer = self.call("/etcdserverpb.Lease/LeaseTimeToLive", &request)?;
@@ -182,8 +182,8 @@ impl Etcd {
     }
 }
 
-/// `reply` without what differs by server, and without an order that etcd leaves open.
-pub(crate) fn shown(op: &Op, mut reply: Reply) -> Reply {
+/// Makes `reply` comparable: removes the server's ids, and fixes the orders that etcd leaves open.
+pub(crate) fn normalized(op: &Op, mut reply: Reply) -> Reply {
     match &mut reply {
         Reply::Put(PutResponse { header, .. })
         | Reply::DeleteRange(DeleteRangeResponse { header, .. })

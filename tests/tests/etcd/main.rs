@@ -40,7 +40,7 @@ fn answers_and_errors_are_those_of_etcd() {
         while done < operations() {
             let op = request(&mut rng, &store);
             let expected = etcd.change(&op)?;
-            let answer = change(&mut store, &op).map(|reply| calls::shown(&op, reply));
+            let answer = change(&mut store, &op).map(|reply| calls::normalized(&op, reply));
             refused += usize::from(answer.is_err());
             let answer = answer.map_err(|refusal| reason(&op, refusal.to_string()));
             let expected = expected.map_err(|text| reason(&op, text));
@@ -68,7 +68,7 @@ fn answers_and_errors_are_those_of_etcd() {
     });
 }
 
-/// What a server does with `op`: checks it, and applies what is not a read.
+/// Handles `op` as a server does: checks it, and applies it unless it only reads.
 fn change(store: &mut Store, op: &Op) -> Result<Reply, Refusal> {
     random::check(op)?;
     match op {
@@ -77,7 +77,8 @@ fn change(store: &mut Store, op: &Op) -> Result<Reply, Refusal> {
     }
 }
 
-/// The text of the refusal of `op`. Where a key, a lease and a revision are missing, etcd's versions differ in which they name.
+/// The text of the refusal of `op`. Where a key, a lease and a revision are missing, etcd's versions differ in which
+/// they name.
 fn reason(op: &Op, text: String) -> String {
     let missing =
         [Refusal::KeyNotFound, Refusal::LeaseNotFound, Refusal::Compacted, Refusal::FutureRevision];
@@ -91,7 +92,7 @@ fn reason(op: &Op, text: String) -> String {
     text
 }
 
-/// A random change that etcd can be asked for, and whose answer is not for the server to decide.
+/// A random change that etcd's API can express, and whose answer depends only on the store.
 fn request(rng: &mut Rng, store: &Store) -> Op {
     let raised = store.alarms().next();
     loop {
@@ -99,9 +100,10 @@ fn request(rng: &mut Rng, store: &Store) -> Op {
         let random = if rng.bool() { random::command } else { random::request };
         let mut op = random(rng, store.revision());
         match &mut op {
-            // They outlive the test.
+            // Leases must not expire during the test.
             Op::Grant(grant) => (grant.id, grant.ttl) = (grant.id.max(1), grant.ttl + 100_000),
-            // One at a time, since etcd forgets one kind when another is cleared; and not for long, for it refuses the rest.
+            // One alarm at a time, since etcd forgets one kind when another is cleared. It is cleared soon, because
+            // etcd refuses other changes meanwhile.
             Op::Alarm(change) if raised.is_some() => {
                 (change.alarm, change.raised) = (raised, false);
             }
@@ -111,32 +113,33 @@ fn request(rng: &mut Rng, store: &Store) -> Op {
             {
                 continue;
             }
-            // etcd ends itself, at each start again, when a put keeps what an earlier part of its transaction has deleted.
+            // etcd crashes, also at each restart, if a put keeps the value or lease of a key that its transaction has
+            // deleted.
             Op::Txn(txn) if has(txn, |op| matches!(op, Request::RequestDeleteRange(_))) => {
-                put_whole(txn);
+                clear_ignore_flags(txn);
             }
             _ => {}
         }
         if rng.u8(..20) == 0 {
-            spoil(rng, &mut op);
+            make_invalid(rng, &mut op);
         }
         return op;
     }
 }
 
 /// Lets no put in `txn` keep a value or a lease.
-fn put_whole(txn: &mut TxnRequest) {
+fn clear_ignore_flags(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
             Some(Request::RequestPut(put)) => (put.ignore_value, put.ignore_lease) = (false, false),
-            Some(Request::RequestTxn(txn)) => put_whole(txn),
+            Some(Request::RequestTxn(txn)) => clear_ignore_flags(txn),
             _ => {}
         }
     }
 }
 
-/// Makes `op` what no client should send.
-fn spoil(rng: &mut Rng, op: &mut Op) {
+/// Makes `op` an invalid request.
+fn make_invalid(rng: &mut Rng, op: &mut Op) {
     match op {
         Op::Put(put) => match rng.u8(..3) {
             0 => put.key.clear(),

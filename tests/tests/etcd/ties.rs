@@ -1,12 +1,12 @@
-//! Answers in an order that etcd leaves open.
+//! Normalizes the order of keys with equal sort values, which etcd leaves open.
 
 use oarlock_kv::pb::{
     KeyValue, RangeRequest, RangeResponse, TxnRequest, TxnResponse, range_request::SortTarget,
     request_op::Request, response_op::Response,
 };
 
-/// Puts keys that the sort target does not tell apart into their own order. Where a limit cut them off, any of them may have
-/// been left out: then nothing but the target is kept.
+/// Sorts keys with equal sort values by key. If the limit cuts through such a group, any of its keys may be missing, so
+/// only their sort value is kept.
 pub(crate) fn settle(request: &RangeRequest, response: &mut RangeResponse) {
     let target = request.sort_target();
     if target == SortTarget::Key {
@@ -29,7 +29,7 @@ pub(crate) fn settle(request: &RangeRequest, response: &mut RangeResponse) {
     }
 }
 
-/// The same for each read in a transaction.
+/// Does [`settle`] for each read in a transaction.
 pub(crate) fn settle_txn(request: &TxnRequest, response: &mut TxnResponse) {
     let ops = if response.succeeded { &request.success } else { &request.failure };
     for (op, answer) in ops.iter().zip(&mut response.responses) {

@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 /// A generous bound for what happens within a second or two on an idle machine.
 const SOON: Duration = Duration::from_secs(30);
 /// How long a client waits for an answer: what was sent to a leader that died is never answered.
-const PATIENCE: Duration = Duration::from_millis(500);
-/// How long whoever armed a point lets things take their course, before something is done once more.
-const COURSE: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the server to reach an armed failpoint, before the trigger is repeated.
+const RETRIGGER_AFTER: Duration = Duration::from_secs(2);
 /// Writes that must succeed before the death and after it.
-const SOME: u64 = 20;
-/// Snapshots all the time, so that many a death is near one, and a member that was away needs one soon.
+const WRITES_AROUND_CRASH: u64 = 20;
+/// Frequent snapshots, so that many crashes are near one, and a member that was away soon needs one.
 const FLAGS: &str = "--heartbeat-interval 50 --election-timeout 400 --snapshot-count 25 \
      --snapshot-catchup-entries 5 --strict-reconfig-check=false";
 /// More than a follower can miss without needing a snapshot.
-const AWAY: u64 = 70;
+const WRITES_WHILE_AWAY: u64 = 70;
 
 /// How the server dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Cause {
     }
 }
 
-pub(crate) struct Life {
+pub(crate) struct FailpointCluster {
     cluster: Cluster,
     place: Place,
     ledger: Ledger,
@@ -51,7 +51,7 @@ pub(crate) struct Life {
     acked: u64,
 }
 
-impl Life {
+impl FailpointCluster {
     /// A healthy cluster.
     pub(crate) fn new(dir: &Path, binary: &Path, place: Place) -> Outcome<Self> {
         let size = if place == Place::Alone { 1 } else { 3 };
@@ -62,11 +62,11 @@ impl Life {
         Ok(Self { cluster, place, ledger, rng, round: 0, learners: 0, acked: 0 })
     }
 
-    /// Lets one member die at `point`, start again, and looks for what was acknowledged.
+    /// Lets one member die at `point`, restarts it, and checks that no acknowledged write is lost.
     pub(crate) fn try_one(&mut self, point: &Point, cause: Cause) -> Outcome {
         self.round += 1;
-        let writers = Writers::start(&self.cluster, 3, self.round, PATIENCE, &mut self.rng);
-        writers.wait_for(SOME, SOON)?;
+        let writers = Writers::start(&self.cluster, 3, self.round, CALL_TIMEOUT, &mut self.rng);
+        writers.wait_for(WRITES_AROUND_CRASH, SOON)?;
         let victim = self.victim()?;
         let ended = self.die(victim, point, cause, &writers)?;
         check_end(ended, cause, &mut self.cluster.members[victim])?;
@@ -75,14 +75,14 @@ impl Life {
         for member in &mut self.cluster.members {
             member.wait_healthy(SOON)?;
         }
-        writers.wait_for(SOME, SOON)?;
+        writers.wait_for(WRITES_AROUND_CRASH, SOON)?;
         self.acked += writers.collect(&mut self.ledger)?.0;
         self.remove_learners()?;
         self.wait_for_same_state()?;
         self.read_back(victim, &Writers::prefix(self.round))
     }
 
-    /// Once more everything, from every member; how many writes were acknowledged.
+    /// Reads all keys again, from every member. Returns the number of acknowledged writes.
     pub(crate) fn read_back_all(&mut self) -> Outcome<u64> {
         for member in 0..self.cluster.members.len() {
             self.read_back(member, "")?;
@@ -101,7 +101,7 @@ impl Life {
         self.cluster.members.iter().map(tail).collect()
     }
 
-    /// Who is to die.
+    /// The position of the member that is to die.
     fn victim(&self) -> Outcome<usize> {
         let leader = self.cluster.leader(SOON)?;
         Ok(if self.place == Place::Follower { self.next(leader) } else { leader })
@@ -111,7 +111,7 @@ impl Life {
         (member + 1) % self.cluster.members.len()
     }
 
-    /// Sets the point on the victim, and does what leads to it until it has ended.
+    /// Arms the failpoint on the victim, and triggers it until the victim has ended.
     fn die(
         &mut self,
         victim: usize,
@@ -120,7 +120,7 @@ impl Life {
         writers: &Writers,
     ) -> Outcome<ExitStatus> {
         let set = format!("{}={}", point.name, cause.actions());
-        // A point on the way up is set before it; the others while the member serves.
+        // A point that is passed during the start is armed before it; the others while the member serves.
         let at_start = match point.stir {
             Stir::Restart => point.name.starts_with("boot"),
             Stir::Election => self.place == Place::Alone,
@@ -135,7 +135,7 @@ impl Life {
         let deadline = Instant::now() + SOON;
         loop {
             match point.stir {
-                Stir::Writes => self.stay(victim)?,
+                Stir::Writes => self.restore_role(victim)?,
                 Stir::Restart if !at_start => {
                     self.cluster.members[victim].process()?.terminate()?;
                 }
@@ -146,7 +146,7 @@ impl Life {
                 Stir::Change => self.change_members(victim)?,
             }
             let process = self.cluster.members[victim].process()?;
-            if let Ok(status) = eventually("its end", COURSE, || process.ended()) {
+            if let Ok(status) = eventually("its end", RETRIGGER_AFTER, || process.ended()) {
                 return Ok(status);
             }
             if Instant::now() >= deadline {
@@ -156,7 +156,7 @@ impl Life {
     }
 
     /// Puts leadership where the run needs it, should it have moved.
-    fn stay(&self, victim: usize) -> Outcome {
+    fn restore_role(&self, victim: usize) -> Outcome {
         let Ok(leader) = self.cluster.leader(Duration::ZERO) else { return Ok(()) };
         if (self.place == Place::Follower) == (leader == victim) {
             self.move_leadership(victim);
@@ -164,13 +164,13 @@ impl Life {
         Ok(())
     }
 
-    /// To the victim, or away from it. It may not come to it.
+    /// Tries to move the leadership to the victim, or away from it. A failure is ignored.
     fn move_leadership(&self, victim: usize) {
-        let Ok(leader) = self.cluster.leader(COURSE) else { return };
+        let Ok(leader) = self.cluster.leader(RETRIGGER_AFTER) else { return };
         let to = if leader == victim { self.next(leader) } else { victim };
         let ask = || -> Outcome {
-            let id = self.cluster.members[to].impatient_client(PATIENCE)?.status()?.id;
-            self.cluster.members[leader].impatient_client(PATIENCE)?.move_leader(id)?;
+            let id = self.cluster.members[to].impatient_client(CALL_TIMEOUT)?.status()?.id;
+            self.cluster.members[leader].impatient_client(CALL_TIMEOUT)?.move_leader(id)?;
             Ok(())
         };
         let _ = ask();
@@ -180,21 +180,21 @@ impl Life {
     fn fall_behind(&mut self, victim: usize, writers: &Writers) -> Outcome {
         let behind = if self.place == Place::Leader { self.next(victim) } else { victim };
         self.cluster.members[behind].kill();
-        writers.wait_for(AWAY, SOON)?;
+        writers.wait_for(WRITES_WHILE_AWAY, SOON)?;
         self.cluster.members[behind].spawn()?;
         Ok(())
     }
 
-    /// Adds a learner that never starts, and removes it, by way of the victim. It may not come to it.
+    /// Adds a learner that never starts, and removes it, through the victim. A failure is ignored.
     fn change_members(&mut self, victim: usize) -> Outcome {
         self.learners += 1;
         let url = format!("http://127.0.{}.{}:1", 1 + self.learners / 250, 1 + self.learners % 250);
-        let client = self.cluster.members[victim].impatient_client(PATIENCE)?;
+        let client = self.cluster.members[victim].impatient_client(CALL_TIMEOUT)?;
         let _ = client.member_add(&url, true).and_then(|id| client.member_remove(id));
         Ok(())
     }
 
-    /// What is left of the changes.
+    /// Removes the learners that `change_members` has left.
     fn remove_learners(&self) -> Outcome {
         let leader = self.cluster.leader(SOON)?;
         let client = self.cluster.client(leader)?;
@@ -209,8 +209,8 @@ impl Life {
         let mut last = Vec::new();
         let same = eventually("the same state on every member", SOON, || {
             let states = self.cluster.members.iter().map(|member| {
-                let said = http_get(member.flags.client_port, "/debug/raft/status").ok()?.body;
-                let status: serde_json::Value = serde_json::from_str(&said).ok()?;
+                let output = http_get(member.flags.client_port, "/debug/raft/status").ok()?.body;
+                let status: serde_json::Value = serde_json::from_str(&output).ok()?;
                 let kv = ["index", "revision", "digest"].map(|name| status["kv"][name].to_string());
                 Some(kv)
             });
@@ -226,25 +226,25 @@ impl Life {
     }
 }
 
-/// Tells a running server, and waits until it holds: what is done next must not overtake it. The server may be gone
-/// before it says so, for the point may be where it is all the time.
+/// Arms a failpoint in a running server, and waits for the confirmation, so that the next step cannot overtake it. The
+/// server may die before it confirms, if it passes the point all the time.
 pub(crate) fn set_point(process: &mut Process, set: &str) -> Outcome {
     process.tell(set)?;
     let holds = format!("failpoint set line={set}");
-    let said =
+    let is_armed =
         |process: &mut Process| process.ended().is_some() || process.log_text().contains(&holds);
-    eventually("the point is set", SOON, || said(process).then_some(()))
+    eventually("the point is set", SOON, || is_armed(process).then_some(()))
 }
 
-/// The point did it, and nothing else.
+/// Checks that the failpoint, and nothing else, ended the server.
 fn check_end(ended: ExitStatus, cause: Cause, member: &mut Member) -> Outcome {
     const SIGABRT: i32 = 6;
     const EX_DATAERR: i32 = 65; // a snapshot that the state machine refuses
     const EX_SOFTWARE: i32 = 70;
     const EX_IOERR: i32 = 74;
     let process = member.process()?;
-    let said = process.log_text();
-    let last = said.lines().last().unwrap_or_default();
+    let output = process.log_text();
+    let last = output.lines().last().unwrap_or_default();
     let expected = match cause {
         Cause::Abort => ended.signal() == Some(SIGABRT),
         Cause::Error => {

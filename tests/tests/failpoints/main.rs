@@ -5,12 +5,12 @@
 //! the last line of its log. Then it starts again; the cluster takes writes, everything that was acknowledged is read
 //! back, and all members have the same state at the same index.
 //!
-//! The node's own tests kill simulated machines at the same points, with what was not synced lost (their list is this
-//! one's); here nothing is simulated but the instant.
+//! The node's own tests use the same list of points on simulated machines, which lose unsynced writes. Here only the
+//! instant of the crash is artificial.
 #![expect(clippy::print_stderr, reason = "how the runs went is shown with their result")]
 
 mod life;
-use life::{Cause, Life};
+use life::{Cause, FailpointCluster};
 
 #[path = "../../../crates/raftnode/tests/failpoints/points.rs"]
 mod points;
@@ -21,7 +21,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Three clusters beside each other, for they mostly wait: for elections, and for servers that start.
+/// Runs three clusters at once, since they mostly wait for elections and for servers to start.
 #[test]
 fn nothing_is_lost_wherever_the_server_dies() {
     scenario("failpoints", |scratch: &Scratch| {
@@ -41,7 +41,7 @@ fn nothing_is_lost_wherever_the_server_dies() {
     });
 }
 
-/// A lone member's node thread writes, and hangs with the disk: whoever asks it learns that in time all the same (O29).
+/// In a cluster of one the node thread writes, and so hangs with the disk. A request still ends in time (O29).
 #[test]
 fn a_request_ends_although_a_lone_members_disk_hangs() {
     scenario("hanging-disk", |scratch: &Scratch| {
@@ -54,7 +54,7 @@ fn a_request_ends_although_a_lone_members_disk_hangs() {
         let begin = Instant::now();
         let error = client.put("k", "v").expect_err("nobody can know");
         assert_eq!(error.message(), "etcdserver: request timed out", "after {:?}", begin.elapsed());
-        // Who comes later is refused at once.
+        // Later requests are refused at once.
         let begin = Instant::now();
         let error = client.put("k", "v").expect_err("nothing is taken");
         assert_eq!(error.message(), "etcdserver: too many requests");
@@ -63,12 +63,12 @@ fn a_request_ends_although_a_lone_members_disk_hangs() {
     });
 }
 
-/// One after the other in one cluster: how many, and how many writes were acknowledged.
+/// Tries all failpoints of `place` in one cluster. Returns the numbers of runs and of acknowledged writes.
 fn try_all(scratch: &Scratch, binary: &Path, place: Place) -> Outcome<(u32, u64)> {
     let name = format!("{place:?}").to_lowercase();
     let dir = scratch.path().join(&name);
     std::fs::create_dir_all(&dir)?;
-    let mut life = Life::new(&dir, binary, place)?;
+    let mut cluster = FailpointCluster::new(&dir, binary, place)?;
     let begin = Instant::now();
     let mut runs = 0;
     for point in points::ALL.iter().flat_map(|group| *group) {
@@ -77,15 +77,15 @@ fn try_all(scratch: &Scratch, binary: &Path, place: Place) -> Outcome<(u32, u64)
         }
         let ends = matches!(point.failure, Failure::EndsNode | Failure::FailsBoot);
         for cause in [Some(Cause::Abort), ends.then_some(Cause::Error)].into_iter().flatten() {
-            let tried = life.try_one(point, cause);
+            let tried = cluster.try_one(point, cause);
             tried.map_err(|problem| {
-                let logs = life.log_tails();
+                let logs = cluster.log_tails();
                 Problem::new(format!("{}, {place:?}, {cause:?}: {problem}\n{logs}", point.name))
             })?;
             runs += 1;
         }
     }
-    let acked = life.read_back_all()?;
+    let acked = cluster.read_back_all()?;
     eprintln!("{name}: died {runs} times in {:?}: acked {acked}, lost 0", begin.elapsed());
     Ok((runs, acked))
 }

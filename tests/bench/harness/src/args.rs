@@ -7,14 +7,14 @@ use crate::Result;
 use crate::turns::Budget;
 use crate::work::Work;
 
-/// What was asked for.
+/// The parsed command line.
 #[derive(Debug, Default)]
 pub struct Args {
     pub only: Vec<String>,
     pub quick: bool,
     pub list: bool,
     pub dir: PathBuf,
-    /// This process is one of another one's: what it is to do.
+    /// The task of this process, if a bench started it as a child.
     pub child: Option<String>,
     /// Programs that take part, by the names that the bench gives them.
     programs: Vec<(String, PathBuf)>,
@@ -81,25 +81,25 @@ impl Args {
         self.only.is_empty() || self.only.iter().any(|only| work.starts_with(only.as_str()))
     }
 
-    /// Where the program is that the bench calls `name`, if the command line says so.
+    /// The path of the program that the bench calls `name`, if the command line gives one.
     pub fn program(&self, name: &str) -> Option<&Path> {
         let named = self.programs.iter().rfind(|(other, _)| other == name);
         named.map(|(_, path)| path.as_path())
     }
 
-    /// Time for a set of turns, of `rounds` at most.
+    /// The time budget for a set of turns, with at most `rounds` rounds.
     pub fn budget(&self, rounds: usize) -> Budget {
         let seconds = self.seconds.unwrap_or(if self.quick { 1 } else { 6 });
         Budget { time: Duration::from_secs(seconds), rounds }
     }
 
-    /// The same for turns that take long.
+    /// The time budget for turns that take long.
     pub fn longer(&self, rounds: usize) -> Budget {
         let budget = self.budget(rounds);
         Budget { time: budget.time * 4, ..budget }
     }
 
-    /// How often to do what takes long itself: three times, and less in a short run.
+    /// How often to repeat a long measurement: three times, and less often in a short run.
     pub fn repeats(&self) -> usize {
         (self.budget(0).time.as_secs() as usize / 2).clamp(1, 3)
     }

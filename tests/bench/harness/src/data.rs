@@ -1,4 +1,4 @@
-//! What is written, and where.
+//! Payloads and temporary directories.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::Result;
 
-/// A directory that goes away with what is in it.
+/// A directory that is deleted on drop.
 pub struct Scratch(PathBuf);
 
 impl Scratch {
@@ -24,7 +24,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0); // what stays is in the target directory
+        let _ = fs::remove_dir_all(&self.0); // any leftovers are in the target directory
     }
 }
 

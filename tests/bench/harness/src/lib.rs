@@ -1,4 +1,4 @@
-//! What the benches of this workspace share: contenders take turns, targets are checked, tables and charts drawn.
+//! The harness of all benches: it lets contenders take turns, checks targets, and draws tables and charts.
 //!
 //! Contenders take turns, operation by operation, so that all of them meet the same noise; only ratios within one run
 //! mean anything. Each workload has its targets, and the report says which of them were reached.
@@ -24,7 +24,7 @@ use machine::Priority;
 use report::Report;
 use work::{Setting, Work};
 
-/// Whatever went wrong: a bench has nobody to tell but the terminal.
+/// Any error. A bench only prints it.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 /// The result of nearly everything here.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -35,12 +35,12 @@ pub struct Bench {
     pub name: &'static str,
     /// The title of its page.
     pub title: &'static str,
-    /// What the page says about the figures, after machine and date.
+    /// The page's introduction to the figures, after machine and date.
     pub about: &'static str,
     pub works: &'static [Work],
     /// Whether it runs at real-time priority, if that is allowed: see [`Priority`].
     pub real_time: bool,
-    /// What a process that was started with `--child` does.
+    /// The entry point of a process that was started with `--child`.
     pub child: fn(&Args) -> Result<()>,
 }
 
@@ -48,7 +48,7 @@ impl Bench {
     /// Does what the command line asks for.
     ///
     /// # Errors
-    /// Whatever a workload ended with.
+    /// The error of a workload.
     pub fn run(&self) -> Result<()> {
         let args = Args::parse(self.name, self.works, std::env::args().skip(1))?;
         if args.child.is_some() {

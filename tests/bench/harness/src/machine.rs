@@ -1,4 +1,4 @@
-//! What the figures were taken on, and the priority they were taken at.
+//! Describes the machine, and sets the scheduling priority.
 
 use std::fmt;
 use std::fs;
@@ -15,7 +15,7 @@ const STAY: &str = "OARLOCK_BENCH_NO_CHRT";
 #[derive(Debug)]
 pub enum Priority {
     RealTime,
-    /// On a busy machine everybody then waits for the scheduler's tick after a sync.
+    /// Ordinary priority: on a busy machine every contender waits for the scheduler's tick after a sync.
     Ordinary(&'static str),
 }
 
@@ -40,7 +40,7 @@ impl Priority {
             Ok(true) => {
                 let program = std::env::current_exe().unwrap_or_default();
                 let args = std::env::args_os().skip(1);
-                // Comes back only if it failed.
+                // `exec` returns only if it failed.
                 let _ = chrt().arg(program).args(args).env(RAISED, "1").exec();
                 Self::Ordinary("chrt could not be started")
             }

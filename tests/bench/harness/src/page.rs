@@ -1,6 +1,7 @@
 //! The page of a bench: its targets, and a section for each workload.
 //!
-//! A run of some workloads replaces their sections and leaves the others as they are. So each section says when it was measured.
+//! A run of some workloads replaces their sections and leaves the others as they are. So each section says when it was
+//! measured.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -11,7 +12,7 @@ use crate::report::{Cell, Report, Row, digits};
 use crate::work::Work;
 use crate::{Bench, Result, chart};
 
-/// How the line begins that says when a section was measured.
+/// The prefix of the line that says when a section was measured.
 const MEASURED: &str = "\nMeasured ";
 
 impl Report {
@@ -29,7 +30,7 @@ impl Report {
         Ok(fs::write(path, self.page(bench, machine, &former)?)?)
     }
 
-    /// The page, with what `former` says of workloads that were not measured now.
+    /// Renders the page. Workloads that were not measured now keep their sections from `former`.
     fn page(&self, bench: &Bench, machine: &Machine, former: &str) -> Result<String> {
         let Bench { name, title, about, works, .. } = bench;
         let (mut targets, mut sections) = (String::new(), String::new());

@@ -1,4 +1,4 @@
-//! What was measured, and whether it is enough.
+//! Measurements, and whether they reach their targets.
 
 use crate::turns::Summary;
 
@@ -8,14 +8,14 @@ pub struct Report {
     pub rows: Vec<Row>,
 }
 
-/// One case of a workload: what each contender took, and what was asked of it.
+/// One case of a workload: each contender's figures, and the targets.
 pub struct Row {
     pub work: &'static str,
     pub case: String,
     pub unit: Unit,
     pub cells: Vec<Cell>,
     pub checks: Vec<Check>,
-    /// What explains the figures.
+    /// Remarks that explain the figures.
     pub(crate) notes: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ pub enum Unit {
     Mebibytes,
 }
 
-/// A target, and what came of it.
+/// A target, and whether it was reached.
 pub struct Check {
     pub what: String,
     pub measured: f64,
@@ -70,7 +70,7 @@ impl Unit {
     }
 }
 
-/// Three digits that matter.
+/// Formats a number with three significant digits.
 pub fn digits(value: f64) -> String {
     match value.abs() {
         v if v >= 100.0 || v == 0.0 => format!("{value:.0}"),
@@ -130,7 +130,7 @@ impl Row {
         cell.map_or(f64::NAN, |cell| cell.summary.p50)
     }
 
-    /// What the first contender of the row took, whom the others are compared with.
+    /// The figure of the row's first contender, which the others are compared with.
     pub(crate) fn base(&self) -> f64 {
         self.cells.first().map_or(f64::NAN, |cell| cell.summary.p50)
     }

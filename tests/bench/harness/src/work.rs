@@ -1,4 +1,4 @@
-//! What there is to measure.
+//! The definition of a workload.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::Result;
 use crate::args::Args;
 use crate::report::Report;
 
-/// Something to measure.
+/// A named measurement.
 #[derive(Clone, Copy)]
 pub struct Work {
     pub name: &'static str,
@@ -16,7 +16,7 @@ pub struct Work {
     pub run: fn(&Setting<'_>, &mut Report) -> Result<()>,
 }
 
-/// What a workload runs in.
+/// The environment of a running workload.
 pub struct Setting<'a> {
     pub args: &'a Args,
     pub dir: &'a Path,

@@ -1,4 +1,4 @@
-//! What is counted where every allocation is.
+//! The measurements that run under the counting allocator.
 
 use std::alloc::System;
 use std::path::Path;
@@ -14,13 +14,13 @@ use crate::bare::{Bare, Handed};
 use crate::nodes::{Nodes, alone_in_memory, without_snapshots};
 use crate::service::Caller;
 
-/// Who counts.
+/// The counting allocator.
 pub type Counted = StatsAlloc<System>;
 
 /// Does what the command line says, as a process of the bench.
 ///
 /// # Errors
-/// Whatever went wrong.
+/// If the arguments are wrong, or the measurement fails.
 pub fn run(counted: &'static Counted) -> Result<()> {
     let args = Args::parse("raftnode", &[], std::env::args().skip(1))?;
     match args.child.as_deref() {
@@ -56,8 +56,8 @@ fn allocations(counted: &'static Counted) -> Result<()> {
     Ok(())
 }
 
-/// Prints how much the heap, and the process's anonymous memory, grew while `n` entries of 128 B were written that one
-/// of three members never heard of, and the cache budget of the two others together; in bytes.
+/// Writes `n` entries of 128 B while one of three members is cut off. Prints, in bytes, the growth of the heap and of
+/// the process's anonymous memory, and the sum of the other two members' cache budgets.
 fn behind(counted: &'static Counted, dir: &Path, n: usize) -> Result<()> {
     let noise = Noise::new();
     let config = without_snapshots();
@@ -68,7 +68,7 @@ fn behind(counted: &'static Counted, dir: &Path, n: usize) -> Result<()> {
     let away = (leader + 1) % 3;
     nodes.nodes[away].pause();
     caller.run(&nodes.nodes[leader], 4096)?;
-    std::thread::sleep(Duration::from_secs(2)); // it is known to be away
+    std::thread::sleep(Duration::from_secs(2)); // until the leader has noticed
     let held = || {
         let stats = counted.stats();
         stats.bytes_allocated as f64 - stats.bytes_deallocated as f64

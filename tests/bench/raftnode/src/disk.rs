@@ -10,7 +10,7 @@ use bytes::Bytes;
 use oarlock_wal::vfs::{Access, File, Lock, RealVfs, Vfs};
 use parking_lot::{Condvar, Mutex};
 
-/// The real disk, every sync of which first waits as long as it was told to. Clones are the same disk.
+/// The real disk, with an adjustable delay before every sync. Clones share their settings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk(Arc<State>);
 

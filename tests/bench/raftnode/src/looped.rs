@@ -1,8 +1,8 @@
-//! Members that a synchronous loop drives: one thread each does everything, one after the other.
+//! Members in a synchronous loop: one thread for each member does all steps in sequence.
 //!
-//! Take all that has arrived, ask raft-rs, write and sync, send, apply, go on. The same transport, the same log, the
-//! same batches: what waits is proposed in one message, and of several answers to an append only the newest is sent.
-//! It knows nothing of snapshots, changes of members, refusals or restarts, and keeps no window of applied ids.
+//! The loop takes all inputs, polls raft-rs, writes and syncs, sends, and applies. Transport, log and batching are
+//! those of oarlock-raftnode: waiting proposals go into one message, and of several answers to an append only the
+//! newest is sent. It has no snapshots, changes of members, refusals, restarts or window of applied ids.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::Read;
@@ -65,7 +65,7 @@ impl Service for Looped {
         let data = Payload::Application { id, data }.encode();
         let forward = Forward { id, kind: ForwardKind::Normal, data, term: 0 };
         let (done, answer) = sync_channel(1);
-        let _ = self.arrivals.send(Arrival::Propose { forward, done }); // whoever waits finds out
+        let _ = self.arrivals.send(Arrival::Propose { forward, done }); // a failure shows in `wait`
         answer
     }
 
@@ -108,7 +108,7 @@ impl LoopedNodes {
             if Instant::now() > give_up {
                 return Err("the loops found no leader".into());
             }
-            let _ = all.nodes[0].arrivals.send(Arrival::Campaign); // found out by the above
+            let _ = all.nodes[0].arrivals.send(Arrival::Campaign); // a failure shows as a timeout
             std::thread::sleep(Duration::from_millis(300));
         }
         Ok(all)
@@ -149,7 +149,7 @@ fn start(
     Ok(Looped { id, sequence: AtomicU64::new(0), leader, arrivals, thread: Some(thread) })
 }
 
-/// Hands what arrives to the loop.
+/// Passes the transport's messages to the loop.
 struct Mailroom(Sender<Arrival>);
 
 impl Handler for Mailroom {
@@ -274,7 +274,7 @@ impl Member {
         }
     }
 
-    /// What waits: to raft-rs on the leader, to the leader elsewhere.
+    /// Hands the waiting proposals to raft-rs on the leader, and forwards them on a follower.
     fn hand_on(&mut self) -> Result<()> {
         let leader = self.raw.raft.leader_id;
         if leader == 0 || self.waiting.is_empty() {

@@ -1,4 +1,4 @@
-//! The least that can be replicated: a count.
+//! The smallest state machine: a counter.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use oarlock_raftnode::{
     ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 
-/// Counts what is applied.
+/// Counts the applied entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counter(u64);
 

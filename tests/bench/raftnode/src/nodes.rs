@@ -39,7 +39,7 @@ impl Service for Node {
     }
 }
 
-/// The defaults, without snapshots: what they cost is not what is measured, and the loop beside takes none.
+/// The defaults, without snapshots: their cost is not measured, and the synchronous loop takes none.
 pub(crate) const fn without_snapshots() -> Config {
     Config::new().snapshot_count(u64::MAX)
 }
@@ -68,14 +68,14 @@ pub(crate) fn alone(
     Ok(node)
 }
 
-/// The same on files in `dir`.
+/// A lone member with its files in `dir`.
 pub(crate) fn alone_on_disk(config: Config, dir: &Path) -> Result<Node> {
     let log = WalOptions::new(dir).open_or_create()?;
     let snapshots = log.snapshots();
     alone(config, log, snapshots)
 }
 
-/// The same in memory.
+/// A lone member with its log in memory.
 pub(crate) fn alone_in_memory(config: Config) -> Result<Node> {
     alone(config, crate::memory::MemoryLog::default(), Arc::new(MemSnapshots::new()))
 }
@@ -99,7 +99,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// `n` members with their files below `dir`; somebody leads when this returns.
+    /// Starts `n` members with their files below `dir`, and waits for a leader.
     pub(crate) fn start(config: &Config, dir: &Path, n: usize) -> Result<Self> {
         let (cluster, listeners) = founders(n)?;
         let mut all = Self { nodes: Vec::new(), disks: Vec::new(), heartbeats: Vec::new() };
@@ -131,7 +131,7 @@ impl Nodes {
         Ok(all)
     }
 
-    /// Which of them leads.
+    /// The position of the leader.
     pub(crate) fn leader(&self) -> Result<usize> {
         let leader = self.nodes[0].leader();
         let place = self.nodes.iter().position(|node| node.id() == leader);

@@ -1,4 +1,4 @@
-//! Whatever takes proposals and answers each when it is applied, and the callers of it.
+//! The interface of the contenders, which answer each proposal when it is applied, and the callers that load them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ pub(crate) trait Service {
     /// Hands a proposal over; does not wait.
     fn propose(&self, data: Bytes) -> Self::Answer;
 
-    /// Returns once it is applied.
+    /// Waits until the proposal is applied.
     fn wait(answer: Self::Answer) -> Result<()>;
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Caller<'a> {
 }
 
 impl Caller<'_> {
-    /// Nanoseconds for a proposal, on the average of all.
+    /// Returns the mean nanoseconds for a proposal.
     pub(crate) fn run<S: Service>(&self, service: &S, n: usize) -> Result<f64> {
         let begun = Instant::now();
         let mut under_way = VecDeque::with_capacity(self.in_flight);
@@ -45,8 +45,8 @@ impl Caller<'_> {
         Ok(begun.elapsed().as_nanos() as f64 / n as f64)
     }
 
-    /// The same on every one of several services at once, a thread each, until the time is up; nanoseconds for a
-    /// proposal, of all together.
+    /// Loads several services at once, with a thread each, until the time is up. Returns the nanoseconds for a
+    /// proposal, over all services.
     pub(crate) fn run_for<S: Service + Sync>(
         &self,
         services: &[&S],

@@ -40,7 +40,7 @@ impl Heartbeats {
     }
 }
 
-/// TCP, watched.
+/// A TCP transport that records its heartbeats.
 pub(crate) struct Watched {
     pub(crate) transport: TcpTransport,
     pub(crate) heartbeats: Heartbeats,

@@ -33,7 +33,7 @@ pub(crate) trait Log {
     /// Timed: encodes, writes and indexes what was staged; with `sync`, returns once it is durable.
     fn commit(&mut self, sync: bool) -> Result<()>;
 
-    /// Not timed: makes everything durable, and has the log do what its owner would have it do in the background.
+    /// Not timed: makes everything durable, and runs the maintenance that would run in the background.
     fn settle(&mut self) -> Result<()>;
 
     /// One entry by its index: gives its length.
@@ -42,7 +42,7 @@ pub(crate) trait Log {
     /// Consecutive entries: gives the sum of their lengths.
     fn range(&mut self, range: Range<u64>) -> Result<usize>;
 
-    /// The log's own words about its heap, if it has any: bytes.
+    /// The bytes of heap that the log reports, if it does.
     fn index_bytes(&self) -> Option<u64> {
         None
     }
@@ -64,7 +64,7 @@ pub(crate) trait Shared: Sync {
     }
 }
 
-/// Who takes part.
+/// A contender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Who {
     Floor,
@@ -79,7 +79,7 @@ pub(crate) enum Who {
 }
 
 impl Who {
-    /// Everybody.
+    /// All contenders.
     pub(crate) const ALL: &[Self] = &[
         Self::Floor,
         Self::Oarlock,
@@ -115,8 +115,8 @@ impl Who {
         self != Self::OkayWal
     }
 
-    /// A new log in `dir`, which is made, settled in: past files that are unlike later ones, with `bytes` of room
-    /// prepared by those that prepare.
+    /// Creates `dir` and a log in its steady state: past any first files that differ from later ones, and with `bytes`
+    /// of room prepared if the log prepares files.
     pub(crate) fn create(self, dir: &Path, bytes: u64) -> Result<Box<dyn Log>> {
         fs::create_dir_all(dir)?;
         let mut log: Box<dyn Log> = match self {
@@ -172,7 +172,7 @@ impl Who {
     }
 }
 
-/// Writes back what a log left dirty while it set itself up, so that nobody else's sync waits for it.
+/// Syncs the pages that a log's setup left dirty, so that no other contender's sync waits for them.
 pub(crate) fn settle_files(dir: &Path) -> Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -185,12 +185,12 @@ pub(crate) fn settle_files(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A key that sorts as the index does, for those that keep keys.
+/// A key that sorts as the index does, for key-value stores.
 fn key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// For those that keep keys: an entry must be there.
+/// For key-value stores: a missing entry is an error.
 fn missing(index: u64) -> crate::Error {
     format!("entry {index} is missing").into()
 }

@@ -1,4 +1,4 @@
-//! Ours, used as its documentation says: a maintainer, or its calls, off the append path.
+//! oarlock-wal, used as its documentation says: maintenance runs in a thread or in calls off the append path.
 
 use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
@@ -38,7 +38,7 @@ impl Oarlock {
         Ok(Options::new().verify(true).open(dir.join("wal"))?)
     }
 
-    /// Leaves the first segments, which are smaller, behind: with metadata, so that no entry is there yet.
+    /// Fills the first segments, which are smaller. It writes metadata, so that the log still has no entries.
     pub(crate) fn grown(self) -> Result<Self> {
         let filler = Bytes::from(vec![1; 512 << 10]);
         while self.log.stats().rolls < 4 {

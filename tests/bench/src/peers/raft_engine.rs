@@ -59,10 +59,10 @@ impl Engine {
         Self::new(dir, uncompressed())
     }
 
-    /// The same with files filled with zeros ahead, for `bytes` at least, and past the first file, which never is one
-    /// of those.
+    /// Tuned, with at least `bytes` of files filled with zeros ahead, and past the first file, which is never
+    /// prefilled.
     pub(super) fn open_tuned(dir: &Path, bytes: u64) -> Result<Self> {
-        // It prefills half as much again as it is told.
+        // The engine prefills 1.5 times the configured size.
         let limit = (bytes * 2 / 3).max(2 * FILE);
         let config = Config {
             prefill_for_recycle: true,

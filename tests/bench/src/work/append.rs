@@ -80,7 +80,7 @@ fn against_floor(row: &mut Row, bound: f64) {
 }
 
 fn at_least(row: &mut Row, other: Who, bound: f64) {
-    // Nobody is faster than the bytes alone.
+    // No contender can be faster than the floor.
     let limit = row.p50(other.name()) / row.p50(Who::Floor.name());
     if limit < bound {
         let limit = digits(limit);
@@ -112,8 +112,8 @@ fn unsynced(setting: &Setting<'_>, len: usize, n: usize) -> Result<Row> {
     measure(setting, row, &who, (len, n), (each, rounds), false)
 }
 
-/// Lets everybody append batches of `n` entries of `len` bytes, `each` a turn. Without sync a sample is the mean of a
-/// turn per entry, and what was written goes to the disk between turns, now and then.
+/// Lets every contender append batches of `n` entries of `len` bytes, `each` batches a turn. Without sync a sample is a
+/// turn's mean for an entry, and the data is synced between some of the turns.
 fn measure(
     setting: &Setting<'_>,
     mut row: Row,

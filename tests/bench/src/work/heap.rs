@@ -64,9 +64,9 @@ pub(crate) fn child(args: &Args) -> Result<()> {
     };
     append(&mut *log, 1)?;
     let before = machine::anonymous()?;
-    // What the index held, and how many entries there were, when the active segment was begun.
+    // The size of the index and the number of entries when the active segment was begun.
     let (mut base, mut from, mut worst) = (0, 1, 0.0_f64);
-    // The same when the second segment was begun, and now.
+    // These two numbers when the second segment was begun, and now.
     let mut sealed: Option<[(u64, u64); 2]> = None;
     let mut rolls = log.rolls();
     for first in (1 + BATCH as u64..=ENTRIES as u64).step_by(BATCH) {

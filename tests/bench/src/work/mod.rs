@@ -14,7 +14,7 @@ pub(crate) use oarlock_bench_harness::work::{Setting, Work};
 use crate::Result;
 use crate::peers::{Batch, Log, Who};
 
-/// All of them, in the order of the plan.
+/// All workloads, in the order in which they run.
 pub(crate) const ALL: &[Work] = &[
     append::SMALL,
     append::MEDIUM,
@@ -35,7 +35,7 @@ fn fill(log: &mut dyn Log, noise: &Noise, len: usize, n: usize, batch: usize) ->
         let payloads = noise.payloads(first, len, batch.min(n + 1 - first as usize));
         log.stage(&Batch { first, payloads: &payloads });
         log.commit(false)?;
-        // Now and then, so that what is dirty stays within what the kernel likes.
+        // Syncs now and then, so that dirty pages stay below the kernel's limits.
         if (round + 1) * batch * len / (64 << 20) > round * batch * len / (64 << 20) {
             log.settle()?;
         }
@@ -43,7 +43,7 @@ fn fill(log: &mut dyn Log, noise: &Noise, len: usize, n: usize, batch: usize) ->
     log.settle()
 }
 
-/// Bytes as people write them.
+/// Formats a size with its unit.
 fn size(bytes: usize) -> String {
     match bytes {
         b if b >= 1 << 20 && b % (1 << 20) == 0 => format!("{} MiB", b >> 20),
@@ -52,7 +52,7 @@ fn size(bytes: usize) -> String {
     }
 }
 
-/// How many times as fast as somebody ours is.
+/// How many times as fast as another contender oarlock-wal is.
 fn speed(row: &crate::report::Row, other: Who) -> f64 {
     row.p50(other.name()) / row.p50(Who::Oarlock.name())
 }

@@ -1,4 +1,4 @@
-//! Opening a log that is there.
+//! Opening an existing log.
 
 use super::{Noise, Work, fill, speed};
 use crate::Error;
@@ -15,9 +15,9 @@ const VERIFIED: &str = "oarlock-wal verified";
 pub(super) const OPEN: Work = Work {
     name: "open",
     title: "Open a log of 1 KiB entries, warm",
-    notes: "1 GiB of payload in batches of 16 (an eighth of it in a quick run). Closing is not timed. The floor maps as \
-            many bytes and runs crc32fast over them, record by record, on one thread. oarlock-wal takes footers for the \
-            segments that it left and checks payloads when they are read; verified, it checks every byte while it \
+    notes: "1 GiB of payload in batches of 16 (an eighth of it in a quick run). Closing is not timed. The floor maps \
+            as many bytes and runs crc32fast over them, record by record, on one thread. oarlock-wal takes footers for \
+            the segments that it left and checks payloads when they are read; verified, it checks every byte while it \
             opens. okaywal reads and checks too, the others do not look at every payload.",
     run: |setting, report| {
         let noise = Noise::new();

@@ -1,4 +1,4 @@
-//! What leaving a segment costs the one who appends.
+//! The delay of an append that begins a new segment.
 
 use super::{Noise, Work};
 use crate::Error;

@@ -16,11 +16,11 @@ use parking_lot::{Condvar, Mutex};
 
 const BOUND: Duration = Duration::from_secs(30);
 
-/// How much has arrived, for somebody who waits for it.
+/// A counter of arrivals that a thread can wait on.
 #[derive(Default)]
 pub(crate) struct Arrived {
     count: AtomicU64,
-    /// What is waited for.
+    /// The count that the thread waits for.
     goal: AtomicU64,
     lock: Mutex<()>,
     changed: Condvar,
@@ -167,7 +167,7 @@ impl Pair {
         self.run(Lane::Message, window, times, || message(2, head.clone()))
     }
 
-    /// The same with appends of one payload.
+    /// Sends appends with one payload each, and returns when all have arrived.
     pub(crate) fn appends(&self, payload: &Bytes, times: usize, window: u64) -> Result<()> {
         self.run(Lane::Append, window, times, || {
             let payloads = vec![payload.clone()];
@@ -214,7 +214,7 @@ impl Pair {
     }
 }
 
-/// Something that goes on until this is dropped.
+/// A background load that runs until this is dropped.
 #[derive(Clone, Default)]
 pub(crate) struct Busy {
     stop: Arc<AtomicBool>,

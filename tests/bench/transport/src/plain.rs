@@ -1,4 +1,4 @@
-//! Plain TCP: what the kernel takes for moving as many bytes, with nothing around them.
+//! Plain TCP: the time that the kernel takes to move the same number of bytes, without framing.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -27,7 +27,7 @@ pub(crate) struct OneWay<S = TcpStream> {
     arrived: Arc<Arrived>,
 }
 
-/// One over TLS, by rustls's own streams.
+/// A connection over TLS, with rustls's own streams.
 pub(crate) type SecureOneWay = OneWay<StreamOwned<ClientConnection, TcpStream>>;
 
 impl SecureOneWay {

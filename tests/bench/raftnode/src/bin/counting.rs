@@ -1,4 +1,4 @@
-//! What the bench runs where allocations are to be counted. It prints figures, separated by spaces.
+//! The program that the bench starts to count allocations. It prints figures, separated by spaces.
 
 use std::alloc::System;
 use std::process::ExitCode;

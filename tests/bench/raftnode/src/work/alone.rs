@@ -34,9 +34,9 @@ pub(super) const ONE: Work = Work {
 pub(super) const MANY: Work = Work {
     name: "group",
     title: "One member on the log, synced, inline, 1,024 proposals of 128 B in flight",
-    notes: "Time for a proposal. oarlock-wal appends 1,024 entries, each for itself, and waits for the last, so that one \
-            sync makes all of them durable; or appends them as one batch. The floor is one write of as many bytes of \
-            payload, and one fdatasync.",
+    notes: "Time for a proposal. oarlock-wal appends 1,024 entries, each for itself, and waits for the last, so that \
+            one sync makes all of them durable; or appends them as one batch. The floor is one write of as many bytes \
+            of payload, and one fdatasync.",
     run: |setting: &Setting<'_>, report: &mut Report| {
         let mut row = measure(setting, MANY.name, 1024)?;
         let ratio = row.p50(OURS) / row.p50(LOG);

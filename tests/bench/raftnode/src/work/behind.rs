@@ -1,4 +1,4 @@
-//! A follower that is away, and a log that goes on.
+//! Memory use while a follower is away and the log grows.
 
 use oarlock_bench_harness::report::{Bound, Row, Unit};
 use oarlock_bench_harness::turns::summary;
@@ -9,9 +9,10 @@ use super::counted;
 pub(super) const BEHIND: Work = Work {
     name: "behind",
     title: "A follower a million entries behind",
-    notes: "Three members in a process of their own, one of them cut off; a million entries of 128 B, no snapshot taken, \
-            so that the log holds all that the follower misses. What the heap grew by, as the allocator counts, and the \
-            process's anonymous memory, beside the cache budget (64 MiB, the default) of both members that go on.",
+    notes: "Three members in a process of their own, one of them cut off; a million entries of 128 B, no snapshot \
+            taken, so that the log holds all that the follower misses. What the heap grew by, as the allocator counts, \
+            and the process's anonymous memory, beside the cache budget (64 MiB, the default) of both members that go \
+            on.",
     run: |setting, report| {
         let figures = counted("behind", setting.dir, setting.args.quick)?;
         let [heap, anonymous, budget] = figures[..] else {

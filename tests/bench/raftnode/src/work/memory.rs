@@ -1,4 +1,4 @@
-//! What the threads, the waiters and the contracts cost, without a disk.
+//! The cost of the threads, the waiters and the contracts, without a disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,9 +27,9 @@ pub(super) const MEMORY: Work = Work {
     name: "memory",
     title: "One member, log in memory, 1,024 proposals of 128 B in flight",
     notes: "Time for a proposal. Bare raft-rs is driven in one thread as its documentation shows, over its MemStorage, \
-            and answers nobody; what is due is proposed in one message, as oarlock-raftnode does it, or by `propose` one \
-            by one. oarlock-raftnode is called from a thread of its own and answers each proposal; defaults throughout, \
-            snapshots and compaction included.",
+            and answers nobody; what is due is proposed in one message, as oarlock-raftnode does it, or by `propose` \
+            one by one. oarlock-raftnode is called from a thread of its own and answers each proposal; defaults \
+            throughout, snapshots and compaction included.",
     run: |setting, report| {
         let noise = Noise::new();
         let caller = Caller { noise: &noise, len: LEN, in_flight: IN_FLIGHT };
@@ -69,8 +69,8 @@ pub(super) const MEMORY: Work = Work {
         row.check("throughput over bare raft-rs's", speed, Bound::AtLeast(0.5));
         let each = |thread: &str| used_by.get(thread).copied().unwrap_or(0) / turns;
         row.note(format!(
-            "processor time for a proposal: {} ns in the node's thread, {} ns where it is applied, {} ns at the caller; \
-             {:.0} proposals a write",
+            "processor time for a proposal: {} ns in the node's thread, {} ns where it is applied, {} ns at the \
+             caller; {:.0} proposals a write",
             each("oarlock-node"),
             each("oarlock-apply"),
             each("oarlock-bench-r"),

@@ -17,16 +17,16 @@ use oarlock_bench_harness::{Bench, Result};
 pub const BENCH: Bench = Bench {
     name: "raftnode",
     title: "oarlock-raftnode beside bare raft-rs, a synchronous loop and the physical limit",
-    about: "Contenders took turns in one process; p50 is the median of the medians of nine blocks, p10 the figure least \
-            touched by noise. Absolute figures belong to this machine and hour; only ratios within a table mean \
-            anything. All members of a cluster share one disk and two cores with whoever calls them. What falls short of \
-            its target is shown as it is; the [README](README.md) says why.",
+    about: "Contenders took turns in one process; p50 is the median of the medians of nine blocks, p10 the figure \
+            least touched by noise. Absolute figures belong to this machine and hour; only ratios within a table mean \
+            anything. All members of a cluster share one disk and two cores with whoever calls them. What falls short \
+            of its target is shown as it is; the [README](README.md) says why.",
     works: ALL,
     real_time: true,
     child: |_| Err("the bench has no processes of its own".into()),
 };
 
-/// All of them, in the order of the plan.
+/// All workloads, in the order in which they run.
 const ALL: &[Work] = &[
     memory::MEMORY,
     alone::ONE,

@@ -17,22 +17,23 @@ use crate::service::{Caller, Service};
 use crate::watched::Heartbeats;
 
 const DELAY: Duration = Duration::from_millis(100);
-/// The default of both.
+/// The default heartbeat interval of both contenders.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// What a proposal to a slow leader takes at least, if the leader answers it.
+/// The least time for a proposal that a slow leader answers.
 const ONE_SYNC: &str = "one sync of the leader's disk";
-/// What is later than this is late (O11).
+/// A longer gap between two heartbeats counts as late (O11).
 const LATE: Duration = Duration::from_millis(200);
 
 pub(super) const SLOW: Work = Work {
     name: "slow",
     title: "Three members over TCP, every fsync of one of them delayed by 100 ms",
-    notes: "Time for a proposal of 128 B, and the time between two heartbeats of the leader, which are due every 100 ms and \
-            late after 200 (the heartbeats of all cases before). Callers spread over the members have a third of those in \
-            flight at each of them, and at least one; a follower forwards to the leader, and answers when it has applied the proposal \
-            itself. A leader answers its own callers when its own disk holds what it applies, so with a slow disk those \
-            wait for it in any design over raft-rs 0.7: how often, and with how many others, is what is compared. Callers at \
-            the other members need not wait, unless the leader writes before it sends.",
+    notes: "Time for a proposal of 128 B, and the time between two heartbeats of the leader, which are due every 100 \
+            ms and late after 200 (the heartbeats of all cases before). Callers spread over the members have a third \
+            of those in flight at each of them, and at least one; a follower forwards to the leader, and answers when \
+            it has applied the proposal itself. A leader answers its own callers when its own disk holds what it \
+            applies, so with a slow disk those wait for it in any design over raft-rs 0.7: how often, and with how \
+            many others, is what is compared. Callers at the other members need not wait, unless the leader writes \
+            before it sends.",
     run: |setting, report| {
         let noise = Noise::new();
         let nodes = Nodes::start(&without_snapshots(), &setting.dir.join("nodes"), 3)?;
@@ -72,8 +73,9 @@ pub(super) const SLOW: Work = Work {
                     (Who::Leader, To::Leader, 1) => {
                         row.cell(ONE_SYNC, summary(&[DELAY.as_nanos() as f64]));
                         row.note(format!(
-                            "{what}: {}, and bound to about that: the one proposal is answered when its leader's own disk \
-                             holds it, in any design over raft-rs 0.7 (O3), and there is no other to share that sync with",
+                            "{what}: {}, and bound to about that: the one proposal is answered when its leader's own \
+                             disk holds it, in any design over raft-rs 0.7 (O3), and there is no other to share that \
+                             sync with",
                             digits(speed)
                         ));
                     }

@@ -19,9 +19,9 @@ const STALL: Duration = Duration::from_secs(5);
 pub(super) const STALLED: Work = Work {
     name: "stall",
     title: "A leader whose disk stands still for 5 s",
-    notes: "Three members over TCP, the defaults (heartbeats every 100 ms, an election timeout of 1 s), a caller at each \
-            member that proposes again as soon as it is answered. Times are counted from the first sync that does not \
-            return. Writes elsewhere are those answered by the two other members.",
+    notes: "Three members over TCP, the defaults (heartbeats every 100 ms, an election timeout of 1 s), a caller at \
+            each member that proposes again as soon as it is answered. Times are counted from the first sync that does \
+            not return. Writes elsewhere are those answered by the two other members.",
     run: |setting, report| {
         let mut seen: Vec<Seen> = Vec::new();
         for round in 0..setting.args.scaled(5).max(1) {
@@ -57,7 +57,7 @@ pub(super) const STALLED: Work = Work {
     },
 };
 
-/// What one round came to.
+/// The result of one round.
 #[derive(Debug)]
 struct Seen {
     reported: Duration,
@@ -75,7 +75,7 @@ fn one(dir: &std::path::Path) -> Result<Seen> {
     let (stop, answered) = (AtomicBool::new(false), Mutex::new(Vec::new()));
     let call = |place: usize| {
         while !stop.load(Ordering::Relaxed) {
-            // Refusals are expected: who was asked may have lost its leader.
+            // Refusals are expected: the member may have lost its leader.
             let answer = all.nodes[place].propose(noise.payload(0, LEN)).wait();
             if answer.is_ok() && place != leader {
                 answered

@@ -17,10 +17,10 @@ pub(super) const OURS: &str = "oarlock-raftnode";
 pub(super) const THREE: Work = Work {
     name: "three",
     title: "Three members over TCP on the loopback, synced, proposals of 128 B to the leader",
-    notes: "Time for a proposal; all members, their disk and their caller are in one process. The synchronous loop is one \
-            thread a member, which takes what has arrived, asks raft-rs, writes and syncs, sends, applies and goes on: the \
-            same transport, the same log, the same batches, and less to do (no snapshots, no changes of members, no \
-            window of applied ids). Neither takes snapshots here.",
+    notes: "Time for a proposal; all members, their disk and their caller are in one process. The synchronous loop is \
+            one thread a member, which takes what has arrived, asks raft-rs, writes and syncs, sends, applies and goes \
+            on: the same transport, the same log, the same batches, and less to do (no snapshots, no changes of \
+            members, no window of applied ids). Neither takes snapshots here.",
     run: |setting, report| {
         let noise = Noise::new();
         let nodes = Nodes::start(&without_snapshots(), &setting.dir.join("nodes"), 3)?;

@@ -1,4 +1,4 @@
-//! One way, as much as goes.
+//! Throughput in one direction.
 
 use bytes::Bytes;
 use oarlock_bench_harness::data::Noise;
@@ -20,8 +20,8 @@ const SECURE: &str = "oarlock-transport, TLS";
 pub(super) const MESSAGES: Work = Work {
     name: "messages",
     title: "Messages of 128 B, one way, 2,048 on their way at most",
-    notes: "Time for a message, from the first write to the arrival of the last. One thread sends envelopes one by one; \
-            the lane's thread writes what waits together. The floors write 128 B at a time, and 64 of them.",
+    notes: "Time for a message, from the first write to the arrival of the last. One thread sends envelopes one by \
+            one; the lane's thread writes what waits together. The floors write 128 B at a time, and 64 of them.",
     run: |setting, report| {
         const LEN: usize = 128;
         let turn = setting.args.scaled(16 << 10);
@@ -53,12 +53,13 @@ pub(super) const MESSAGES: Work = Work {
 pub(super) const APPENDS: Work = Work {
     name: "appends",
     title: "Appends of 1 MiB, one way, 16 on their way at most",
-    notes: "Time for an append, from the first write to the arrival of the last. The floor writes as many bytes from one \
-            buffer, and reads 64 KiB at a time into another, again and again; oarlock-transport computes a checksum on both sides and gives \
-            each append memory of its own. The floor with TLS is a stream of rustls's own, \
-            which takes about three times as long as plain TCP: it copies each record into memory that it allocates for it, which is \
-            also most of what a profile shows of oarlock-transport with TLS. On two cores the ratio moves between 0.8 and 1.5 from run to run, with where \
-            the threads happen to run: read it as: about the same.",
+    notes: "Time for an append, from the first write to the arrival of the last. The floor writes as many bytes from \
+            one buffer, and reads 64 KiB at a time into another, again and again; oarlock-transport computes a \
+            checksum on both sides and gives each append memory of its own. The floor with TLS is a stream of rustls's \
+            own, which takes about three times as long as plain TCP: it copies each record into memory that it \
+            allocates for it, which is also most of what a profile shows of oarlock-transport with TLS. On two cores \
+            the ratio moves between 0.8 and 1.5 from run to run, with where the threads happen to run: read it as: \
+            about the same.",
     run: |setting, report| {
         const LEN: usize = 1 << 20;
         let turn = setting.args.scaled(256);
@@ -91,7 +92,7 @@ pub(super) const APPENDS: Work = Work {
     },
 };
 
-/// One sample: what one of `turn` took.
+/// One sample: the mean time of `turn` operations.
 fn take(samples: &mut Vec<f64>, turn: usize, run: impl FnOnce() -> Result<()>) -> Result<()> {
     samples.push(timed(run)? / turn as f64);
     Ok(())
