@@ -1,4 +1,4 @@
-//! `cargo xtask semver`: cargo-semver-checks compares the public API of each released crate with the first release.
+//! `cargo xtask semver`: cargo-semver-checks compares the public API of each released library with the first release.
 
 use crate::{FIRST_RELEASE, sh};
 use std::path::Path;
@@ -9,9 +9,11 @@ const TOOL: &str = "cargo-semver-checks";
 /// The codec of raft-rs that needs a protoc 3.x to build.
 const PROST_CODEC: &str = "prost-codec";
 
-/// The crates of the first release, with features that they had then. Each crate is also compared without its optional
+/// The libraries of the first release, with the features they had then. Each crate is also compared without optional
 /// features, since an item that moves behind a feature breaks its users. The features are listed because the tool would
 /// otherwise switch on all of them, and raft-rs's two codecs exclude each other.
+///
+/// `oarlock-server` is not compared: `docs/releasing.md` says why.
 const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-wal", &[]),
     ("oarlock-wal", &["testing"]),
@@ -21,7 +23,6 @@ const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-raftnode", &["protobuf-codec"]),
     ("oarlock-raftnode", &["protobuf-codec", "wal", "testing", "failpoints"]),
     ("oarlock-raftnode", &[PROST_CODEC, "wal"]),
-    ("oarlock-server", &[]),
 ];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {

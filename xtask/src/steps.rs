@@ -65,7 +65,8 @@ impl Steps {
         Self::at(skips)
     }
 
-    fn at(skips: PathBuf) -> Self {
+    /// Steps that record skips in the file `skips`, which must not exist yet.
+    pub(crate) fn at(skips: PathBuf) -> Self {
         Self { skips, tally: Tally::default(), broken: Vec::new(), passed_only_alone: Vec::new() }
     }
 

@@ -26,7 +26,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
 fn dry_run(root: &Path) -> Result<(), String> {
     let packages = packages::published(root)?;
     let unpacked = tarballs::pack_and_unpack(root, &packages)?;
-    let mut steps = Steps::new(root);
+    let mut steps = Steps::at(unpacked.join("skipped-tests.txt"));
     for package in &packages {
         try_package(root, &unpacked, package, &mut steps);
     }
