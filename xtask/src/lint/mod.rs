@@ -49,6 +49,7 @@ type Check = (&'static str, fn(&Path) -> Report);
 const CHECKS: &[Check] = &[
     ("fmt", build::fmt),
     ("size", tidy::size),
+    ("width", tidy::width),
     ("leftovers", tidy::leftovers),
     ("paths", tidy::paths),
     ("files", tidy::files),

@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 /// The most lines of a source file. A longer file has more than one job.
 const MAX_LINES: usize = 700;
 
+/// The most characters in a line. rustfmt wraps code, but neither comments nor strings.
+const MAX_COLUMNS: usize = 120;
+
 /// Markers of unfinished work. They are split so that this file passes its own check.
 const LEFTOVERS: &[&str] = &[
     concat!("to", "do!("),
@@ -33,8 +36,7 @@ const REQUIRED_FILES: &[&str] = &["README.md", "CHANGELOG.md", "LICENSE-APACHE",
 pub(super) fn size(root: &Path) -> Report {
     each_source(root, |file, text| {
         let lines = text.lines().count();
-        let generated = text.lines().take(3).any(|line| line.contains("@generated"));
-        (lines > MAX_LINES && !generated)
+        (lines > MAX_LINES && !is_generated(text))
             .then(|| {
                 format!(
                     "{}: {lines} lines; {MAX_LINES} is the most: cut it by phase",
@@ -44,6 +46,29 @@ pub(super) fn size(root: &Path) -> Report {
             .into_iter()
             .collect()
     })
+}
+
+/// No line of a source file has more than [`MAX_COLUMNS`] characters, unless the file is generated. URLs cannot be
+/// wrapped, so they do not count.
+pub(super) fn width(root: &Path) -> Report {
+    each_source(root, |file, text| {
+        if is_generated(text) {
+            return Vec::new();
+        }
+        let wide =
+            text.lines().zip(1..).filter(|(line, _)| columns_without_urls(line) > MAX_COLUMNS);
+        wide.map(|(_, number)| format!("{}:{number}: over {MAX_COLUMNS} columns", file.display()))
+            .collect()
+    })
+}
+
+fn columns_without_urls(line: &str) -> usize {
+    let urls = line.split_whitespace().filter(|word| word.contains("://"));
+    line.chars().count() - urls.map(|url| url.chars().count()).sum::<usize>()
+}
+
+fn is_generated(text: &str) -> bool {
+    text.lines().take(3).any(|line| line.contains("@generated"))
 }
 
 /// No stub, ignored test or silenced lint is left.
@@ -166,6 +191,22 @@ mod tests {
         let faults = size(planted.root()).faults;
         assert_eq!(faults.len(), 1, "{faults:?}");
         assert!(faults[0].starts_with("a.rs: 701 lines"));
+    }
+
+    #[test]
+    fn a_wide_line_is_seen_unless_it_is_generated_or_a_url_makes_it_wide() {
+        let full = "µ".repeat(MAX_COLUMNS);
+        let text = format!(
+            "{full}\n{full}x\n// <https://example.com/{full}>\n{full} https://example.com\n"
+        );
+        let planted = Fixture::empty("width")
+            .with("a.rs", &text)
+            .with("b.rs", &format!("// @generated\n{text}"))
+            .with("c.md", &text);
+        assert_eq!(
+            width(planted.root()).faults,
+            ["a.rs:2: over 120 columns", "a.rs:4: over 120 columns"]
+        );
     }
 
     #[test]
