@@ -315,8 +315,7 @@ impl Walk {
             return Err(self.damage(segments));
         }
         // Marks at or before P that name no frame's end prove damage, unless they lie before the oldest segment.
-        let start =
-            segments.first().map_or(Lsn::default(), |surveyed| first_frame(surveyed.segment.id));
+        let start = segments.first().map_or(Lsn::default(), |first| first_frame(first.segment.id));
         if let Some((lsn, expected)) = self.marks.range(start..).next() {
             let damage = Damage::Mark { expected: *expected, found: 0 };
             return Err(Error::corrupt(lsn.segment(), lsn.offset(), damage));
