@@ -51,9 +51,9 @@ fn snapshots_are_taken_while_writes_go_on_and_old_segments_go() {
         eventually("the first segment to go", SOON, || (!first.exists()).then_some(()))?;
         let snapshots = files(&member.flags.data_dir)?
             .into_iter()
-            .filter(|file| file.ends_with("snap"))
+            .filter(|file| file.extension().is_some_and(|extension| extension == "snap"))
             .count();
-        assert!(snapshots < 10, "{snapshots} snapshot files: old ones go too");
+        assert!((1..=3).contains(&snapshots), "{snapshots} snapshot files: old ones go too");
         // The remaining files are enough for a restart.
         cluster.members[0].kill();
         cluster.members[0].start()?;
