@@ -37,8 +37,9 @@ pub struct Comparison {
 pub struct Difference {
     /// The entry at which the states were compared.
     pub index: u64,
-    /// The term of that entry. If another term has begun since, the difference may have been mended, and be news only to a member that
-    /// was behind. So act on it only as the leader of this term; the next leader has the states compared again at once.
+    /// The term of that entry. If another term has begun since, the difference may have been mended, and be news only
+    /// to a member that was behind. So act on it only as the leader of this term; the next leader has the states
+    /// compared again at once.
     pub term: u64,
     /// The members whose state is not that of the majority of the voters, ascending. Remove them, and add them again
     /// with empty data directories. Empty if no majority of the voters agrees, so that nobody can tell who is damaged.
@@ -62,8 +63,8 @@ impl Fingerprints {
         &self.known
     }
 
-    /// The entry at `index`, of `term`, begins a comparison among the members of `cluster`. Returns a difference in the one before
-    /// that was not decided, because not every voter had answered.
+    /// The entry at `index`, of `term`, begins a comparison among the members of `cluster`. Returns a difference in the
+    /// one before that was not decided, because not every voter had answered.
     pub(crate) fn begin(&mut self, index: u64, term: u64, cluster: &Cluster) -> Option<Difference> {
         let undecided = self.judge(true);
         self.term = term;

@@ -312,8 +312,8 @@ impl Config {
     }
 
     /// Memory for the newest entries (their data, and some 200 bytes for each), from which followers that keep up are
-    /// served without reading the log. Defaults to 64 MiB, which at 50 MB/s lets them be a second behind. A leader frees what it has
-    /// applied and every member has.
+    /// served without reading the log. Defaults to 64 MiB, which at 50 MB/s lets them be a second behind. A leader
+    /// frees what it has applied and every member has.
     pub const fn tail_cache_bytes(mut self, bytes: u64) -> Self {
         self.tail_cache_bytes = bytes;
         self
@@ -323,16 +323,17 @@ impl Config {
     /// first. Defaults to 10,000, as in etcd since 3.6: fewer would rewrite the state more often, more would make the
     /// log larger and a restart replay longer.
     ///
-    /// A state of more than [`small_state_bytes`](Self::small_state_bytes) also waits until the log has grown by about the
-    /// size of the last snapshot, so that snapshots at most double what is written, or triple it while the state grows.
+    /// A state of more than [`small_state_bytes`](Self::small_state_bytes) also waits until the log has grown by about
+    /// the size of the last snapshot, so that snapshots at most double what is written, or triple it while the state
+    /// grows.
     pub const fn snapshot_count(mut self, entries: u64) -> Self {
         self.snapshot_count = entries;
         self
     }
 
     /// The size up to which a state is written to a snapshot however little the log has grown beside it; see
-    /// [`snapshot_count`](Self::snapshot_count). Defaults to 64 MiB. Lower it if `snapshot_count` entries take less than some
-    /// seconds: the state would be written all the time.
+    /// [`snapshot_count`](Self::snapshot_count). Defaults to 64 MiB. Lower it if `snapshot_count` entries take less
+    /// than some seconds: the state would be written all the time.
     pub const fn small_state_bytes(mut self, bytes: u64) -> Self {
         self.small_state_bytes = bytes;
         self
@@ -422,13 +423,13 @@ impl Config {
         self
     }
 
-    /// How often a leader has the states of all members compared at one entry of the log. A member whose state differs is
-    /// reported to [`Observer::states_differ`](crate::Observer::states_differ), and in
+    /// How often a leader has the states of all members compared at one entry of the log. A member whose state differs
+    /// is reported to [`Observer::states_differ`](crate::Observer::states_differ), and in
     /// [`NodeHandle::comparison`](crate::NodeHandle::comparison).
     ///
-    /// Needs a [`StateMachine::fingerprint`](crate::StateMachine::fingerprint) and library level 2. Until the cluster has
-    /// that, nothing is compared. Defaults to zero, which means never. Give all members the same value, because each of
-    /// them may lead.
+    /// Needs a [`StateMachine::fingerprint`](crate::StateMachine::fingerprint) and library level 2. Until the cluster
+    /// has that, nothing is compared. Defaults to zero, which means never. Give all members the same value, because
+    /// each of them may lead.
     pub const fn comparison_interval(mut self, interval: Duration) -> Self {
         self.comparison_interval = interval;
         self

@@ -13,8 +13,8 @@ use crate::{ApplyError, ConfigError, HeldBack, LogError, RestoreError, SnapshotE
 
 /// Why a proposal has no result.
 ///
-/// All but [`OutcomeUnknown`](Self::OutcomeUnknown) are definite: the proposal has no effect and will never take effect,
-/// so it is safe to try again ([`is_definite`](Self::is_definite), O29).
+/// All but [`OutcomeUnknown`](Self::OutcomeUnknown) are definite: the proposal has no effect and will never take
+/// effect, so it is safe to try again ([`is_definite`](Self::is_definite), O29).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
@@ -31,8 +31,8 @@ pub enum ProposeError {
         leader: u64,
     },
     /// The proposal was meant for one term ([`NodeHandle::propose_in_term`](crate::NodeHandle::propose_in_term)), and
-    /// this member does not lead in it, or lost the leadership before the proposal was committed. It has no effect. What
-    /// it was based on may have changed: leave further decisions to the present leader.
+    /// this member does not lead in it, or lost the leadership before the proposal was committed. It has no effect.
+    /// What it was based on may have changed: leave further decisions to the present leader.
     #[error("this member does not lead in term {term}")]
     NotLeaderInTerm {
         /// The term that the proposal names.
@@ -64,7 +64,8 @@ pub enum ProposeError {
     /// [`Status::quarantined`](crate::Status::quarantined).
     #[error("the node is in quarantine: its log has lost entries")]
     Quarantined,
-    /// The node has stopped, or was stopping when the proposal arrived. [`NodeHandle::end`](crate::NodeHandle::end) says why.
+    /// The node has stopped, or was stopping when the proposal arrived. [`NodeHandle::end`](crate::NodeHandle::end)
+    /// says why.
     #[error("the node has stopped")]
     Stopped,
     /// The proposal may have taken effect, may still do so, or may never do so. Read the state before you try again.
@@ -192,8 +193,8 @@ impl Abandoned for ReadError {
 
 /// Why a question to the leader has no answer ([`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader)).
 ///
-/// With [`TimedOut`](Self::TimedOut), [`Unanswered`](Self::Unanswered), [`TooLargeForLeader`](Self::TooLargeForLeader) and
-/// [`Stopped`](Self::Stopped), an owner may have seen the question. With the others, none has.
+/// With [`TimedOut`](Self::TimedOut), [`Unanswered`](Self::Unanswered), [`TooLargeForLeader`](Self::TooLargeForLeader)
+/// and [`Stopped`](Self::Stopped), an owner may have seen the question. With the others, none has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
@@ -203,7 +204,8 @@ pub enum AskError {
     /// No answer came before the deadline. Try again, or allow more time.
     #[error("timed out")]
     TimedOut,
-    /// The leader runs a version that does not know questions. Upgrade it, or transfer the leadership to a newer member.
+    /// The leader runs a version that does not know questions. Upgrade it, or transfer the leadership to a newer
+    /// member.
     #[error("the leader, member {leader:x}, runs a version that takes no questions")]
     Unsupported {
         /// The leader.
@@ -446,8 +448,8 @@ pub enum StartError {
     /// The state machine has applied more than the log contains. The two do not belong together, or the log lost its
     /// end.
     #[error(
-        "the state machine has applied {applied}, the log ends at {last_index}: they do not belong together, or the log lost \
-         its end; remove this member and add it again"
+        "the state machine has applied {applied}, the log ends at {last_index}: they do not belong together, or the \
+         log lost its end; remove this member and add it again"
     )]
     StateMachineAhead {
         /// The index that the state machine has applied.

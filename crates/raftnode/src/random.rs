@@ -1,7 +1,7 @@
 //! Numbers that a seed decides, the same with every build.
 
-/// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014). It is written out here so that a
-/// recorded seed outlives every release of a crate of generators.
+/// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014). It is written out here
+/// so that a recorded seed outlives every release of a crate of generators.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(pub(crate) u64);
 

@@ -124,8 +124,8 @@ pub trait StateMachine: Send + 'static {
         self.apply(entry).map(drop)
     }
 
-    /// Whether the node is to call [`end_batch`](Self::end_batch). The answer must not change. Defaults to `false`: an output
-    /// may then reach its proposer as soon as [`apply`](Self::apply) has returned it.
+    /// Whether the node is to call [`end_batch`](Self::end_batch). The answer must not change. Defaults to `false`: an
+    /// output may then reach its proposer as soon as [`apply`](Self::apply) has returned it.
     fn applies_in_batches(&self) -> bool {
         false
     }
@@ -133,17 +133,19 @@ pub trait StateMachine: Send + 'static {
     /// Ends a batch of entries, of which the last one has `index`. Called only if
     /// [`applies_in_batches`](Self::applies_in_batches) returns `true`.
     ///
-    /// A state machine in a database begins a transaction with the first entry of a batch, and commits it here, together with
-    /// the index for [`applied_index`](Self::applied_index). No output of the batch reaches its proposer, and no linearizable
-    /// read that has to see the batch is confirmed, before this has returned (O34). [`snapshot`](Self::snapshot),
-    /// [`restore`](Self::restore) and [`fingerprint`](Self::fingerprint) are called only between batches.
+    /// A state machine in a database begins a transaction with the first entry of a batch, and commits it here,
+    /// together with the index for [`applied_index`](Self::applied_index). No output of the batch reaches its proposer,
+    /// and no linearizable read that has to see the batch is confirmed, before this has returned (O34).
+    /// [`snapshot`](Self::snapshot), [`restore`](Self::restore) and [`fingerprint`](Self::fingerprint) are called only
+    /// between batches.
     ///
-    /// A batch holds the committed entries that wait when it begins, and is never empty. So batches grow with the time that
-    /// this takes, and a lone entry waits for no other. Members end their batches at different entries: state and outputs must
-    /// not depend on where.
+    /// A batch holds the committed entries that wait when it begins, and is never empty. So batches grow with the time
+    /// that this takes, and a lone entry waits for no other. Members end their batches at different entries: state and
+    /// outputs must not depend on where.
     ///
     /// # Errors
-    /// The node ends with [`NodeError::Apply`](crate::NodeError::Apply). The batch's proposers learn that their outcome is unknown.
+    /// The node ends with [`NodeError::Apply`](crate::NodeError::Apply). The batch's proposers learn that their outcome
+    /// is unknown.
     fn end_batch(&mut self, index: u64) -> Result<(), ApplyError> {
         let _ = index;
         Ok(())

@@ -1,6 +1,6 @@
 //! `docs/contracts.md` names, for every contract, the tests and scenarios that try it, and the bugs that break it. This
-//! check keeps the page true: each contract is there once, whatever is named exists, every contract about order has a bug
-//! that a test is shown to catch, and a scenario or a reason why not, and every failpoint is on the page.
+//! check keeps the page true: each contract is there once, whatever is named exists, every contract about order has a
+//! bug that a test is shown to catch, and a scenario or a reason why not, and every failpoint is on the page.
 
 use super::Report;
 use super::tidy::read;

@@ -166,9 +166,9 @@ impl Core {
         self.answer_changes();
     }
 
-    /// A leader keeps the newest entries in memory for followers that lack them. Frees those that every member has and that are
-    /// applied here, except the last: raft-rs asks for its term to send the next one, and must not wait for a disk (O12).
-    /// Members that join later get the others from the log.
+    /// A leader keeps the newest entries in memory for followers that lack them. Frees those that every member has and
+    /// that are applied here, except the last: raft-rs asks for its term to send the next one, and must not wait for a
+    /// disk (O12). Members that join later get the others from the log.
     fn free_delivered(&mut self) {
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader {

@@ -24,15 +24,15 @@ impl Core {
         self.raw.mut_store().set_bare_head(index);
     }
 
-    /// Whether the log's newest mark is at `index` already. A snapshot that replaces the file of that mark, to add or to
-    /// drop the content, needs no second mark.
+    /// Whether the log's newest mark is at `index` already. A snapshot that replaces the file of that mark, to add or
+    /// to drop the content, needs no second mark.
     #[must_use]
     pub fn has_mark(&self, index: u64) -> bool {
         index == self.snapshot_index() && index + 1 >= self.log_bounds().0
     }
 
-    /// Whether the log still takes the mark of a snapshot of this node's own state at `index`: a leader's newer snapshot may
-    /// have replaced the log while this one was written.
+    /// Whether the log still takes the mark of a snapshot of this node's own state at `index`: a leader's newer
+    /// snapshot may have replaced the log while this one was written.
     #[must_use]
     pub fn takes_mark(&self, index: u64) -> bool {
         index >= self.log_bounds().0

@@ -1,14 +1,15 @@
 //! Flow control: which append messages are in flight to each follower, and which followers may be sent more.
 //!
-//! raft-rs 0.7 limits append messages to a follower only by their number. 512 messages of 1 MiB are half a gigabyte, and
-//! raft-rs generates all of them in a single step when a follower that is far behind answers. etcd's raft has a limit in
-//! bytes as well since 3.6 (`tracker/inflights.go`, `MaxInflightBytes`). This module adds one around raft-rs:
+//! raft-rs 0.7 limits append messages to a follower only by their number. 512 messages of 1 MiB are half a gigabyte,
+//! and raft-rs generates all of them in a single step when a follower that is far behind answers. etcd's raft has a
+//! limit in bytes as well since 3.6 (`tracker/inflights.go`, `MaxInflightBytes`). This module adds one around raft-rs:
 //!
 //! * Each append message counts from when raft-rs generates it until the follower is known to have its entries, or has
 //!   answered a later message: lanes keep their order, so an earlier one is not in flight any more.
 //! * raft-rs may send by itself only to a follower that replicates, has room, and has been sent everything; then a step
 //!   generates at most one message for it, with what the step appended. For all others its own window is closed (its
-//!   capacity set to 0 by `adjust_max_inflight_msgs`), and the core sends one message after another while there is room.
+//!   capacity set to 0 by `adjust_max_inflight_msgs`), and the core sends one message after another while there is
+//!   room.
 //!
 //! So at most [`Config::max_inflight_bytes`](crate::Config::max_inflight_bytes) and one message are in flight to a
 //! follower; etcd's window may overshoot by one message too. One message is always allowed, however large.
@@ -19,10 +20,10 @@
 //! everything sent is lost. The question may wait behind all that was sent before, so it is repeated only after an
 //! election timeout.
 //!
-//! raft-rs repeats a probe whenever a heartbeat is answered, and each read is a round of heartbeats. While the entries of the
-//! probe are under way, its repetitions have none. If the follower is known to have the entry before them, the repetition is
-//! the question above, and a rejection has them sent again at once. Otherwise it asks for that entry, as the probe does, and
-//! raft-rs goes on from the answer.
+//! raft-rs repeats a probe whenever a heartbeat is answered, and each read is a round of heartbeats. While the entries
+//! of the probe are under way, its repetitions have none. If the follower is known to have the entry before them, the
+//! repetition is the question above, and a rejection has them sent again at once. Otherwise it asks for that entry, as
+//! the probe does, and raft-rs goes on from the answer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -69,8 +70,8 @@ struct Window {
     hollow: bool,
     /// The index before the entries of the last probe, while these are in flight as far as is known.
     probed: Option<u64>,
-    /// A message was lost since the last rejection. If it was a question, the next rejection answers a later one than it seems
-    /// to, and may mean that the probe is lost.
+    /// A message was lost since the last rejection. If it was a question, the next rejection answers a later one than
+    /// it seems to, and may mean that the probe is lost.
     doubt: bool,
 }
 
@@ -161,8 +162,8 @@ impl Window {
         self.heard >= if last.is_some() && self.asked == last { patience } else { 1 }
     }
 
-    /// Whether a probe in flight may be asked after once more. Some questions may be lost with it, unnoticed; but they must
-    /// not pile up behind a probe that takes its time.
+    /// Whether a probe in flight may be asked after once more. Some questions may be lost with it, unnoticed; but they
+    /// must not pile up behind a probe that takes its time.
     fn may_ask_again(&self, patience: u32) -> bool {
         let asked = self.sent.back().filter(|sent| sent.bytes == 0).map_or(0, |sent| sent.times);
         asked < patience || self.heard >= patience

@@ -47,8 +47,8 @@ pub(crate) struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// The entry that the log must still reach while its member is in `term` (M1). In a later term than the leader's, another
-    /// leader may have replaced what was acknowledged, unless it is committed.
+    /// The entry that the log must still reach while its member is in `term` (M1). In a later term than the leader's,
+    /// another leader may have replaced what was acknowledged, unless it is committed.
     pub(crate) fn must_reach(self, term: u64) -> u64 {
         if self.term < term { self.index.min(self.commit) } else { self.index }
     }

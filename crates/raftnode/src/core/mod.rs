@@ -392,7 +392,8 @@ impl Core {
         (self.raw.raft.raft_log.first_index(), self.raw.raft.raft_log.last_index())
     }
 
-    /// The memory in bytes that the newest entries take ([`Config::tail_cache_bytes`](crate::Config::tail_cache_bytes)).
+    /// The memory in bytes that the newest entries take
+    /// ([`Config::tail_cache_bytes`](crate::Config::tail_cache_bytes)).
     #[must_use]
     pub fn cached_bytes(&self) -> u64 {
         self.raw.store().cached_bytes()

@@ -44,8 +44,8 @@ impl Core {
         self.on_ready().map(Some)
     }
 
-    /// Tells the followers a new commit index, except those to which an append of this Ready takes it along (O35). raft-rs
-    /// would send a message to each as soon as it commits.
+    /// Tells the followers a new commit index, except those to which an append of this Ready takes it along (O35).
+    /// raft-rs would send a message to each as soon as it commits.
     fn tell_commit(&mut self) {
         let committed = self.raw.raft.raft_log.committed;
         let is_new = committed > std::mem::replace(&mut self.told_commit, committed);

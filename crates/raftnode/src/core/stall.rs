@@ -52,7 +52,8 @@ impl Core {
             return;
         }
         if self.stall.alone != self.is_sole_voter() {
-            // Another voter was added or removed meanwhile, by an entry from before the stall: it begins anew for this leader.
+            // Another voter was added or removed meanwhile, by an entry from before the stall: it begins anew for this
+            // leader.
             self.stall.stalled = false;
             return self.handle_disk_stall(true);
         }

@@ -52,7 +52,8 @@ pub(crate) struct Own<'a> {
 }
 
 impl Own<'_> {
-    /// Encodes the hello for a peer, without URLs if it would be too long with them. `levels` are those that the node reads.
+    /// Encodes the hello for a peer, without URLs if it would be too long with them. `levels` are those that the node
+    /// reads.
     pub(crate) fn hello(&self, peer: u64, levels: Levels) -> Bytes {
         let term = self.vitals.term;
         let acknowledged = self.matched.get(&peer).filter(|_| self.matched_term == term);

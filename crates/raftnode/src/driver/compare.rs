@@ -39,10 +39,16 @@ pub(super) fn answer(shared: &Arc<Shared>, index: u64, fingerprint: Fingerprint)
         match found {
             Ok(Some(fingerprint)) => propose(&worker, index, fingerprint),
             Ok(None) => {
-                log::info!(id:% = Hex(worker.id), index; "the state at entry {index} is not compared: its fingerprint could not be completed");
+                log::info!(
+                    id:% = Hex(worker.id), index;
+                    "the state at entry {index} is not compared: its fingerprint could not be completed"
+                );
             }
             Err(_) => {
-                log::error!(id:% = Hex(worker.id), index; "the state at entry {index} is not compared: the state machine panicked");
+                log::error!(
+                    id:% = Hex(worker.id), index;
+                    "the state at entry {index} is not compared: the state machine panicked"
+                );
             }
         }
     });

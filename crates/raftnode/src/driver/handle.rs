@@ -149,7 +149,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     fn submit(&self, proposal: Proposal, deadline: Instant, waiter: Waiter<R>) {
         if self.shared().inline_write.is_stalled() {
-            return waiter.refuse(ProposeError::Busy(Busy::DiskStalled)); // the node thread itself hangs in a write (O12)
+            // The node thread itself hangs in a write (O12).
+            return waiter.refuse(ProposeError::Busy(Busy::DiskStalled));
         }
         let id = proposal.id();
         // Register first: the answer may come before `Inbox::data` returns.
@@ -279,7 +280,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.shared().cluster()
     }
 
-    /// The last comparison of the members' states: see [`Config::comparison_interval`](crate::Config::comparison_interval).
+    /// The last comparison of the members' states: see
+    /// [`Config::comparison_interval`](crate::Config::comparison_interval).
     #[must_use]
     pub fn comparison(&self) -> Comparison {
         self.shared().read(|published| published.comparison.clone())
@@ -353,8 +355,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// As [`shutdown`](Self::shutdown), but a leader first transfers leadership to its best
-    /// [successor](crate::core::Core::successor), and waits for that for at most `patience`. If that voter does not take over
-    /// within an election timeout, the leader tries again.
+    /// [successor](crate::core::Core::successor), and waits for that for at most `patience`. If that voter does not
+    /// take over within an election timeout, the leader tries again.
     pub fn shutdown_gracefully(&self, patience: Duration) -> NodeEnd {
         self.node.shutdown(Some(after(patience)))
     }
@@ -380,7 +382,10 @@ impl<R> Running<R> {
         let timeout = self.shared.config.stop_timeout.saturating_add(patience);
         let end = self.shared.wait(Some(timeout), |published| published.end.clone());
         let Some(end) = end else {
-            log::warn!(id:% = Hex(self.shared.id); "the node did not stop within {timeout:?}; its threads are left behind");
+            log::warn!(
+                id:% = Hex(self.shared.id);
+                "the node did not stop within {timeout:?}; its threads are left behind"
+            );
             return NodeEnd::Stopped;
         };
         // The other threads are about to end. This one may be among them, if a callback stops the node, and a state

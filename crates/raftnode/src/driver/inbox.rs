@@ -129,7 +129,8 @@ impl Inbox {
         Ok(())
     }
 
-    /// Adds messages of a peer, with one lock and one wake for all, as far as there is room. Returns how many were refused.
+    /// Adds messages of a peer, with one lock and one wake for all, as far as there is room. Returns how many were
+    /// refused.
     pub(crate) fn messages(&self, messages: impl IntoIterator<Item = Data>) -> u64 {
         let mut queues = self.queues.lock();
         let before = queues.data.len();

@@ -10,8 +10,8 @@ use crate::{Applied, ProposeError};
 pub trait Results<R>: Send + Sync {
     /// Takes results that are known at the same time, each with the number of its proposal.
     ///
-    /// Called on the node's threads, which wait meanwhile: store the results, and wake the thread that handles them. Called during
-    /// `propose_many` for proposals that are refused at once.
+    /// Called on the node's threads, which wait meanwhile: store the results, and wake the thread that handles them.
+    /// Called during `propose_many` for proposals that are refused at once.
     fn take(&self, results: Vec<(u64, Result<Applied<R>, ProposeError>)>);
 }
 

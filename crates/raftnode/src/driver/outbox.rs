@@ -116,8 +116,8 @@ impl Outbox {
                 let name = self.shared.called(to);
                 log::warn!(
                     id:% = Hex(self.shared.id), to:% = Hex(to), interval:?, expected:?, late:?;
-                    "a heartbeat to member {name} left {late:?} late: they are due every {interval:?} and expected within \
-                     {expected:?}; this member is overloaded, or its disk is slow"
+                    "a heartbeat to member {name} left {late:?} late: they are due every {interval:?} and expected \
+                     within {expected:?}; this member is overloaded, or its disk is slow"
                 );
             }
         }

@@ -375,8 +375,8 @@ mod tests {
         greet(2, 100).expect_err("it does not get better by asking again");
         greet(2, 110).expect("but whoever holds it all is welcome");
     }
-    /// A leader that was cut off remembers what the member has acknowledged to it, and the leader after it has replaced that. If
-    /// the two members that are left refused each other, neither would ever lead.
+    /// A leader that was cut off remembers what the member has acknowledged to it, and the leader after it has replaced
+    /// that. If the two members that are left refused each other, neither would ever lead.
     #[test]
     fn what_a_later_leader_has_replaced_is_not_missed() {
         let (handler, peer) = handler();

@@ -24,8 +24,8 @@ impl Attributes {
         AttributeUpdate::Publish { member, name, client_urls, birth }
     }
 
-    /// What `member` still has to publish: `wanted`, or else its known attributes, with the birth id of its data directory.
-    /// `None` if the applied cluster shows all of that.
+    /// What `member` still has to publish: `wanted`, or else its known attributes, with the birth id of its data
+    /// directory. `None` if the applied cluster shows all of that.
     pub(crate) fn unpublished(
         wanted: Option<Self>,
         member: &Member,

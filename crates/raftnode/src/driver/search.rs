@@ -1,8 +1,8 @@
 //! Finds a leader that cannot reach this member.
 //!
-//! A member that cannot be dialled is served over connections that it opens itself ([`oarlock_transport`]), so it has to know
-//! its leader. If the leader was added while this member lagged behind, neither can reach the other. The other members know
-//! both.
+//! A member that cannot be dialled is served over connections that it opens itself ([`oarlock_transport`]), so it has
+//! to know its leader. If the leader was added while this member lagged behind, neither can reach the other. The other
+//! members know both.
 
 use std::time::{Duration, Instant};
 
@@ -34,8 +34,8 @@ impl Search {
     }
 }
 
-/// The members of cluster `id` in these answers that are not known yet. A member that one of the answers calls removed is left
-/// out.
+/// The members of cluster `id` in these answers that are not known yet. A member that one of the answers calls removed
+/// is left out.
 pub(crate) fn newcomers(
     id: u64,
     answers: &[Cluster],

@@ -118,11 +118,17 @@ pub(super) fn purge(shared: &Arc<Shared>, keep_from: u64) {
     let purge = move || {
         if let Err(error) = snapshots.purge(keep_from) {
             let error = Chain(&error);
-            log::warn!(id:% = Hex(id), error:%; "older snapshots could not be removed; the next attempt follows the next snapshot: {error}");
+            log::warn!(
+                id:% = Hex(id), error:%;
+                "older snapshots could not be removed; the next attempt follows the next snapshot: {error}"
+            );
         }
     };
     let spawned = thread::Builder::new().name("oarlock-purge".into()).spawn(purge);
     if let Err(error) = spawned {
-        log::warn!(id:% = Hex(id), error:%; "older snapshots stay until the next one is complete, because no thread could be started: {error}");
+        log::warn!(
+            id:% = Hex(id), error:%;
+            "older snapshots stay until the next one is complete, because no thread could be started: {error}"
+        );
     }
 }

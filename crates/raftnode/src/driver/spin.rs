@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 ///
 /// Putting a thread to sleep and waking it takes tens of microseconds, as long as a sync takes on a fast disk. The
 /// threads of a lone member, which wait for no other disk or network, therefore look for work a little longer, provided
-/// that the last two waits were short enough to make it worthwhile and that there was little to do: a busy node leaves the
-/// processor to other threads, and does better with larger batches anyway. Each turn of the spin yields.
+/// that the last two waits were short enough to make it worthwhile and that there was little to do: a busy node leaves
+/// the processor to other threads, and does better with larger batches anyway. Each turn of the spin yields.
 #[derive(Debug)]
 pub(super) struct Spin {
     /// Short waits in a row. One says nothing: a short wait for apply and a long one for a client may take turns.

@@ -233,7 +233,10 @@ impl WriterHandle {
         // If the disk hangs now, the thread that stops the node must not hang (O14).
         let moved = self.move_to_thread();
         if let Err(error) = moved {
-            log::warn!(error:%; "the log is not closed, because no thread could be started; the next start recovers it: {error}");
+            log::warn!(
+                error:%;
+                "the log is not closed, because no thread could be started; the next start recovers it: {error}"
+            );
         }
         match std::mem::replace(self, Self::Gone) {
             Self::Gone | Self::Inline(_) => true,

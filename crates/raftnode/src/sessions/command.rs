@@ -101,8 +101,8 @@ impl Default for Limits {
     }
 }
 
-/// What can be proposed to [`Sessions`](super::Sessions). The methods of [`NodeHandle`](crate::NodeHandle) encode these;
-/// do it yourself for `propose_many`, `propose_in_term`, or a deadline of your own.
+/// What can be proposed to [`Sessions`](super::Sessions). The methods of [`NodeHandle`](crate::NodeHandle) encode
+/// these; do it yourself for `propose_many`, `propose_in_term`, or a deadline of your own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionCommand {

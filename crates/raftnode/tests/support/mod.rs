@@ -145,8 +145,8 @@ impl TestCluster {
         this
     }
 
-    /// Lets a member campaign until it leads, which saves an election timeout. If it follows another by now, nobody would
-    /// vote for it, so it is handed leadership.
+    /// Lets a member campaign until it leads, which saves an election timeout. If it follows another by now, nobody
+    /// would vote for it, so it is handed leadership.
     pub(crate) fn elect(&self, id: u64) {
         let leads = || self.handle(id).vitals().role == Role::Leader;
         let (mut again, mut pause) = (Instant::now(), Duration::from_millis(20));

@@ -12,8 +12,8 @@ use crate::{ProposeError, SnapshotMark, Unknown};
 
 impl Core {
     /// Compares committed entries with the places at which this node's proposals were appended, and with the terms for
-    /// which they were forwarded. Proposals whose entries another leader has replaced are proposed again, or have failed
-    /// if they are bound to their term.
+    /// which they were forwarded. Proposals whose entries another leader has replaced are proposed again, or have
+    /// failed if they are bound to their term.
     pub(in crate::core) fn resolve_places(&mut self, committed: &[Entry]) {
         let p = &mut self.proposals;
         let Some(last) = committed.last() else { return };
@@ -53,8 +53,8 @@ impl Core {
         self.propose_again(lost);
     }
 
-    /// These proposals are certainly not in the log. They wait for the next leader, in front of later ones, but those that
-    /// are bound to a term have failed (O32).
+    /// These proposals are certainly not in the log. They wait for the next leader, in front of later ones, but those
+    /// that are bound to a term have failed (O32).
     fn propose_again(&mut self, mut lost: Vec<Queued>) {
         lost.sort_unstable_by_key(|queued| queued.forward.id);
         let (over, again): (Vec<_>, Vec<_>) = lost.into_iter().partition(|queued| queued.bound);

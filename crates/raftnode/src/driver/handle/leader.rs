@@ -10,9 +10,10 @@ use crate::proposal::Proposal;
 use crate::{Applied, AskError, Pending, ProposeError, ReadError};
 
 impl<R: Send + 'static> NodeHandle<R> {
-    /// Confirms that this member leads. Resolves with the term, once a majority has confirmed that in a round of heartbeats
-    /// that began after this call, and once this member has applied everything that was committed before that round
-    /// (O31). So its state then shows all that earlier leaders have committed, and in that term no other member leads.
+    /// Confirms that this member leads. Resolves with the term, once a majority has confirmed that in a round of
+    /// heartbeats that began after this call, and once this member has applied everything that was committed before
+    /// that round (O31). So its state then shows all that earlier leaders have committed, and in that term no other
+    /// member leads.
     ///
     /// Another member may lead in a later term as soon as this resolves. So do not act on the term alone: give it to
     /// [`propose_in_term`](Self::propose_in_term), or let whoever receives orders refuse those of an earlier term.
@@ -28,8 +29,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.read(deadline, ReadKind::Leadership)
     }
 
-    /// Proposes `data` for one term: it has an effect only if this member appends it as the leader of `term`. It is never
-    /// forwarded, and never proposed again in another term (O32).
+    /// Proposes `data` for one term: it has an effect only if this member appends it as the leader of `term`. It is
+    /// never forwarded, and never proposed again in another term (O32).
     ///
     /// Use it for decisions that only a leader may make, and that a later leader might make differently: a scheduler's
     /// assignments, an allocator's next range, the end of a lease. Get the term from
@@ -38,10 +39,10 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// earlier proposal whose outcome is unknown: wait for each decision before you make the next, and let the state
     /// machine refuse those that no longer fit.
     ///
-    /// If this member does not lead in `term`, it fails at once with [`ProposeError::NotLeaderInTerm`]. If the leadership
-    /// is lost while the proposal waits to be committed, the next leader keeps it or not. It succeeds if it was kept, and
-    /// fails with the same error once an entry of a later term is committed without it. If the deadline passes before
-    /// that, the outcome is unknown.
+    /// If this member does not lead in `term`, it fails at once with [`ProposeError::NotLeaderInTerm`]. If the
+    /// leadership is lost while the proposal waits to be committed, the next leader keeps it or not. It succeeds if it
+    /// was kept, and fails with the same error once an entry of a later term is committed without it. If the deadline
+    /// passes before that, the outcome is unknown.
     ///
     /// ```
     /// # use oarlock_raftnode::NodeHandle;
@@ -72,14 +73,14 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.propose_as(data.into(), deadline, |id, data| Proposal::in_term(id, data, term))
     }
 
-    /// Asks the service of the leader something, over the connections between the members, and resolves with its answer. If
-    /// this member leads, its own service is asked. What a question means is up to the service; it answers in the handler
-    /// that was given to [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
+    /// Asks the service of the leader something, over the connections between the members, and resolves with its
+    /// answer. If this member leads, its own service is asked. What a question means is up to the service; it answers
+    /// in the handler that was given to [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
     ///
     /// Without a leader, the question waits for one until the deadline of
-    /// [`Config::request_timeout`](crate::Config::request_timeout). It is sent again if no answer comes, also to the next
-    /// leader. So the services of several members may see it, and one service more than once, also after this has resolved:
-    /// a question must be one that may be repeated. For everything else there is [`propose`](Self::propose).
+    /// [`Config::request_timeout`](crate::Config::request_timeout). It is sent again if no answer comes, also to the
+    /// next leader. So the services of several members may see it, and one service more than once, also after this has
+    /// resolved: a question must be one that may be repeated. For everything else there is [`propose`](Self::propose).
     ///
     /// ```
     /// # use oarlock_raftnode::{AskError, NodeBuilder, NodeHandle};

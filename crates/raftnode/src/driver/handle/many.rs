@@ -14,12 +14,13 @@ use crate::proposal::Proposal;
 use crate::{Busy, ProposeError};
 
 impl<R: Send + 'static> NodeHandle<R> {
-    /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes one lock and
-    /// one wake for all, and results that are known together are delivered together.
+    /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes
+    /// one lock and one wake for all, and results that are known together are delivered together.
     ///
-    /// Each proposal is one of its own, as from [`propose`](Self::propose), with the same deadline and the same errors: some may fail
-    /// while others succeed. Each has exactly one result, which `results` gets under the number that you gave with the data (O29). If
-    /// the node is blocked by its disk, results come late: use a clock of your own to give up, as with a future.
+    /// Each proposal is one of its own, as from [`propose`](Self::propose), with the same deadline and the same errors:
+    /// some may fail while others succeed. Each has exactly one result, which `results` gets under the number that you
+    /// gave with the data (O29). If the node is blocked by its disk, results come late: use a clock of your own to give
+    /// up, as with a future.
     ///
     /// ```
     /// # use std::{collections::BTreeMap, sync::{Arc, mpsc}};

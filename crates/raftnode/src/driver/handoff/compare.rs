@@ -54,8 +54,8 @@ impl<R> ApplyQueue<R> {
 }
 
 impl<R> Apply<'_, R> {
-    /// The comparison that was pulled since the last call, if any: the state is that of its entry until the step that was
-    /// pulled with it is carried out.
+    /// The comparison that was pulled since the last call, if any: the state is that of its entry until the step that
+    /// was pulled with it is carried out.
     pub(in crate::driver) const fn take_asked(&mut self) -> Option<Asked> {
         self.queue.asked.take()
     }
@@ -71,16 +71,16 @@ fn report(shared: &Shared, difference: &Difference) {
     if members.is_empty() {
         log::error!(
             id:%, index;
-            "members have different states after entry {index}, and no majority of them agrees: a machine is damaged, or the \
-             state machine is not deterministic"
+            "members have different states after entry {index}, and no majority of them agrees: a machine is damaged, \
+             or the state machine is not deterministic"
         );
     } else {
         let names: Vec<String> = members.iter().map(|member| shared.called(*member)).collect();
         let names = names.join(", ");
         log::error!(
             id:%, index, members:? = ids;
-            "after entry {index}, the state of {names} is not that of the majority: check the memory and the disk of that \
-             machine, remove the member, and add it as a new one with an empty data directory"
+            "after entry {index}, the state of {names} is not that of the majority: check the memory and the disk of \
+             that machine, remove the member, and add it as a new one with an empty data directory"
         );
     }
     shared.observer.states_differ(difference);

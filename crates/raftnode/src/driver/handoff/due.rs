@@ -1,10 +1,10 @@
 //! How much the log has to grow before the next snapshot.
 
-/// Whether the log has grown enough, by `since` bytes after a snapshot of `last` bytes, to write a state of `state` bytes; 0 if its
-/// size is not known. Up to `small` bytes, any growth is enough.
+/// Whether the log has grown enough, by `since` bytes after a snapshot of `last` bytes, to write a state of `state`
+/// bytes; 0 if its size is not known. Up to `small` bytes, any growth is enough.
 ///
-/// A state that only grows is always larger than what the log has grown by. So no more is asked for than the size of the last
-/// snapshot, or half of the state: a restart then reads at most about half of such a state from the log.
+/// A state that only grows is always larger than what the log has grown by. So no more is asked for than the size of
+/// the last snapshot, or half of the state: a restart then reads at most about half of such a state from the log.
 pub(super) fn has_grown(state: u64, last: u64, since: u64, small: u64) -> bool {
     let state = if state == 0 { last } else { state.min(last.max(state / 2)) };
     state <= small || since >= state
@@ -16,8 +16,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Applies `steps` entries of 1 MiB to a state whose size is given for each step. Returns the bytes of all snapshots after the
-    /// first 1,000 steps, and how much of the log the last one lacks.
+    /// Applies `steps` entries of 1 MiB to a state whose size is given for each step. Returns the bytes of all
+    /// snapshots after the first 1,000 steps, and how much of the log the last one lacks.
     fn run(steps: u64, state: impl Fn(u64) -> u64) -> (u64, u64) {
         let (mut last, mut since, mut written) = (0, 0, 0);
         for step in 1..=steps {

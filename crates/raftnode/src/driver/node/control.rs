@@ -108,7 +108,10 @@ impl Node {
     ) -> Result<(), NodeError> {
         let index = mark.index;
         self.restoring = false;
-        log::info!(id:% = Hex(self.shared.id), index; "the state was replaced by the leader's snapshot of entry {index}");
+        log::info!(
+            id:% = Hex(self.shared.id), index;
+            "the state was replaced by the leader's snapshot of entry {index}"
+        );
         self.core.handle_restored(mark, head, announcement);
         self.follow_levels();
         self.on_events()?;

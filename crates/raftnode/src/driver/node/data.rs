@@ -142,7 +142,10 @@ impl Node {
             StepError::Shed => self.shared.counters.messages_shed.add(1),
             StepError::Inert | StepError::Raft(_) | StepError::Stale | StepError::NotNamed => {
                 let from = Hex(from);
-                log::trace!(id:% = Hex(self.shared.id), from:%, error:%; "a message from member {from} was ignored: {error}");
+                log::trace!(
+                    id:% = Hex(self.shared.id), from:%, error:%;
+                    "a message from member {from} was ignored: {error}"
+                );
             }
         }
     }

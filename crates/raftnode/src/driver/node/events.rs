@@ -29,7 +29,10 @@ impl Node {
                 Event::Promise { by, promise, enough } => self.promise_heard(by, promise, enough),
                 Event::FollowerStuck { id, since } => self.follower_stuck(id, since),
                 Event::PromisesKept { longest } => {
-                    log::info!(id:% = Hex(self.shared.id), longest:?; "votes were withheld for {longest:?} after the start, as earlier runs had promised");
+                    log::info!(
+                        id:% = Hex(self.shared.id), longest:?;
+                        "votes were withheld for {longest:?} after the start, as earlier runs had promised"
+                    );
                     self.submit(Job::Promised(longest))?;
                 }
                 Event::SnapshotWanted(wish) => {
@@ -47,15 +50,19 @@ impl Node {
                         (self.shared.me(), quarantine);
                     log::error!(
                         id:% = Hex(self.shared.id), commit, last_index;
-                        "the log of member {me} ends at entry {last_index}, and it had acknowledged entry {commit}: the member \
-                         takes no part any more; remove this member and add it as a new one, with an empty data directory"
+                        "the log of member {me} ends at entry {last_index}, and it had acknowledged entry {commit}: \
+                         the member takes no part any more; remove this member and add it as a new one, with an empty \
+                         data directory"
                     );
                     self.core.refuse_waiting(&ProposeError::Quarantined);
                     self.reads.refuse_all(&ReadError::Quarantined);
                 }
                 Event::Removed => {
                     let me = self.shared.me();
-                    log::warn!(id:% = Hex(self.shared.id); "this member, {me}, was removed from the cluster, so its node stops");
+                    log::warn!(
+                        id:% = Hex(self.shared.id);
+                        "this member, {me}, was removed from the cluster, so its node stops"
+                    );
                     self.removed_until = Some(Instant::now() + LINGER);
                     self.core.refuse_waiting(&ProposeError::NotMember);
                 }
@@ -72,12 +79,16 @@ impl Node {
         let (id, voter, by) = (self.shared.id, self.shared.called(by), Hex(by));
         let takes = self.shared.config.promise();
         if enough {
-            log::info!(id:% = Hex(id), by:%, promise:?, takes:?; "member {voter} withholds its vote for {promise:?}, which is enough for a lease");
+            log::info!(
+                id:% = Hex(id), by:%, promise:?, takes:?;
+                "member {voter} withholds its vote for {promise:?}, which is enough for a lease"
+            );
         } else {
             log::warn!(
                 id:% = Hex(id), by:%, promise:?, takes:?;
-                "member {voter} withholds its vote for {promise:?}, but a lease needs {takes:?}: configure lease reads and \
-                 the same election timeout on it; without a majority of such members, each lease read asks the others first"
+                "member {voter} withholds its vote for {promise:?}, but a lease needs {takes:?}: configure lease reads \
+                 and the same election timeout on it; without a majority of such members, each lease read asks the \
+                 others first"
             );
         }
     }
@@ -141,7 +152,10 @@ impl Node {
         let (id, term, leader) = (self.shared.id, vitals.term, vitals.leader);
         let (me, role) = (self.shared.me(), vitals.role);
         let who = if leader == 0 { "nobody".to_owned() } else { self.shared.called(leader) };
-        log::info!(id:% = Hex(id), term, leader:% = Hex(leader), role:?; "member {me} is {role:?} in term {term}; {who} leads");
+        log::info!(
+            id:% = Hex(id), term, leader:% = Hex(leader), role:?;
+            "member {me} is {role:?} in term {term}; {who} leads"
+        );
         self.shared.publish(|published| {
             published.vitals = vitals;
             if vitals.role != Role::Leader {

@@ -26,7 +26,10 @@ impl Node {
         let begun = self.core.handle_transfer(to).is_ok();
         if begun {
             let name = self.shared.called(to);
-            log::info!(id:% = Hex(self.shared.id), to:% = Hex(to); "handing leadership over to member {name} before stopping");
+            log::info!(
+                id:% = Hex(self.shared.id), to:% = Hex(to);
+                "handing leadership over to member {name} before stopping"
+            );
         }
         begun
     }

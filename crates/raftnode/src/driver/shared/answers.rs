@@ -16,10 +16,12 @@ use crate::Role;
 use crate::hex::Hex;
 use crate::wire::{self, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 
-/// Answers the questions that members ask the leader: see [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
+/// Answers the questions that members ask the leader: see
+/// [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
 pub(in crate::driver) type Answerer = Box<dyn Fn(Question) + Send + Sync>;
 
-/// A question of a member's owner to the owner of the leader: see [`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader).
+/// A question of a member's owner to the owner of the leader: see
+/// [`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader).
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Question {
@@ -31,8 +33,9 @@ pub struct Question {
     pub reply: Reply,
 }
 
-/// Takes the answer to a [`Question`], on any thread and at any time. If it is dropped, the asking member is told that the
-/// question was not answered. Answer or drop each one: the number of questions that wait for the service is limited.
+/// Takes the answer to a [`Question`], on any thread and at any time. If it is dropped, the asking member is told that
+/// the question was not answered. Answer or drop each one: the number of questions that wait for the service is
+/// limited.
 #[must_use = "dropped, it says that the question was not answered"]
 pub struct Reply {
     /// `None` once answered.
@@ -42,8 +45,8 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Answers the question. An answer larger than [`Config::max_request_bytes`](crate::Config::max_request_bytes) is not
-    /// sent; the asking member is told so.
+    /// Answers the question. An answer larger than [`Config::max_request_bytes`](crate::Config::max_request_bytes) is
+    /// not sent; the asking member is told so.
     pub fn answer(mut self, answer: impl Into<Bytes>) {
         self.send(Ok(answer.into()));
     }

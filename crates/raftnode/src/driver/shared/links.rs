@@ -44,7 +44,8 @@ impl Links {
         room.then(|| change(links.entry(peer).or_default()))
     }
 
-    /// Takes note of what a peer has said in a handshake. These run in parallel, so one of an earlier incarnation may come last.
+    /// Takes note of what a peer has said in a handshake. These run in parallel, so one of an earlier incarnation may
+    /// come last.
     pub(in crate::driver) fn heard(&self, peer: &PeerInfo, abilities: Abilities) {
         self.with(peer.id, |link| {
             if link.questions.is_none_or(|(incarnation, _)| incarnation <= peer.incarnation) {
@@ -132,9 +133,9 @@ impl Shared {
         if news == Some(true) && max_frame < largest {
             let peer = Hex(peer);
             log::warn!(
-                "member {peer} reads messages of at most {max_frame} bytes, and this one may send {largest}: what is larger \
-                 never arrives there; give all members the same max_request_bytes and max_size_per_msg, and frames that \
-                 hold them"
+                "member {peer} reads messages of at most {max_frame} bytes, and this one may send {largest}: what is \
+                 larger never arrives there; give all members the same max_request_bytes and max_size_per_msg, and \
+                 frames that hold them"
             );
         }
     }

@@ -1,8 +1,8 @@
 //! Questions of this node's owner to the leader's owner, until they are answered (O33).
 //!
-//! The caller's thread sends a question as soon as a leader is known. The node thread sends it again when another member
-//! leads, or when no answer has come for a while, because a lane may lose it without notice. Whether a lost question had
-//! arrived is never certain, so owners may see a question more than once.
+//! The caller's thread sends a question as soon as a leader is known. The node thread sends it again when another
+//! member leads, or when no answer has come for a while, because a lane may lose it without notice. Whether a lost
+//! question had arrived is never certain, so owners may see a question more than once.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,7 +64,8 @@ impl Table {
         Some(waiting)
     }
 
-    /// Removes those that wait in vain: their deadline has passed, or their caller has gone. Returns them with the reason.
+    /// Removes those that wait in vain: their deadline has passed, or their caller has gone. Returns them with the
+    /// reason.
     fn expire(&mut self, now: Instant, leader: u64) -> Vec<(Waiting, AskError)> {
         let over = |(sequence, waiting): (&u64, &Waiting)| {
             (waiting.deadline <= now || !waiting.resolver.is_awaited()).then_some(*sequence)
@@ -185,8 +186,8 @@ impl Shared {
         pending.by(deadline)
     }
 
-    /// Sends the questions that this leader has not been asked yet, or has not answered for too long, and ends those that
-    /// wait in vain.
+    /// Sends the questions that this leader has not been asked yet, or has not answered for too long, and ends those
+    /// that wait in vain.
     pub(in crate::driver) fn carry_questions(self: &std::sync::Arc<Self>, now: Instant) {
         let (leader, term) =
             self.read(|published| (published.vitals.leader, published.vitals.term));

@@ -77,7 +77,10 @@ impl Shared {
             Stalled::Disk => "the disk",
             Stalled::Apply => "the state machine",
         };
-        log::warn!(id:%, what:?, timeout:?; "{who} of member {me} has made no progress for {timeout:?}, an election timeout");
+        log::warn!(
+            id:%, what:?, timeout:?;
+            "{who} of member {me} has made no progress for {timeout:?}, an election timeout"
+        );
         self.observer.stalled(what);
     }
 }

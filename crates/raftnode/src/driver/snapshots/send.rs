@@ -105,7 +105,10 @@ impl Sending {
         }
         let mut report = Report { shared: Arc::clone(shared), to, index, ok: false };
         if !shared.gate.lock().may_carry(message) {
-            log::warn!(id:% = Hex(shared.id), to:% = Hex(to), index; "a member cannot read the snapshot that it needs: upgrade it");
+            log::warn!(
+                id:% = Hex(shared.id), to:% = Hex(to), index;
+                "a member cannot read the snapshot that it needs: upgrade it"
+            );
             return;
         }
         if !room {
@@ -144,7 +147,8 @@ impl Sending {
                 let error = Chain(error);
                 log::warn!(
                     id:% = Hex(report.shared.id), to:% = Hex(to), index, error:%;
-                    "the snapshot of entry {index} was not delivered to member {name}; it is sent again if needed: {error}"
+                    "the snapshot of entry {index} was not delivered to member {name}; it is sent again if needed: \
+                     {error}"
                 );
             }
             report.ok = outcome.is_ok();
