@@ -237,6 +237,12 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
+    /// The machine level below which the node refuses calls of [sessions](crate::sessions). Called once, at the start.
+    /// [`Sessions`](crate::sessions::Sessions) implements it; only a state machine around that has to pass it on.
+    fn session_level(&self) -> u32 {
+        0
+    }
+
     /// `level` is in force, because every member reads it. Called when the node starts, before each
     /// [`restore`](Self::restore), whose content was written at this level, and when the cluster rises, always between
     /// two entries. From then on [`snapshot`](Self::snapshot) may write the form of this level, and proposers may use

@@ -82,6 +82,7 @@ impl Core {
             return Err(Refused::NotNow("the log is not on disk to its end").into());
         }
         self.note_leader_commit(&message);
+        self.priorities.note_answer(&message);
         self.update_priority(Some(&message));
         self.note_answer(&message);
         self.tell_view();

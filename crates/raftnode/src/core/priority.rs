@@ -4,7 +4,7 @@
 //! (`Raft::step`). A voter that refuses the others and cannot win itself would leave the cluster without a leader. So a
 //! member uses its priority only while it could lead, and only for the first election timeouts without a leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, ProgressState};
@@ -15,6 +15,9 @@ use super::Core;
 /// two. For as long, a member that did not take over is not preferred as a successor.
 const PREFERRED_TIMEOUTS: usize = 3;
 
+/// In the field `priority` of an answer to a heartbeat: the sender has a priority, and could not lead now.
+const CANNOT_LEAD: i64 = -1;
+
 #[derive(Debug, Default)]
 pub(super) struct Priorities {
     ticks: usize,
@@ -23,9 +26,25 @@ pub(super) struct Priorities {
     commits: [u64; 2],
     /// The tick at which this leader last offered leadership to each member.
     offered: BTreeMap<u64, usize>,
+    /// The followers whose last answer to a heartbeat said [`CANNOT_LEAD`].
+    unable: BTreeSet<u64>,
 }
 
 impl Priorities {
+    pub(super) fn note_answer(&mut self, message: &Message) {
+        match (message.get_msg_type(), message.priority) {
+            (MessageType::MsgHeartbeatResponse, CANNOT_LEAD) => {
+                _ = self.unable.insert(message.from)
+            }
+            (MessageType::MsgHeartbeatResponse, _) => _ = self.unable.remove(&message.from),
+            _ => {}
+        }
+    }
+
+    pub(super) fn is_able(&self, id: u64) -> bool {
+        !self.unable.contains(&id)
+    }
+
     pub(super) fn transfer_begins(&mut self, to: u64) {
         self.offered.insert(to, self.ticks);
     }
@@ -41,6 +60,7 @@ impl Core {
             state.commits = [state.commits[1], raft.raft_log.committed];
         }
         let leads = raft.leader_id == raft.id;
+        state.unable.retain(|id| leads && self.configuration.contains(*id));
         state.offered.retain(|_, at| leads && state.ticks - *at < PREFERRED_TIMEOUTS * timeout);
     }
 
@@ -56,6 +76,16 @@ impl Core {
         self.raw.raft.set_priority(if counts { published.into() } else { 0 });
     }
 
+    /// Tells the leader if this member's priority does not count now. The leader sees only this member's log.
+    pub(super) fn report_inability(&self, messages: &mut [Message]) {
+        if self.cluster.profile(self.raw.raft.id).priority() > 0 && !self.could_lead() {
+            let is_answer = |message: &&mut Message| {
+                message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            };
+            messages.iter_mut().filter(is_answer).for_each(|answer| answer.priority = CANNOT_LEAD);
+        }
+    }
+
     fn could_lead(&self) -> bool {
         let raft = &self.raw.raft;
         let unapplied = self.applied + 1..raft.raft_log.committed.max(self.applied) + 1;
@@ -68,13 +98,14 @@ impl Core {
     }
 
     /// The priority of a follower as this leader's successor: the lowest if it lags by more than an election timeout,
-    /// or has just failed to take over.
+    /// says that it could not lead, or has just failed to take over.
     pub(super) fn priority_as_successor(&self, id: u64) -> u32 {
         let keeps_up = self.raw.raft.prs().get(id).is_some_and(|progress| {
             progress.state == ProgressState::Replicate
                 && progress.matched >= self.priorities.commits[0]
         });
-        let could_lead = keeps_up && !self.priorities.offered.contains_key(&id);
+        let could_lead =
+            keeps_up && self.priorities.is_able(id) && !self.priorities.offered.contains_key(&id);
         if could_lead { self.cluster.profile(id).priority() } else { 0 }
     }
 

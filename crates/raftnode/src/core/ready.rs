@@ -97,6 +97,7 @@ impl Core {
             persisted_messages.append(&mut ready.take_messages()); // O15
         }
         self.lease.promise(&mut persisted_messages);
+        self.report_inability(&mut persisted_messages); // M7
         let leads = self.raw.raft.state == StateRole::Leader;
         assert!(
             leads || now.messages.is_empty(),

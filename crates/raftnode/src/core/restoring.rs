@@ -10,10 +10,15 @@ use raft::ProgressState;
 
 use super::Core;
 
+/// For so many election timeouts a copy of own data waits for a member that is lost, because another copy is costly.
+const COPY_WAITS_TIMEOUTS: usize = 60;
+
 #[derive(Debug, Default)]
 pub(super) struct Restoring {
     /// The members, each with the index of the last snapshot that it has accepted; 0 before the first.
     delivered: BTreeMap<u64, u64>,
+    /// For how many ticks each of these members has been inactive.
+    silent_ticks: BTreeMap<u64, usize>,
 }
 
 impl Core {
@@ -21,15 +26,18 @@ impl Core {
     pub(super) fn note_restoring(&mut self, id: u64, accepted: bool) {
         let Some(progress) = self.raw.raft.prs().get(id) else { return };
         let delivered = self.restoring.delivered.entry(id).or_default();
-        if accepted {
-            *delivered = progress.pending_snapshot.max(*delivered);
-        }
+        // A member that crashes before its mark is durable needs the snapshot again.
+        *delivered = if accepted { progress.pending_snapshot } else { 0 };
     }
 
     /// A message to a member was lost. Silence alone does not count: the answers of a member that restores wait for
     /// any change of the members that is committed meanwhile (O7).
     pub(super) fn forget_if_lost(&mut self, id: u64) {
-        if !self.is_active(id) {
+        let silent = self.restoring.silent_ticks.get(&id).copied().unwrap_or(0);
+        let copy_waits = self.has_own_data()
+            && self.position(id).is_none()
+            && silent < COPY_WAITS_TIMEOUTS * self.raw.raft.election_timeout();
+        if !self.is_active(id) && !copy_waits {
             self.restoring.delivered.remove(&id);
         }
     }
@@ -37,24 +45,42 @@ impl Core {
     pub(super) fn tick_restoring(&mut self) {
         let leads = self.leads_in().is_some();
         self.restoring.delivered.retain(|id, _| leads && self.configuration.contains(*id));
+        let Restoring { delivered, silent_ticks } = &self.restoring;
+        let silent = delivered.keys().filter(|id| !self.is_active(**id));
+        self.restoring.silent_ticks =
+            silent.map(|id| (*id, silent_ticks.get(id).unwrap_or(&0) + 1)).collect();
     }
 
-    /// For each member on the list, the index after which it continues from the log; `None` if it needs a snapshot.
+    fn has_own_data(&self) -> bool {
+        self.raw.store().bare_head() > 0
+    }
+
+    /// The index after which a member continues from the log; `None` if it needs a snapshot.
+    fn position(&self, id: u64) -> Option<u64> {
+        let delivered = self.restoring.delivered.get(&id).copied().unwrap_or(0);
+        let reached = self.raw.raft.prs().get(id)?.matched.max(delivered);
+        (reached + 1 >= self.log_bounds().0).then_some(reached)
+    }
+
     fn restore_positions(&self) -> impl Iterator<Item = Option<u64>> {
-        let (first, _) = self.log_bounds();
-        self.restoring.delivered.iter().filter_map(move |(id, delivered)| {
-            let reached = self.raw.raft.prs().get(*id)?.matched.max(*delivered);
-            Some((reached + 1 >= first).then_some(reached))
-        })
+        self.restoring.delivered.keys().map(|id| self.position(*id))
     }
 
     /// The index after which the log is kept for members that restore a snapshot or wait for one. Do not compact
     /// beyond it. `fits` says whether the entries after an index are within
     /// [`Config::restore_log_bytes`](crate::Config::restore_log_bytes).
+    ///
+    /// With own data every active follower counts, because a little lag would otherwise cost a copy of all data.
     #[must_use]
     pub fn kept_for_restores(&self, fits: impl Fn(u64) -> bool) -> Option<u64> {
         let positions = self.restore_positions().filter_map(|at| at.or(self.usable_offer()));
-        positions.filter(|index| fits(*index)).min()
+        let followers = if self.has_own_data() { self.matched_peers() } else { BTreeMap::new() };
+        let active =
+            followers.into_iter().filter(|(id, matched)| *matched > 0 && self.is_active(*id));
+        positions
+            .chain(active.filter_map(|(id, _)| self.position(id)))
+            .filter(|index| fits(*index))
+            .min()
     }
 
     /// The index of the offered snapshot, if the log continues it.

@@ -87,6 +87,7 @@ impl Core {
         }
         let active = |id: &u64| raft.prs().get(*id).is_some_and(|pr| pr.recent_active);
         let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
+        let fitness = |id: &u64| (self.priorities.is_able(*id), matched(id));
         let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
         let others =
             || self.configuration.voters().iter().copied().filter(|id| *id != raft.id).rev();
@@ -94,8 +95,8 @@ impl Core {
         if let Some(best) = others().filter(preferred).max_by_key(rank) {
             return Some(best);
         }
-        let best = others().filter(active).max_by_key(matched);
-        best.or_else(|| others().filter(|id| self.is_active(*id)).max_by_key(matched))
+        let best = others().filter(active).max_by_key(fitness);
+        best.or_else(|| others().filter(|id| self.is_active(*id)).max_by_key(fitness))
     }
 
     /// Whether a member has answered this leader within the last election timeout or two.

@@ -210,6 +210,7 @@ impl NodeBuilder {
         self.machine_level = machine.max_level();
         self.keeps_own_data = machine.keeps_own_data();
         let start = self.prepare(applied)?;
+        start.shared.session_level.store(machine.session_level(), Ordering::Relaxed);
         machine.level_changed(start.recovered.cluster.levels().machine);
         if let Some(id) = start.to_restore() {
             let restore = || {
@@ -267,7 +268,7 @@ impl NodeBuilder {
     /// `applied`.
     fn prepare(self, applied: u64) -> Result<Start, StartError> {
         let Self {
-            mut config,
+            config,
             keeps_own_data,
             profile,
             recovered,
@@ -281,10 +282,11 @@ impl NodeBuilder {
             claimed,
         } = self;
         config.validate()?;
+        let mut allowed = config.clone();
         if keeps_own_data || profile.is_some() {
-            config.max_levels.get_or_insert(Levels::ALL);
+            allowed.max_levels.get_or_insert(Levels::ALL);
         }
-        let gate = admission::gate(admission::program(machine_level), &config, &recovered.rises)?;
+        let gate = admission::gate(admission::program(machine_level), &allowed, &recovered.rises)?;
         // With the term, vote or incarnation of an earlier start, the node would vote twice, and give old answers to
         // new proposals.
         if !recovered.is_of(&store.state()?) {

@@ -3,7 +3,7 @@
 //! Every thread's module depends on this one. This module must not know the threads, the handle or the builder.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -43,6 +43,8 @@ pub(crate) struct Shared {
     pub(crate) max_request_bytes: AtomicUsize,
     /// See [`StateMachine::keeps_own_data`](crate::StateMachine::keeps_own_data).
     pub(crate) keeps_own_data: bool,
+    /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
+    pub(crate) session_level: AtomicU32,
     pub(crate) subscribers: Subscribers,
     /// Whether the transport has asked for the admission of a peer that said hello.
     pub(crate) handshake_seen: AtomicBool,
@@ -135,6 +137,7 @@ impl Shared {
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
+            session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
             handshake_seen: AtomicBool::new(false),
             handshake_skipped: AtomicBool::new(false),

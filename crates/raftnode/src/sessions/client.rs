@@ -69,8 +69,8 @@ pub enum SessionError {
     /// The entry was committed, and refused.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The cluster is below the level of [`Sessions::from_level`](super::Sessions::from_level), so the inner state
-    /// machine was given the command. Wait for the level first.
+    /// The cluster is below the level of [`Sessions::from_level`](super::Sessions::from_level). Nothing was
+    /// proposed. [`NodeHandle::wait_machine_level`] waits for the level, or names the members that hold it back.
     #[error("the cluster has not reached the machine level at which sessions begin")]
     BelowLevel,
 }
@@ -79,7 +79,7 @@ impl SessionError {
     /// Whether the same call may succeed later, or through another member.
     #[must_use]
     pub const fn may_retry(&self) -> bool {
-        matches!(self, Self::Propose(error) if !matches!(error, ProposeError::TooLarge { .. }))
+        !matches!(self, Self::Refused(_) | Self::Propose(ProposeError::TooLarge { .. }))
     }
 }
 
@@ -87,7 +87,8 @@ impl SessionError {
 #[derive(Debug)]
 #[must_use = "the request continues, but its result is lost"]
 pub struct SessionPending<O, T> {
-    proposal: Pending<Applied<Outcome<O>>, ProposeError>,
+    /// `None` below the level of sessions.
+    proposal: Option<Pending<Applied<Outcome<O>>, ProposeError>>,
     extract: Extract<O, T>,
 }
 
@@ -100,7 +101,7 @@ impl<O, T> SessionPending<O, T> {
     /// # Errors
     /// [`SessionError`].
     pub fn wait(self) -> Result<T, SessionError> {
-        result(self.proposal.wait()?, self.extract)
+        result(self.proposal.ok_or(SessionError::BelowLevel)?.wait()?, self.extract)
     }
 }
 
@@ -108,7 +109,8 @@ impl<O, T> Future for SessionPending<O, T> {
     type Output = Result<T, SessionError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.proposal).poll(context).map(|applied| result(applied?, self.extract))
+        let proposal = self.proposal.as_mut().ok_or(SessionError::BelowLevel)?;
+        Pin::new(proposal).poll(context).map(|applied| result(applied?, self.extract))
     }
 }
 
@@ -157,7 +159,10 @@ impl<O: Send + 'static> NodeHandle<Outcome<O>> {
         command: &SessionCommand,
         extract: Extract<O, T>,
     ) -> SessionPending<O, T> {
-        SessionPending { proposal: self.propose(command.encode()), extract }
+        SessionPending {
+            proposal: self.has_session_level().then(|| self.propose(command.encode())),
+            extract,
+        }
     }
 }
 

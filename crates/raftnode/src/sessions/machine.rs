@@ -145,6 +145,12 @@ impl<M: SessionMachine> Sessions<M> {
         self.is_active() && self.inner.session_store().is_none()
     }
 
+    /// Fails if the inner state machine turns out to be durable without a store. An empty one does not show that.
+    fn check_one_commit(&mut self) -> Result<(), SessionsError> {
+        let loses_answers = self.is_in_snapshots() && self.inner.applied_index() > 0;
+        if loses_answers { Err(SessionsError::NotInOneCommit) } else { Ok(()) }
+    }
+
     fn decode(&self, data: &Bytes) -> Option<SessionCommand> {
         if self.is_active() {
             SessionCommand::decode(data)
@@ -203,6 +209,7 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
             }
         };
         self.has_batch |= self.table.save(self.inner.session_store())?;
+        self.check_one_commit()?;
         Ok(outcome)
     }
 
@@ -220,7 +227,10 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
 
     fn end_batch(&mut self, index: u64) -> Result<(), ApplyError> {
         // A batch of repeated and refused requests has changed nothing, and has begun no transaction.
-        if std::mem::take(&mut self.has_batch) { self.inner.end_batch(index) } else { Ok(()) }
+        if std::mem::take(&mut self.has_batch) {
+            self.inner.end_batch(index)?;
+        }
+        Ok(self.check_one_commit()?)
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
@@ -273,6 +283,10 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
 
     fn max_level(&self) -> u32 {
         self.inner.max_level().max(self.first_level)
+    }
+
+    fn session_level(&self) -> u32 {
+        self.first_level
     }
 
     fn level_changed(&mut self, level: u32) {

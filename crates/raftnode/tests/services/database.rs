@@ -207,13 +207,15 @@ impl Host {
 pub(crate) struct Service {
     pub(crate) network: MemNetwork,
     pub(crate) config: Config,
+    /// The machine level at which sessions begin.
+    pub(crate) session_level: u32,
     is_durable: bool,
 }
 
 impl Service {
     pub(crate) fn on_disk(config: Config) -> Self {
         let _ = env_logger::builder().is_test(true).try_init();
-        Self { network: MemNetwork::new(7), config, is_durable: true }
+        Self { network: MemNetwork::new(7), config, session_level: 0, is_durable: true }
     }
 
     pub(crate) fn in_memory(config: Config) -> Self {
@@ -244,7 +246,9 @@ impl Service {
     pub(crate) fn start(&self, host: &mut Host, how: &Boot) -> Result<(), StartError> {
         let recovered = boot(&mut host.log, &host.snapshots, how).expect("it boots");
         let transport = Arc::new(self.network.endpoint(recovered.identity()));
-        let machine = Sessions::new(Database::open(&host.disk, self.is_durable)).expect("loaded");
+        let machine =
+            Sessions::from_level(Database::open(&host.disk, self.is_durable), self.session_level)
+                .expect("loaded");
         let (log, snapshots) = (Box::new(host.log.clone()), Arc::new(host.snapshots.clone()));
         host.node = Some(NodeBuilder::new(self.config.clone(), recovered, log, snapshots).start(
             machine,

@@ -21,6 +21,7 @@ fn service() -> Service {
 fn own_data_is_compacted_without_a_copy() {
     let service = service();
     let mut host = service.found();
+    host.node().reconfigure(service.config.clone()).expect("the configuration of the start");
     host.write(105);
     wait_for("compaction", || (host.node().status().first_index > 90).then_some(()));
     assert!(host.node().stats().bare_heads > 0);

@@ -83,3 +83,13 @@ fn a_preferred_leader_votes_for_the_target_of_its_transfer() {
     sim.settle();
     assert!(leads(&sim, 2));
 }
+
+#[test]
+fn a_preferred_follower_that_could_not_lead_is_no_successor() {
+    let mut sim = cluster(1);
+    for (pressure, successor) in [(Some(Busy::ApplyLag), 2), (None, PREFERRED)] {
+        sim.core(PREFERRED).set_pressure(pressure);
+        pass(&mut sim, 1);
+        assert_eq!(sim.core(1).successor(), Some(successor));
+    }
+}

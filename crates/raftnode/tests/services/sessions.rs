@@ -7,7 +7,7 @@ use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::sessions::{
     ClientId, Limits, Outcome, Refusal, Request, Session, SessionCommand, SessionError, Sessions,
 };
-use oarlock_raftnode::{Committed, SnapshotId, StateMachine};
+use oarlock_raftnode::{Committed, Levels, SnapshotId, StateMachine};
 
 use crate::database::{Database, Disk, Service};
 use crate::support::{PATIENCE, config, wait_for};
@@ -215,4 +215,25 @@ fn commands_and_records_of_sessions_keep_their_bytes() {
     lines += &format!("{:x}\n", Bytes::from(image(&mut replica.machine)));
     assert_eq!(lines, include_str!("../golden/sessions-1.hex"));
     assert_eq!(Limits::default(), Limits::new(4096, 1024, 64 << 20));
+}
+
+#[test]
+fn below_their_level_commands_of_sessions_are_not_proposed() {
+    let mut service = Service::on_disk(config().max_levels(Levels::ZERO));
+    service.session_level = 1;
+    let host = service.found();
+    let request = Request::new(ClientId::new(1, 1), 1, 0, "a");
+    assert_eq!(host.node().propose_once(&request).wait(), Err(SessionError::BelowLevel));
+    assert_eq!(host.node().stats().proposals, 0);
+}
+
+#[test]
+fn durable_data_without_a_store_fails_at_its_first_request() {
+    let disk = Arc::<Disk>::default();
+    let mut replica =
+        Replica { machine: Sessions::new(Database::open(&disk, false)).expect("empty"), index: 0 };
+    let data = &SessionCommand::Request(replica.open().request("a")).encode();
+    replica.machine.apply(&Committed { index: 2, term: 1, data }).expect("applied");
+    disk.flushed.lock().applied = 2;
+    assert!(replica.machine.end_batch(2).is_err());
 }

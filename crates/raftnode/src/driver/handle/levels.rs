@@ -1,5 +1,6 @@
 //! The levels for callers.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use oarlock_membership::Levels;
@@ -12,6 +13,12 @@ impl<R: Send + 'static> NodeHandle<R> {
     #[must_use]
     pub fn levels(&self) -> Levels {
         self.shared().read(|published| published.cluster.levels())
+    }
+
+    /// Whether commands of sessions may be proposed.
+    pub(crate) fn has_session_level(&self) -> bool {
+        let level = self.shared().session_level.load(Ordering::Relaxed);
+        level == 0 || self.levels().machine >= level
     }
 
     /// The levels, and the members that keep them from rising; also part of [`status`](Self::status).

@@ -51,6 +51,7 @@ impl Node {
         } else if self.core.takes_mark(mark.index) {
             self.submit(Job::Mark { mark, announcement })?;
         } else {
+            self.wanted = snapshots::Wanted::default(); // followers that waited for this one have to ask again
             self.tell_apply(handoff::Job::SnapshotEnded(None));
         }
         Ok(())
