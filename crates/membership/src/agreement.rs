@@ -21,6 +21,14 @@ pub struct Disagreement {
     pub illegal: Option<ConfigurationError>,
 }
 
+impl Disagreement {
+    /// A disagreement about these ids, with a configuration that is legal in itself.
+    #[must_use]
+    pub const fn new(members_only: Vec<u64>, raft_only: Vec<u64>, roles: Vec<u64>) -> Self {
+        Self { members_only, raft_only, roles, illegal: None }
+    }
+}
+
 fn invalid(error: Option<&ConfigurationError>) -> String {
     error.map(|error| format!("; {error}")).unwrap_or_default()
 }

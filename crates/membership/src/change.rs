@@ -236,6 +236,14 @@ pub struct UnreadableChange {
     pub fault: ReadFault,
 }
 
+impl UnreadableChange {
+    /// The error for the conf change at `index`.
+    #[must_use]
+    pub const fn new(index: u64, fault: ReadFault) -> Self {
+        Self { index, fault }
+    }
+}
+
 /// Why a conf change cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

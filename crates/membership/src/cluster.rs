@@ -134,6 +134,14 @@ pub struct AppliedEntry {
     pub applied: Vec<Applied>,
 }
 
+impl AppliedEntry {
+    /// Raft's configuration after an entry, and the effect of each step.
+    #[must_use]
+    pub const fn new(configuration: Configuration, applied: Vec<Applied>) -> Self {
+        Self { configuration, applied }
+    }
+}
+
 impl Cluster {
     /// A cluster without members, before its first entry.
     #[must_use]

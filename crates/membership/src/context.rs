@@ -39,7 +39,27 @@ pub struct StepContext {
     pub is_promote: bool,
 }
 
+impl StepContext {
+    /// The context of a step that adds or removes `member`.
+    #[must_use]
+    pub const fn new(member: Member) -> Self {
+        Self { member, is_promote: false }
+    }
+
+    /// The context of a step that promotes the learner `id`.
+    #[must_use]
+    pub fn promotion(id: u64) -> Self {
+        Self { member: Member { id, ..Member::default() }, is_promote: true }
+    }
+}
+
 impl ChangeContext {
+    /// The context of a change with one step, without a rescue or a proposal.
+    #[must_use]
+    pub fn new(first: StepContext) -> Self {
+        Self { first, ..Self::default() }
+    }
+
     /// Reads a context. Empty bytes give an empty context, because users of raft-rs may propose changes without one.
     ///
     /// # Errors
@@ -182,10 +202,6 @@ impl From<ChangeContext> for Wire {
 mod tests {
     use super::*;
 
-    fn promote(id: u64) -> StepContext {
-        StepContext { member: Member { id, ..Member::default() }, is_promote: true }
-    }
-
     #[test]
     fn json_is_etcds_with_additions() {
         let member = Member {
@@ -197,13 +213,13 @@ mod tests {
         };
         let full = ChangeContext {
             first: StepContext { member, is_promote: false },
-            also: vec![promote(9)],
+            also: vec![StepContext::promotion(9)],
             rescue: Some(1),
             proposal: Some(ProposalId { origin: u64::MAX, incarnation: 2, sequence: 3 }),
         };
         for (context, json) in [
             (
-                ChangeContext { first: promote(7), ..ChangeContext::default() },
+                ChangeContext { first: StepContext::promotion(7), ..ChangeContext::default() },
                 r#"{"id":7,"peerURLs":null,"isPromote":true}"#,
             ),
             (

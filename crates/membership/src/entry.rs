@@ -48,6 +48,14 @@ pub struct EntryView<'a> {
     pub data: &'a [u8],
 }
 
+impl<'a> EntryView<'a> {
+    /// A view of the entry at `index`, of `term`.
+    #[must_use]
+    pub const fn new(index: u64, term: u64, kind: EntryKind, data: &'a [u8]) -> Self {
+        Self { index, term, kind, data }
+    }
+}
+
 /// An entry to be appended.
 ///
 /// Its JSON has the data in hexadecimal, and a description in `change`.
@@ -64,6 +72,12 @@ pub struct PlannedEntry {
 }
 
 impl PlannedEntry {
+    /// An entry to be appended at `index`, in `term`.
+    #[must_use]
+    pub const fn new(index: u64, term: u64, kind: EntryKind, data: Bytes) -> Self {
+        Self { index, term, kind, data }
+    }
+
     /// The entry as an [`EntryView`].
     #[must_use]
     pub fn view(&self) -> EntryView<'_> {

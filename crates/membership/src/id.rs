@@ -16,6 +16,14 @@ pub struct ProposalId {
     pub sequence: u64,
 }
 
+impl ProposalId {
+    /// The id of proposal number `sequence` in start number `incarnation` of the member `origin`.
+    #[must_use]
+    pub const fn new(origin: u64, incarnation: u64, sequence: u64) -> Self {
+        Self { origin, incarnation, sequence }
+    }
+}
+
 /// The id of a member, derived as in etcd (`computeMemberId` in `server/etcdserver/api/membership/member.go`): the
 /// first eight bytes of SHA-1 over the sorted peer URLs, the cluster token and, for a member added to a running
 /// cluster, the time in decimal.

@@ -31,6 +31,12 @@ impl Levels {
     /// Higher than all others: covers everything.
     pub const ALL: Self = Self { library: u32::MAX, machine: u32::MAX };
 
+    /// The library's level and the state machine's level.
+    #[must_use]
+    pub const fn new(library: u32, machine: u32) -> Self {
+        Self { library, machine }
+    }
+
     /// Whether a program that reads these levels reads everything that is written at `needed`.
     #[must_use]
     pub const fn covers(self, needed: Self) -> bool {

@@ -33,6 +33,7 @@
 //! It sends, stores and proposes nothing. It does not know which members are alive: [`Cluster::ready_to_remove`] and
 //! similar methods take a predicate. It does not resolve host names.
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 
 pub mod record;
 

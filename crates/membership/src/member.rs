@@ -51,6 +51,12 @@ pub struct Member {
 }
 
 impl Member {
+    /// A voter without a name, whose `id` the caller chooses. The id must not be 0, nor that of a removed member.
+    #[must_use]
+    pub fn new<U: Into<String>>(id: u64, peer_urls: impl IntoIterator<Item = U>) -> Self {
+        Self { id, peer_urls: sorted(peer_urls), ..Self::default() }
+    }
+
     /// A member of a cluster that is being founded. Its id is derived from its URLs and the cluster's token.
     #[must_use]
     pub fn founding<U: Into<String>>(

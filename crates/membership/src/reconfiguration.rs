@@ -15,6 +15,14 @@ pub struct NotReady {
     pub counting: usize,
 }
 
+impl NotReady {
+    /// The error for a change that leaves `voters` voters, of which only `counting` are available.
+    #[must_use]
+    pub const fn new(voters: usize, counting: usize) -> Self {
+        Self { voters, counting, needed: voters / 2 + 1 }
+    }
+}
+
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { voters, needed, counting } = self;

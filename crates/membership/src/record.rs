@@ -119,6 +119,14 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
+impl Member {
+    /// The record of a voter that has not started yet.
+    #[must_use]
+    pub fn new(id: u64, peer_urls: Vec<String>) -> Self {
+        Self { id, peer_urls, ..Self::default() }
+    }
+}
+
 /// The applied membership in the head of a snapshot. Programs use [`crate::Cluster`] instead.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ClusterRecord {
@@ -145,6 +153,18 @@ pub struct ClusterRecord {
 impl ClusterRecord {
     /// The version that this crate writes, and the newest that it reads.
     pub const VERSION: u32 = 1;
+
+    /// A record of the present version, with the default limit of learners. `members` are ascending by id.
+    #[must_use]
+    pub fn new(id: u64, members: Vec<Member>) -> Self {
+        Self {
+            id,
+            members,
+            version: Self::VERSION,
+            max_learners: crate::DEFAULT_MAX_LEARNERS,
+            ..Self::default()
+        }
+    }
 }
 
 /// Why bytes cannot be read as one of these records.
@@ -180,6 +200,12 @@ fn decode<M: Message + Default>(record: &'static str, data: &[u8]) -> Result<M, 
 }
 
 impl ConfState {
+    /// A configuration that is not joint.
+    #[must_use]
+    pub fn new(voters: Vec<u64>, learners: Vec<u64>) -> Self {
+        Self { voters, learners, ..Self::default() }
+    }
+
     /// Decodes the bytes of a `ConfState`. [`Configuration::from_conf_state`](crate::Configuration::from_conf_state)
     /// checks whether it is a legal configuration.
     ///

@@ -20,6 +20,14 @@ pub struct HardState {
     pub commit: u64,
 }
 
+impl HardState {
+    /// A hard state. `vote` is 0 if the member has not voted in `term`.
+    #[must_use]
+    pub const fn new(term: u64, vote: u64, commit: u64) -> Self {
+        Self { term, vote, commit }
+    }
+}
+
 /// What to do with entries above the commit index. There is no default, because each choice can be wrong.
 ///
 /// A member learns late which entries are committed. So a leader that is lost may have acknowledged entries above this
@@ -56,6 +64,40 @@ pub struct Survivor<'a> {
     pub hard_state: HardState,
 }
 
+impl<'a> Survivor<'a> {
+    /// A survivor without a snapshot, whose apply loop does not use [`Cluster`]. [`with_snapshot`](Self::with_snapshot)
+    /// and [`with_cluster`](Self::with_cluster) add these.
+    #[must_use]
+    pub const fn new(
+        member: &'a Member,
+        cluster_id: u64,
+        conf: &'a ConfState,
+        hard_state: HardState,
+    ) -> Self {
+        Self {
+            member,
+            cluster_id,
+            conf,
+            hard_state,
+            cluster: None,
+            snapshot_index: 0,
+            snapshot_term: 0,
+        }
+    }
+
+    /// Sets the last entry that the survivor's snapshot covers.
+    #[must_use]
+    pub const fn with_snapshot(self, index: u64, term: u64) -> Self {
+        Self { snapshot_index: index, snapshot_term: term, ..self }
+    }
+
+    /// Sets the applied membership at the snapshot.
+    #[must_use]
+    pub const fn with_cluster(self, cluster: &'a Cluster) -> Self {
+        Self { cluster: Some(cluster), ..self }
+    }
+}
+
 /// A range of log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct LogSpan {
@@ -67,6 +109,14 @@ pub struct LogSpan {
     pub last_term: u64,
     /// The number of conf changes in the range.
     pub conf_changes: u64,
+}
+
+impl LogSpan {
+    /// The entries from `first` to `last`, both included.
+    #[must_use]
+    pub const fn new(first: u64, last: u64, last_term: u64, conf_changes: u64) -> Self {
+        Self { first, last, last_term, conf_changes }
+    }
 }
 
 /// How to restart one member as a cluster of its own, when the majority is lost for good.
@@ -88,15 +138,9 @@ pub struct LogSpan {
 /// use oarlock_membership::record::ConfState;
 /// use oarlock_membership::{HardState, Member, StandalonePlan, Survivor, UncommittedTail};
 ///
-/// let survivor = Survivor {
-///     member: &Member { id: 1, ..Member::default() },
-///     cluster_id: 0xcdf818194e3a8c32,
-///     cluster: None,
-///     conf: &ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
-///     snapshot_index: 7,
-///     snapshot_term: 2,
-///     hard_state: HardState { term: 2, vote: 3, commit: 7 },
-/// };
+/// let (member, conf) = (Member::new(1, ["http://10.0.0.1:2380"]), ConfState::new(vec![1, 2, 3], vec![]));
+/// let (cluster_id, hard_state) = (0xcdf818194e3a8c32, HardState { term: 2, vote: 3, commit: 7 });
+/// let survivor = Survivor::new(&member, cluster_id, &conf, hard_state).with_snapshot(7, 2);
 /// let plan = StandalonePlan::new(&survivor, [], UncommittedTail::Keep, 1, |_, _| ())?;
 /// assert_eq!(plan.removed, [2, 3]);
 /// assert_eq!(plan.hard_state, HardState { term: 3, vote: 1, commit: 9 });
