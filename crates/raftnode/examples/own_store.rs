@@ -1,192 +1,184 @@
 //! A log store of your own: implement two traits, and run the conformance suite on them.
 //!
-//! This one keeps everything in a vector and treats that as durable, which is enough to show the structure. A store on
-//! a database would write each batch in a transaction, and commit in `sync`.
+//! The crate provides the rest. `LogState::after` checks a batch and computes the next state, `encoding` turns state
+//! and entries into bytes, and `SnapshotFiles` keeps the snapshots. A map in memory stands for the database here. The
+//! project `docs/examples/redb-log` in the repository has the same structure on a real one.
 //!
 //! ```sh
 //! cargo run -p oarlock-raftnode --features testing --example own_store
 //! ```
-#![expect(clippy::print_stdout, reason = "an example shows what came of it")]
+#![expect(clippy::print_stdout, reason = "an example prints its result")]
 
-use std::sync::{Arc, RwLock};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::encoding::{decode_entry, decode_state, encode_entry, encode_state};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::raft::eraftpb::Entry;
 use oarlock_raftnode::testing::{LogFixture, log_store};
-use oarlock_raftnode::{LogBatch, LogError, LogReader, LogState, LogStore, MemSnapshots};
+use oarlock_raftnode::{LogBatch, LogError, LogReader, LogState, LogStore, SnapshotFiles};
+use parking_lot::RwLock;
 
-/// The "disk". Readers share it with the writer.
+/// The records that survive a crash.
 #[derive(Clone, Default)]
-struct VecStore(Arc<RwLock<Held>>);
+struct Disk {
+    state: Option<Vec<u8>>,
+    entries: BTreeMap<u64, Vec<u8>>,
+}
 
-#[derive(Default)]
-struct Held {
+/// The log as readers see it, synced or not.
+struct Current {
     state: LogState,
-    entries: Vec<Entry>,
+    entries: BTreeMap<u64, Vec<u8>>,
 }
 
-impl VecStore {
-    fn held<T>(&self, read: impl FnOnce(&Held) -> T) -> T {
-        read(&self.0.read().unwrap_or_else(|poisoned| poisoned.into_inner()))
-    }
-}
-
-impl Held {
-    fn first(&self) -> u64 {
-        self.state.last_index + 1 - self.entries.len() as u64
+impl Current {
+    fn entry(&self, index: u64) -> Result<Entry, LogError> {
+        self.state.check_index(index)?;
+        Ok(decode_entry(&self.entries[&index])?)
     }
 
-    /// The position of an entry in the vector.
-    fn place(&self, index: u64) -> Result<usize, LogError> {
-        let (first, last) = (self.first(), self.state.last_index);
-        match index {
-            _ if index < first => Err(LogError::Compacted { index, first }),
-            _ if index > last => Err(LogError::Unavailable { index, last }),
-            _ => Ok((index - first) as usize),
-        }
-    }
-
-    /// Checks a batch before anything is changed, so that a refused batch has no effect.
-    fn check(&self, batch: &LogBatch<'_>) -> Result<(), LogError> {
-        let (mut lowest, mut next) = match &batch.install {
-            Some(mark) => (mark.index + 1, mark.index + 1),
-            None => (self.first(), self.state.last_index + 1),
-        };
-        for entry in batch.entries {
-            if entry.index < lowest || entry.index > next {
-                return Err(LogError::Gap { found: entry.index, expected: next });
-            }
-            (lowest, next) = (entry.index + 1, entry.index + 1);
-        }
-        Ok(())
-    }
-
-    fn write(&mut self, batch: &LogBatch<'_>) {
-        if let Some(metadata) = &batch.metadata {
-            self.state.metadata = metadata.clone();
-        }
-        if let Some(mark) = &batch.install {
-            self.entries.clear();
-            self.state.last_index = mark.index;
-            self.state.snapshot = Some(mark.clone());
-        }
-        if let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) {
-            let kept = first.index - self.first();
-            self.entries.truncate(kept as usize);
-            self.entries.extend_from_slice(batch.entries);
-            self.state.last_index = last.index;
-        }
-        if let Some(hard_state) = &batch.hard_state {
-            self.state.hard_state = hard_state.clone();
-        }
-        if let Some(mark) = &batch.compact {
-            self.state.snapshot = Some(mark.clone());
-        }
-        self.state.first_index = self.first();
+    /// Replaces the state, and removes the entries outside of its bounds.
+    fn set_state(&mut self, state: LogState) {
+        self.entries = self.entries.split_off(&state.first_index);
+        self.entries.split_off(&(state.last_index + 1));
+        self.state = state;
     }
 }
 
-impl LogStore for VecStore {
+struct MapStore {
+    current: Arc<RwLock<Current>>,
+    disk: Disk,
+    /// The index of the newest snapshot mark on the disk.
+    durable_mark: u64,
+}
+
+impl MapStore {
+    fn open(disk: Disk) -> Result<Self, LogError> {
+        let state = disk.state.as_deref().map_or_else(|| Ok(LogState::empty()), decode_state)?;
+        let durable_mark = state.snapshot_index();
+        let current = Arc::new(RwLock::new(Current { state, entries: disk.entries.clone() }));
+        Ok(Self { current, disk, durable_mark })
+    }
+}
+
+impl LogStore for MapStore {
     fn state(&self) -> Result<LogState, LogError> {
-        Ok(self.held(|held| LogState { first_index: held.first(), ..held.state.clone() }))
+        Ok(self.current.read().state.clone())
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
-        Arc::new(self.clone())
+        Arc::new(MapReader(Arc::clone(&self.current)))
     }
 
     fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
-        let mut held = self.0.write().map_err(|_| LogError::Poisoned { cause: None })?;
-        held.check(batch)?;
-        held.write(batch);
+        let mut current = self.current.write();
+        let state = current.state.after(batch)?;
+        current
+            .entries
+            .extend(batch.entries.iter().map(|entry| (entry.index, encode_entry(entry))));
+        current.set_state(state);
         Ok(())
     }
 
+    /// A real store waits for its disk here, and is poisoned for good if that fails.
     fn sync(&mut self) -> Result<(), LogError> {
-        Ok(()) // a real store waits for its disk here, and is poisoned for good if that fails
+        let Current { state, entries } = &*self.current.read();
+        self.disk = Disk { state: Some(encode_state(state)), entries: entries.clone() };
+        self.durable_mark = state.snapshot_index();
+        Ok(())
     }
 
     fn release(&mut self, before: u64) -> Result<(), LogError> {
-        let mut held = self.0.write().map_err(|_| LogError::Poisoned { cause: None })?;
-        let covered = held.state.snapshot.as_ref().map_or(0, |mark| mark.index);
-        if before > covered + 1 {
+        if before > self.durable_mark + 1 {
             return Err(LogError::NoMark { before });
         }
-        let free = before.saturating_sub(held.first()).min(held.entries.len() as u64);
-        held.entries.drain(..free as usize);
+        let mut state = self.state()?;
+        state.first_index = state.first_index.max(before);
+        self.current.write().set_state(state);
         Ok(())
     }
 
     fn size(&self) -> u64 {
-        self.held(|held| held.entries.iter().map(|entry| entry.data.len() as u64).sum())
+        self.current.read().entries.values().map(|record| record.len() as u64).sum()
     }
 
-    fn close(self: Box<Self>) -> Result<(), LogError> {
-        Ok(())
+    fn close(mut self: Box<Self>) -> Result<(), LogError> {
+        self.sync()
     }
 }
 
-impl LogReader for VecStore {
+struct MapReader(Arc<RwLock<Current>>);
+
+impl LogReader for MapReader {
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
         if low >= high {
             return Ok(Vec::new());
         }
-        self.held(|held| {
-            let range = held.place(low)?..=held.place(high - 1)?;
-            let mut bytes = 0;
-            let within = |(n, entry): &(usize, &Entry)| {
-                bytes += entry.data.len() as u64;
-                *n == 0 || bytes <= max_bytes
-            };
-            let entries = held.entries[range].iter().enumerate().take_while(within);
-            Ok(entries.map(|(_, entry)| entry.clone()).collect())
-        })
+        let current = self.0.read();
+        current.state.check_index(low)?;
+        current.state.check_index(high - 1)?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for index in low..high {
+            let entry = current.entry(index)?;
+            bytes += entry.data.len() as u64;
+            if bytes > max_bytes && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry);
+        }
+        Ok(entries)
     }
 
+    /// This call must not wait for a disk. A real store keeps in memory where each term begins.
     fn term(&self, index: u64) -> Result<u64, LogError> {
-        self.held(|held| match &held.state.snapshot {
+        let current = self.0.read();
+        match &current.state.snapshot {
             Some(mark) if mark.index == index => Ok(mark.term),
-            _ => Ok(held.entries[held.place(index)?].term),
-        })
+            _ => Ok(current.entry(index)?.term),
+        }
     }
 
     fn first_index(&self) -> u64 {
-        self.held(Held::first)
+        self.0.read().state.first_index
     }
 
     fn last_index(&self) -> u64 {
-        self.held(|held| held.state.last_index)
+        self.0.read().state.last_index
     }
 }
 
-/// A vector that survives every crash.
-struct Immortal;
+/// Tells the suite how to create and crash the store. A crash loses every batch since the last sync.
+struct Fixture;
 
-impl LogFixture for Immortal {
-    type Store = VecStore;
+impl LogFixture for Fixture {
+    type Store = MapStore;
 
-    fn create(&mut self) -> VecStore {
-        VecStore::default()
+    fn create(&mut self) -> MapStore {
+        MapStore::open(Disk::default()).expect("an empty disk has nothing to decode")
     }
 
-    fn crash(&mut self, store: VecStore) -> VecStore {
-        store
+    fn crash(&mut self, store: MapStore) -> MapStore {
+        MapStore::open(store.disk).expect("the synced state decodes")
     }
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    log_store(&mut Immortal);
+fn main() -> Result<(), Box<dyn Error>> {
+    log_store(&mut Fixture);
 
-    // A node can be booted from it like from any other store.
-    let mut store = VecStore::default();
+    // A member boots from this store like from any other.
+    let dir = tempfile::tempdir()?;
+    let (mut store, snapshots) = (MapStore::open(Disk::default())?, SnapshotFiles::open(&dir)?);
     let cluster = Cluster::from_initial("token", &[("a", ["http://127.0.0.1:2380"])])?;
-    let id = cluster.members().next().map_or(0, |member| member.id);
-    let snapshots = MemSnapshots::new();
-    boot(&mut store, &snapshots, &Boot::New { id, cluster })?;
-    let recovered = boot(&mut store, &snapshots, &Boot::Restart)?;
-    assert_eq!((recovered.incarnation, recovered.last_index), (2, 1));
-    println!("the store keeps its promises, and a node was booted from it, twice");
+    let id = cluster.member_by_name("a").ok_or("a is not listed")?.id;
+    let founded = boot(&mut store, &snapshots, &Boot::New { id, cluster })?;
+    let restarted = boot(&mut MapStore::open(store.disk)?, &snapshots, &Boot::Restart)?;
+    assert_eq!((restarted.id, restarted.last_index), (id, founded.last_index));
+    println!(
+        "the store passes the suite, and a member was booted from it before and after a crash"
+    );
     Ok(())
 }
 

@@ -11,6 +11,7 @@
 //! [`NodeHandle`] can be used from any thread; its methods do not block, except those that say so. [`StateMachine`] is
 //! called on the apply thread, [`Observer`] on the thread that each of its methods names, queries on the transport's.
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
 #[cfg(all(feature = "protobuf-codec", feature = "prost-codec"))]
@@ -89,12 +90,12 @@ pub use snapshot_head::{SnapshotHead, SnapshotHeadError};
 mod storage;
 pub use storage::{
     Fetch, LogBatch, LogError, LogReader, LogState, LogStore, LogView, SnapshotError, SnapshotId,
-    SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, SnapshotWish,
+    SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, SnapshotWish, encoding,
 };
 #[cfg(any(test, feature = "testing"))]
 pub use storage::{MemSnapshots, MemStore};
 #[cfg(feature = "wal")]
-pub use storage::{WalOptions, WalStore, WalStoreError, WalView};
+pub use storage::{SnapshotFiles, WalOptions, WalStore, WalStoreError, WalView};
 
 mod random;
 

@@ -30,6 +30,14 @@ fn a_loop_of_one_s_own_applies_each_thing_once() {
     own_loop::main().expect("it does");
 }
 
+#[path = "../examples/own_core.rs"]
+mod own_core;
+
+#[test]
+fn cores_that_are_driven_by_hand_keep_their_lines_through_a_power_cut() {
+    own_core::main().expect("the example succeeds");
+}
+
 #[path = "../examples/key_value.rs"]
 mod key_value;
 

@@ -49,8 +49,12 @@ fn a_failed_sync_poisons_for_good() {
 mod wal {
     use std::sync::Arc;
 
+    use oarlock_raftnode::testing::{SnapshotFixture, entries, snapshot_store};
+    use oarlock_raftnode::wal::snapshot;
     use oarlock_raftnode::wal::testing::{Fault, Op, SimDisk, Unsynced};
-    use oarlock_raftnode::{LogBatch, LogError, SnapshotId, WalOptions, WalStore, WalStoreError};
+    use oarlock_raftnode::{
+        LogBatch, LogError, SnapshotFiles, SnapshotId, WalOptions, WalStore, WalStoreError,
+    };
 
     use super::*;
 
@@ -132,6 +136,46 @@ mod wal {
     #[test]
     fn wal_store_keeps_its_promises_on_files() {
         log_store(&mut OnFiles(Vec::new()));
+    }
+
+    /// Snapshot files without a log, on a disk that loses all unsynced writes.
+    struct SnapshotsAlone(SimDisk);
+
+    impl SnapshotsAlone {
+        fn open_on(&mut self, disk: SimDisk) -> SnapshotFiles {
+            self.0 = disk.clone();
+            let options = snapshot::Options::new().vfs(Arc::new(disk));
+            SnapshotFiles::open_with("/data/snapshots", options).expect("the disk works")
+        }
+    }
+
+    impl SnapshotFixture for SnapshotsAlone {
+        type Store = SnapshotFiles;
+
+        fn create(&mut self) -> SnapshotFiles {
+            self.open_on(SimDisk::new())
+        }
+
+        fn crash(&mut self, _: SnapshotFiles) -> SnapshotFiles {
+            self.open_on(self.0.reboot(Unsynced::Lost))
+        }
+    }
+
+    #[test]
+    fn snapshot_files_keep_their_promises_without_a_log() {
+        snapshot_store(&mut SnapshotsAlone(SimDisk::new()));
+    }
+
+    #[test]
+    fn the_same_options_open_a_log_read_only_beside_its_writer() {
+        let disk = SimDisk::new();
+        let mut log = options(&disk).create().expect("a new disk takes a log");
+        log.append(&LogBatch::of(&entries(1, 3, 1))).expect("fits");
+        log.sync().expect("no fault");
+        let mut view = options(&disk).open_read_only().expect("no lock is needed");
+        assert_eq!(view.state().expect("readable"), log.state().expect("readable"));
+        assert!(view.append(&LogBatch::of(&entries(4, 4, 1))).is_err());
+        assert!(view.snapshots().create(SnapshotId::new(3, 1)).is_err());
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! What a node refuses to start from: each mistake would otherwise cost data, or the cluster, later.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use oarlock_raftnode::bootstrap::{Boot, Recovered, boot};
-use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::bootstrap::{
+    Boot, FieldChanged, MetadataError, Recovered, boot, forget_promises, record_own_data,
+};
+use oarlock_raftnode::membership::{Cluster, Levels, ProposalId};
 use oarlock_raftnode::raft::eraftpb::{ConfState, Entry};
 use oarlock_raftnode::transport::{Identity, MemNetwork, TcpOptions, TcpTransport};
 use oarlock_raftnode::{
@@ -220,4 +223,96 @@ fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
         );
     }
     start(fitting).expect("it fits").shutdown();
+}
+
+/// With any of these changes the node would skip or repeat entries, or disagree with the other members.
+#[test]
+fn a_recovered_state_whose_fields_were_changed_is_refused() {
+    type Change = fn(&mut Recovered);
+    let changes: [(&str, Change); 9] = [
+        ("snapshot", |recovered| recovered.snapshot = None),
+        ("head", |recovered| recovered.head = None),
+        ("snapshot_len", |recovered| recovered.snapshot_len += 1),
+        ("hard_state", |recovered| recovered.hard_state.commit += 1),
+        ("first_index", |recovered| recovered.first_index += 1),
+        ("rescue_epoch", |recovered| recovered.rescue_epoch += 1),
+        ("cluster", |recovered| recovered.cluster.raise_levels(Levels::new(1, 0))),
+        ("births", |recovered| recovered.births = [(recovered.id, 1)].into()),
+        ("window", |recovered| _ = recovered.window.accept(ProposalId::new(1, 1, 1))),
+    ];
+    for (field, change) in changes {
+        let (mut log, snapshots) = with_snapshot("changed");
+        let mut recovered = boot(&mut log, &snapshots, &Boot::Restart).expect("the log boots");
+        assert_eq!(recovered.check_unchanged(), Ok(()));
+        change(&mut recovered);
+        assert_eq!(recovered.check_unchanged().map_err(|changed| changed.field), Err(field));
+
+        let view = recovered.view(log.reader(), 0);
+        let has_no_view = matches!(view, Err(LogError::Other(error)) if error.is::<FieldChanged>());
+        assert_eq!(has_no_view, ["snapshot", "hard_state"].contains(&field), "{field}");
+
+        let node = NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(snapshots));
+        let started =
+            node.start::<_, TcpTransport>(Journal::default(), |_| Err("all checks passed".into()));
+        assert!(matches!(started, Err(StartError::NotRecovered)), "{field}: {started:?}");
+    }
+}
+
+#[test]
+fn contacts_and_the_limit_of_learners_may_be_changed_before_the_start() {
+    let mut log = MemStore::new();
+    let mut recovered = found(&mut log);
+    recovered.contacts[0].peer_urls = vec!["http://127.0.0.1:2".into()];
+    recovered.cluster = recovered.cluster.with_max_learners(3);
+    recovered.promised = Duration::from_millis(1);
+    let node = start(config(), recovered, log).expect("these fields do not describe the log");
+    assert_eq!(node.propose("one").wait().expect("applied").output, 1);
+    node.shutdown();
+}
+
+/// If such metadata counted as none, these calls would report success without having recorded anything.
+#[test]
+fn undecodable_metadata_is_an_error_and_is_not_overwritten() {
+    let (no_protobuf, version_two) = (&b"\xff"[..], &b"\x08\x02"[..]);
+    for metadata in [no_protobuf, version_two] {
+        let mut log = MemStore::new();
+        let mut recovered = found(&mut log);
+        let batch = LogBatch { metadata: Some(metadata.into()), ..LogBatch::default() };
+        log.append(&batch).expect("metadata is opaque to the log");
+        for (call, result) in [
+            ("promise", recovered.promise(&mut log, &config())),
+            ("forget_promises", forget_promises(&mut log, Duration::ZERO)),
+            ("record_own_data", record_own_data(&mut log)),
+        ] {
+            let is_refused =
+                matches!(&result, Err(LogError::Other(error)) if error.is::<MetadataError>());
+            assert!(is_refused, "{call} ignores undecodable metadata: {result:?}");
+        }
+        assert_eq!(log.state().expect("readable").metadata, metadata);
+    }
+}
+
+/// The rule that `WalOptions::segment_size` documents.
+#[cfg(feature = "wal")]
+#[test]
+fn a_segment_must_exceed_the_largest_request_by_its_headers() {
+    use oarlock_raftnode::{WalOptions, wal::testing::SimDisk};
+    const REQUEST: usize = 64 << 10;
+    const HEADROOM: usize = 32 << 10;
+    const NAMES_AND_URLS: usize = 8 << 10;
+    let start_with_segments = |bytes: usize| {
+        let options = WalOptions::new("/data").vfs(Arc::new(SimDisk::new()));
+        let mut log = options.segment_size(bytes as u64).create().expect("an empty disk");
+        let members = [("a".repeat(NAMES_AND_URLS), ["http://127.0.0.1:1"])];
+        let cluster = Cluster::from_initial("start", &members).expect("a valid list");
+        let id = cluster.members().next().expect("one member").id;
+        let recovered = boot(&mut log, &MemSnapshots::new(), &Boot::New { id, cluster });
+        start(config().max_request_bytes(REQUEST), recovered.expect("the log boots"), log)
+    };
+    let refused = start_with_segments(REQUEST).expect_err("no room for the headers");
+    assert!(
+        matches!(refused, StartError::Config(ConfigError::RequestBeyondLog { .. })),
+        "{refused:?}"
+    );
+    start_with_segments(REQUEST + HEADROOM).expect("the request fits").shutdown();
 }

@@ -94,7 +94,7 @@ pub fn found_from_backup(
         cluster.id(),
         cluster.members().len()
     );
-    Ok(Recovered {
+    let recovered = Recovered {
         rises: Rises::after(cluster.levels()),
         changes: Changes::none_through(INDEX),
         cluster,
@@ -105,7 +105,8 @@ pub fn found_from_backup(
         first_index: INDEX + 1,
         last_index: INDEX,
         ..fresh(metadata)
-    })
+    };
+    Ok(recovered.sealed())
 }
 
 /// Writes the snapshot, and makes it durable only if its content has this hash. Returns its length.

@@ -82,6 +82,20 @@ pub(super) fn with_own_data(record: &[u8]) -> Bytes {
 }
 
 impl Metadata {
+    /// The record of a member's first start, without contacts. None of the numbers may be 0.
+    #[must_use]
+    pub const fn new(id: u64, cluster_id: u64, birth: u64) -> Self {
+        Self {
+            id,
+            cluster_id,
+            birth,
+            incarnation: 1,
+            rescue_epoch: 0,
+            contacts: Vec::new(),
+            promised: Duration::ZERO,
+        }
+    }
+
     /// Encodes the record that replaces `previous`, and keeps the fields of `previous` that this type does not have.
     pub(super) fn encode_over(&self, previous: &[u8]) -> Bytes {
         if has_own_data(previous) { with_own_data(&self.encode()) } else { self.encode() }

@@ -34,6 +34,9 @@ pub(crate) use welcome::{ask_all, check_birth};
 
 mod checks;
 
+mod seal;
+pub use seal::FieldChanged;
+
 mod start;
 
 mod backup;
@@ -98,6 +101,12 @@ pub enum Boot {
 ///
 /// It is valid for one start of the booted log, because it contains the vote and the incarnation at that time. So it
 /// cannot be cloned, and a node refuses an old one ([`StartError::NotRecovered`](crate::StartError::NotRecovered)).
+///
+/// # Fields that may be changed
+///
+/// A caller may change `contacts`, `rescued` and `promised`, and the [limit of learners](Cluster::with_max_learners) in
+/// `cluster`. All other fields describe the log. With other values a node could vote twice, or skip or repeat entries,
+/// so it refuses them with the same error. [`check_unchanged`](Self::check_unchanged) names the field.
 #[derive(Debug)]
 pub struct Recovered {
     /// This member's id.
@@ -143,6 +152,8 @@ pub struct Recovered {
     pub(crate) rises: Rises,
     /// Whether the snapshot is a head without content.
     pub(crate) is_bare: bool,
+    /// The public fields as the boot returned them; `None` until it returns.
+    seal: Option<Box<seal::Seal>>,
 }
 
 impl Recovered {
@@ -207,8 +218,12 @@ impl Recovered {
         Ok(())
     }
 
-    /// Whether this is the result of booting a log in the given state.
+    /// Whether this is the unchanged result of booting a log in the given state.
     pub(crate) fn is_of(&self, state: &LogState) -> bool {
+        if let Err(changed) = self.check_unchanged() {
+            log::error!("member {:x} cannot start: {changed}", self.id);
+            return false;
+        }
         Metadata::decode(state.metadata.clone()).is_ok_and(|metadata| {
             (metadata.id, metadata.cluster_id) == (self.id, self.cluster.id())
                 && (metadata.birth, metadata.incarnation) == (self.birth, self.incarnation)
@@ -226,7 +241,8 @@ impl Recovered {
     /// Writes and syncs only if the promise is longer than any before. Only [`forget_promises`] shortens it.
     ///
     /// # Errors
-    /// The log could not be written. It is poisoned, and the member must not start.
+    /// The log could not be written, and is poisoned; or its metadata cannot be decoded ([`LogError::Other`] with a
+    /// [`MetadataError`]). The member must not start.
     pub fn promise(&mut self, store: &mut dyn LogStore, config: &Config) -> Result<(), LogError> {
         let promised = config.promise();
         // Read it from the log, because `self` may be from before an earlier call.
@@ -245,8 +261,9 @@ impl Recovered {
     /// followers.
     ///
     /// # Errors
-    /// As for [`LogView::new`].
+    /// As for [`LogView::new`]. [`LogError::Other`] with a [`FieldChanged`] if `snapshot` or `hard_state` was changed.
     pub fn view(&self, reader: Arc<dyn LogReader>, budget: u64) -> Result<LogView, LogError> {
+        self.check_view_fields().map_err(|changed| LogError::Other(changed.into()))?;
         let (start, hard_state) = (self.snapshot.clone(), self.hard_state.clone());
         let changes = self.changes.clone();
         let mut view = LogView::with_changes(reader, start, hard_state, budget, changes)?;
@@ -264,8 +281,9 @@ impl Recovered {
 /// [`Recovered::promise`] runs.
 ///
 /// The record is not synced. If a crash undoes it, the next start waits once more.
+///
 /// # Errors
-/// The log could not be read or written. After a failed write it is poisoned.
+/// The log could not be read or written, or its metadata cannot be decoded. After a failed write the log is poisoned.
 pub fn forget_promises(store: &mut dyn LogStore, longest: Duration) -> Result<(), LogError> {
     let Some((metadata, record)) = stored_metadata(store)? else { return Ok(()) };
     if metadata.promised > longest {
@@ -339,7 +357,7 @@ pub fn boot(
     snapshots: &dyn SnapshotStore,
     boot: &Boot,
 ) -> Result<Recovered, BootError> {
-    match boot {
+    let recovered = match boot {
         Boot::New { id, cluster } => start::found(store, snapshots, *id, cluster),
         Boot::Join { id, cluster } => start::join(store, snapshots, *id, cluster),
         Boot::Restart => start::restart(store, snapshots),
@@ -347,7 +365,8 @@ pub fn boot(
         Boot::StandaloneWithData { rescue, applied } => {
             standalone::rescue(store, snapshots, *rescue, Some(*applied))
         }
-    }
+    };
+    recovered.map(Recovered::sealed)
 }
 
 /// Restarts a log that has an owner, and otherwise starts as `first` says. Use it in a service that founds its cluster

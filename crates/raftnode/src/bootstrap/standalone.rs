@@ -25,6 +25,14 @@ pub struct Standalone {
     pub again: bool,
 }
 
+impl Standalone {
+    /// A rescue that gives the cluster a new id, and does nothing to a log that was rescued before.
+    #[must_use]
+    pub const fn new(tail: UncommittedTail) -> Self {
+        Self { tail, keep_cluster_id: false, again: false }
+    }
+}
+
 /// What [`Boot::Standalone`](super::Boot::Standalone) would do, without doing it. `None` if it would do nothing,
 /// because the log was rescued before.
 ///

@@ -171,6 +171,7 @@ pub(super) fn recover(
         changes,
         rises,
         is_bare,
+        seal: None,
     })
 }
 
@@ -276,6 +277,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         changes: Changes::none_through(0),
         rises: Rises::default(),
         is_bare: false,
+        seal: None,
         promised: metadata.promised,
     }
 }

@@ -173,6 +173,14 @@ pub struct Place<'a> {
     pub claimed: &'a [String],
 }
 
+impl<'a> Place<'a> {
+    /// The member `id` of the cluster `cluster_id`, with the peer URLs in its configuration.
+    #[must_use]
+    pub const fn new(cluster_id: u64, id: u64, claimed: &'a [String]) -> Self {
+        Self { cluster_id, id, claimed }
+    }
+}
+
 /// Checks whether a restarted member still belongs to its cluster. It may have been removed while it was down, all
 /// others may belong to another cluster, or it may have been started with another member's data directory, or with a
 /// copy of one.

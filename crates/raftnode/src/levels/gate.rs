@@ -35,11 +35,20 @@ struct PeerLevels {
 #[error(
     "the log is at level {needed}, the member reads up to {reads}: upgrade it, or raise the level that it is capped at"
 )]
+#[non_exhaustive]
 pub struct NotReadable {
     /// The levels of the log.
     pub needed: Levels,
     /// The levels that the member reads, according to its hello.
     pub reads: Levels,
+}
+
+impl NotReadable {
+    /// A log at the levels `needed`, and a member that `reads` less.
+    #[must_use]
+    pub const fn new(needed: Levels, reads: Levels) -> Self {
+        Self { needed, reads }
+    }
 }
 
 impl Gate {

@@ -20,6 +20,7 @@ use crate::wire::{Hello, WireError};
 /// # Ok::<(), oarlock_raftnode::wire::WireError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[non_exhaustive]
 pub struct Readable {
     /// The highest library level that the member reads.
     #[prost(uint32, tag = "5")]
@@ -30,10 +31,16 @@ pub struct Readable {
 }
 
 impl Readable {
+    /// The fields of a member that reads up to `levels`.
+    #[must_use]
+    pub const fn new(levels: Levels) -> Self {
+        Self { library: levels.library, machine: levels.machine }
+    }
+
     /// Encodes a hello with these levels. Leaves its URLs out if it would be too long with them.
     #[must_use]
     pub fn add_to(hello: &Hello, levels: Levels) -> Bytes {
-        let own = Self { library: levels.library, machine: levels.machine }.encode_to_vec();
+        let own = Self::new(levels).encode_to_vec();
         let mut bytes = hello.encode().to_vec();
         if bytes.len() + own.len() > Hello::MAX {
             bytes = Hello { peer_urls: Vec::new(), ..hello.clone() }.encode_to_vec();

@@ -22,6 +22,14 @@ pub struct SnapshotWish {
     pub request_index: u64,
 }
 
+impl SnapshotWish {
+    /// The follower `to` needs a snapshot at `request_index` or later.
+    #[must_use]
+    pub const fn new(to: u64, request_index: u64) -> Self {
+        Self { to, request_index }
+    }
+}
+
 /// raft-rs's `Storage` over a [`LogReader`], with the newest entries in memory.
 ///
 /// raft-rs panics on nearly every storage error, expects entries to be readable before they are written, and needs the

@@ -13,6 +13,11 @@ use serde::{Deserialize, Serialize};
 mod error;
 pub use error::{LogError, SnapshotError};
 
+mod log_state;
+pub use log_state::LogState;
+
+pub mod encoding;
+
 mod log_view;
 pub use log_view::{LogView, SnapshotWish};
 
@@ -29,6 +34,10 @@ mod mem_store;
 #[cfg(any(test, feature = "testing"))]
 pub use mem_store::{MemSnapshots, MemStore};
 
+#[cfg(feature = "wal")]
+mod snapshot_files;
+#[cfg(feature = "wal")]
+pub use snapshot_files::SnapshotFiles;
 #[cfg(feature = "wal")]
 mod wal_reader;
 #[cfg(feature = "wal")]
@@ -51,6 +60,14 @@ pub struct SnapshotId {
     pub term: u64,
 }
 
+impl SnapshotId {
+    /// The id of the snapshot that ends with the entry at `index`, of `term`.
+    #[must_use]
+    pub const fn new(index: u64, term: u64) -> Self {
+        Self { index, term }
+    }
+}
+
 impl std::fmt::Display for SnapshotId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}@{}", self.index, self.term)
@@ -69,26 +86,17 @@ pub struct SnapshotMark {
 }
 
 impl SnapshotMark {
+    /// The mark of the snapshot that ends with the entry at `index`, of `term`.
+    #[must_use]
+    pub const fn new(index: u64, term: u64, conf_state: ConfState) -> Self {
+        Self { index, term, conf_state }
+    }
+
     /// The id of the snapshot.
     #[must_use]
     pub const fn id(&self) -> SnapshotId {
         SnapshotId { index: self.index, term: self.term }
     }
-}
-
-/// The state of a log.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct LogState {
-    /// The owner's opaque record; empty if none was written.
-    pub metadata: Bytes,
-    /// Term, vote and commit index, as last written.
-    pub hard_state: HardState,
-    /// The newest mark, from `install` or from `compact`.
-    pub snapshot: Option<SnapshotMark>,
-    /// The index of the first entry; `last_index + 1` if there is none.
-    pub first_index: u64,
-    /// The index of the last entry. Without entries, the index of the newest installed snapshot, or 0 for a new log.
-    pub last_index: u64,
 }
 
 /// A unit of writing: after a crash it is there completely, or not at all. Its parts take effect in the order of the
@@ -109,6 +117,12 @@ pub struct LogBatch<'a> {
 }
 
 impl<'a> LogBatch<'a> {
+    /// A batch of only these entries.
+    #[must_use]
+    pub fn of(entries: &'a [Entry]) -> Self {
+        Self { entries, ..Self::default() }
+    }
+
     /// The part of [`LogStore::max_batch`] that an entry takes.
     #[must_use]
     pub fn cost(entry: &Entry) -> u64 {
@@ -160,7 +174,9 @@ fn fitting(entries: &[Entry], limit: u64) -> usize {
 /// A durable log, for its only writer.
 ///
 /// Implement it to keep the log in a store of your own. The suite `testing::log_store` (feature `testing`) checks this
-/// contract, and `examples/own_store.rs` is an implementation that runs it.
+/// contract, and `examples/own_store.rs` is an implementation that runs it. [`LogState::after`] checks a batch and
+/// computes the next state, [`encoding`] turns state and entries into bytes, and `SnapshotFiles` (feature `wal`) keeps
+/// the snapshots beside such a log.
 ///
 /// * `append` is atomic, and what it wrote is readable at once, through every reader, but not yet durable;
 /// * once `sync` returns `Ok`, everything appended before survives power loss (W1);
@@ -312,6 +328,14 @@ pub struct SnapshotSource {
     pub len: u64,
     /// The content, which is verified while it is read.
     pub content: Box<dyn Read + Send>,
+}
+
+impl SnapshotSource {
+    /// A snapshot whose `content` has `len` bytes.
+    #[must_use]
+    pub fn new(len: u64, content: impl Read + Send + 'static) -> Self {
+        Self { len, content: Box::new(content) }
+    }
 }
 
 impl std::fmt::Debug for SnapshotSource {

@@ -1,6 +1,6 @@
-//! Implements the storage traits with `oarlock-wal`.
+//! Implements [`LogStore`] with `oarlock-wal`.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,17 +11,23 @@ use prost::Message;
 
 use super::wal_reader::WalReader;
 use super::{
-    LogBatch, LogError, LogReader, LogState, LogStore, SnapshotError, SnapshotId, SnapshotMark,
-    SnapshotSink, SnapshotSource, SnapshotStore,
+    LogBatch, LogError, LogReader, LogState, LogStore, SnapshotFiles, SnapshotMark, SnapshotStore,
+    WalView,
 };
 use crate::{HeaderError, convert};
 
+/// The bytes that a batch keeps free for the configuration of a snapshot mark.
+const MARK_RESERVE: u64 = 4 << 10;
+
 /// How to create or open a [`WalStore`].
+///
+/// The options and the ways to open are those of [`oarlock_wal::Options`], applied to the log and its snapshots. To
+/// dump, follow, examine or repair the log, use that type with the directory `<dir>/wal`.
 ///
 /// ```
 /// # let tmp = tempfile::tempdir()?;
 /// use oarlock_raftnode::{LogStore, WalOptions};
-/// let store = WalOptions::new(tmp.path()).segment_size(8 << 20).open_or_create()?;
+/// let store = WalOptions::new(tmp.path()).segment_size(16 << 20).open_or_create()?;
 /// assert_eq!(store.state()?.last_index, 0);
 /// Box::new(store).close()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -66,7 +72,13 @@ impl WalOptions {
         }
     }
 
-    /// The size of a segment in bytes; see [`oarlock_wal::Options::segment_size`].
+    /// The size of a segment in bytes; see [`oarlock_wal::Options::segment_size`]. Defaults to 64 MiB.
+    ///
+    /// The largest request must fit into one segment. So a segment has to exceed
+    /// [`Config::max_request_bytes`](crate::Config::max_request_bytes), which defaults to 8 MiB, by the log's headers
+    /// and its list of members; 32 KiB are enough for these with up to 8 KiB of names and URLs. With segments of 8 MiB
+    /// or less, lower `max_request_bytes` too. Otherwise the start fails with
+    /// [`ConfigError::RequestBeyondLog`](crate::ConfigError::RequestBeyondLog).
     #[must_use]
     pub fn segment_size(mut self, bytes: u64) -> Self {
         self.log = self.log.segment_size(bytes);
@@ -159,8 +171,20 @@ impl WalOptions {
         if self.exists()? { self.open() } else { self.create() }
     }
 
+    /// Opens the log and the snapshots for reading, after checking every byte of the log. It takes no lock and writes
+    /// nothing, so it works beside a running node.
+    ///
+    /// # Errors
+    /// As for [`oarlock_wal::Options::open_read_only`] and [`snapshot::Options::open`].
+    pub fn open_read_only(self) -> Result<WalView, WalStoreError> {
+        let log = Arc::new(self.log.open_read_only(self.dir.join("wal"))?);
+        let snapshots =
+            SnapshotFiles::open_with(self.dir.join("snap"), self.snapshots.read_only(true))?;
+        Ok(WalView { log, snapshots })
+    }
+
     fn finish(self, wal: Wal) -> Result<WalStore, WalStoreError> {
-        let snapshots = WalSnapshots(self.snapshots.open(self.dir.join("snap"))?);
+        let snapshots = SnapshotFiles::open_with(self.dir.join("snap"), self.snapshots)?;
         let maintainer = self.maintainer.then(|| Maintainer::spawn(&wal)).transpose()?;
         Ok(WalStore { maintainer, wal, snapshots, buffer: Vec::new() })
     }
@@ -172,7 +196,7 @@ pub struct WalStore {
     /// Declared before the log, so that the thread has ended when the log closes.
     maintainer: Option<Maintainer>,
     wal: Wal,
-    snapshots: WalSnapshots,
+    snapshots: SnapshotFiles,
     /// Kept between appends to reuse its memory.
     buffer: Vec<oarlock_wal::Entry>,
 }
@@ -232,8 +256,7 @@ impl LogStore for WalStore {
     }
 
     fn max_batch(&self) -> u64 {
-        // The configuration of a mark may be part of the same batch.
-        self.wal.batch_limit().saturating_sub(4 << 10)
+        self.wal.batch_limit().saturating_sub(MARK_RESERVE)
     }
 
     fn sync(&mut self) -> Result<(), LogError> {
@@ -319,72 +342,5 @@ pub(super) fn log_error(error: oarlock_wal::Error) -> LogError {
             LogError::Io { op, source: io::Error::new(source.kind(), error) }
         }
         other => LogError::Other(Box::new(other)),
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct WalSnapshots(pub(super) snapshot::SnapshotStore);
-
-impl SnapshotStore for WalSnapshots {
-    fn create(&self, id: SnapshotId) -> Result<Box<dyn SnapshotSink>, SnapshotError> {
-        let writer = self.0.create(id.index, id.term).map_err(|error| snapshot_error(id, error))?;
-        Ok(Box::new(WalSink { id, writer }))
-    }
-
-    fn open(&self, id: SnapshotId) -> Result<SnapshotSource, SnapshotError> {
-        let reader =
-            self.0.open_file(id.index, id.term).map_err(|error| snapshot_error(id, error))?;
-        Ok(SnapshotSource { len: reader.len(), content: Box::new(reader) })
-    }
-
-    fn newest(
-        &self,
-        vouched: &dyn Fn(SnapshotId) -> bool,
-    ) -> Result<Option<SnapshotId>, SnapshotError> {
-        self.0
-            .newest(|index, term| vouched(SnapshotId { index, term }))
-            .map(|id| id.map(|id| SnapshotId { index: id.index, term: id.term }))
-            .map_err(|error| snapshot_error(SnapshotId::default(), error))
-    }
-
-    fn purge(&self, keep_from: u64) -> Result<(), SnapshotError> {
-        let id = SnapshotId { index: keep_from, term: 0 };
-        self.0.purge(keep_from).map(drop).map_err(|error| snapshot_error(id, error))
-    }
-}
-
-struct WalSink {
-    id: SnapshotId,
-    writer: snapshot::SnapshotWriter,
-}
-
-impl Write for WalSink {
-    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.writer.write(buf)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.writer.flush()
-    }
-}
-
-impl SnapshotSink for WalSink {
-    fn commit(self: Box<Self>) -> Result<u64, SnapshotError> {
-        let Self { id, writer } = *self;
-        writer.commit().map(|file| file.len).map_err(|error| snapshot_error(id, error))
-    }
-}
-
-fn snapshot_error(id: SnapshotId, error: snapshot::Error) -> SnapshotError {
-    use snapshot::Error;
-    match error {
-        Error::NotFound { .. } => SnapshotError::NotFound(id),
-        Error::Corrupt { .. } | Error::UnknownVersion { .. } | Error::Mismatch { .. } => {
-            SnapshotError::Corrupt { id, detail: error.to_string() }
-        }
-        Error::Io { op, ref source, .. } => {
-            SnapshotError::io(op, io::Error::new(source.kind(), error))
-        }
-        other => SnapshotError::Other(Box::new(other)),
     }
 }

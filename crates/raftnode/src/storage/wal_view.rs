@@ -4,11 +4,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use oarlock_wal::{ReadOnly, snapshot};
+use oarlock_wal::ReadOnly;
 
 use super::wal_reader::WalReader;
-use super::wal_store::{WalSnapshots, state};
-use super::{LogBatch, LogError, LogReader, LogState, LogStore, SnapshotStore, WalStoreError};
+use super::wal_store::state;
+use super::{
+    LogBatch, LogError, LogReader, LogState, LogStore, SnapshotFiles, SnapshotStore, WalOptions,
+    WalStoreError,
+};
 
 /// The read-only form of a [`WalStore`](super::WalStore), for tools. It takes no lock, writes and repairs nothing, and
 /// works beside a running node, whose later writes it does not see.
@@ -26,20 +29,17 @@ use super::{LogBatch, LogError, LogReader, LogState, LogStore, SnapshotStore, Wa
 /// ```
 #[derive(Debug)]
 pub struct WalView {
-    log: Arc<ReadOnly>,
-    snapshots: WalSnapshots,
+    pub(super) log: Arc<ReadOnly>,
+    pub(super) snapshots: SnapshotFiles,
 }
 
 impl WalView {
     /// Opens the log in `<dir>/wal`, after checking every byte of it, and the snapshots in `<dir>/snap`.
     ///
     /// # Errors
-    /// As for [`oarlock_wal::Options::open_read_only`] and [`snapshot::Options::open`].
+    /// As for [`WalOptions::open_read_only`].
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, WalStoreError> {
-        let dir = dir.as_ref();
-        let log = oarlock_wal::Options::new().open_read_only(dir.join("wal"))?;
-        let snapshots = snapshot::Options::new().read_only(true).open(dir.join("snap"))?;
-        Ok(Self { log: Arc::new(log), snapshots: WalSnapshots(snapshots) })
+        WalOptions::new(dir).open_read_only()
     }
 
     /// The snapshots beside the log. A damaged one is skipped, and not renamed.

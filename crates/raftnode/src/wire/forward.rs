@@ -145,6 +145,12 @@ impl Id {
 }
 
 impl Forward {
+    /// A proposal that was not forwarded yet. `data` includes the header.
+    #[must_use]
+    pub const fn new(id: ProposalId, kind: ForwardKind, data: Bytes) -> Self {
+        Self { id, kind, data, term: 0 }
+    }
+
     pub(super) fn split(&self) -> (ForwardHead, Bytes) {
         let kind = match self.kind {
             ForwardKind::Normal => 1,

@@ -38,7 +38,7 @@ pub struct Hello {
 /// ```
 /// use oarlock_raftnode::wire::{Abilities, Hello};
 /// let hello = Hello { birth: 7, ..Hello::default() };
-/// let bytes = Abilities { questions: true }.add_to(&hello.encode());
+/// let bytes = Abilities::all().add_to(&hello.encode());
 /// assert!(Abilities::of(bytes.clone())?.questions && !Abilities::of(hello.encode())?.questions);
 /// assert_eq!(Hello::decode(bytes)?, hello);
 /// # Ok::<(), oarlock_raftnode::wire::WireError>(())
@@ -51,6 +51,12 @@ pub struct Abilities {
 }
 
 impl Abilities {
+    /// All abilities of this version. `Abilities::default()` has none.
+    #[must_use]
+    pub const fn all() -> Self {
+        Self { questions: true }
+    }
+
     /// Appends these fields to an encoded hello.
     #[must_use]
     pub fn add_to(self, hello: &[u8]) -> Bytes {
@@ -70,6 +76,12 @@ impl Abilities {
 impl Hello {
     /// The limit of the transport, in bytes.
     pub const MAX: usize = 4096;
+
+    /// The hello of a node whose durable log ends with the entry at `last_index`, of `term`.
+    #[must_use]
+    pub const fn new(birth: u64, last_index: u64, term: u64, peer_urls: Vec<String>) -> Self {
+        Self { birth, last_index, term, peer_urls }
+    }
 
     /// Encodes the hello, without the URLs if it would be too long with them.
     #[must_use]

@@ -111,6 +111,14 @@ pub struct Route {
     pub shed: Shed,
 }
 
+impl Route {
+    /// A route over `way`, with its name in metrics.
+    #[must_use]
+    pub const fn new(way: Way, label: &'static str, shed: Shed) -> Self {
+        Self { way, label, shed }
+    }
+}
+
 /// How messages of this type are sent; `None` if they never are.
 ///
 /// Never sent are local messages, with which a peer could make this node tick, campaign or reset its progress;

@@ -26,6 +26,14 @@ pub struct QuestionId {
     pub sequence: u64,
 }
 
+impl QuestionId {
+    /// The id of question number `sequence` since the node's start, which `life` identifies.
+    #[must_use]
+    pub const fn new(life: u64, sequence: u64) -> Self {
+        Self { life, sequence }
+    }
+}
+
 /// What came of a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnswerFrame {
@@ -86,6 +94,12 @@ fn payload(payloads: Vec<Bytes>, len: u32) -> Result<Bytes, WireError> {
 }
 
 impl QuestionFrame {
+    /// The question `id` with this content.
+    #[must_use]
+    pub const fn new(id: QuestionId, data: Bytes) -> Self {
+        Self { id, data }
+    }
+
     pub(super) fn split(&self) -> (QuestionHead, Vec<Bytes>) {
         let QuestionId { life, sequence } = self.id;
         let head = QuestionHead { life, sequence, len: length(&self.data) };
@@ -99,6 +113,12 @@ impl QuestionFrame {
 }
 
 impl AnswerFrame {
+    /// The answer to the question `id`, or the reason why it has none.
+    #[must_use]
+    pub const fn new(id: QuestionId, answer: Result<Bytes, Unanswered>) -> Self {
+        Self { id, answer }
+    }
+
     pub(super) fn split(&self) -> (AnswerHead, Vec<Bytes>) {
         let QuestionId { life, sequence } = self.id;
         let (unanswered, data) = match &self.answer {

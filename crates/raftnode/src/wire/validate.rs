@@ -52,6 +52,28 @@ pub struct View<'a> {
     pub is_removed: &'a dyn Fn(u64) -> bool,
 }
 
+impl<'a> View<'a> {
+    /// The present state of `raft`, which is the field of that name in a `RawNode`.
+    #[must_use]
+    pub fn new<S: raft::Storage>(
+        raft: &raft::Raft<S>,
+        is_removed: &'a dyn Fn(u64) -> bool,
+    ) -> Self {
+        Self {
+            id: raft.id,
+            term: raft.term,
+            role: raft.state,
+            leader: raft.leader_id,
+            first_index: raft.raft_log.first_index(),
+            last_index: raft.raft_log.last_index(),
+            persisted: raft.raft_log.persisted,
+            committed: raft.raft_log.committed,
+            applied: raft.raft_log.applied(),
+            is_removed,
+        }
+    }
+}
+
 impl std::fmt::Debug for View<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("View")

@@ -78,20 +78,7 @@ impl Node {
     }
 
     fn judge(&self, peer: u64, message: &Message) -> Result<(), Refused> {
-        let raft = &self.raw.raft;
-        let view = View {
-            id: raft.id,
-            term: raft.term,
-            role: raft.state,
-            leader: raft.leader_id,
-            first_index: raft.raft_log.first_index(),
-            last_index: raft.raft_log.last_index(),
-            persisted: raft.raft_log.persisted,
-            committed: raft.raft_log.committed,
-            applied: raft.raft_log.applied(),
-            is_removed: &|id| id == 9,
-        };
-        validate(peer, message, &view)
+        validate(peer, message, &View::new(&self.raw.raft, &|id| id == 9))
     }
 
     /// What a node does with every message.
