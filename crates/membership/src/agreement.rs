@@ -1,3 +1,5 @@
+//! Checks that the member list and raft's configuration have the same ids in the same roles.
+
 use std::collections::BTreeSet;
 
 use crate::record::ConfState;
@@ -9,7 +11,11 @@ use crate::{Cluster, Configuration, ConfigurationError, Member};
 /// Stop the node and keep its log for the report: it would answer for another cluster than the one that raft runs.
 /// (etcd ran for years with members that only one of its two stores knew, etcd #20995.)
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("members and raft's configuration disagree: members only {members_only:x?}, raft only {raft_only:x?}, in different roles {roles:x?}{}", invalid(.illegal.as_ref()))]
+#[error(
+    "members and raft's configuration disagree: members only {members_only:x?}, raft only {raft_only:x?}, \
+     in different roles {roles:x?}{}",
+    invalid(.illegal.as_ref())
+)]
 pub struct Disagreement {
     /// Ids that only the member list has.
     pub members_only: Vec<u64>,
@@ -38,6 +44,7 @@ impl Cluster {
     ///
     /// Of a joint configuration the incoming half counts. Outgoing voters that are to become learners count as
     /// learners, because the members have that role as soon as the joint change is applied.
+    ///
     /// # Errors
     /// [`Disagreement`], with every id that differs.
     pub fn agrees_with(&self, conf: &ConfState) -> Result<(), Disagreement> {

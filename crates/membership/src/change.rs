@@ -1,3 +1,5 @@
+//! Conf changes as values, and their encoding in entries. This module does not decide whether a change is allowed.
+
 use bytes::Bytes;
 use prost::Message;
 

@@ -1,3 +1,6 @@
+//! The applied membership, and the rules for changing it. The rules must not depend on time or on which members are
+//! alive, because every member has to reach the same result.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::initial::{InitialError, founding_members};
@@ -279,7 +282,7 @@ impl Cluster {
     /// # Errors
     /// The first objection, in etcd's order.
     pub fn validate(&self, change: &Change) -> Result<(), ChangeError> {
-        self.objection(change)?;
+        self.check_step(change)?;
         match change {
             Change::Remove(id) if !self.voters().any(|voter| voter.id != *id) => {
                 Err(ChangeError::LastVoter { id: *id })
@@ -294,7 +297,7 @@ impl Cluster {
     /// As [`Cluster::validate`].
     pub fn apply(&mut self, change: &Change) -> Result<Applied, ChangeError> {
         self.validate(change)?;
-        Ok(self.take(change))
+        Ok(self.apply_checked(change))
     }
 
     /// Whether an entry can be applied now, given raft's configuration.
@@ -331,10 +334,10 @@ impl Cluster {
         let mut applied = Vec::with_capacity(entry.changes.len());
         for change in &entry.changes {
             applied.push(match entry.rescue {
-                Some(_) => next.obey(change)?,
+                Some(_) => next.apply_rescue_order(change)?,
                 None => {
-                    next.objection(change)?;
-                    next.take(change)
+                    next.check_step(change)?;
+                    next.apply_checked(change)
                 }
             });
         }
@@ -372,7 +375,7 @@ impl Cluster {
     /// [`ChangeError::Removed`], [`ChangeError::Unknown`] and [`ChangeError::UrlInUse`]; nothing was changed.
     pub fn update_peer_urls(&mut self, id: u64, peer_urls: &[String]) -> Result<(), ChangeError> {
         self.known(id)?;
-        self.url_objection(id, peer_urls)?;
+        self.check_urls_free(id, peer_urls)?;
         let member = self.known(id)?;
         member.peer_urls = crate::member::sorted(peer_urls);
         Ok(())
@@ -386,7 +389,7 @@ impl Cluster {
     }
 
     /// Checks a step, except whether it removes the last voter.
-    fn objection(&self, change: &Change) -> Result<(), ChangeError> {
+    fn check_step(&self, change: &Change) -> Result<(), ChangeError> {
         let id = change.id();
         if id == 0 {
             return Err(ChangeError::ZeroId);
@@ -398,9 +401,9 @@ impl Cluster {
             (Change::AddVoter(_) | Change::AddLearner(_), Some(_)) => {
                 Err(ChangeError::Exists { id })
             }
-            (Change::AddVoter(member), None) => self.url_objection(id, &member.peer_urls),
+            (Change::AddVoter(member), None) => self.check_urls_free(id, &member.peer_urls),
             (Change::AddLearner(member), None) => {
-                self.url_objection(id, &member.peer_urls)?;
+                self.check_urls_free(id, &member.peer_urls)?;
                 let max = self.max_learners;
                 let full = self.learners().count() as u64 >= max;
                 if full { Err(ChangeError::TooManyLearners { max }) } else { Ok(()) }
@@ -414,7 +417,7 @@ impl Cluster {
     }
 
     /// Compares URLs as text, as every version does, because all members must judge an entry alike.
-    fn url_objection(&self, id: u64, peer_urls: &[String]) -> Result<(), ChangeError> {
+    fn check_urls_free(&self, id: u64, peer_urls: &[String]) -> Result<(), ChangeError> {
         for url in peer_urls {
             if let Some(owner) =
                 self.members().find(|other| other.id != id && other.peer_urls.contains(url))
@@ -426,7 +429,7 @@ impl Cluster {
     }
 
     /// Applies a step that was checked.
-    fn take(&mut self, change: &Change) -> Applied {
+    fn apply_checked(&mut self, change: &Change) -> Applied {
         match change {
             Change::AddVoter(member) => self.add(Member { is_learner: false, ..member.clone() }),
             Change::AddLearner(member) => self.add(Member { is_learner: true, ..member.clone() }),
@@ -453,20 +456,20 @@ impl Cluster {
     }
 
     /// Applies a step that a rescue orders, without the checks of a request.
-    fn obey(&mut self, change: &Change) -> Result<Applied, ChangeError> {
+    fn apply_rescue_order(&mut self, change: &Change) -> Result<Applied, ChangeError> {
         let id = change.id();
         if id == 0 {
             return Err(ChangeError::ZeroId);
         }
         Ok(match (change, self.member(id)) {
-            (Change::AddVoter(_), Some(_)) => self.take(&Change::Promote(id)),
+            (Change::AddVoter(_), Some(_)) => self.apply_checked(&Change::Promote(id)),
             (Change::AddLearner(_), Some(_)) => Applied::Unchanged,
             (Change::AddVoter(_) | Change::AddLearner(_), None) => {
                 self.removed.remove(&id);
-                self.take(change)
+                self.apply_checked(change)
             }
             (Change::Promote(_), None) => return Err(ChangeError::Unknown { id }),
-            (Change::Promote(_) | Change::Remove(_), _) => self.take(change),
+            (Change::Promote(_) | Change::Remove(_), _) => self.apply_checked(change),
         })
     }
 }

@@ -1,3 +1,5 @@
+//! Raft's configuration and raft's rules for changing it. This module knows only ids, not URLs or removed members.
+
 use std::collections::BTreeSet;
 
 use serde::Serialize;
@@ -154,7 +156,7 @@ impl Configuration {
         } else if self.is_joint() {
             return Err(ConfigurationError::AlreadyJoint);
         } else {
-            next.take(&change.changes)?;
+            next.apply_steps(&change.changes)?;
         }
         next.check()?;
         Ok(next)
@@ -173,7 +175,7 @@ impl Configuration {
         }
         self.voters_outgoing.clone_from(&self.voters);
         self.auto_leave = auto_leave;
-        self.take(steps)
+        self.apply_steps(steps)
     }
 
     fn leave(&mut self) -> Result<(), ConfigurationError> {
@@ -187,7 +189,7 @@ impl Configuration {
     }
 
     /// Applies the steps to the incoming half.
-    fn take(&mut self, steps: &[ConfChangeSingle]) -> Result<(), ConfigurationError> {
+    fn apply_steps(&mut self, steps: &[ConfChangeSingle]) -> Result<(), ConfigurationError> {
         for step in steps {
             let id = step.node_id;
             if id == 0 {

@@ -1,3 +1,5 @@
+//! The JSON context of a conf change, in etcd's format.
+
 use serde::{Deserialize, Serialize};
 
 use crate::member::{is_false, null_if_empty, or_default};
@@ -225,7 +227,8 @@ mod tests {
             (
                 full,
                 concat!(
-                    r#"{"id":18446744073709551614,"peerURLs":["http://a:1"],"isLearner":true,"name":"n","clientURLs":["http://c:1"],"#,
+                    r#"{"id":18446744073709551614,"peerURLs":["http://a:1"],"isLearner":true,"#,
+                    r#""name":"n","clientURLs":["http://c:1"],"#,
                     r#""isPromote":false,"also":[{"id":9,"peerURLs":null,"isPromote":true}],"rescue":1,"#,
                     r#""proposal":{"origin":18446744073709551615,"incarnation":2,"sequence":3}}"#,
                 ),

@@ -1,3 +1,5 @@
+//! Log entries in a form that depends on no Raft library.
+
 use std::fmt;
 
 use bytes::Bytes;

@@ -1,3 +1,5 @@
+//! Encodes a [`Cluster`] for the head of a snapshot, and checks it when it is decoded.
+
 use std::collections::BTreeMap;
 
 use prost::Message;

@@ -1,3 +1,5 @@
+//! Ids of proposals, members and clusters. Derived ids are stored in logs, so their derivations must never change.
+
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -50,7 +52,7 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
     if let Some(seconds) = unix_seconds {
         hash.update(seconds.to_string().as_bytes());
     }
-    head(hash)
+    id_from_hash(hash)
 }
 
 /// The id of a cluster, derived as in etcd (`genID` in `server/etcdserver/api/membership/cluster.go`): the first eight
@@ -70,7 +72,7 @@ pub fn cluster_id(ids: impl IntoIterator<Item = u64>) -> u64 {
     for id in ids {
         hash.update(id.to_be_bytes());
     }
-    head(hash)
+    id_from_hash(hash)
 }
 
 /// The id that cluster `old` gets from rescue number `epoch`.
@@ -87,7 +89,7 @@ pub fn rescued_cluster_id(old: u64, epoch: u64) -> u64 {
         for part in [old, epoch, round] {
             hash.update(part.to_be_bytes());
         }
-        let id = head(hash);
+        let id = id_from_hash(hash);
         if id != old && id != 0 {
             return id;
         }
@@ -102,10 +104,10 @@ pub(crate) fn backup_id(founders: u64, content: &[u8; 32]) -> u64 {
     hash.update(b"oarlock backup");
     hash.update(founders.to_be_bytes());
     hash.update(content);
-    head(hash)
+    id_from_hash(hash)
 }
 
-pub(crate) fn head(hash: Sha1) -> u64 {
+pub(crate) fn id_from_hash(hash: Sha1) -> u64 {
     let digest: [u8; 20] = hash.finalize().into();
     digest.iter().take(8).fold(0, |id, &byte| id << 8 | u64::from(byte))
 }

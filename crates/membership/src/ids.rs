@@ -1,3 +1,5 @@
+//! Computes raft's configuration from a snapshot and the entries after it, as etcd's `getIDs` does.
+
 use crate::change::{UnreadableChange, raft_change};
 use crate::record::ConfState;
 use crate::{Configuration, ConfigurationError, EntryView};

@@ -1,3 +1,5 @@
+//! Founds a cluster: parses and checks the list of initial members, and creates the first entries of the log.
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -1,3 +1,5 @@
+//! Finds the member of a running cluster as which a new process joins.
+
 use crate::Member;
 use crate::initial::{InitialError, founding_members};
 

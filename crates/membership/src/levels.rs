@@ -1,3 +1,5 @@
+//! The levels of a cluster as numbers. This module does not know which forms a level allows.
+
 use std::fmt;
 
 use serde::Serialize;
@@ -111,7 +113,7 @@ fn leveled_id(id: u64, levels: Levels) -> u64 {
     hash.update(id.to_be_bytes());
     hash.update(levels.library.to_be_bytes());
     hash.update(levels.machine.to_be_bytes());
-    crate::id::head(hash)
+    crate::id::id_from_hash(hash)
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+//! One member of a cluster, and its JSON in etcd's format.
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{member_id, record};
@@ -158,7 +160,10 @@ mod tests {
             (learner, r#"{"id":18446744073709551615,"peerURLs":["http://a:1"],"isLearner":true}"#),
             (
                 started,
-                r#"{"id":9007199254740993,"peerURLs":["http://a:1","http://b:1"],"name":"n","clientURLs":["http://c:1"]}"#,
+                concat!(
+                    r#"{"id":9007199254740993,"peerURLs":["http://a:1","http://b:1"],"#,
+                    r#""name":"n","clientURLs":["http://c:1"]}"#
+                ),
             ),
         ] {
             assert_eq!(serde_json::to_string(&member).expect("encodes"), json);

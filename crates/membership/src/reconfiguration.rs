@@ -1,3 +1,5 @@
+//! Checks that a majority is available after a change. The caller says which members are available.
+
 use std::fmt;
 
 use crate::{Cluster, Member};

@@ -1,3 +1,5 @@
+//! Plans a forced standalone restart. The caller reads the log, and writes the planned entries.
+
 use std::collections::BTreeSet;
 
 use serde::Serialize;
@@ -291,7 +293,7 @@ impl StandalonePlan {
                 extend(&mut discarded, &entry);
             } else {
                 extend(&mut kept, &entry);
-                log.take(&entry, &mut on_normal)?;
+                log.replay(&entry, &mut on_normal)?;
             }
         }
         if before.commit > last_index {
@@ -371,8 +373,8 @@ fn orders(configuration: &Configuration, member: &Member) -> (Vec<ChangeEntry>, 
     } else if !configuration.voters().contains(&id) {
         orders.push(ChangeEntry::new(Change::AddVoter(member.clone())));
     }
-    let everybody: BTreeSet<u64> = configuration.voters() | &learners;
-    let removed: Vec<u64> = everybody.into_iter().filter(|&other| other != id).collect();
+    let all_ids: BTreeSet<u64> = configuration.voters() | &learners;
+    let removed: Vec<u64> = all_ids.into_iter().filter(|&other| other != id).collect();
     orders.extend(removed.iter().map(|&other| ChangeEntry::new(Change::Remove(other))));
     (orders, removed)
 }
@@ -400,7 +402,7 @@ impl Replay {
         })
     }
 
-    fn take<'e>(
+    fn replay<'e>(
         &mut self,
         entry: &EntryView<'e>,
         on_normal: &mut impl FnMut(&mut Cluster, &EntryView<'e>),

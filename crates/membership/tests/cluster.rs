@@ -12,16 +12,16 @@ fn urls(port: u64) -> Vec<String> {
 }
 
 /// Member `id` under the URL with port `port`.
-fn at(id: u64, port: u64) -> Member {
+fn member_at(id: u64, port: u64) -> Member {
     Member { id, peer_urls: urls(port), ..Member::default() }
 }
 
 fn voter(id: u64) -> Change {
-    Change::AddVoter(at(id, id))
+    Change::AddVoter(member_at(id, id))
 }
 
 fn learner(id: u64) -> Change {
-    Change::AddLearner(at(id, id))
+    Change::AddLearner(member_at(id, id))
 }
 
 fn cluster(changes: &[Change]) -> Cluster {
@@ -53,7 +53,7 @@ fn objections_are_etcds_in_etcds_order() {
         (voter(4), Err(E::Removed { id: 4 })),
         (Change::Remove(4), Err(E::Removed { id: 4 })),
         (voter(1), Err(E::Exists { id: 1 })),
-        (Change::AddVoter(at(5, 1)), Err(in_use(1, 1))),
+        (Change::AddVoter(member_at(5, 1)), Err(in_use(1, 1))),
         (Change::Remove(5), Err(E::Unknown { id: 5 })),
         (voter(5), Ok(())),
         (Change::Promote(3), Err(E::NotLearner { id: 3 })),
@@ -64,8 +64,8 @@ fn objections_are_etcds_in_etcds_order() {
         (Change::Promote(4), Err(E::Removed { id: 4 })),
         (learner(4), Err(E::Removed { id: 4 })),
         (learner(2), Err(E::Exists { id: 2 })),
-        (Change::AddLearner(at(7, 3)), Err(in_use(3, 3))),
-        (Change::AddVoter(at(5, 4)), Ok(())), // the URL of a removed member is free
+        (Change::AddLearner(member_at(7, 3)), Err(in_use(3, 3))),
+        (Change::AddVoter(member_at(5, 4)), Ok(())), // the URL of a removed member is free
         (voter(0), Err(E::ZeroId)),
         (Change::Remove(0), Err(E::ZeroId)),
     ] {
@@ -88,11 +88,11 @@ fn the_last_voter_stays() {
 #[test]
 fn a_change_says_what_it_did() {
     let mut cluster = cluster(&[voter(1)]);
-    let learning = Member { is_learner: true, ..at(2, 2) };
+    let learning = Member { is_learner: true, ..member_at(2, 2) };
     // The kind of change decides, not the member's own `is_learner`.
-    assert_eq!(cluster.apply(&Change::AddLearner(at(2, 2))), Ok(Applied::Added(learning)));
-    assert_eq!(cluster.apply(&Change::Promote(2)), Ok(Applied::Promoted(at(2, 2))));
-    assert_eq!(cluster.apply(&Change::Remove(2)), Ok(Applied::Removed(at(2, 2))));
+    assert_eq!(cluster.apply(&Change::AddLearner(member_at(2, 2))), Ok(Applied::Added(learning)));
+    assert_eq!(cluster.apply(&Change::Promote(2)), Ok(Applied::Promoted(member_at(2, 2))));
+    assert_eq!(cluster.apply(&Change::Remove(2)), Ok(Applied::Removed(member_at(2, 2))));
     assert!(cluster.is_removed(2) && cluster.member(2).is_none());
     assert_eq!(Vec::from_iter(cluster.members().map(|member| member.id)), [1]);
 }
@@ -156,9 +156,9 @@ fn a_joint_change_is_taken_whole_or_not_at_all() {
 
     let half = ChangeEntry::joint(vec![voter(3), voter(1)], ConfChangeTransition::Auto);
     assert_eq!(cluster.apply_entry(&start, &half), Err(ChangeError::Exists { id: 1 }));
-    let nobody =
+    let remove_all =
         ChangeEntry::joint(vec![Change::Remove(1), Change::Remove(2)], ConfChangeTransition::Auto);
-    assert_eq!(cluster.validate_entry(&start, &nobody), Err(ChangeError::LastVoter { id: 2 }));
+    assert_eq!(cluster.validate_entry(&start, &remove_all), Err(ChangeError::LastVoter { id: 2 }));
     assert_eq!(cluster, before);
 
     // Replaces the only voter, in an order that single changes could not take.
@@ -192,16 +192,16 @@ fn orders_are_obeyed_where_requests_are_refused() {
         done.map(|mut done| (cluster, done.applied.remove(0)))
     };
     let (revived, applied) = ordered(voter(4)).expect("an order");
-    assert_eq!(applied, Applied::Added(at(4, 4)));
+    assert_eq!(applied, Applied::Added(member_at(4, 4)));
     assert!(!revived.is_removed(4) && revived.epoch() == 5);
 
     assert_eq!(ordered(voter(2)).expect("an order").1, Applied::Unchanged);
-    assert_eq!(ordered(voter(1)).expect("an order").1, Applied::Promoted(at(1, 1)));
+    assert_eq!(ordered(voter(1)).expect("an order").1, Applied::Promoted(member_at(1, 1)));
     assert_eq!(ordered(Change::Promote(3)).expect("an order").1, Applied::Unchanged);
-    let taken = Change::AddVoter(at(5, 2));
+    let taken = Change::AddVoter(member_at(5, 2));
     assert_eq!(
         ordered(taken).expect("an order").1,
-        Applied::Added(at(5, 2)),
+        Applied::Added(member_at(5, 2)),
         "its URL may be another's for a moment"
     );
     let (unknown, applied) = ordered(Change::Remove(6)).expect("an order");

@@ -11,6 +11,9 @@ use oarlock_membership::{
 };
 use proptest::prelude::*;
 
+/// The cluster's id before a rescue.
+const CLUSTER_ID: u64 = 7;
+
 /// Few ids and URLs, so that changes collide.
 fn member() -> impl Strategy<Value = Member> {
     (1..6u64, 1..8u64).prop_map(|(id, url)| Member {
@@ -72,7 +75,7 @@ struct Applied {
 
 impl Applied {
     fn new() -> Self {
-        Self { cluster: Cluster::new(7), configuration: Configuration::default() }
+        Self { cluster: Cluster::new(CLUSTER_ID), configuration: Configuration::default() }
     }
 
     fn apply(&mut self, entry: &EntryView<'_>) {
@@ -135,7 +138,7 @@ proptest! {
         for with_members in [true, false] {
             let survivor = Survivor {
                 member: &own_member,
-                cluster_id: 7,
+                cluster_id: CLUSTER_ID,
                 cluster: with_members.then_some(&at_snapshot.cluster),
                 conf: &conf,
                 snapshot_index: snapshot as u64,

@@ -6,6 +6,9 @@ use oarlock_membership::{
     StandalonePlan, Survivor, UncommittedTail, rescued_cluster_id,
 };
 
+/// The cluster's id before a rescue.
+const CLUSTER_ID: u64 = 7;
+
 const KEEP: UncommittedTail = UncommittedTail::Keep;
 const DISCARD: UncommittedTail = UncommittedTail::Discard;
 
@@ -52,7 +55,7 @@ impl Case {
         let (commit, term) = entries.last().map_or((0, 0), |last| (last.index, last.term));
         Self {
             member: member(id),
-            cluster: Some(Cluster::new(7)),
+            cluster: Some(Cluster::new(CLUSTER_ID)),
             conf: ConfState::default(),
             snapshot: (0, 0),
             entries,
@@ -68,7 +71,7 @@ impl Case {
     fn plan(&self, tail: UncommittedTail) -> Result<StandalonePlan, PlanError> {
         let survivor = Survivor {
             member: &self.member,
-            cluster_id: 7,
+            cluster_id: CLUSTER_ID,
             cluster: self.cluster.as_ref(),
             conf: &self.conf,
             snapshot_index: self.snapshot.0,
@@ -219,14 +222,14 @@ fn learners_are_removed_wherever_they_are_known_from() {
         appended_to(ConfState::default(), &[Some(in_the_log)]),
         ["7/2 remove 2", "8/2 remove 3"]
     );
-    let to_be = ConfState {
+    let future_learner = ConfState {
         voters_outgoing: vec![1, 3],
         learners_next: vec![3],
         auto_leave: true,
         ..ConfState::default()
     };
     assert_eq!(
-        appended_to(to_be, &[]),
+        appended_to(future_learner, &[]),
         ["6/2 leave the joint configuration", "7/2 remove 2", "8/2 remove 3"]
     );
 }
@@ -255,8 +258,8 @@ fn ordinary_entries_reach_the_membership() {
     );
     let survivor = Survivor {
         member: &member(1),
-        cluster_id: 7,
-        cluster: Some(&Cluster::new(7)),
+        cluster_id: CLUSTER_ID,
+        cluster: Some(&Cluster::new(CLUSTER_ID)),
         conf: &ConfState::default(),
         snapshot_index: 0,
         snapshot_term: 0,
@@ -265,16 +268,17 @@ fn ordinary_entries_reach_the_membership() {
     let update = |cluster: &mut Cluster, _: &EntryView<'_>| {
         cluster.update_peer_urls(2, &["http://elsewhere:1".into()]).expect("free");
     };
-    let told = StandalonePlan::new(&survivor, views(&entries), KEEP, 1, update).expect("a plan");
-    assert_eq!((told.removed, told.refused), (vec![2, 3], vec![]));
-    let untold =
+    let with_updates =
+        StandalonePlan::new(&survivor, views(&entries), KEEP, 1, update).expect("a plan");
+    assert_eq!((with_updates.removed, with_updates.refused), (vec![2, 3], vec![]));
+    let without_updates =
         StandalonePlan::new(&survivor, views(&entries), KEEP, 1, |_, _| ()).expect("a plan");
-    assert_eq!((untold.removed, untold.refused), (vec![2], vec![4]));
+    assert_eq!((without_updates.removed, without_updates.refused), (vec![2], vec![4]));
 }
 
 #[test]
 fn entries_before_the_snapshot_are_passed_over() {
-    let mut cluster = Cluster::new(7);
+    let mut cluster = Cluster::new(CLUSTER_ID);
     for id in [1, 2] {
         cluster.apply(&Change::AddVoter(member(id))).expect("new");
     }
@@ -369,9 +373,12 @@ fn a_rescue_happens_once() {
 #[test]
 fn the_cluster_gets_a_new_id_unless_told_otherwise() {
     let plan = with_tail().plan(KEEP).expect("a plan");
-    assert_eq!((plan.previous_cluster_id, plan.cluster_id), (7, rescued_cluster_id(7, 1)));
+    assert_eq!(
+        (plan.previous_cluster_id, plan.cluster_id),
+        (CLUSTER_ID, rescued_cluster_id(CLUSTER_ID, 1))
+    );
     let mut kept = plan.clone().keep_cluster_id();
-    assert_eq!(kept.cluster_id, 7);
+    assert_eq!(kept.cluster_id, CLUSTER_ID);
     kept.cluster_id = plan.cluster_id;
     assert_eq!(kept, plan, "nothing else changes");
 }
@@ -379,7 +386,7 @@ fn the_cluster_gets_a_new_id_unless_told_otherwise() {
 #[test]
 fn a_dry_run_reads_well() {
     let plan = with_tail().plan(DISCARD).expect("a plan");
-    let id = rescued_cluster_id(7, 1);
+    let id = rescued_cluster_id(CLUSTER_ID, 1);
     let expected = format!(
         "\
 standalone restart of member 1, rescue 1

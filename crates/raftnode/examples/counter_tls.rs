@@ -2,7 +2,7 @@
 //!
 //! Run it with `cargo run -p oarlock-raftnode --example counter_tls`. Here the example makes the
 //! certificates itself. In production each member has one from your CA, valid for the host in its peer URL.
-#![expect(clippy::print_stdout, reason = "an example shows what came of it")]
+#![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;
 use std::net::TcpListener;

@@ -3,7 +3,7 @@
 //! Run it with `cargo run -p oarlock-raftnode --example counter_upgrade`. The first version can only add. The second
 //! one can also reset the counter, and counts the resets. That needs a new command and a new form of the snapshot, both
 //! of machine level 1. In this example one type stands for both versions; normally they are two builds of a program.
-#![expect(clippy::print_stdout, reason = "an example shows what came of it")]
+#![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;
 use std::io;

@@ -1,8 +1,10 @@
-//! etcd's data model, replicated: three members in one process, over a network and disks in memory. Keys can have leases.
+//! etcd's data model, replicated: three members in one process, over a network and disks in memory. Keys can have
+//! leases.
 //!
-//! `cargo run -p oarlock-raftnode --example key_value`. The state machine is a `Shared` store of `oarlock-kv`: the node changes it, and
-//! everybody reads it. For a real service, use `WalStore` and `TcpTransport`, as the README does.
-#![expect(clippy::print_stdout, reason = "an example shows what came of it")]
+//! Run it with `cargo run -p oarlock-raftnode --example key_value`. The state machine is a `Shared` store of
+//! `oarlock-kv`: the node changes it, and any thread reads it. For a real service, use `WalStore` and `TcpTransport`,
+//! as the README does.
+#![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;
 use std::io;
@@ -22,17 +24,17 @@ use oarlock_raftnode::{
     RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 
-/// How often leases are looked at.
+/// How often the members check for expired leases.
 const TICK: Duration = Duration::from_millis(100);
 
 /// A refused command is an answer: every member refuses it alike.
 type Outcome = Result<Reply, Refusal>;
 
-/// What a member knows, for its node and for everybody who asks. Clones share it.
+/// A member's state, for its node and for readers. Clones share it.
 #[derive(Clone)]
 struct Machine {
     store: Shared,
-    /// When leases end; `None` until this member leads. Those of an earlier term do not count.
+    /// The deadlines of the leases; `None` until this member leads. A lessor of an earlier term does not count.
     lessor: Arc<Mutex<Option<Lessor>>>,
     /// The lessor's clock.
     begun: Instant,
@@ -41,7 +43,7 @@ struct Machine {
 impl Machine {
     fn carry_out(&self, entry: &Committed<'_>, answer: Answer) -> Result<Outcome, ApplyError> {
         let level = self.store.with(Store::level);
-        let op = command::decode(entry.data.clone(), level, entry.term)?; // what is no command ends the node
+        let op = command::decode(entry.data.clone(), level, entry.term)?; // undecodable data ends the node
         Ok(op.and_then(|op| {
             let reply = self.store.apply(&op, answer)?;
             match (&op, &mut *self.lessor()) {
@@ -57,13 +59,14 @@ impl Machine {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Shows the lessor of `term`, in which this member leads, and the time. `None` if a later term has begun.
-    fn in_term<R>(&self, term: u64, look: impl FnOnce(&mut Lessor, Duration) -> R) -> Option<R> {
+    /// Calls `action` with the lessor of `term`, in which this member leads, and with the time. `None` if a later term
+    /// has begun.
+    fn in_term<R>(&self, term: u64, action: impl FnOnce(&mut Lessor, Duration) -> R) -> Option<R> {
         let (mut lessor, now) = (self.lessor(), self.begun.elapsed());
         if lessor.as_ref().is_none_or(|lessor| lessor.term() < term) {
             *lessor = Some(Lessor::new(term, self.store.with(Store::leases), now));
         }
-        Some(look(lessor.as_mut().filter(|lessor| lessor.term() == term)?, now))
+        Some(action(lessor.as_mut().filter(|lessor| lessor.term() == term)?, now))
     }
 }
 
@@ -102,7 +105,7 @@ impl SnapshotView for Image {
     }
 }
 
-/// A member: its node, and what the node keeps up to date.
+/// A member: its node and its state machine.
 struct Member {
     node: NodeHandle<Outcome>,
     machine: Machine,
@@ -133,11 +136,11 @@ impl Member {
     fn put(&self, key: &str, value: &str, lease: i64) -> Result<i64, Box<dyn Error>> {
         let (key, value) = (key.to_owned().into(), value.to_owned().into());
         let put = PutRequest { key, value, lease, ..Default::default() };
-        check_put(&put)?; // what makes no sense never reaches the log
+        check_put(&put)?; // an invalid request never reaches the log
         self.change(Op::Put(put))
     }
 
-    /// What `key` holds after everything that was answered before this call.
+    /// The value of `key` after all writes that were answered before this call.
     fn get(&self, key: &str) -> Result<Option<String>, Box<dyn Error>> {
         self.node.read_index().wait()?;
         let request = RangeRequest { key: key.to_owned().into(), ..Default::default() };
@@ -159,7 +162,8 @@ impl Member {
         Ok(self.leads()?.and_then(|term| self.machine.in_term(term, renew)))
     }
 
-    /// Ends the leases that nobody has renewed in time, if this member leads. Every member calls it now and then, on one thread.
+    /// Ends the leases that were not renewed in time, if this member leads. Every member calls this periodically, on
+    /// one thread.
     fn end_leases(&self) -> Result<(), ReadError> {
         let Some(term) = self.leads()? else { return Ok(()) };
         let next = |lessor: &mut Lessor, now| {

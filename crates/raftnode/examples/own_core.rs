@@ -135,7 +135,7 @@ impl<L: LogStore> Member<L> {
         match event {
             Event::Forward { to, forward } => self.outbox.push(wire::encode_forward(to, &forward)?),
             Event::ForwardReply { to, reply } => {
-                self.outbox.push(wire::encode_forward_reply(to, &reply)?)
+                self.outbox.push(wire::encode_forward_reply(to, &reply)?);
             }
             Event::Refused { id, error } => println!("proposal {} failed: {error}", id.sequence),
             Event::Removed | Event::Quarantined(_) | Event::Disagreement { .. } => {

@@ -3,7 +3,7 @@
 //! Run it with `cargo run -p oarlock-raftnode --example own_loop`. The loop pulls the next steps, commits them to its
 //! own store in one transaction, and then answers the proposers. With a database, that is one commit for each batch
 //! instead of one for each entry.
-#![expect(clippy::print_stdout, reason = "an example shows what came of it")]
+#![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;
 use std::io::{self, Read, Write};

@@ -1,4 +1,4 @@
-//! Who may take part, as the members' handshakes find out.
+//! Which members may take part, as the handshakes decide it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,11 @@ mod support;
 use support::sim::Sim;
 use support::{Journal, TestCluster, config, member, wait_for};
 
-/// An older copy knows nothing of what it acknowledged since, and would vote as if it had never been (M1). At each start
-/// it is told so, also while the connections of the start before still count.
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 77;
+
+/// An older copy of a data directory lacks entries that the member has acknowledged since, and would vote without them
+/// (M1). Its peers say so at each start, also while the connections of the previous start still count.
 #[test]
 fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
     let mut cluster = TestCluster::new(3, config());
@@ -52,7 +55,7 @@ fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
             let status = cluster.handle(here).status();
             let link = status.links.into_iter().find(|link| link.id == there)?;
             assert_eq!(link.connected_ms, None);
-            // Who made the last attempt is a matter of luck.
+            // Either side may have made the last attempt.
             link.refused.filter(|refused| refused.by_peer == by_peer)
         });
         assert_eq!(refused.kind, "rejected");
@@ -63,7 +66,8 @@ fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
     propose(&cluster, 1);
 }
 
-/// A majority that needs somebody whom nobody can dial is lost, and with it the way to take the change back.
+/// If the majority needs a member that cannot be dialled, the cluster commits nothing any more, not even that member's
+/// removal.
 #[test]
 fn nobody_is_added_or_moved_to_where_they_cannot_be_dialled() {
     let cluster = TestCluster::new(1, config());
@@ -86,7 +90,7 @@ fn nobody_is_added_or_moved_to_where_they_cannot_be_dialled() {
     node.propose("it goes on").wait().expect("a majority of one");
 }
 
-/// Tests that were written against the first release name members of an in-memory network as they like.
+/// Tests that were written against the first release give arbitrary URLs to members of an in-memory network.
 #[test]
 fn members_that_nobody_dials_need_no_urls() {
     for urls in [vec!["mem:7".to_owned()], vec![]] {
@@ -98,7 +102,8 @@ fn members_that_nobody_dials_need_no_urls() {
     }
 }
 
-/// The first release proposed such members, and applied them. So does every later version, or its members would disagree.
+/// The first release proposed and applied such additions. Every later version must apply them too, or the members would
+/// disagree.
 #[test]
 fn a_log_that_holds_a_member_whom_nobody_can_dial_starts() {
     let mut cluster = TestCluster::new(1, config());
@@ -123,31 +128,31 @@ fn a_log_that_holds_a_member_whom_nobody_can_dial_starts() {
     cluster.handle(id).change_members(Change::Remove(7)).wait().expect("removed");
 }
 
-/// By the birth id of its data directory a member is known to have run, whether or not its service publishes anything. With
-/// an empty log it would vote where it has voted (M1).
+/// The birth id of its data directory shows that a member has run, even if its service publishes nothing. With an empty
+/// log it would vote a second time (M1).
 #[test]
 fn a_member_of_a_service_that_publishes_nothing_does_not_begin_twice() {
     let mut cluster = TestCluster::new(3, config());
     let (leader, id) = (cluster.leader(), cluster.follower());
-    let learner = member(77);
+    let learner = member(JOINER);
     cluster.handle(leader).change_members(Change::AddLearner(learner.clone())).wait().expect("new");
     cluster.join(&learner);
     let report = wait_for("the births to be known", || {
         let answer = cluster.network.query(leader, QUERY_MEMBERS, Bytes::new())?;
         let report = Cluster::decode(&answer).expect("a cluster");
-        [id, 77].iter().all(|id| report.birth(*id).is_some()).then_some(report)
+        [id, JOINER].iter().all(|id| report.birth(*id).is_some()).then_some(report)
     });
-    assert!(report.member(77).is_some_and(Member::is_started), "nameless, but not unknown");
+    assert!(report.member(JOINER).is_some_and(Member::is_started), "nameless, but not unknown");
     assert_eq!(
         check_not_bootstrapped(id, &cluster.cluster, &[None, Some(report.clone())]),
         Err(Unwelcome::AlreadyBootstrapped { id })
     );
-    let again = Boot::Join { id: 77, cluster: report };
+    let again = Boot::Join { id: JOINER, cluster: report };
     let refused = boot(&mut MemStore::new(), &MemSnapshots::new(), &again);
-    assert!(matches!(refused, Err(BootError::AlreadyStarted { id: 77 })), "{refused:?}");
+    assert!(matches!(refused, Err(BootError::AlreadyStarted { id: JOINER })), "{refused:?}");
 }
 
-/// What a service publishes arrives, although there was nobody to take it when it was said.
+/// Published attributes arrive even if no leader was reachable when `publish` was called.
 #[test]
 fn what_is_published_is_repeated_until_the_cluster_knows() {
     let mut cluster = TestCluster::new(3, config().request_timeout(Duration::from_millis(50)));
@@ -162,7 +167,7 @@ fn what_is_published_is_repeated_until_the_cluster_knows() {
     cluster.stop(id);
 }
 
-/// A voter counts for the majority from the moment it is one.
+/// A promoted learner counts for the majority at once.
 #[test]
 fn a_learner_is_promoted_once_it_has_caught_up() {
     let mut cluster = TestCluster::new(3, config());
@@ -170,10 +175,10 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     for n in 0..10 {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("applied");
     }
-    let learner = member(77);
+    let learner = member(JOINER);
     cluster.handle(leader).change_members(Change::AddLearner(learner.clone())).wait().expect("new");
     let promote = |cluster: &TestCluster, by| {
-        cluster.handle(by).change_members(Change::Promote(77)).wait().map(drop)
+        cluster.handle(by).change_members(Change::Promote(JOINER)).wait().map(drop)
     };
     for by in [leader, follower] {
         let refused = promote(&cluster, by).expect_err("it holds nothing yet");
@@ -203,7 +208,7 @@ fn nobody_goes_on_in_the_place_of_another() {
     assert!(reason.contains("it claims the peer URLs of member"), "{end}");
 }
 
-/// A leader of an earlier term may remember entries that a later one has replaced.
+/// A leader of an earlier term may remember acknowledged entries that a later leader has replaced.
 #[test]
 fn only_what_is_committed_or_of_this_term_is_missed() {
     let mut sim = Sim::new(3, 1);

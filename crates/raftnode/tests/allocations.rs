@@ -1,5 +1,6 @@
-//! What a proposal costs the heap. In a program of its own: it counts what all threads allocate. Not with failpoints, which
-//! allocate whenever one is passed.
+//! Counts the allocations of a proposal. The test has its own program, because it counts those of all threads.
+//!
+//! It is left out with failpoints, which allocate whenever one is passed.
 
 #![cfg(not(feature = "failpoints"))]
 
@@ -24,10 +25,10 @@ static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Keeps the node thread of a lone member, which syncs the log itself, where it has just synced.
+/// Blocks the node thread of a lone member, which syncs the log itself, right after a sync.
 #[derive(Default)]
 struct Gate {
-    /// Whether it is shut, and how many have come to it since.
+    /// Whether the gate is shut, and how many syncs have reached it since.
     shut: Mutex<(bool, u32)>,
     moved: Condvar,
 }
@@ -38,7 +39,7 @@ impl Gate {
         self.moved.notify_all();
     }
 
-    fn wait_for_somebody(&self) {
+    fn wait_for_sync(&self) {
         let mut gate = self.shut.lock();
         let came = self.moved.wait_while_for(&mut gate, |(_, came)| *came == 0, PATIENCE);
         assert!(!came.timed_out(), "nobody synced");
@@ -79,7 +80,7 @@ fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
     let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
     let transport = Arc::new(MemNetwork::new(1).endpoint(Identity::new(id, cluster_id)));
     let observer: Arc<dyn Observer> = Arc::<Gate>::clone(gate);
-    // However long it is held up, it is not taken for stalled.
+    // With this timeout, the blocked node thread does not count as stalled.
     let config = Config::new().election_ticks(600);
     let node = NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots))
         .observer(observer)
@@ -93,7 +94,7 @@ fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
     node
 }
 
-/// The slot of its answer; what it shares with others, a buffer and the room of queues, comes to little for each.
+/// The one allocation is the slot for the answer. Buffers and queues are shared, and add little for each proposal.
 #[test]
 fn a_small_proposal_takes_one_allocation_and_its_share_of_a_few() {
     const MANY: usize = 2000;
@@ -102,7 +103,7 @@ fn a_small_proposal_takes_one_allocation_and_its_share_of_a_few() {
     node.propose("first").wait().expect("applied");
     gate.shut(true);
     let held_up = node.propose("held up");
-    gate.wait_for_somebody();
+    gate.wait_for_sync();
 
     let data = Bytes::from_static(&[7; 128]);
     let heap = Region::new(HEAP);

@@ -1,4 +1,5 @@
-//! Clusters that were founded from a backup, on real nodes: they work like any other, and keep to themselves.
+//! Clusters that were founded from a backup, on real nodes: they work like any other, and refuse founders with another
+//! backup.
 
 use std::io::{self, Write};
 
@@ -9,6 +10,9 @@ use oarlock_raftnode::{Config, MemSnapshots, MemStore, NodeEnd, NodeError, Snaps
 
 mod support;
 use support::{TestCluster, config, member, wait_for};
+
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 77;
 
 /// The lines of a journal.
 struct Backup(Vec<String>);
@@ -89,15 +93,15 @@ fn a_member_that_joins_later_gets_the_backup() {
     for &id in &ids {
         start(&mut cluster, id, lines(50));
     }
-    let learner = member(77);
+    let learner = member(JOINER);
     let change = Change::AddLearner(learner.clone());
     cluster.handle(ids[0]).change_members(change).wait().expect("added");
     cluster.join(&learner);
     assert_eq!(cluster.settle(50)[49], "old 49");
-    cluster.handle(ids[0]).change_members(Change::Promote(77)).wait().expect("promoted");
-    cluster.handle(77).propose("from the new one").wait().expect("applied");
-    cluster.crash(77);
-    cluster.restart(77);
+    cluster.handle(ids[0]).change_members(Change::Promote(JOINER)).wait().expect("promoted");
+    cluster.handle(JOINER).propose("from the new one").wait().expect("applied");
+    cluster.crash(JOINER);
+    cluster.restart(JOINER);
     cluster.settle(51);
 }
 

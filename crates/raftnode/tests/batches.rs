@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 mod support;
 use support::{Journal, config, wait_for};
 
-/// What a test sees of the database.
+/// The commits of the database, as a test observes them.
 #[derive(Default)]
 struct Commits {
     /// Locked to hold up a commit.
@@ -144,7 +144,8 @@ fn commits_of(groups: usize, len: usize, bytes: usize) -> Vec<usize> {
     wait_for_second_commit(&commits);
     for _ in 0..groups {
         writes.extend((0..len).map(|_| node.propose(vec![0; bytes])));
-        // The node's thread answers the first call with the proposals, and the second one after it has handed them over.
+        // The node's thread answers the first call with the proposals, and the second one after it has handed them
+        // over.
         drop([node.status(), node.status()]);
     }
     drop(gate);

@@ -1,4 +1,4 @@
-//! More at once than the log takes in one batch.
+//! Writes that exceed the log's limit for one batch.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,10 @@ use oarlock_raftnode::{
 mod support;
 use support::{Journal, config};
 
-/// A new member alone, with segments of 256 KiB.
+/// Small segments, so that a few proposals exceed one.
+const SEGMENT_BYTES: u64 = 256 << 10;
+
+/// A new member alone, with segments of `SEGMENT_BYTES`.
 struct First {
     log: WalStore,
     snapshots: Arc<dyn SnapshotStore>,
@@ -22,7 +25,7 @@ struct First {
 }
 
 fn first_boot(dir: &Path) -> First {
-    let mut log = WalOptions::new(dir).segment_size(256 << 10).create().expect("a log");
+    let mut log = WalOptions::new(dir).segment_size(SEGMENT_BYTES).create().expect("a log");
     let snapshots = log.snapshots();
     let cluster = Cluster::from_initial("t", &[("a", ["http://127.0.0.1:1"])]).expect("valid");
     let id = cluster.members().next().expect("one").id;
@@ -31,7 +34,7 @@ fn first_boot(dir: &Path) -> First {
     First { log, snapshots, recovered, transport }
 }
 
-/// A Ready, and a group of them even more, may hold more than a segment does.
+/// One Ready, or a group of them, may hold more bytes than a segment.
 #[test]
 fn what_is_more_than_a_segment_is_written_in_several_batches() {
     for mode in [WriteMode::Auto, WriteMode::Pipelined] {
@@ -45,7 +48,7 @@ fn what_is_more_than_a_segment_is_written_in_several_batches() {
                 Ok(Arc::clone(&transport))
             })
             .expect("it starts");
-        // All of them wait for the election, and are appended together.
+        // All proposals wait for the election, and are appended together.
         let data = "x".repeat(40 << 10);
         let waiting: Vec<_> = (0..60).map(|_| node.propose(data.clone())).collect();
         for pending in waiting {
@@ -53,20 +56,21 @@ fn what_is_more_than_a_segment_is_written_in_several_batches() {
         }
         node.shutdown();
 
-        let mut log = WalOptions::new(dir.path()).segment_size(256 << 10).open().expect("a log");
+        let mut log =
+            WalOptions::new(dir.path()).segment_size(SEGMENT_BYTES).open().expect("a log");
         let snapshots = log.snapshots();
         let again = boot(&mut log, &*snapshots, &Boot::Restart).expect("it boots");
         assert!(again.last_index >= 61, "{mode:?}: {}", again.last_index);
     }
 }
 
-/// Or the first such request would end every member that it reaches.
+/// Otherwise the first such request would end every member that it reaches.
 #[test]
 fn a_log_too_small_for_the_largest_request_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let First { log, snapshots, recovered, transport } = first_boot(dir.path());
     let refused = NodeBuilder::new(
-        config().max_request_bytes(256 << 10),
+        config().max_request_bytes(SEGMENT_BYTES as usize),
         recovered,
         Box::new(log),
         snapshots,

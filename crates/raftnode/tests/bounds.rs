@@ -1,5 +1,5 @@
-//! Whatever waits is bounded, and every call that waits ends: one test for each line of the README's table that no other
-//! test is about.
+//! Every queue is bounded, and every call that waits ends. There is one test for each line of the README's table of
+//! limits that no other test covers.
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +15,23 @@ mod support;
 use support::sim::Sim;
 use support::{PATIENCE, TestCluster, config, member, wait_for};
 
+/// The most unconfirmed rounds of reads that a leader remembers.
+const MAX_READ_ROUNDS: usize = 1024;
+
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 9;
+
 fn busy(reason: Busy) -> ProposeError {
     ProposeError::Busy(reason)
 }
 
-/// Proposes until one of them is refused like this.
+/// Proposes until a proposal is refused with `error`.
 fn propose_until(cluster: &TestCluster, at: u64, error: &ProposeError) {
     let deadline = Instant::now() + PATIENCE;
     let mut waiting = Vec::new();
     wait_for(&format!("{error}"), || {
         waiting.push(cluster.handle(at).propose_by("x".repeat(600), deadline));
-        std::thread::sleep(Duration::from_millis(5)); // so that it is no race to the largest batch
+        std::thread::sleep(Duration::from_millis(5)); // keeps the batches small
         waiting.extract_if(.., |one| one.is_ready()).find_map(|one| {
             let refused = one.wait().err()?;
             assert!(refused.is_definite(), "{refused}");
@@ -34,7 +40,7 @@ fn propose_until(cluster: &TestCluster, at: u64, error: &ProposeError) {
     });
 }
 
-/// A leader whose state machine lags refuses, and says so to whoever forwards.
+/// A leader whose state machine lags refuses proposals, and tells the followers that forward them.
 #[test]
 fn a_leader_with_too_much_to_apply_is_busy() {
     let mut cluster = TestCluster::new(3, config().max_apply_backlog(2_000));
@@ -51,7 +57,7 @@ fn a_leader_with_too_much_to_apply_is_busy() {
 
 #[test]
 fn a_leader_with_too_much_to_sync_is_busy() {
-    // An election timeout is long enough for that: then it hands over.
+    // The long election timeout keeps the leader from handing over before the limit is reached.
     let config = config().max_unsynced_bytes(5_000).election_ticks(500);
     let mut cluster = TestCluster::new(1, config.write_mode(WriteMode::Pipelined));
     let leader = cluster.leader();
@@ -63,7 +69,7 @@ fn a_leader_with_too_much_to_sync_is_busy() {
     wait_for("it to go on", || cluster.handle(leader).propose("y").wait().ok());
 }
 
-/// Entries first; in the end everything that would only wait for the disk.
+/// The follower drops appends first, and finally all messages that would only wait for the disk.
 #[test]
 fn a_follower_with_too_much_to_sync_lets_messages_go() {
     let mut cluster = TestCluster::new(3, config().max_unsynced_bytes(5_000));
@@ -73,7 +79,7 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
         (![0, follower].contains(&cluster.handle(follower).leader())).then_some(())
     });
     trace.shut(true);
-    // A busy machine may depose leaders: then it is the next one that writes.
+    // On a busy machine leaders may change, so each write goes to the present one.
     let mut written = 0;
     wait_for("messages to be let go", || {
         let write = cluster.handle(cluster.leader()).propose("x".repeat(600));
@@ -92,14 +98,16 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
 #[test]
 fn conf_changes_that_wait_are_bounded() {
     let mut sim = Sim::new(3, 1);
-    for n in 0..70 {
+    const MAX_WAITING: u64 = 64;
+    const SURPLUS: usize = 6;
+    for n in 0..MAX_WAITING + SURPLUS as u64 {
         sim.change(1, ChangeEntry::new(Change::AddLearner(member(10 + n)))); // there is no leader
     }
     let refused: Vec<&ProposeError> = sim.node(1).refused.iter().map(|(_, error)| error).collect();
-    assert_eq!(refused, [&busy(Busy::Requests); 6]);
+    assert_eq!(refused, [&busy(Busy::Requests); SURPLUS]);
 }
 
-/// A leader that nobody answers remembers the rounds that others ask it for.
+/// A leader whose heartbeats are not answered remembers each round of reads that followers request.
 #[test]
 fn rounds_of_reads_that_others_ask_for_are_bounded() {
     let mut sim = Sim::new_with(3, 1, |config| config.check_quorum(false));
@@ -117,14 +125,14 @@ fn rounds_of_reads_that_others_ask_for_are_bounded() {
             Err(error) => assert!(matches!(error, StepError::Shed), "{error}"),
         }
     }
-    assert_eq!(taken, 1024);
+    assert_eq!(taken, MAX_READ_ROUNDS);
     sim.settle(); // heartbeats are answered
     sim.core(2).handle_read(1);
     sim.settle();
     assert_eq!(sim.node(2).reads.len(), 1, "there is room again");
 }
 
-/// A majority is away: every request ends by its deadline, and says what is known.
+/// Without a majority, every request ends by its deadline, with an error that says whether its outcome is known.
 #[test]
 fn requests_end_by_their_deadlines_without_a_majority() {
     let timeout = Duration::from_millis(400);
@@ -144,7 +152,7 @@ fn requests_end_by_their_deadlines_without_a_majority() {
     let began = Instant::now();
     let unknown = ProposeError::OutcomeUnknown(Unknown::Deadline);
     let (propose, change) =
-        (handle.propose("a"), handle.change_members(Change::AddLearner(member(9))));
+        (handle.propose("a"), handle.change_members(Change::AddLearner(member(JOINER))));
     let publish = handle.publish("m", Vec::new());
     let update = handle.update_member(other, vec!["http://moved:1".into()]);
     let (read, lease) = (handle.read_index(), handle.read_lease());
@@ -165,7 +173,7 @@ fn requests_end_by_their_deadlines_without_a_majority() {
     assert_eq!(handle.vitals().role, Role::Leader);
 }
 
-/// The node thread itself hangs in a disk: those who ask it are not held up for longer than they have agreed to.
+/// The node thread itself hangs in a sync. No call waits much longer than its timeout.
 #[test]
 fn a_node_thread_that_hangs_holds_up_no_call() {
     let config: Config = config()
@@ -180,13 +188,13 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
     trace.shut(true);
     let handle = cluster.handle(id).clone();
     let stuck = handle.propose("stuck");
-    let patience = Duration::from_secs(4); // a deadline, a second beyond it, and a machine that has other things to do
+    let patience = Duration::from_secs(4); // a deadline, a second beyond it, and slack for a busy machine
     let timed = |what: &str, as_expected: &dyn Fn() -> bool| {
         let began = Instant::now();
         assert!(as_expected(), "{what}");
         assert!(began.elapsed() < patience, "{what}: {:?}", began.elapsed());
     };
-    let change = || Change::AddLearner(member(9));
+    let change = || Change::AddLearner(member(JOINER));
     timed("propose", &|| handle.propose("a").wait().is_err());
     timed("change_members", &|| handle.change_members(change()).wait().is_err());
     timed("joint", &|| handle.change_members_jointly(vec![change()]).wait().is_err());
@@ -204,14 +212,15 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
     trace.shut(false);
 }
 
-/// The leader's inbox drops what is too much for it. Who forwards no more than fits is told of every proposal, and in time.
+/// The leader's inbox drops proposals beyond its limit. A follower forwards no more than fit, so it gets every answer
+/// in time.
 #[test]
 fn many_proposals_at_once_on_a_follower_are_all_answered() {
     let cluster = TestCluster::new(3, config().request_timeout(PATIENCE));
     cluster.elect(cluster.ids()[0]);
     let follower = cluster.follower();
     cluster.handle(follower).propose("first").wait().expect("applied");
-    // Several times, because a leader with nothing else to do may take even what is too much.
+    // Several rounds, because an idle leader may keep up even with too many proposals.
     for _ in 0..4 {
         let many: Vec<_> =
             (0..16_000).map(|n| cluster.handle(follower).propose(n.to_string())).collect();

@@ -1,4 +1,4 @@
-//! Who may stand for election while something is committed that it has not applied.
+//! Whether a member may campaign while it has committed entries that are not applied.
 
 use oarlock_raftnode::Role;
 use oarlock_raftnode::membership::{Change, ChangeEntry};
@@ -8,7 +8,10 @@ mod support;
 use support::member;
 use support::sim::{Packet, Sim};
 
-/// O8: of what is committed and not applied, raft-rs has the change, and the log knows only what came before.
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 9;
+
+/// O8: the committed conf change is only among raft-rs's unstable entries. The log has only the entries before it.
 #[test]
 fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
     for with_change in [false, true] {
@@ -20,7 +23,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
             sim.settle();
             while sim.apply(id) {}
         }
-        // Everybody writes, and 2 does not apply.
+        // All members write, and member 2 does not apply.
         let run = |sim: &mut Sim| {
             for _ in 0..8 {
                 sim.deliver_and_write();
@@ -34,7 +37,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
         assert!(before.applied < before.commit, "{before:?}");
         sim.cut = vec![2];
         if with_change {
-            sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+            sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
         } else {
             sim.propose(1, "on its way to 2");
         }
@@ -42,7 +45,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
         sim.cut.clear();
         let vitals = sim.node(1).core.vitals();
         assert!(vitals.commit > before.commit, "{vitals:?}");
-        // What 2 lacks arrives, and in the same breath the word to take over.
+        // Member 2 gets its missing entries, and the order to campaign before it can write them.
         let mut ticks = 0;
         while sim.node(2).core.vitals().commit < vitals.commit {
             ticks += 1;

@@ -1,5 +1,5 @@
-//! What a member costs that joins or comes back: each snapshot is written once, sent once and talked of once, and the log
-//! that is kept for followers has a bound in bytes.
+//! The cost of a member that joins or comes back: each snapshot is written, sent and logged once, and the log that is
+//! kept for followers has a bound in bytes.
 
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use oarlock_raftnode::{
 mod support;
 use support::{PATIENCE, TestCluster, config, lines, member, wait_for};
 
-/// The leader's disk takes its time, so that the snapshot's file is complete long before its mark is durable.
+/// The leader's disk is slow, so the snapshot's file is complete long before its mark is durable.
 #[test]
 fn a_joiner_has_one_snapshot_written_and_one_line_logged() {
     lines::listen();
@@ -54,7 +54,7 @@ fn a_joiner_has_one_snapshot_written_and_one_line_logged() {
     assert_eq!(lines.len(), 1, "{lines:?}");
 }
 
-/// O17: the follower cannot take it yet. It has all of it, and needs it soon.
+/// O17: the follower cannot install the snapshot yet. It keeps the complete file, which it needs soon.
 #[test]
 fn a_snapshot_that_comes_while_older_entries_are_applied_is_sent_once() {
     lines::listen();
@@ -80,7 +80,7 @@ fn a_snapshot_that_comes_while_older_entries_are_applied_is_sent_once() {
     wait_for("the snapshot to be there", || {
         (cluster.nodes[&slow].snapshots.ids().last()?.index > index).then_some(())
     });
-    std::thread::sleep(Duration::from_millis(500)); // many heartbeats, any of which may have it sent again
+    std::thread::sleep(Duration::from_millis(500)); // many heartbeats, each of which could cause another transfer
     drop(gate);
     cluster.settle(62);
     let stats = cluster.handle(leader).stats();
@@ -120,7 +120,7 @@ fn a_follower_that_comes_back_under_load_is_sent_each_entry_once() {
     assert!(sent < lacked + lacked / 2, "{sent} bytes were sent to one that lacked {lacked}");
 }
 
-/// A state of a single value, however many there were.
+/// A state machine that keeps only the last value.
 #[derive(Clone, Default)]
 struct Register(Arc<Mutex<Bytes>>);
 
@@ -172,7 +172,8 @@ fn a_log_of_large_values_over_a_small_state_has_a_bound_in_bytes() {
         node.propose(vec![n as u8; VALUE]).wait().expect("applied");
         most = most.max(node.status().log_bytes);
     }
-    // What came since the last snapshot, what is kept for followers, and what came while a snapshot was written.
+    // One limit each for the entries since the last snapshot, those kept for followers, and those appended while a
+    // snapshot was written.
     assert!(most < 3 * LIMIT, "the log held {most} bytes for a state of {VALUE}");
     assert!(most > LIMIT, "followers have nothing to catch up with: {most}");
     assert!(node.stats().snapshots_taken < 20, "{} snapshots", node.stats().snapshots_taken);

@@ -14,6 +14,9 @@ use oarlock_raftnode::{
 mod support;
 use support::{Journal, PATIENCE, TestCluster, config, member, wait_for};
 
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 77;
+
 #[test]
 fn three_nodes_replicate_and_answer() {
     let cluster = TestCluster::new(3, config());
@@ -153,24 +156,24 @@ fn members_are_added_promoted_and_removed() {
     for n in 0..5 {
         cluster.handle(first).propose(format!("{n}")).wait().expect("applied");
     }
-    let learner = member(77);
+    let learner = member(JOINER);
     let members = cluster.handle(first).change_members(Change::AddLearner(learner.clone())).wait();
     assert_eq!(members.expect("added").learners().count(), 1);
     cluster.join(&learner);
     cluster.settle(5);
-    cluster.handle(first).change_members(Change::Promote(77)).wait().expect("promoted");
-    cluster.handle(77).propose("from the new one").wait().expect("it forwards");
+    cluster.handle(first).change_members(Change::Promote(JOINER)).wait().expect("promoted");
+    cluster.handle(JOINER).propose("from the new one").wait().expect("it forwards");
     cluster.settle(6);
 
-    let twice = cluster.handle(77).change_members(Change::AddVoter(learner)).wait();
+    let twice = cluster.handle(JOINER).change_members(Change::AddVoter(learner)).wait();
     assert!(
-        matches!(twice, Err(ChangeMembersError::Refused(ChangeError::Exists { id: 77 }))),
+        matches!(twice, Err(ChangeMembersError::Refused(ChangeError::Exists { id: JOINER }))),
         "{twice:?}"
     );
 
-    cluster.handle(first).change_members(Change::Remove(77)).wait().expect("removed");
-    assert!(matches!(cluster.handle(77).wait_end(), NodeEnd::Removed));
-    cluster.nodes.remove(&77);
+    cluster.handle(first).change_members(Change::Remove(JOINER)).wait().expect("removed");
+    assert!(matches!(cluster.handle(JOINER).wait_end(), NodeEnd::Removed));
+    cluster.nodes.remove(&JOINER);
     cluster.handle(first).propose("alone again").wait().expect("a majority of one");
 }
 
@@ -244,7 +247,7 @@ fn a_graceful_stop_hands_leadership_over_first() {
     );
 }
 
-/// Whom it was going to hand over to does not answer any more: after an election timeout there is another.
+/// The first successor no longer answers. After an election timeout the leader chooses another.
 #[test]
 fn a_graceful_stop_hands_over_to_another_if_the_first_does_not_answer() {
     let mut cluster = TestCluster::new(5, config());
@@ -284,7 +287,7 @@ fn a_failed_sync_ends_the_node_with_a_typed_error() {
         cluster.nodes[&leader].store.fail_next_sync();
         let lost = cluster.handle(leader).propose("lost").wait_timeout(PATIENCE);
         let lost = lost.expect("it resolves");
-        // With three members the others may commit it, and the failing one still learn of it.
+        // With three members the others may commit the entry, and the failing member may still learn that.
         assert!(count == 3 || lost.is_err(), "acknowledged without a sync");
         let end = cluster.handle(leader).wait_end();
         assert!(matches!(end.error(), Some(NodeError::Log(_))), "{end:?}");
@@ -308,7 +311,7 @@ fn a_state_machine_that_fails_or_panics_ends_the_node_only() {
     );
 }
 
-/// O14, O29: what is foreign in the end of a node, its observer here, cannot keep anybody waiting for it.
+/// O14, O29: user code that panics while a node ends, here the observer, leaves no caller waiting.
 #[test]
 fn a_panic_while_a_node_ends_is_an_end_too() {
     struct Panics;
@@ -345,7 +348,7 @@ fn a_member_that_was_away_catches_up_by_snapshot_and_so_does_a_new_one() {
     });
     cluster.handle(away).propose("it takes part again").wait().expect("applied");
 
-    let joiner = member(77);
+    let joiner = member(JOINER);
     let leader = cluster.leader();
     cluster
         .handle(leader)
@@ -354,12 +357,12 @@ fn a_member_that_was_away_catches_up_by_snapshot_and_so_does_a_new_one() {
         .expect("added");
     cluster.join(&joiner);
     cluster.settle(101);
-    // Counted when the state machine, which shows the lines, has returned.
+    // The counter rises only when the restore has returned. The lines are visible earlier.
     wait_for("the snapshot to be counted", || {
-        (cluster.handle(77).stats().snapshots_installed > 0).then_some(())
+        (cluster.handle(JOINER).stats().snapshots_installed > 0).then_some(())
     });
-    cluster.crash(77);
-    cluster.restart(77);
+    cluster.crash(JOINER);
+    cluster.restart(JOINER);
     cluster.settle(101);
 }
 
@@ -385,7 +388,7 @@ fn a_wiped_disk_under_the_old_id_takes_no_part_and_says_so() {
     }
     cluster.settle(10);
     let wiped = cluster.follower();
-    // Its birth is what the others recognise it by, whoever leads.
+    // The other members recognise this one by its published birth id, under any leader.
     cluster.handle(wiped).publish("m", Vec::new()).wait().expect("published");
     cluster.handle(leader).propose("last").wait().expect("applied");
     cluster.settle(11);
@@ -480,8 +483,8 @@ fn dropping_the_last_handle_stops_the_node() {
     cluster.leader();
 }
 
-/// A member that was removed while the others were still there may be all that is left later. Its log holds its own
-/// removal: the entries of the rescue, behind it, must be reached all the same (etcd #13848).
+/// A member that was removed may later be the only one left. Its log holds its own removal, and the rescue's entries
+/// after that must still be applied (etcd #13848).
 #[test]
 fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     use oarlock_raftnode::bootstrap::{Boot, Standalone};
@@ -490,7 +493,7 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     let leader = cluster.leader();
     let survivor = cluster.follower();
     cluster.handle(leader).propose("before").wait().expect("applied");
-    cluster.settle(1); // or the survivor may lack it, having heard of its removal from a peer and not from the log
+    cluster.settle(1); // otherwise a peer may report the removal before the survivor has this line
     cluster.handle(leader).change_members(Change::Remove(survivor)).wait().expect("removed");
     assert!(matches!(cluster.handle(survivor).wait_end(), NodeEnd::Removed));
     for id in cluster.ids() {
@@ -508,9 +511,9 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
             cluster.handle(survivor).cluster().members().map(|member| member.id).collect();
         assert_eq!(members, [survivor]);
         cluster.crash(survivor);
-        cluster.restart(survivor); // and its log goes on to boot
+        cluster.restart(survivor); // the rescued log still boots
     }
-    // One that joins reads in the log that the survivor was removed, and only later that it is back.
+    // A joiner reads in the log that the survivor was removed, and only later that it was added again.
     let joiner = member(0x77);
     cluster.leader();
     let rescued = cluster.handle(survivor).cluster();
@@ -530,7 +533,7 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     assert!(cluster.handle(survivor).end().is_none());
 }
 
-/// Nobody writes any more, so nothing but the follower's need makes for another try.
+/// There are no more writes, so only the follower's need can cause another attempt.
 #[test]
 fn a_snapshot_that_could_not_be_written_is_tried_again_on_an_idle_cluster() {
     let mut cluster = TestCluster::new(3, config().snapshot_count(20).snapshot_catchup_entries(5));
@@ -539,7 +542,7 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_on_an_idle_cluster() {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("applied");
     }
     wait_for("a snapshot", || (cluster.handle(leader).status().first_index > 20).then_some(()));
-    let joiner = member(77);
+    let joiner = member(JOINER);
     let added = cluster.handle(leader).change_members(Change::AddLearner(joiner.clone())).wait();
     added.expect("added");
     cluster.nodes[&leader].snapshots.fail_next_commit();
@@ -548,7 +551,7 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_on_an_idle_cluster() {
     assert_eq!(cluster.handle(leader).stats().snapshots_failed, 1);
 }
 
-/// Of a removed member's proposals nothing needs to be told apart any more: snapshots carry no more than that it is closed.
+/// The ids of a removed member's proposals are no longer needed. Snapshots only record that its window is closed.
 #[test]
 fn the_window_of_a_removed_member_is_closed() {
     use oarlock_raftnode::membership::ProposalId;
@@ -572,7 +575,7 @@ fn the_window_of_a_removed_member_is_closed() {
     assert_eq!(window.accept(late(leader)), Verdict::First);
 }
 
-/// Joint changes through the handle: left by the leader, or when the proposer says so.
+/// Joint changes through the handle. The joint configuration is left automatically, or on the proposer's request.
 #[test]
 fn members_are_replaced_jointly() {
     let mut cluster = TestCluster::new(3, config());
@@ -605,7 +608,7 @@ fn members_are_replaced_jointly() {
     assert_eq!(cluster.settle(2), ["before", "joint"]);
 }
 
-/// O19: check-quorum would end its leadership, if it were on.
+/// O19, also without check-quorum, which would end the leadership by itself.
 #[test]
 fn a_leader_that_was_removed_while_away_learns_it() {
     for check_quorum in [true, false] {
@@ -624,7 +627,7 @@ fn a_leader_that_was_removed_while_away_learns_it() {
     }
 }
 
-/// O19: what first said so never arrives.
+/// O19: the first message that announces the commit of the removal is lost.
 #[test]
 fn the_one_who_is_left_hears_of_the_removal_although_the_news_is_lost() {
     let mut cluster = TestCluster::new(2, config().election_ticks(200));
@@ -633,7 +636,7 @@ fn the_one_who_is_left_hears_of_the_removal_although_the_news_is_lost() {
     cluster.elect(leader);
     let left = cluster.follower();
     cluster.handle(leader).propose("before").wait().expect("both");
-    trace.shut(true); // it cannot be committed before the other one holds it
+    trace.shut(true); // delays the commit until the follower holds the change
     let held = cluster.handle(left).status().durable;
     let pending = cluster.handle(leader).change_members(Change::Remove(leader));
     wait_for("the other one to hold the change", || {
@@ -662,7 +665,7 @@ fn a_node_that_has_ended_says_how_it_was_then() {
     assert_eq!((after.role, after.leader), (Role::Follower, 0), "it leads nobody any more");
 }
 
-/// Who does not want to wait for a bounded time says so by the longest that there is.
+/// Callers pass `Duration::MAX` to wait without a bound.
 #[test]
 fn an_endless_patience_is_no_panic() {
     let endless = Duration::MAX;

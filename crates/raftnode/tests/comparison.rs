@@ -24,7 +24,8 @@ impl TestCluster {
     }
 }
 
-/// Members write, one is restored from a snapshot, leaders change: nobody differs. Then one state is damaged.
+/// No state differs while members write, one is restored from a snapshot, and leaders change. Then one state is
+/// damaged.
 #[test]
 fn a_member_whose_state_differs_is_named_by_all_and_nobody_else() {
     let mut cluster = TestCluster::new(3, config().snapshot_count(20).snapshot_catchup_entries(5));
@@ -41,7 +42,7 @@ fn a_member_whose_state_differs_is_named_by_all_and_nobody_else() {
         assert_eq!(cluster.handle(id).comparison().difference, None, "all members are equal");
     }
 
-    // Also if the damaged member leads.
+    // The damage is also found if the damaged member leads.
     cluster.nodes[&successor].journal.lines.lock()[3].push('?');
     for id in cluster.ids() {
         let difference =
@@ -50,7 +51,7 @@ fn a_member_whose_state_differs_is_named_by_all_and_nobody_else() {
     }
 }
 
-/// The entries of earlier comparisons are in the log, and may speak of damage that was mended since.
+/// The entries of earlier comparisons are in the log, and may report damage that was mended since.
 #[test]
 fn what_was_compared_before_a_start_is_not_judged_again() {
     let mut cluster = TestCluster::new(3, config());

@@ -23,7 +23,7 @@ fn find(events: &[String], wanted: impl Fn(&str) -> bool) -> Option<usize> {
     events.iter().position(|event| wanted(event))
 }
 
-/// O1: who becomes leader says so here before it says so to anybody else.
+/// O1: a new leader publishes its role locally before it sends a message as the leader.
 #[test]
 fn the_role_is_published_before_the_messages_of_its_ready_leave() {
     let mut cluster = TestCluster::new(3, config());
@@ -39,7 +39,7 @@ fn the_role_is_published_before_the_messages_of_its_ready_leave() {
     assert!(published < sent, "the role came after the messages: {events:?}");
 }
 
-/// O2: who reads waits; the loop does not. A lone member confirms a read as soon as it looks at it.
+/// O2: a read waits for apply, but the ready loop does not wait for the read. A lone member confirms a read at once.
 #[test]
 fn nothing_in_the_loop_waits_for_a_reader() {
     let config = config().stop_timeout(Duration::from_secs(1));
@@ -52,11 +52,11 @@ fn nothing_in_the_loop_waits_for_a_reader() {
     let stuck = node.propose("wait");
     wait_for("it to be committed", || (node.vitals().commit > before).then_some(()));
     let read = node.read_index();
-    // Each is taken in after the one before, and the read before them all or with the first.
+    // The loop takes each proposal after the previous one, and the read no later than the first.
     for n in 0..3 {
         let before = node.vitals().commit;
         let _unanswered = node.propose(format!("{n}"));
-        // The vitals are there to be read, so that this ends also when the loop does not go on.
+        // Reading the vitals does not need the loop, so this wait also ends if the loop hangs.
         wait_for("a commit while the loop waited for a reader", || {
             (node.vitals().commit > before).then_some(())
         });
@@ -67,7 +67,7 @@ fn nothing_in_the_loop_waits_for_a_reader() {
     read.wait().expect("served");
 }
 
-/// O3, O7: with the leader's disk and one other a majority is there, and not before.
+/// O3, O7: a majority needs the syncs of the leader and of one follower.
 #[test]
 fn no_write_is_answered_before_a_majority_has_synced() {
     let mut cluster = TestCluster::new(3, config().stop_timeout(Duration::from_secs(1)));
@@ -89,7 +89,7 @@ fn no_write_is_answered_before_a_majority_has_synced() {
     cluster.settle(2);
 }
 
-/// O13: the sync after a failed one succeeds, and has written nothing. The node must not get as far, whatever log it has.
+/// O13: the sync after a failed one succeeds without writing anything. The node must not try it, with any log store.
 #[test]
 fn a_log_is_not_asked_again_after_a_failed_sync() {
     for count in [1, 3] {
@@ -100,8 +100,11 @@ fn a_log_is_not_asked_again_after_a_failed_sync() {
         cluster.lead(id);
         trace.fail_next_sync();
         let lost = cluster.handle(id).propose("lost").wait_timeout(PATIENCE);
-        // Of three the others may have it, and this one hear of that.
-        assert!(count == 3 || lost.is_ok_and(|told| told.is_err()), "acknowledged without a sync");
+        // With three members the others may commit the entry, and this member may learn that.
+        assert!(
+            count == 3 || lost.is_ok_and(|outcome| outcome.is_err()),
+            "acknowledged without a sync"
+        );
         let handle = cluster.handle(id);
         let end = wait_for("the node to end", || handle.end());
         assert!(matches!(end.error(), Some(NodeError::Log(_))), "{end:?}");
@@ -112,7 +115,7 @@ fn a_log_is_not_asked_again_after_a_failed_sync() {
     }
 }
 
-/// O14: the write in hand, the transport, the log; and then it is said.
+/// O14: the node finishes the current write, stops the transport, closes the log, and then reports its end.
 #[test]
 fn a_node_stops_in_order() {
     let mut cluster = TestCluster::new(3, config());
@@ -122,11 +125,11 @@ fn a_node_stops_in_order() {
     cluster.lead(id);
     let before = events(&trace).len();
     trace.shut(true);
-    let in_hand = cluster.handle(id).propose("in hand");
+    let unsynced = cluster.handle(id).propose("in hand");
     wait_for("the write", || find(&events(&trace)[before..], |event| event.starts_with("append ")));
     let handle = cluster.handle(id).clone();
     let stopping = thread::spawn(move || handle.shutdown());
-    thread::sleep(Duration::from_millis(50)); // it waits for the disk by now, or soon
+    thread::sleep(Duration::from_millis(50)); // lets the stop begin to wait for the disk
     trace.shut(false);
     stopping.join().expect("it does not panic");
     let events = events(&trace);
@@ -135,10 +138,10 @@ fn a_node_stops_in_order() {
     let written = events.iter().rposition(|event| event == "sync").expect("it was written");
     let order = [written, stopped, closed, ended];
     assert!(order.is_sorted(), "not in order: {order:?} of {events:?}");
-    assert!(in_hand.wait_timeout(PATIENCE).is_ok(), "it resolves");
+    assert!(unsynced.wait_timeout(PATIENCE).is_ok(), "it resolves");
 }
 
-/// O26: the entries before a snapshot that a follower with a little lag needs stay.
+/// O26: the last entries before a snapshot stay in the log, for followers that lag a little.
 #[test]
 fn compaction_keeps_what_followers_need_to_catch_up() {
     let config = config().snapshot_count(20).snapshot_catchup_entries(7);
@@ -159,7 +162,7 @@ fn compaction_keeps_what_followers_need_to_catch_up() {
     assert!(compacted);
 }
 
-/// O26: whoever is being sent a snapshot needs what follows it.
+/// O26: a follower that is being sent a snapshot needs the entries after it.
 #[test]
 fn compaction_waits_for_snapshots_under_way() {
     let config = config().snapshot_count(20).snapshot_catchup_entries(2);
@@ -176,7 +179,7 @@ fn compaction_waits_for_snapshots_under_way() {
         (cluster.handle(leader).status().first_index > 20).then_some(())
     });
     cluster.restart(away);
-    let travelling = wait_for("a snapshot to be sent", || {
+    let in_transfer = wait_for("a snapshot to be sent", || {
         let kept = !spy.kept.lock().is_empty();
         let status = cluster.handle(leader).status();
         let peer = status.peers.iter().find(|peer| peer.id == away)?;
@@ -186,20 +189,20 @@ fn compaction_waits_for_snapshots_under_way() {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("two of three");
     }
     wait_for("a later snapshot", || {
-        (cluster.handle(leader).status().snapshot_index > travelling + 40).then_some(())
+        (cluster.handle(leader).status().snapshot_index > in_transfer + 40).then_some(())
     });
     let first = cluster.handle(leader).status().first_index;
-    assert!(first <= travelling + 1, "{travelling} is under way, and the log begins at {first}");
+    assert!(first <= in_transfer + 1, "{in_transfer} is under way, and the log begins at {first}");
     spy.let_go();
     cluster.settle(150);
 }
 
-/// O28: whoever is told of an entry can wait for the commit index that includes it.
+/// O28: when the state machine gets an entry, the published commit index includes that entry.
 #[test]
 fn what_is_applied_was_published_as_committed() {
     #[derive(Clone, Default)]
-    struct Looks(Arc<OnceLock<NodeHandle<bool>>>);
-    impl StateMachine for Looks {
+    struct CommitProbe(Arc<OnceLock<NodeHandle<bool>>>);
+    impl StateMachine for CommitProbe {
         type Output = bool;
 
         fn apply(&mut self, entry: &Committed<'_>) -> Result<bool, ApplyError> {
@@ -224,7 +227,7 @@ fn what_is_applied_was_published_as_committed() {
     let how = Boot::New { id: 1, cluster };
     let recovered = boot(&mut store, &*snapshots, &how).expect("it boots");
     let transport = Arc::new(MemNetwork::new(1).endpoint(Identity::new(1, 99)));
-    let machine = Looks::default();
+    let machine = CommitProbe::default();
     let node = NodeBuilder::new(config(), recovered, Box::new(store), snapshots)
         .start(machine.clone(), |_| Ok(transport))
         .expect("it starts");
@@ -237,8 +240,8 @@ fn what_is_applied_was_published_as_committed() {
     node.shutdown();
 }
 
-/// O20: after `kill -9` the page cache holds what the disk does not. The next run may only build on what it has made
-/// durable itself.
+/// O20: after `kill -9` the page cache holds entries that the disk lacks. The next run must sync them before it relies
+/// on them.
 #[test]
 fn what_a_boot_accepts_it_makes_durable_first() {
     let cluster = support::sim::founders(1);

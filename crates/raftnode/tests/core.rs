@@ -1,4 +1,4 @@
-//! The core alone, several of them wired by hand: each step is the test's choice, and every run is the same.
+//! Several cores without threads, wired by hand. The test chooses each step, so every run is the same.
 
 use oarlock_raftnode::core::{MembersApplied, StepError};
 use oarlock_raftnode::membership::record::ConfChangeTransition;
@@ -10,6 +10,9 @@ use oarlock_raftnode::{ChangeMembersError, ProposeError, Role};
 mod support;
 use support::member;
 use support::sim::{Packet, Sim, elected};
+
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 9;
 
 #[test]
 fn a_leader_replicates_and_everybody_applies() {
@@ -44,7 +47,7 @@ fn a_deposed_leader_s_tail_gives_way_and_is_handed_to_the_new_leader() {
     assert!(sim.node(1).refused.is_empty());
 }
 
-/// O7, O16: what a follower says waits for its disk.
+/// O7, O16: a follower's messages wait for its sync.
 #[test]
 fn a_follower_answers_only_when_its_entries_are_durable() {
     let mut sim = elected(3);
@@ -60,7 +63,7 @@ fn a_follower_answers_only_when_its_entries_are_durable() {
     assert!(!sim.net.is_empty());
 }
 
-/// O4: a leader replicates while it writes its own disk; O3: and applies nothing before that disk holds it.
+/// O4: a leader replicates while it writes to its own disk. O3: it applies no entry before that disk holds it.
 #[test]
 fn a_leader_sends_before_it_writes_and_applies_after() {
     let mut sim = elected(3);
@@ -82,16 +85,17 @@ fn a_leader_sends_before_it_writes_and_applies_after() {
     assert_eq!(sim.node(1).lines.len(), before + 1);
 }
 
-/// O15: the only voter wins its election alone, so its term may not be durable when it first speaks to a learner.
+/// O15: the only voter wins its election alone, so its term may not be durable when it has its first message for a
+/// learner.
 #[test]
 fn a_lone_voter_s_first_messages_wait_for_its_term() {
     let mut sim = elected(1);
-    sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     sim.settle();
-    sim.join(9, 1);
+    sim.join(JOINER, 1);
     sim.tick(1);
     sim.settle();
-    assert_eq!(sim.node(9).core.vitals().leader, 1);
+    assert_eq!(sim.node(JOINER).core.vitals().leader, 1);
 
     sim.crash(1, 0);
     while sim.apply(1) {}
@@ -105,7 +109,7 @@ fn a_lone_voter_s_first_messages_wait_for_its_term() {
     sim.propose(1, "a");
     assert!(!sim.node(1).early.is_empty(), "with a durable term it need not wait");
     sim.settle();
-    assert_eq!(sim.node(9).lines, ["a"]);
+    assert_eq!(sim.node(JOINER).lines, ["a"]);
 }
 
 #[test]
@@ -133,7 +137,8 @@ fn a_follower_forwards_once_and_learns_the_place() {
     assert!(sim.node(2).refused.is_empty());
 }
 
-/// O22: the network may double a forwarded proposal; it is appended once, and applied once even if appended twice.
+/// O22: the network may duplicate a forwarded proposal. It is appended once, and applied once even if it is appended
+/// twice.
 #[test]
 fn a_doubled_forward_takes_effect_once() {
     let mut sim = elected(3);
@@ -143,7 +148,7 @@ fn a_doubled_forward_takes_effect_once() {
     sim.deliver(from, to, packet.clone());
     sim.deliver(from, to, packet.clone());
     sim.settle();
-    // A leader that has forgotten appends it again; the window keeps it from taking effect.
+    // A new leader does not know the proposal, and appends it again. The window keeps the copy from taking effect.
     sim.elect(3);
     let Packet::Forward(forward) = packet else { panic!("a forward") };
     let term = sim.core(3).vitals().term;
@@ -156,11 +161,12 @@ fn a_doubled_forward_takes_effect_once() {
     }
 }
 
-/// O29: both copies of a change come before either is answered, and the answers may overtake each other: there is one.
+/// O29: both copies of a change arrive before either is answered. The leader sends one answer, because two could
+/// overtake each other.
 #[test]
 fn a_change_doubled_while_it_waits_is_answered_once() {
     let mut sim = elected(3);
-    let id = sim.change(2, ChangeEntry::new(Change::AddLearner(member(9))));
+    let id = sim.change(2, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     let Some((2, 1, Packet::Forward(forward))) = sim.net.pop_back() else { panic!("a forward") };
     for copy in [forward.clone(), forward] {
         sim.core(1).handle_forward(2, copy);
@@ -191,8 +197,8 @@ fn a_refusal_after_an_acceptance_is_not_believed() {
     assert!(sim.node(2).refused.is_empty());
 }
 
-/// O22, O29: what a leader took with it when it died is appended by the next one; its copy, should it still be under
-/// way, by nobody.
+/// O22, O29: the next leader appends a proposal that was lost with the previous one. A late copy of the first forward
+/// is not appended.
 #[test]
 fn what_was_forwarded_to_a_leader_that_died_is_handed_to_the_next() {
     let mut sim = elected(3);
@@ -221,7 +227,7 @@ fn what_a_deposed_leader_refuses_is_handed_to_the_next() {
     sim.propose(2, "a");
     let forward = sim.net.pop_back().expect("the forward");
     sim.core(1).handle_transfer(3).expect("a voter");
-    sim.cut = vec![2]; // it does not hear of the new leader yet
+    sim.cut = vec![2]; // member 2 does not learn of the new leader yet
     sim.settle();
     sim.cut.clear();
     let (from, to, packet) = forward;
@@ -269,29 +275,29 @@ fn what_was_not_handed_on_can_be_taken_back() {
 #[test]
 fn a_joiner_learns_is_promoted_and_removed() {
     let mut sim = elected(3);
-    sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     sim.settle();
-    sim.join(9, 1);
+    sim.join(JOINER, 1);
     sim.propose(1, "a");
     for _ in 0..3 {
         sim.tick(1);
         sim.settle();
     }
-    assert_eq!(sim.node(9).lines, ["a"]);
-    assert!(!sim.node(9).core.configuration().voters().contains(&9));
-    sim.change(1, ChangeEntry::new(Change::Promote(9)));
+    assert_eq!(sim.node(JOINER).lines, ["a"]);
+    assert!(!sim.node(JOINER).core.configuration().voters().contains(&JOINER));
+    sim.change(1, ChangeEntry::new(Change::Promote(JOINER)));
     sim.settle();
     sim.tick(1);
     sim.settle();
-    assert!(sim.node(9).core.configuration().voters().contains(&9));
-    sim.change(1, ChangeEntry::new(Change::Remove(9)));
+    assert!(sim.node(JOINER).core.configuration().voters().contains(&JOINER));
+    sim.change(1, ChangeEntry::new(Change::Remove(JOINER)));
     sim.settle();
-    assert!(sim.node(9).removed, "O19");
+    assert!(sim.node(JOINER).removed, "O19");
     assert!(sim.node(1).changed.iter().all(|(_, result)| result.is_ok()));
     assert_eq!(sim.node(1).changed.len(), 3);
 }
 
-/// O19; raft-rs itself would panic on the next notice of persistence.
+/// O19. raft-rs itself would panic when the next write is reported as durable.
 #[test]
 fn a_leader_that_removes_itself_stops_and_the_rest_elect_another() {
     let mut sim = elected(3);
@@ -308,8 +314,8 @@ fn a_leader_that_removes_itself_stops_and_the_rest_elect_another() {
     assert_eq!(sim.node(2).lines, ["a"]);
 }
 
-/// O19: as long as it is there, to those who hold the removal and may not know that it is committed; and to nobody who
-/// would only wait for it.
+/// O19: until it stops, the leader repeats the commit index to members that hold the removal and may not know that it
+/// is committed. It sends nothing to the others, which would only keep waiting for it.
 #[test]
 fn a_leader_that_removed_itself_repeats_it_to_those_who_hold_it() {
     let mut sim = elected(3);
@@ -319,18 +325,19 @@ fn a_leader_that_removed_itself_repeats_it_to_those_who_hold_it() {
     sim.settle();
     assert!(sim.node(1).removed);
     let commit = sim.core(1).vitals().commit;
-    let words = sim.core(1).last_words();
-    let said: Vec<_> = words.iter().map(|said| (said.to, said.term, said.commit)).collect();
-    assert_eq!(said, [(2, sim.core(1).vitals().term, commit)]);
+    let messages = sim.core(1).last_words();
+    let sent: Vec<_> =
+        messages.iter().map(|message| (message.to, message.term, message.commit)).collect();
+    assert_eq!(sent, [(2, sim.core(1).vitals().term, commit)]);
     assert_eq!(sim.core(2).last_words(), [], "it was not removed");
-    let known = sim.core(2).handle_message(1, words[0].clone());
+    let known = sim.core(2).handle_message(1, messages[0].clone());
     assert!(matches!(known, Err(StepError::Refused(Refused::Removed { from: 1 }))), "{known:?}");
 }
 
 #[test]
 fn two_changes_at_once_one_of_them_waits_or_is_refused_as_pending() {
     let mut sim = elected(3);
-    let first = sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+    let first = sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     let second = sim.change(1, ChangeEntry::new(Change::Remove(3)));
     assert_eq!(sim.node(1).refused, [(second, ProposeError::ConfChangePending)]);
     sim.settle();
@@ -339,14 +346,14 @@ fn two_changes_at_once_one_of_them_waits_or_is_refused_as_pending() {
     assert!(sim.core(1).cluster().member(3).is_some(), "it had no effect");
 }
 
-/// O8: the second waits while the first is committed and not yet applied.
+/// O8: the second change waits while the first is committed and not yet applied.
 #[test]
 fn a_change_right_after_a_committed_one_is_not_refused() {
     let mut sim = elected(1);
-    sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     while sim.write(1) {}
     sim.sync(1);
-    let second = sim.change(1, ChangeEntry::new(Change::Remove(9)));
+    let second = sim.change(1, ChangeEntry::new(Change::Remove(JOINER)));
     sim.settle();
     assert!(sim.node(1).refused.is_empty());
     assert!(sim.node(1).changed.iter().any(|(id, result)| *id == second && result.is_ok()));
@@ -364,8 +371,8 @@ fn a_change_that_makes_no_sense_is_refused_on_every_member_alike() {
         matches!(result, Err(ChangeMembersError::Refused(ChangeError::NotLearner { id: 3 }))),
         "{result:?}"
     );
-    // The refused one does not stand in the way of the next.
-    sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+    // The refused change does not block the next one.
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     sim.settle();
     assert!(sim.node(1).changed.iter().all(|(_, result)| result.is_ok()));
 }
@@ -399,19 +406,19 @@ fn a_joint_change_is_answered_when_it_is_left_again() {
     assert_eq!(voters, [1, 2, 4]);
 }
 
-/// O7: votes are counted by the configuration that a committed change makes.
+/// O7: votes are counted in the configuration that results from a committed change.
 #[test]
 fn what_a_follower_says_waits_until_a_conf_change_is_applied() {
     let mut sim = elected(3);
     sim.settle();
-    sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
-    // Until node 2 has been handed the committed change, and has everything on disk but nothing applied.
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
+    // Runs until member 2 knows that the change is committed and has synced it, but has applied nothing.
     for _ in 0..8 {
         sim.deliver_and_write();
         sim.apply(1);
         sim.apply(3);
     }
-    assert!(sim.node(2).core.cluster().member(9).is_none(), "not applied yet");
+    assert!(sim.node(2).core.cluster().member(JOINER).is_none(), "not applied yet");
     sim.net.clear();
     sim.tick(1);
     for (from, to, packet) in std::mem::take(&mut sim.net) {
@@ -448,18 +455,19 @@ fn a_leader_whose_disk_stalls_hands_over() {
     assert!(sim.leader().is_some());
 }
 
-/// O12. Once in an election timeout check-quorum makes raft-rs forget who is active. A leader that then finds nobody to hand
-/// over to, and steps down, costs an election timeout more; and one that is stopped hands over to nobody.
+/// O12. Once in each election timeout, check-quorum makes raft-rs forget which followers are active. A stalled leader
+/// that then found no successor would step down, which costs another election timeout. A stopping leader would not hand
+/// over at all.
 #[test]
 fn a_leader_whose_disk_stalls_when_check_quorum_has_just_looked_hands_over() {
     let mut sim = elected(3);
     sim.propose(1, "a");
     sim.settle();
-    let looked = (0..100).any(|_| {
+    let quorum_checked = (0..100).any(|_| {
         sim.core(1).handle_tick();
         sim.core(1).status().peers.iter().all(|peer| peer.id == 1 || !peer.recently_active)
     });
-    assert!(looked && sim.leader() == Some(1));
+    assert!(quorum_checked && sim.leader() == Some(1));
     assert!(sim.core(1).successor().is_some(), "nobody leads after it");
     sim.core(1).handle_disk_stall(true);
     sim.poll(1);
@@ -549,20 +557,21 @@ fn the_same_seed_gives_the_same_election() {
 #[test]
 fn what_the_apply_thread_is_told_is_what_the_core_holds() {
     let mut sim = elected(1);
-    sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     sim.settle();
     let core = &sim.node(1).core;
-    let told = MembersApplied {
+    let members = MembersApplied {
         cluster: core.cluster().clone(),
         conf_state: core.conf_state(),
         births: core.births().clone(),
         changed: true,
     };
-    let record = oarlock_raftnode::convert::conf_state_to_record(&told.conf_state);
-    assert!(told.cluster.agrees_with(&record).is_ok());
+    let record = oarlock_raftnode::convert::conf_state_to_record(&members.conf_state);
+    assert!(members.cluster.agrees_with(&record).is_ok());
 }
 
-/// Where one proposal was lost the entry of another may stand: that one arrived, also if its acceptance did not.
+/// The index of one lost proposal may later hold another proposal. That one is committed, even if the leader's
+/// acceptance was lost.
 #[test]
 fn what_is_committed_is_not_handed_on_again_wherever_it_stands() {
     fn run_without_replies(sim: &mut Sim) {
@@ -582,7 +591,7 @@ fn what_is_committed_is_not_handed_on_again_wherever_it_stands() {
     let mut sim = elected(3);
     sim.cut = vec![1];
     sim.propose(1, "first");
-    sim.propose(1, "second"); // in its place the next leader will have the first
+    sim.propose(1, "second"); // the next leader will append "first" at this index
     sim.settle();
     sim.elect(2);
     sim.cut.clear();

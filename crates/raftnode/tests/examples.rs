@@ -1,4 +1,4 @@
-//! The examples do what they say.
+//! Runs the examples, which assert their own results.
 
 #[test]
 fn the_counter_counts() {

@@ -1,5 +1,5 @@
-//! What memory does not hold, and followers lack or the state machine has to be given, is read elsewhere: nothing else waits
-//! for it (O12).
+//! Entries that are not in memory are read by another thread, for followers and for the state machine. No other work
+//! waits for these reads (O12).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,10 +19,11 @@ use support::read_through::ReadThrough;
 use support::sim::{Packet, Sim};
 use support::{PATIENCE, TestCluster, config, wait_for};
 
-/// More than a simulated node keeps in memory.
+/// More entries than a simulated node keeps in memory.
 const MANY: usize = 60;
 
-/// A leader, 1, and those who miss what it has committed meanwhile; one heartbeat later they are back.
+/// Member 1 leads, and the members in `away` have missed `MANY` entries. They are connected again, and a heartbeat is
+/// on its way.
 fn behind(count: u64, away: &[u64]) -> Sim {
     let mut sim = Sim::new(count, 1);
     sim.elect(1);
@@ -38,7 +39,7 @@ fn behind(count: u64, away: &[u64]) -> Sim {
     sim
 }
 
-/// Everything but reads, until it is as it should be.
+/// Does all work except reads, until `until` returns a value.
 fn without_reads<T>(sim: &mut Sim, mut until: impl FnMut(&mut Sim) -> Option<T>) -> Option<T> {
     for _ in 0..100 {
         for id in sim.nodes.keys().copied().collect::<Vec<_>>() {
@@ -72,7 +73,7 @@ fn answer(sim: &mut Sim, fetch: Fetch, entries: Result<Vec<Entry>, LogError>) {
     sim.poll(1);
 }
 
-/// The first entries of appends under way from 1, by the receiver.
+/// The receiver and the first index of each append from member 1 that is in flight.
 fn appends(sim: &Sim) -> Vec<(u64, u64)> {
     let append = |packet: &Packet| match packet {
         Packet::Raft(message) if message.get_msg_type() == MessageType::MsgAppend => {
@@ -84,8 +85,8 @@ fn appends(sim: &Sim) -> Vec<(u64, u64)> {
     sent.filter_map(|(_, to, packet)| Some((*to, append(packet)?))).collect()
 }
 
-/// Everybody has the same, `extra` lines more than there were.
-fn agree(sim: &mut Sim, extra: usize) {
+/// Checks that every member ends up with `MANY + extra` lines.
+fn assert_all_applied(sim: &mut Sim, extra: usize) {
     let leader = sim.leader().expect("somebody leads");
     for _ in 0..5 {
         sim.settle();
@@ -116,7 +117,7 @@ fn a_leader_keeps_in_memory_what_some_member_lacks_and_no_more() {
     sim.settle();
     let kept = propose(&mut sim, 1);
     assert!(kept < 3 * LINE as u64, "{kept} bytes, although everybody has them");
-    agree(&mut sim, 1);
+    assert_all_applied(&mut sim, 1);
 }
 
 #[test]
@@ -128,7 +129,7 @@ fn who_is_far_behind_is_served_once_it_was_read() {
     let entries = read(&sim, &fetch);
     answer(&mut sim, fetch, entries);
     assert_eq!(appends(&sim), [(3, low)]);
-    agree(&mut sim, 0);
+    assert_all_applied(&mut sim, 0);
 }
 
 #[test]
@@ -136,21 +137,21 @@ fn what_several_lack_is_read_once_for_all_of_them() {
     let mut sim = behind(5, &[4, 5]);
     let fetch = first_fetch(&mut sim);
     sim.tick(1);
-    sim.settle(); // all the others have been heard, and nothing else is to be read
+    sim.settle(); // all followers have answered, and no other read is pending
     let low = fetch.range().start;
     let entries = read(&sim, &fetch);
     answer(&mut sim, fetch, entries);
     assert_eq!(appends(&sim), [(4, low), (5, low)], "one of them was forgotten");
-    agree(&mut sim, 0);
+    assert_all_applied(&mut sim, 0);
 }
 
-/// The same node may lead again, in a later term and with other entries, and the same be asked for by another follower.
+/// The same node may lead again in a later term, with other entries, and another follower may need the same indexes.
 #[test]
 fn what_was_read_before_it_was_overwritten_is_not_sent() {
     let mut sim = Sim::new(5, 1);
     sim.elect(1);
     sim.slow_reads = true;
-    // Alone with many entries, and heard by one that lacks them.
+    // The leader appends many entries alone, and then reaches one follower that lacks them.
     sim.cut = vec![1];
     for n in 0..MANY {
         sim.propose(1, &format!("lost {n}"));
@@ -201,7 +202,7 @@ fn what_is_compacted_while_it_is_read_comes_as_a_snapshot() {
     let gone = read(&sim, &fetch);
     assert!(matches!(gone, Err(LogError::Compacted { .. })), "{gone:?}");
     answer(&mut sim, fetch, gone);
-    agree(&mut sim, 0);
+    assert_all_applied(&mut sim, 0);
     assert!(sim.node(3).core.log_bounds().0 > 10, "it got all of the entries");
 }
 
@@ -214,7 +215,7 @@ fn what_is_read_for_a_leader_that_was_deposed_is_for_nobody() {
     let entries = read(&sim, &fetch);
     answer(&mut sim, fetch, entries);
     assert!(appends(&sim).is_empty(), "it does not lead");
-    agree(&mut sim, 0);
+    assert_all_applied(&mut sim, 0);
 }
 
 #[test]
@@ -252,7 +253,7 @@ fn a_log_that_does_not_read_back_ends_the_node() {
     }
 }
 
-/// Nobody else, after a restart with more to apply than a piece.
+/// A lone member after a restart, with more entries to apply than one read returns.
 fn restarted() -> Sim {
     let mut sim = Sim::new_with(1, 1, |config| config.max_apply_bytes(100));
     sim.elect(1);
@@ -265,7 +266,7 @@ fn restarted() -> Sim {
     sim
 }
 
-/// One read at a time, and no entry without its turn or twice (O23).
+/// One read is in flight at a time, and each entry is applied once and in order (O23).
 #[test]
 fn what_is_to_be_applied_is_read_a_piece_at_a_time() {
     let mut sim = restarted();
@@ -307,7 +308,7 @@ fn nothing_is_read_for_apply_while_it_is_held() {
     assert_eq!(next.map(|next| next.range().start), stage.entries.last().map(|e| e.index + 1));
 }
 
-/// A log whose old pages come slowly, or not at all, once it is told so.
+/// Controls a log whose reads can be blocked, or made to fail.
 #[derive(Clone, Default)]
 struct Cold(Arc<Gate>);
 
@@ -364,9 +365,9 @@ impl Drop for Cold {
 
 const LINES: usize = 300;
 
-/// Memory holds some twenty entries: none of the `LINES`, and what is written while they are read, though a busy machine may
-/// apply it late. It takes many messages to catch up. A leader hands over when a read of what it is to apply has hung for an
-/// election timeout: on a busy machine `ROUNDS` take seconds.
+/// Memory holds about twenty entries. That is too little for the `LINES`, and enough for the writes during their read,
+/// even if a busy machine applies those late. Catching up takes many messages. The election timeout is long, because a
+/// leader hands over when a read for apply has hung that long, and on a busy machine `ROUNDS` take seconds.
 fn cold_config() -> Config {
     let config = config().tail_cache_bytes(8 << 10).max_size_per_msg(1024).election_ticks(500);
     config.stop_timeout(Duration::from_millis(500))
@@ -379,11 +380,11 @@ fn restart_cold(cluster: &mut TestCluster, id: u64, cold: &Cold) {
     let gate = Arc::clone(&cold.0);
     let log = Box::new(ReadThrough::new(store.clone(), move |log, range| gate.read(log, range)));
     cluster.boot_with(id, store, log, snapshots, &Boot::Restart);
-    wait_for("it to follow", || (cluster.handle(id).leader() != 0).then_some(())); // or nothing it is told gets there
+    wait_for("it to follow", || (cluster.handle(id).leader() != 0).then_some(())); // earlier messages are lost
 }
 
-/// Restarts a member with a log like that, and hands it leadership when it has applied what was committed: before, it would
-/// let the offer pass, since it may not campaign with changes of members to apply.
+/// Restarts a member with a `Cold` log, and makes it the leader when it has applied all committed entries. Before that
+/// it would ignore the transfer, because it must not campaign with conf changes to apply.
 fn lead_cold(cluster: &mut TestCluster, id: u64, cold: &Cold) {
     let commit = cluster.handle(cluster.leader()).vitals().commit;
     restart_cold(cluster, id, cold);
@@ -391,7 +392,7 @@ fn lead_cold(cluster: &mut TestCluster, id: u64, cold: &Cold) {
     cluster.lead(id);
 }
 
-/// A leader with a log like that, and a follower that lacks most of it and is still away.
+/// A cluster, its leader with a `Cold` log, and an isolated follower that lacks most entries.
 fn cold_cluster(cold: &Cold) -> (TestCluster, u64, u64) {
     let mut cluster = TestCluster::new(3, cold_config());
     let leader = cluster.ids()[0];
@@ -414,11 +415,12 @@ fn write(cluster: &TestCluster, leader: u64, count: usize) {
 /// Rounds of heartbeats that a leader has to complete while a read hangs.
 const ROUNDS: usize = 20;
 
-/// While a read hangs, a follower reads: each time the leader's node thread sends heartbeats, and hears the answers to them.
-fn leads_on(cluster: &TestCluster, leader: u64, cold: &Cold, mut each: impl FnMut()) {
+/// Checks that the leader keeps leading while a read of its log hangs. For each `read_index` of a follower, its node
+/// thread has to send heartbeats and handle their answers.
+fn assert_keeps_leading(cluster: &TestCluster, leader: u64, cold: &Cold, mut each: impl FnMut()) {
     wait_for("the log to be read", || cold.waiting());
     let before = cluster.handle(leader).vitals().term;
-    let follower = cluster.ids()[2]; // one that has everything
+    let follower = cluster.ids()[2]; // this follower has all entries
     for _ in 0..ROUNDS {
         each();
         let read = cluster.handle(follower).read_index_by(Instant::now() + PATIENCE).wait();
@@ -429,7 +431,7 @@ fn leads_on(cluster: &TestCluster, leader: u64, cold: &Cold, mut each: impl FnMu
     assert!(cold.waiting().is_some(), "it was read in the meantime");
 }
 
-/// O12: for a follower that is far behind nobody else waits, least of all the heartbeats.
+/// O12: neither heartbeats nor writes wait for the reads for a follower that is far behind.
 #[test]
 fn heartbeats_and_writes_go_on_while_the_log_is_read() {
     let cold = Cold::default();
@@ -437,7 +439,7 @@ fn heartbeats_and_writes_go_on_while_the_log_is_read() {
     cold.shut(true);
     cluster.network.heal();
     let mut written = 0;
-    leads_on(&cluster, leader, &cold, || {
+    assert_keeps_leading(&cluster, leader, &cold, || {
         let pending = cluster.handle(leader).propose(format!("meanwhile {written}"));
         let answer = pending.wait_timeout(PATIENCE);
         assert!(answer.is_ok_and(|answer| answer.is_ok()), "waits for the cold log");
@@ -447,11 +449,11 @@ fn heartbeats_and_writes_go_on_while_the_log_is_read() {
     cluster.settle(LINES + written);
 }
 
-/// O12: what is committed here, not applied, and not in memory any more is read for the state machine.
+/// O12: committed entries that are neither applied nor in memory are read for the state machine.
 #[test]
 fn a_member_that_starts_with_a_long_log_leads_while_it_is_read() {
     let cold = Cold::default();
-    // After a snapshot, or the founding changes would have to be applied before it may campaign.
+    // The member needs a snapshot. Otherwise it would have to apply the founding changes before it may campaign.
     let mut cluster = TestCluster::new(3, cold_config().snapshot_count(5));
     let (id, other) = (cluster.ids()[0], cluster.ids()[2]);
     cluster.elect(other);
@@ -467,7 +469,9 @@ fn a_member_that_starts_with_a_long_log_leads_while_it_is_read() {
     restart_cold(&mut cluster, id, &cold);
     cluster.lead(id);
     let mut pending = Vec::new();
-    leads_on(&cluster, id, &cold, || pending.push(cluster.handle(id).propose("meanwhile")));
+    assert_keeps_leading(&cluster, id, &cold, || {
+        pending.push(cluster.handle(id).propose("meanwhile"));
+    });
     wait_for("the writes to be committed, though they cannot be applied here", || {
         let vitals = cluster.handle(id).vitals();
         (vitals.commit >= vitals.applied + (LINES + pending.len()) as u64).then_some(())
@@ -478,7 +482,8 @@ fn a_member_that_starts_with_a_long_log_leads_while_it_is_read() {
     cluster.settle(5 + LINES + written);
 }
 
-/// A leader whose apply was so far behind that memory has moved on, and begins to read what it left behind.
+/// A leader whose apply loop fell so far behind that its next entries are no longer in memory. Their read is about to
+/// hang.
 fn left_behind(
     cold: &Cold,
     config: Config,
@@ -490,7 +495,7 @@ fn left_behind(
     lead_cold(&mut cluster, leader, cold);
     let journal = cluster.nodes[&leader].journal.clone();
     let gate = journal.gate.lock();
-    // All at once, for it would soon refuse more.
+    // Proposes all lines before any is committed, because the backlog would make the leader refuse more.
     cluster.network.isolate(leader);
     let lines = std::iter::once("wait".to_owned()).chain((1..LINES).map(|n| format!("{n}")));
     let pending = lines.map(|line| cluster.handle(leader).propose(line)).collect();
@@ -499,7 +504,7 @@ fn left_behind(
         (status.last_index >= status.applied + LINES as u64).then_some(status.last_index)
     });
     cluster.network.heal();
-    // Everywhere, so that nothing is read for followers.
+    // Waits for all members, so that nothing is read for followers.
     let all = || cluster.nodes.values().all(|node| node.handle().vitals().commit >= last);
     wait_for("the commit", || all().then_some(()));
     cold.shut(true);
@@ -511,13 +516,13 @@ fn left_behind(
 fn heartbeats_go_on_while_what_apply_left_behind_is_read() {
     let cold = Cold::default();
     let (cluster, leader, pending) = left_behind(&cold, cold_config());
-    leads_on(&cluster, leader, &cold, || ());
+    assert_keeps_leading(&cluster, leader, &cold, || ());
     cold.shut(false);
     assert!(pending.into_iter().all(|pending| pending.wait().is_ok()));
     cluster.settle(LINES);
 }
 
-/// O12: what it cannot read it cannot apply, and so answers nobody; others can.
+/// O12: a leader that cannot read its entries cannot apply or answer them, but another member can.
 #[test]
 fn a_leader_that_cannot_read_what_it_is_to_apply_hands_over() {
     let cold = Cold::default();

@@ -1,4 +1,4 @@
-//! The handoff: what an apply loop may rely on, and what ends the node when it cannot be relied on.
+//! The handoff to an apply loop of the user's own: the guarantees for the loop, and the mistakes that end the node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +16,9 @@ use oarlock_raftnode::{
 mod support;
 use support::read_through::ReadThrough;
 use support::{PATIENCE, TestCluster, config, member, wait_for};
+
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 77;
 
 /// One member, its disk and its handoff.
 struct Lone {
@@ -63,7 +66,7 @@ fn run(builder: NodeBuilder, id: u64, disk: (MemStore, MemSnapshots), applied: u
     Lone { node, queue, disk }
 }
 
-/// What a loop saw.
+/// The steps that an apply loop has pulled.
 #[derive(Debug, Default)]
 struct Seen {
     lines: Vec<String>,
@@ -94,7 +97,7 @@ impl Seen {
         apply.done();
     }
 
-    /// Until the node has applied `index`, or has ended.
+    /// Pulls until the node has applied `index`, or has ended.
     fn take_to(&mut self, lone: &mut Lone, index: u64) {
         while lone.node.vitals().applied < index {
             let Some(apply) = lone.queue.recv_timeout(Duration::from_millis(20)) else { return };
@@ -111,7 +114,7 @@ impl SnapshotView for Lines {
     }
 }
 
-/// Stops a node whose loop goes on pulling until it hears of that.
+/// Stops a node, and keeps pulling until the queue ends.
 fn stop_while_pulling(node: &NodeHandle<String>, mut queue: ApplyQueue<String>, seen: &mut Seen) {
     let node = node.clone();
     let stop = std::thread::spawn(move || node.shutdown());
@@ -160,11 +163,11 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
     assert!(lone.node.vitals().applied >= read.wait().expect("it leads"));
     assert_eq!(seen.lines, ["two"]);
     assert_eq!(two.wait().expect("applied").output, "two");
-    // The stop waits for the loop, which hears of it at once.
+    // The stop waits for the loop, whose queue ends at once.
     stop_while_pulling(&lone.node, lone.queue, &mut seen);
 }
 
-/// O8: the loop pulls on, and so decides when the change is judged; who proposed it waits for `done`.
+/// O8: a conf change is decided when the loop pulls it, and its proposer waits for `done`.
 #[test]
 fn a_change_of_members_is_awaited() {
     let mut lone = start(config(), disk(), 0);
@@ -175,7 +178,7 @@ fn a_change_of_members_is_awaited() {
         (lone.node.vitals().applied >= 2).then_some(())
     });
     assert_eq!(seen.members, 1);
-    let change = lone.node.change_members(Change::AddLearner(member(77)));
+    let change = lone.node.change_members(Change::AddLearner(member(JOINER)));
     wait_for("it to be committed", || (lone.node.vitals().commit >= 3).then_some(()));
     assert_eq!(lone.node.cluster().members().count(), 1, "nobody has pulled it");
     assert!(!change.is_ready());
@@ -238,7 +241,7 @@ fn stop(lone: Lone) -> (MemStore, MemSnapshots) {
     disk
 }
 
-/// So many lines of 10,000 bytes are in the log of [`disk_with_long_log`].
+/// The number of lines, of 10,000 bytes each, in the log of [`disk_with_long_log`].
 const LINES: usize = 400;
 
 /// The disk of a member that stopped with a long log and no snapshot.
@@ -252,7 +255,8 @@ fn disk_with_long_log() -> (MemStore, MemSnapshots) {
     stop(lone)
 }
 
-/// Back-pressure: a member that starts with a long log hands over no more than the bound, and goes on when there is room.
+/// Back-pressure: a member that starts with a long log hands over no more than the bound, and goes on when there is
+/// room.
 #[test]
 fn a_long_log_is_handed_over_in_bounded_pieces() {
     let disk = disk_with_long_log();
@@ -266,7 +270,7 @@ fn a_long_log_is_handed_over_in_bounded_pieces() {
     wait_for("as much as may to be handed over", || {
         (again.node.status().apply_backlog > backlog).then_some(())
     });
-    // Whatever wakes the node, it hands over no more.
+    // These proposals wake the node, but it hands over no more entries.
     for _ in 0..50 {
         drop(again.node.propose("busy"));
         assert!(again.node.status().apply_backlog <= backlog + batch + 20_000);
@@ -305,7 +309,7 @@ fn an_election_with_a_long_log_reads_none_of_it_at_once() {
     largest.store(0, Ordering::Relaxed);
     let mut again = run(builder, id, disk, 0);
     let mut all = Seen::default();
-    // It is elected once the founding changes are applied, with most of the log still to come.
+    // The member is elected once the founding changes are applied, when most of the log is not.
     wait_for("an election", || {
         if all.lines.is_empty() {
             all.take(again.queue.recv_timeout(Duration::from_millis(5))?);
@@ -320,7 +324,7 @@ fn an_election_with_a_long_log_reads_none_of_it_at_once() {
     stop(again);
 }
 
-/// A view that says when it is written, and is dropped when it is not to be.
+/// A view that signals when it is written. If it is dropped unwritten, the channel disconnects.
 struct Written(mpsc::Sender<()>);
 
 impl SnapshotView for Written {
@@ -330,7 +334,7 @@ impl SnapshotView for Written {
     }
 }
 
-/// With the steps that were pulled it would say that it holds them, and the log would let them go.
+/// The snapshot would claim to contain the steps that were only pulled, and the log would release them.
 #[test]
 fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
     let leave: [fn(Apply<'_, String>); 3] =
@@ -339,7 +343,7 @@ fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
         let mut lone = start(config(), disk(), 0);
         lone.node.campaign();
         let mut seen = Seen::default();
-        seen.take_to(&mut lone, 2); // the founders, and the first of the term: the members are known
+        seen.take_to(&mut lone, 2); // the founding entry and the first of the term, so the members are known
         let _one = lone.node.propose("one");
         wait_for("the command", || {
             let mut apply = lone.queue.recv_timeout(Duration::from_millis(5))?;
@@ -359,7 +363,7 @@ fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
         let (sender, written) = mpsc::channel();
         lone.queue.snapshot(Box::new(Written(sender)));
         if how == 1 {
-            // Its one step was pulled and is done, in good order.
+            // The only step was pulled and reported as done, so the snapshot is taken.
             assert_eq!(written.recv_timeout(PATIENCE), Ok(()), "a snapshot of {state}");
             stop(lone);
         } else {
@@ -408,7 +412,7 @@ fn a_first_restore_that_hangs_is_reported() {
     lone.node.campaign();
     let mut seen = Seen::default();
     seen.take_to(&mut lone, 2);
-    let change = lone.node.change_members(Change::AddVoter(member(77))); // without whom nobody leads from now on
+    let change = lone.node.change_members(Change::AddVoter(member(JOINER))); // it never runs, so no member can lead
     seen.take_to(&mut lone, 3);
     change.wait().expect("accepted");
     lone.queue.snapshot(Box::new(Lines(Vec::new())));
@@ -427,7 +431,8 @@ fn a_first_restore_that_hangs_is_reported() {
     assert_eq!(lone.node.stats().apply_stalls, 1, "it has nothing to do any more");
 }
 
-/// O24. A member that has a snapshot of all that is committed has nothing to apply after it; but its state is still empty.
+/// O24. A member whose snapshot covers all committed entries has none to apply, but its state is empty until the
+/// restore.
 #[test]
 fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
     let config = config().snapshot_count(1).request_timeout(Duration::from_secs(1));
@@ -470,7 +475,7 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
     stop_while_pulling(&node, queue, &mut seen);
 }
 
-/// It would take the place of the snapshot that the state is to be restored from, and hold nothing.
+/// An empty snapshot would replace the one from which the state is to be restored.
 #[test]
 fn no_snapshot_is_taken_of_a_state_that_is_still_to_be_restored() {
     let mut lone = start(config(), disk(), 0);

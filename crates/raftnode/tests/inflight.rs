@@ -1,4 +1,4 @@
-//! What is under way to a slow follower is bounded in bytes, and nothing waits longer than it has to.
+//! The appends in flight to a slow follower are bounded in bytes, and no append waits longer than necessary.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,29 +12,36 @@ mod support;
 use support::sim::{Packet, Sim};
 use support::{TestCluster, config, wait_for};
 
+/// The limit of one append in bytes.
+const MESSAGE_BYTES: u64 = 1_000;
+
+/// The usual size of a proposal in bytes, of which a message holds a few.
+const ENTRY_LEN: usize = 300;
+
+/// The limit of the bytes in flight to one follower.
 const BUDGET: u64 = 4_000;
 
 fn small(config: Config) -> Config {
-    config.max_size_per_msg(1_000).max_inflight_bytes(BUDGET)
+    config.max_size_per_msg(MESSAGE_BYTES).max_inflight_bytes(BUDGET)
 }
 
-/// As the core counts them.
+/// The bytes of a message, as the core counts them.
 fn bytes(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.data.len() as u64 + 64).sum()
 }
 
-/// Node 1 leads, and what it appends to node 3 does not arrive by itself.
-struct Slow {
+/// Node 1 leads. Its appends to node 3 arrive only when the test delivers them.
+struct SlowFollower {
     sim: Sim,
     seed: u64,
     /// The appends that wait, in order.
     lane: VecDeque<Message>,
-    /// All of 3's traffic is lost.
+    /// Whether all messages from and to node 3 are lost.
     cut: bool,
     proposed: usize,
 }
 
-impl Slow {
+impl SlowFollower {
     fn new(seed: u64, configure: impl FnOnce(Config) -> Config) -> Self {
         Self::of(Sim::new_with(3, seed, configure), seed)
     }
@@ -48,7 +55,7 @@ impl Slow {
         slow
     }
 
-    /// Asks for several appends at once.
+    /// Makes `count` proposals of about `len` bytes at once.
     fn propose(&mut self, count: usize, len: usize) {
         let vitals = self.sim.core(1).vitals();
         let forwards: Vec<Forward> = (0..count)
@@ -70,12 +77,12 @@ impl Slow {
         self.work();
     }
 
-    /// Everything but the slow lane does what it can.
+    /// Does all pending work, except for the delivery of appends to node 3.
     fn work(&mut self) {
         for round in 0.. {
             assert!(round < 10_000, "seed {}: it never settles", self.seed);
             let mut busy = false;
-            self.watch();
+            self.collect_and_check();
             for id in 1..=3 {
                 self.sim.poll(id);
                 while self.sim.write(id) {
@@ -83,7 +90,7 @@ impl Slow {
                 }
                 busy |= self.sim.sync(id);
                 busy |= self.sim.apply(id);
-                self.watch();
+                self.collect_and_check();
             }
             for (from, to, packet) in std::mem::take(&mut self.sim.net) {
                 busy = true;
@@ -94,7 +101,7 @@ impl Slow {
                     continue;
                 }
                 self.sim.deliver(from, to, packet);
-                self.watch();
+                self.collect_and_check();
             }
             if !busy {
                 return;
@@ -102,9 +109,10 @@ impl Slow {
         }
     }
 
-    /// Takes what has left for node 3, and checks the bound: nothing is sent beyond the budget, but for the last message.
-    /// What 3 is known to have, from an earlier copy or a snapshot, does not count: it may answer for all of it at once.
-    fn watch(&mut self) {
+    /// Moves the appends for node 3 into the lane, and checks the bound: only the last message may exceed the budget.
+    /// Entries that node 3 is known to have, from an earlier copy or a snapshot, do not count, because one answer may
+    /// acknowledge all of them.
+    fn collect_and_check(&mut self) {
         for (from, to, packet) in std::mem::take(&mut self.sim.net) {
             match packet {
                 Packet::Raft(message)
@@ -134,7 +142,7 @@ impl Slow {
         self.lane.iter().map(bytes).sum()
     }
 
-    /// What the leader says of node 3.
+    /// The leader's status of node 3.
     fn peer(&mut self) -> Option<PeerStatus> {
         self.sim.core(1).status().peers.into_iter().find(|peer| peer.id == 3)
     }
@@ -177,9 +185,9 @@ impl Slow {
 
 #[test]
 fn what_is_under_way_to_a_slow_follower_is_bounded_in_bytes() {
-    let mut slow = Slow::new(1, small);
+    let mut slow = SlowFollower::new(1, small);
     for _ in 0..40 {
-        slow.propose(1, 300);
+        slow.propose(1, ENTRY_LEN);
     }
     assert_eq!(slow.sim.node(2).lines.len(), 40, "the others do not wait for it");
     assert!(slow.bytes() >= BUDGET, "the budget is not used: {} bytes", slow.bytes());
@@ -192,23 +200,22 @@ fn what_is_under_way_to_a_slow_follower_is_bounded_in_bytes() {
     assert_eq!(slow.peer().expect("a follower").inflight_bytes, 0);
 }
 
-/// What waits together leaves in several messages, before the core is asked for any of them.
+/// Proposals that wait together become several messages before the core is polled for the first.
 #[test]
 fn many_proposals_at_once_keep_the_bound() {
-    let mut slow = Slow::new(2, small);
-    slow.propose(100, 300);
+    let mut slow = SlowFollower::new(2, small);
+    slow.propose(100, ENTRY_LEN);
     assert_eq!(slow.sim.node(2).lines.len(), 100);
     assert!(slow.bytes() >= BUDGET);
     slow.catches_up_within(1);
 }
 
-/// raft-rs would put out as much as its window holds, 512 messages, in the step that ends the probing: if memory holds the
-/// entries.
+/// If the entries are in memory, raft-rs would fill its whole window, 512 messages, in the step that ends the probing.
 #[test]
 fn a_follower_that_is_far_behind_gets_no_burst() {
-    let mut slow = Slow::of(Sim::with_cache(3, 3, 1 << 20, small), 3);
+    let mut slow = SlowFollower::of(Sim::with_cache(3, 3, 1 << 20, small), 3);
     slow.cut = true;
-    slow.propose(100, 300);
+    slow.propose(100, ENTRY_LEN);
     let pauses = slow.sim.core(1).inflight_pauses();
     slow.sim.core(1).handle_unreachable(3);
     slow.cut = false;
@@ -223,8 +230,8 @@ fn a_follower_that_is_far_behind_gets_no_burst() {
 
 #[test]
 fn room_is_used_as_soon_as_there_is_some() {
-    let mut slow = Slow::new(4, small);
-    slow.propose(100, 300);
+    let mut slow = SlowFollower::new(4, small);
+    slow.propose(100, ENTRY_LEN);
     let waits = slow.lane.len();
     for _ in 0..20 {
         assert!(slow.arrive());
@@ -235,7 +242,7 @@ fn room_is_used_as_soon_as_there_is_some() {
 
 #[test]
 fn an_entry_beyond_the_budget_goes_alone() {
-    let mut slow = Slow::new(5, small);
+    let mut slow = SlowFollower::new(5, small);
     slow.propose(5, 3 * BUDGET as usize);
     for _ in 0..5 {
         let full = slow.lane.iter().filter(|message| !message.entries.is_empty()).count();
@@ -245,12 +252,12 @@ fn an_entry_beyond_the_budget_goes_alone() {
     slow.catches_up_within(1);
 }
 
-/// raft-rs takes the oldest message for lost with every heartbeat that is answered, and sends another one.
+/// With every answered heartbeat, raft-rs treats the oldest message as lost, and sends another one.
 #[test]
 fn answered_heartbeats_do_not_let_more_through() {
     for (seed, unreachable) in [(6, false), (7, true)] {
-        let mut slow = Slow::new(seed, small);
-        slow.propose(100, 300);
+        let mut slow = SlowFollower::new(seed, small);
+        slow.propose(100, ENTRY_LEN);
         if unreachable {
             slow.sim.core(1).handle_unreachable(3); // then it repeats its probe
         }
@@ -266,14 +273,15 @@ fn answered_heartbeats_do_not_let_more_through() {
     }
 }
 
-/// B2: raft-rs repeats a probe with all its entries whenever a heartbeat is answered, and each read is a round of heartbeats.
-/// Whether the probe arrives, or is lost without a word, the follower is sent what it lacks as soon as raft-rs would send it.
+/// B2: raft-rs repeats a probe with all its entries whenever a heartbeat is answered, and each read is a round of
+/// heartbeats. Whether the probe arrives or is lost silently, the follower gets its missing entries as early as with
+/// raft-rs alone.
 #[test]
 fn a_probe_takes_its_entries_along_once() {
     for seed in 30..34 {
         let lost = seed % 2 == 0;
-        let mut slow = Slow::new(seed, |config| config.max_size_per_msg(1_000));
-        slow.propose(10, 300);
+        let mut slow = SlowFollower::new(seed, |config| config.max_size_per_msg(MESSAGE_BYTES));
+        slow.propose(10, ENTRY_LEN);
         slow.lane.clear();
         slow.sim.core(1).handle_unreachable(3);
         for _ in 0..50 {
@@ -290,11 +298,12 @@ fn a_probe_takes_its_entries_along_once() {
     }
 }
 
-/// Several questions are on their way when a probe is lost. The first answer has it sent again, the others do not.
+/// Several empty appends are in flight when a probe is lost. Only the first answer makes the leader send the probe
+/// again.
 #[test]
 fn many_late_answers_repeat_a_lost_probe_once() {
-    let mut slow = Slow::new(34, |config| config.max_size_per_msg(1_000));
-    slow.propose(10, 300);
+    let mut slow = SlowFollower::new(34, |config| config.max_size_per_msg(MESSAGE_BYTES));
+    slow.propose(10, ENTRY_LEN);
     slow.lane.clear();
     slow.sim.core(1).handle_unreachable(3);
     slow.tick();
@@ -312,12 +321,12 @@ fn many_late_answers_repeat_a_lost_probe_once() {
     slow.catches_up_within(1);
 }
 
-/// Without an answer there would never be room again; nobody says that they were lost.
+/// Lost appends are neither answered nor reported, so the window would stay full for ever.
 #[test]
 fn what_was_lost_is_sent_again_though_the_window_is_full() {
     for seed in 10..14 {
-        let mut slow = Slow::new(seed, small);
-        slow.propose(100, 300);
+        let mut slow = SlowFollower::new(seed, small);
+        slow.propose(100, ENTRY_LEN);
         slow.lane.clear();
         slow.catches_up_within(4);
     }
@@ -325,7 +334,7 @@ fn what_was_lost_is_sent_again_though_the_window_is_full() {
 
 #[test]
 fn messages_in_flight_are_bounded_too() {
-    let mut slow = Slow::new(20, |config| small(config).max_inflight_msgs(3));
+    let mut slow = SlowFollower::new(20, |config| small(config).max_inflight_msgs(3));
     for _ in 0..50 {
         slow.propose(1, 10);
         slow.tick();
@@ -336,11 +345,11 @@ fn messages_in_flight_are_bounded_too() {
     slow.catches_up_within(1);
 }
 
-/// The log may have been compacted beyond what was sent, when it turns out to be lost.
+/// When the loss of appends is noticed, the log may have been compacted beyond them.
 #[test]
 fn a_follower_whose_messages_are_lost_and_compacted_gets_a_snapshot() {
-    let mut slow = Slow::new(21, small);
-    slow.propose(100, 300);
+    let mut slow = SlowFollower::new(21, small);
+    slow.propose(100, ENTRY_LEN);
     slow.lane.clear();
     slow.sim.snapshot(1);
     let snapshot = slow.sim.core(1).status().snapshot_index;
@@ -348,19 +357,19 @@ fn a_follower_whose_messages_are_lost_and_compacted_gets_a_snapshot() {
     slow.catches_up_within(4);
 }
 
-/// What comes next is compacted, and no snapshot is there that helps: then one is asked for once with each answer, not each
-/// time the core is looked at. (Whoever looks again for as long as something comes out would never end.)
+/// The follower's next entry is compacted, and no snapshot helps it. The core requests one for each answer of the
+/// follower, not for each poll. Otherwise a driver that polls until `None` would never finish.
 #[test]
 fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
-    let mut slow = Slow::new(22, small);
+    let mut slow = SlowFollower::new(22, small);
     slow.cut = true;
-    slow.propose(100, 300);
+    slow.propose(100, ENTRY_LEN);
     slow.sim.core(1).handle_unreachable(3);
     slow.cut = false;
     slow.tick();
     assert!(slow.arrive(), "it is asked what has become of what was sent, and then probed");
     let index = slow.sim.core(1).applied() - 1;
-    let mark = SnapshotMark { index, ..SnapshotMark::default() }; // as if from before it was added
+    let mark = SnapshotMark { index, ..SnapshotMark::default() }; // its configuration lacks node 3
     slow.sim.core(1).handle_snapshot_ready(mark, Default::default());
     slow.sim.core(1).handle_compact(index).expect("it reads");
     slow.arrive_all();
@@ -387,8 +396,8 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
     slow.catches_up_within(2);
 }
 
-/// Real nodes, and a network that takes heartbeats and nothing else: what the leader has handed to it is all that it ever
-/// holds for that follower, whatever is written meanwhile.
+/// Real nodes, and a network that delivers only heartbeats to one follower. The bytes that it queues for that follower
+/// stay within the budget, however much is written.
 #[test]
 fn a_network_that_takes_nothing_holds_no_more_than_the_budget() {
     let (budget, message, entry) = (1 << 18, 1 << 16, 1 << 14);
@@ -424,13 +433,13 @@ fn a_network_that_takes_nothing_holds_no_more_than_the_budget() {
     });
 }
 
-/// Whatever is lost, and whatever happens in between: the bound holds, and in the end everybody has everything.
+/// With any losses and in any order of events, the bound holds, and the follower finally has all entries.
 #[test]
 fn any_schedule_keeps_the_bound_and_ends() {
     for seed in 100..160 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let messages = rng.usize(1..20);
-        let mut slow = Slow::new(seed, |config| small(config).max_inflight_msgs(messages));
+        let mut slow = SlowFollower::new(seed, |config| small(config).max_inflight_msgs(messages));
         for _ in 0..120 {
             match rng.u8(..12) {
                 0..=3 => slow.propose(rng.usize(1..6), rng.usize(1..600)),

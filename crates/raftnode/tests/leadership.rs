@@ -1,4 +1,4 @@
-//! What a leader notices of its followers, and what is said of leaders.
+//! How a leader notices silent or stuck followers, and how changes of the leader are reported.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use oarlock_raftnode::{Role, TransferError};
 mod support;
 use support::sim::{Packet, Sim, elected};
 
-/// An election timeout passes for these members, and they talk with each other.
+/// Lets an election timeout pass for these members, and delivers their messages.
 fn an_election_timeout(sim: &mut Sim, ids: &[u64]) {
     for _ in 0..10 {
         ids.iter().for_each(|id| sim.tick(*id));
@@ -17,7 +17,7 @@ fn an_election_timeout(sim: &mut Sim, ids: &[u64]) {
     }
 }
 
-/// Until raft-rs gives a transfer up, for an election timeout, a leader takes no proposals.
+/// During a transfer a leader takes no proposals, until raft-rs gives up after an election timeout.
 #[test]
 fn leadership_is_not_offered_to_a_member_that_does_not_answer() {
     let mut sim = elected(3);
@@ -32,7 +32,7 @@ fn leadership_is_not_offered_to_a_member_that_does_not_answer() {
     assert_eq!(sim.node(2).core.vitals().role, Role::Leader);
 }
 
-/// Large packets to 3 are lost, small ones arrive: a wrong MTU.
+/// Large packets to member 3 are lost and small ones arrive, as with a wrong MTU.
 #[test]
 fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
     let mut sim = elected(3);
@@ -65,7 +65,7 @@ fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
     assert_eq!(stuck(&sim), [false; 3]);
 }
 
-/// As in etcd, where "no leader" counts as another one.
+/// As in etcd, a time without a leader makes the next leader count as new.
 #[test]
 fn the_same_leader_elected_again_is_a_change_of_leader() {
     let mut sim = elected(3);
@@ -78,13 +78,14 @@ fn the_same_leader_elected_again_is_a_change_of_leader() {
     assert_eq!(sim.node(1).leader_changes, 2);
 }
 
-/// O7 for one that led a moment ago: the change was committed while it led, so it did not wait for it.
+/// O7 for a member that has just stopped leading. The change was committed while it led, so its messages did not wait
+/// for the change then.
 #[test]
 fn a_former_leader_says_nothing_before_a_committed_change_is_applied() {
     let mut sim = elected(3);
     sim.settle();
     sim.change(1, ChangeEntry::new(Change::Remove(3)));
-    (0..8).for_each(|_| sim.deliver_and_write()); // nobody applies
+    (0..8).for_each(|_| sim.deliver_and_write()); // no member applies
     let status = sim.node(1).core.status();
     assert!(status.commit == status.last_index && status.applied < status.commit, "{status:?}");
     sim.net.clear();

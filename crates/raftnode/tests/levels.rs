@@ -19,24 +19,24 @@ use parking_lot::Mutex;
 mod support;
 use support::{PATIENCE, wait_for};
 
-/// A machine of some version, which notes what it is told.
+/// A state machine that reads up to a given level, and records its calls.
 #[derive(Clone, Default)]
-struct Noted {
+struct RecordingMachine {
     reads: u32,
-    told: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
 }
 
-impl Noted {
+impl RecordingMachine {
     fn reading(reads: u32) -> Self {
         Self { reads, ..Self::default() }
     }
 
     fn note(&self, what: impl Into<String>) {
-        self.told.lock().push(what.into());
+        self.calls.lock().push(what.into());
     }
 }
 
-impl StateMachine for Noted {
+impl StateMachine for RecordingMachine {
     type Output = ();
 
     fn max_level(&self) -> u32 {
@@ -73,7 +73,7 @@ impl StateMachine for Noted {
 struct Member {
     store: MemStore,
     snapshots: MemSnapshots,
-    machine: Noted,
+    machine: RecordingMachine,
     node: Option<NodeHandle<()>>,
 }
 
@@ -89,7 +89,7 @@ fn founders(names: &[&str]) -> Cluster {
 impl Member {
     fn new() -> Self {
         let (store, snapshots) = (MemStore::new(), MemSnapshots::new());
-        Self { store, snapshots, machine: Noted::default(), node: None }
+        Self { store, snapshots, machine: RecordingMachine::default(), node: None }
     }
 
     /// Starts a version whose machine reads up to this level.
@@ -103,7 +103,7 @@ impl Member {
         let recovered = boot(&mut self.store, &self.snapshots, how).expect("it boots");
         let transport = Arc::new(network.endpoint(recovered.identity()));
         let (log, snapshots) = (Box::new(self.store.clone()), Arc::new(self.snapshots.clone()));
-        self.machine = Noted::reading(reads);
+        self.machine = RecordingMachine::reading(reads);
         let machine = self.machine.clone();
         let node =
             NodeBuilder::new(config, recovered, log, snapshots).start(machine, |handler| {
@@ -124,8 +124,8 @@ impl Member {
         }
     }
 
-    fn told(&self) -> Vec<String> {
-        self.machine.told.lock().clone()
+    fn calls(&self) -> Vec<String> {
+        self.machine.calls.lock().clone()
     }
 }
 
@@ -141,13 +141,14 @@ fn found(cluster: &Cluster, reads: &[u32], network: &MemNetwork) -> Vec<Member> 
     ids.zip(reads).map(start).collect()
 }
 
-fn risen(members: &[Member], levels: Levels) {
+fn wait_for_levels(members: &[Member], levels: Levels) {
     wait_for(&format!("level {levels}"), || {
         members.iter().all(|member| member.node().levels() == levels).then_some(())
     });
 }
 
-/// L1, L8: what holds the levels back is named, and the machines learn of the rise between two entries.
+/// L1, L8: the status names the member that holds the levels back, and the state machines learn of the rise between two
+/// entries.
 #[test]
 fn levels_rise_when_the_last_member_reads_them() {
     let network = MemNetwork::new(1);
@@ -166,14 +167,14 @@ fn levels_rise_when_the_last_member_reads_them() {
 
     members[2].stop();
     members[2].start(3, config(), &Boot::Restart, &network).expect("it starts");
-    risen(&members, Levels { library: LIBRARY, machine: 1 });
+    wait_for_levels(&members, Levels { library: LIBRARY, machine: 1 });
     members[0].node().wait_machine_level(1, Duration::ZERO).expect("it is in force");
     members[0].node().propose("after").wait().expect("applied");
-    assert_eq!(members[0].told(), ["level 0", "before", "level 1", "after"], "in this order");
+    assert_eq!(members[0].calls(), ["level 0", "before", "level 1", "after"], "in this order");
     assert_eq!(members[0].node().level_status().held_back_by, [], "as much as it reads itself");
 }
 
-/// L1: an operator keeps the way back open.
+/// L1: an operator caps the levels, so that a downgrade stays possible.
 #[test]
 fn one_member_with_a_cap_holds_the_levels_back() {
     let network = MemNetwork::new(2);
@@ -181,12 +182,12 @@ fn one_member_with_a_cap_holds_the_levels_back() {
     members[1].stop();
     let capped = config().max_levels(Levels { library: 1, machine: 1 });
     members[1].start(2, capped.clone(), &Boot::Restart, &network).expect("it starts");
-    risen(&members, Levels { library: 1, machine: 1 });
+    wait_for_levels(&members, Levels { library: 1, machine: 1 });
     let status = members[1].node().level_status();
     assert_eq!(status.reads, Levels { library: 1, machine: 1 }, "what it says");
     members[1].stop();
     members[1].start(2, config(), &Boot::Restart, &network).expect("it starts");
-    risen(&members, Levels { library: LIBRARY, machine: 2 });
+    wait_for_levels(&members, Levels { library: LIBRARY, machine: 2 });
     members[1].stop();
     members[1].start(2, capped, &Boot::Restart, &network).expect("a cap that comes too late");
     members[1].node().propose("x").wait().expect("it takes part");
@@ -197,7 +198,7 @@ fn one_member_with_a_cap_holds_the_levels_back() {
 fn a_version_that_does_not_read_the_level_does_not_start() {
     let network = MemNetwork::new(3);
     let mut members = found(&founders(&["a"]), &[2], &network);
-    risen(&members, Levels { library: LIBRARY, machine: 2 });
+    wait_for_levels(&members, Levels { library: LIBRARY, machine: 2 });
     members[0].stop();
     for snapshot in [false, true] {
         let config = config().snapshot_count(if snapshot { 1 } else { 1000 });
@@ -218,17 +219,17 @@ fn a_version_that_does_not_read_the_level_does_not_start() {
         members[0].stop();
     }
     members[0].start(2, config(), &Boot::Restart, &network).expect("it reads it");
-    let told = members[0].told();
-    assert_eq!(told[..2], ["level 2", "restored"], "the level comes before what is written in it");
+    let calls = members[0].calls();
+    assert_eq!(calls[..2], ["level 2", "restored"], "the level comes before what is written in it");
 }
 
-/// L7: the rescued member needs whoever joins it to read what its log holds.
+/// L7: members that join the rescued one must be able to read its log.
 #[test]
 fn a_rescue_keeps_the_levels_of_its_log() {
     let network = MemNetwork::new(7);
     let mut members = found(&founders(&["a", "b"]), &[2, 2], &network);
     let levels = Levels { library: LIBRARY, machine: 2 };
-    risen(&members, levels);
+    wait_for_levels(&members, levels);
     members.iter_mut().for_each(Member::stop);
     let alone = Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
     let survivor = &mut members[0];
@@ -237,7 +238,7 @@ fn a_rescue_keeps_the_levels_of_its_log() {
     assert_eq!(recovered.levels(), levels, "the levels of the entries that it keeps");
 }
 
-/// L6: founders who begin at different levels do not meet.
+/// L6: founders at different levels refuse each other.
 #[test]
 fn founders_begin_at_their_level_and_refuse_others() {
     let network = MemNetwork::new(4);
@@ -250,10 +251,10 @@ fn founders_begin_at_their_level_and_refuse_others() {
         members[place].start(2, config(), &how, &network).expect("it starts");
     }
     members[0].node().propose("x").wait().expect("two of three agree");
-    let told = members[0].told();
-    assert_eq!(told, ["level 0", "level 1", "x"], "from the founding entries on");
+    let calls = members[0].calls();
+    assert_eq!(calls, ["level 0", "level 1", "x"], "from the founding entries on");
     let refused = wait_for("the third to be refused", || {
-        // It may ask the others who they are, and end, before anybody dials it.
+        // The third member may query the others, and end, before any of them dials it.
         let end = members[2].node().end().map(|end| end.to_string());
         let links = members.iter().flat_map(|member| member.node().status().links);
         end.or_else(|| links.filter_map(|link| link.refused).map(|refused| refused.reason).next())
@@ -272,7 +273,7 @@ fn founders_begin_at_their_level_and_refuse_others() {
     assert!(matches!(refused, Err(BootError::Founders(_))), "{refused:?}");
 }
 
-/// L4: of a library that is newer than this one.
+/// L4, for a log that a newer version of this library wrote.
 #[test]
 fn a_log_of_a_later_library_level_is_refused_and_both_levels_are_named() {
     let mut member = Member::new();
@@ -291,7 +292,7 @@ fn a_log_of_a_later_library_level_is_refused_and_both_levels_are_named() {
     );
 }
 
-/// L8, for a loop of one's own: the level is that of the step in hand.
+/// L8, for an apply loop of the user's own: the level is that of the current step.
 #[test]
 fn a_loop_of_ones_own_sees_the_level_of_each_step() {
     fn pull(queue: &mut ApplyQueue<()>, seen: &mut Vec<(String, u32)>) {
@@ -326,7 +327,7 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
     let _old = node.propose("old");
     wait_for("the first command", || {
         pull(&mut queue, &mut seen);
-        node.campaign(); // it can when it has applied that it is a member
+        node.campaign(); // has an effect once the founding entry is applied
         (seen.len() == 1).then_some(())
     });
     wait_for("the rise", || {

@@ -1,5 +1,5 @@
-//! What a node says in its log when something goes wrong: which member, why, and by how much. Many services read only the
-//! sentence, so it holds all of that.
+//! The lines that a node logs when something goes wrong name the member, the cause and the numbers. Many services keep
+//! only a line's text, so the text has all of these.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 mod support;
 use support::{Journal, TestCluster, config, lines, wait_for};
 
-/// Holds up the node thread when the members change, and keeps who was told of late heartbeats, and how late.
+/// Holds up the node thread when the members change, and records the longest delay of a heartbeat to each peer.
 #[derive(Default)]
 struct Slow {
     on: AtomicBool,
@@ -30,8 +30,8 @@ impl Observer for Slow {
     }
 
     fn heartbeat_late(&self, peer: u64, late: Duration) {
-        let mut told = self.late.lock();
-        let longest = told.entry(peer).or_default();
+        let mut delays = self.late.lock();
+        let longest = delays.entry(peer).or_default();
         *longest = late.max(*longest);
     }
 }
@@ -60,18 +60,18 @@ fn late_heartbeats_are_reported_for_each_peer() {
     cluster.handle(id).publish("slow", vec![]).wait().expect("it leads");
 
     let others: Vec<u64> = cluster.ids().into_iter().filter(|other| *other != id).collect();
-    let told = wait_for("both peers' heartbeats to be reported", || {
-        let told = slow.late.lock().clone();
-        others.iter().all(|peer| told.contains_key(peer)).then_some(told)
+    let delays = wait_for("both peers' heartbeats to be reported", || {
+        let delays = slow.late.lock().clone();
+        others.iter().all(|peer| delays.contains_key(peer)).then_some(delays)
     });
-    // 400 ms after the last one, 40 ms are allowed.
-    assert!(told.values().all(|late| *late >= Duration::from_millis(300)), "{told:?}");
+    // The heartbeats left 400 ms after the previous ones, and 40 ms are allowed.
+    assert!(delays.values().all(|late| *late >= Duration::from_millis(300)), "{delays:?}");
     assert!(cluster.handle(id).stats().heartbeats_late >= before + 2);
     for peer in others {
         let name = format!("({peer:x})");
         let line = ["a heartbeat to member", &name, "every 20ms", "within 40ms"];
-        let said = !lines::with(&line).is_empty(); // more than once if the machine was slow before
-        assert!(said, "nothing of member {name}: {:?}", lines::with(&["heartbeat"]));
+        let is_logged = !lines::with(&line).is_empty(); // more than once if the machine was slow before
+        assert!(is_logged, "nothing of member {name}: {:?}", lines::with(&["heartbeat"]));
     }
 }
 

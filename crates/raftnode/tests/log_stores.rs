@@ -3,7 +3,7 @@
 use oarlock_raftnode::testing::{LogFixture, log_store};
 use oarlock_raftnode::{LogStore, MemStore, convert};
 
-/// Loses everything unsynced, or keeps some of it, in turn.
+/// A fixture whose crashes keep none, one or two unsynced batches, in turn.
 struct InMemory(usize);
 
 impl LogFixture for InMemory {
@@ -58,7 +58,8 @@ mod wal {
 
     use super::*;
 
-    /// Each log on a simulated disk of its own; power loss takes all, none, or a random part of what was not synced.
+    /// Each log is on a simulated disk of its own. A power cut loses all, none, or a random part of the unsynced
+    /// writes.
     struct OnSimDisk {
         disk: SimDisk,
         crashes: u64,
@@ -107,7 +108,7 @@ mod wal {
         log_store(&mut OnSimDisk { disk: SimDisk::new(), crashes: 0 });
     }
 
-    /// On real files a process that dies leaves its page cache: reopening without closing.
+    /// A fixture on real files. The page cache survives a process, so a crash is a reopening without a close.
     struct OnFiles(Vec<tempfile::TempDir>);
 
     impl LogFixture for OnFiles {
@@ -191,7 +192,7 @@ mod wal {
         assert!(matches!(log.append(&batch), Err(LogError::Poisoned { .. })));
     }
 
-    /// A log's own upkeep, say, of which nobody waits for the outcome.
+    /// The first failure may be in the log's maintenance, whose result no caller sees.
     #[test]
     fn whoever_meets_the_poison_is_told_what_failed_first() {
         let disk = SimDisk::new();
@@ -205,11 +206,14 @@ mod wal {
         let error = log.append(&batch).expect_err("poisoned");
         let error: &(dyn std::error::Error + 'static) = &error;
         let chain = std::iter::successors(Some(error), |error| error.source());
-        let told = chain.map(ToString::to_string).collect::<Vec<_>>().join(": ");
-        assert!(told.contains("cannot write to") && told.contains("00000001.wal"), "{told}");
+        let reported = chain.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+        assert!(
+            reported.contains("cannot write to") && reported.contains("00000001.wal"),
+            "{reported}"
+        );
     }
 
-    /// And both stores say for which file there was none.
+    /// The errors of the log and of the snapshot store both name the file.
     #[test]
     fn a_full_disk_is_told_with_the_file() {
         use std::io::Write;
@@ -224,9 +228,9 @@ mod wal {
         });
         let Some(LogError::NoSpace { source }) = error else { panic!("{error:?}") };
         assert!(source.to_string().contains("/data/wal/0000000"), "{source}");
-        let told = sink.write_all(&vec![b'x'; 1 << 20]).expect_err("there is no room");
-        assert_eq!(told.kind(), std::io::ErrorKind::StorageFull, "{told}");
-        assert!(told.to_string().contains("/data/snap/"), "{told}");
+        let reported = sink.write_all(&vec![b'x'; 1 << 20]).expect_err("there is no room");
+        assert_eq!(reported.kind(), std::io::ErrorKind::StorageFull, "{reported}");
+        assert!(reported.to_string().contains("/data/snap/"), "{reported}");
     }
 
     #[test]
@@ -262,7 +266,7 @@ mod wal {
         assert_eq!(store.newest(&|id| id.term == 1).expect("readable"), None, "not vouched for");
     }
 
-    /// The log itself would find it when the entry is read; a member must know before it votes.
+    /// The log alone would find the damage only when the entry is read. A member must know before it votes.
     #[test]
     fn rot_in_a_segment_that_was_left_is_found_before_the_member_takes_part() {
         let disk = SimDisk::new();
@@ -284,7 +288,8 @@ mod wal {
         options(&disk).verify(false).open().expect("by its footer");
     }
 
-    /// What a member was left with when its log was lost is no place to begin anew: it would serve fewer keys.
+    /// A member that lost its log must not continue from its snapshots with a new log, because it would lack
+    /// acknowledged writes.
     #[test]
     fn snapshots_without_their_log_are_refused() {
         use std::io::Write;

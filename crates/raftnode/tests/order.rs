@@ -28,7 +28,7 @@ fn position(events: &[String], event: &str) -> usize {
         .unwrap_or_else(|| panic!("no {event}: {events:?}"))
 }
 
-/// The seed's reason to exist (etcd #14370): on a lone member the sync of a write ends before its answer begins.
+/// On a lone member, a write is synced before it is answered (etcd #14370).
 #[test]
 fn a_lone_member_syncs_before_it_answers() {
     for mode in [WriteMode::Auto, WriteMode::Pipelined] {
@@ -50,7 +50,7 @@ fn a_lone_member_syncs_before_it_answers() {
     }
 }
 
-/// O6: a log is released after the mark that covers it has been synced; O14: and closed last, once.
+/// O6: entries are released after the mark that covers them is synced. O14: the log is closed last, and once.
 #[test]
 fn what_is_released_is_covered_by_a_synced_mark() {
     let config = config().snapshot_count(10).snapshot_catchup_entries(2);
@@ -86,13 +86,13 @@ fn what_is_released_is_covered_by_a_synced_mark() {
     assert_eq!(events.iter().filter(|event| *event == "close").count(), 1);
 }
 
-/// O12: behind a stalled disk heartbeats go on, and so nobody else would notice; the leader itself hands over.
+/// O12: heartbeats continue while the disk stalls, so no follower would notice. The leader itself hands over.
 #[test]
 fn a_leader_with_a_stalled_disk_hands_over_while_its_heartbeats_go_on() {
     let mut cluster = TestCluster::new(3, config());
     let first = cluster.leader();
     let trace = record(&mut cluster, first);
-    // Until it leads again, now with a disk that can be held up.
+    // Makes the member lead again, now with a disk that can be held up.
     let deadline = Instant::now() + PATIENCE;
     while cluster.leader() != first {
         assert!(Instant::now() < deadline, "it does not lead again");
@@ -112,8 +112,9 @@ fn a_leader_with_a_stalled_disk_hands_over_while_its_heartbeats_go_on() {
     cluster.settle(2);
 }
 
-/// Callers who come back one after the other find themselves in one group, and not the first of them in one of its own. On a
-/// busy machine not every time: once is enough to show that the writer thread waits (when, its own tests say).
+/// Callers that propose again one after the other share one sync, instead of the first getting its own. On a busy
+/// machine that does not happen every time. Once is enough to show that the writer thread waits; its unit tests cover
+/// the timing.
 #[test]
 fn those_who_come_back_share_a_sync() {
     const CALLERS: u32 = 3;
@@ -121,7 +122,7 @@ fn those_who_come_back_share_a_sync() {
     let id = cluster.leader();
     let trace = record(&mut cluster, id);
     cluster.leader();
-    trace.slow(Duration::from_millis(160)); // and so patience is as long as it ever is
+    trace.slow(Duration::from_millis(160)); // so the writer waits for its longest time
     trace.events.lock().clear();
     let stop = AtomicBool::new(false);
     let whole_group = || {
@@ -135,7 +136,7 @@ fn those_who_come_back_share_a_sync() {
             scope.spawn(move || {
                 let began = Instant::now();
                 while !stop.load(Ordering::Relaxed) && began.elapsed() < PATIENCE {
-                    // Far enough from each other that the first is taken alone, if it can be.
+                    // The callers are so far apart that a writer that did not wait would sync the first alone.
                     std::thread::sleep(caller * Duration::from_millis(1));
                     handle.propose("x").wait().expect("applied");
                 }
@@ -169,7 +170,7 @@ fn a_disk_that_never_answers_keeps_nobody_waiting() {
     }
 }
 
-/// A node that is started again before its disk was synced reads what the disk really holds.
+/// A node that loses power before a sync restarts with only the synced entries.
 #[test]
 fn a_restart_reads_back_what_was_acknowledged_and_no_more() {
     let mut cluster = TestCluster::new(1, config());

@@ -1,4 +1,4 @@
-//! Outputs are asked for only where somebody waits for them.
+//! The state machine is asked for an output only on the member where the proposer waits.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ fn only_where_the_proposer_waits_is_there_an_output() {
     cluster.settle(4);
     assert_eq!(unheard(&cluster, leader), ["by a follower", "given up"]);
 
-    // What is read again after a restart.
+    // Entries that are applied again after a restart have no outputs.
     cluster.crash(third);
     cluster.restart(third);
     cluster.settle(4);

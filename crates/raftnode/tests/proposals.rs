@@ -1,4 +1,4 @@
-//! What becomes of proposals when leaders change: each resolves once, truthfully, and without waiting for its deadline (O29).
+//! Proposals across changes of the leader: each gets one true result, without waiting for its deadline (O29).
 
 use oarlock_raftnode::membership::record::ConfChangeTransition;
 use oarlock_raftnode::membership::{Change, ChangeEntry, ProposalId};
@@ -8,7 +8,10 @@ use oarlock_raftnode::{ProposeError, Unknown};
 mod support;
 use support::sim::{Packet, Sim, elected};
 
-/// Everybody writes, syncs and applies.
+/// The most forwarded proposals of a follower that wait for an answer.
+const MAX_FORWARDS: u64 = 512;
+
+/// Lets every member write, sync and apply.
 fn work(sim: &mut Sim) {
     for id in sim.nodes.keys().copied().collect::<Vec<_>>() {
         sim.poll(id);
@@ -18,8 +21,8 @@ fn work(sim: &mut Sim) {
     }
 }
 
-/// The leader speaks a few times, and everybody does what follows from that.
-fn go_on(sim: &mut Sim) {
+/// Lets the leader send five heartbeats, and does all work that follows.
+fn run_heartbeats(sim: &mut Sim) {
     for _ in 0..5 {
         let leader = sim.leader().expect("somebody leads");
         sim.tick(leader);
@@ -27,7 +30,7 @@ fn go_on(sim: &mut Sim) {
     }
 }
 
-/// Delivers one packet after the other, or lets the leader speak, until that has come about.
+/// Delivers one packet after the other, or ticks the leader, until `done` returns true.
 fn until(sim: &mut Sim, done: impl Fn(&Sim) -> bool) {
     for _ in 0..1000 {
         work(sim);
@@ -43,8 +46,8 @@ fn until(sim: &mut Sim, done: impl Fn(&Sim) -> bool) {
     panic!("it does not come about");
 }
 
-/// A proposal that 2 has forwarded to 1, which led in the term that is returned, lost and leads again; so 2 has just
-/// forwarded it to 1 again.
+/// Member 2 forwards a proposal to member 1, which loses its leadership and regains it. Member 2 has just forwarded the
+/// proposal again. Returns the proposal and the term of the first attempt.
 fn forwarded_to_the_same_leader_again() -> (Sim, ProposalId, u64) {
     let mut sim = elected(3);
     let term = sim.node(2).core.vitals().term;
@@ -58,13 +61,13 @@ fn forwarded_to_the_same_leader_again() -> (Sim, ProposalId, u64) {
     (sim, id, term)
 }
 
-/// The lane of answers is slow, or doubles them: one of a term that is over says nothing about what was asked since.
+/// Answers may be late or duplicated. An answer for an earlier term says nothing about a later attempt.
 #[test]
 fn a_refusal_of_an_earlier_term_ends_nothing() {
     let (mut sim, id, term) = forwarded_to_the_same_leader_again();
     let reason = ForwardRefusal::Busy;
     sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(2).lines, ["a"]);
     assert_eq!(sim.node(2).refused, [], "refused for certain, and applied");
 }
@@ -75,7 +78,7 @@ fn a_leader_that_did_not_lead_in_an_earlier_term_is_asked_in_this_one() {
     let reason = ForwardRefusal::NotLeader { leader: 3 };
     sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
     sim.propose(2, "b");
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(2).lines, ["a", "b"]);
 }
 
@@ -91,11 +94,12 @@ fn the_whole_tail_of_a_deposed_leader_is_handed_on_at_once() {
     assert_eq!(sim.core(1).cancel(&[first]), [], "it was appended");
     sim.elect(2);
     sim.cut.clear();
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(1).lines, ["b", "c"]);
 }
 
-/// Its own tail says that one proposal stands there, the next leader's answer that another does.
+/// The deposed leader's own log has one proposal at an index, and the next leader's answer names that index for
+/// another.
 #[test]
 fn of_two_proposals_at_one_place_both_arrive() {
     let mut sim = elected(3);
@@ -112,14 +116,14 @@ fn of_two_proposals_at_one_place_both_arrive() {
         let (from, to, packet) = sim.net.remove(at).expect("it is there");
         sim.deliver(from, to, packet); // before anything more is known to be committed
     }
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     let mut lines = sim.node(1).lines.clone();
     lines.sort();
     assert_eq!(lines, ["a", "b", "c"]);
 }
 
-/// 3 misses what becomes of its proposals, and gets a snapshot instead.
-fn brought_by_a_snapshot(sim: &mut Sim) {
+/// Member 3 misses the entries with its proposals, and gets a snapshot instead.
+fn catch_up_by_snapshot(sim: &mut Sim) {
     sim.cut = vec![3];
     for n in 0..4 {
         sim.propose(1, &format!("{n}"));
@@ -128,7 +132,7 @@ fn brought_by_a_snapshot(sim: &mut Sim) {
     sim.snapshot(1);
     sim.cut.clear();
     sim.core(1).handle_unreachable(3);
-    go_on(sim);
+    run_heartbeats(sim);
     assert!(sim.node(3).lines.len() >= 4);
     assert_eq!(sim.node(3).core.status().snapshot_index, sim.node(1).core.status().snapshot_index);
 }
@@ -143,17 +147,17 @@ fn a_snapshot_tells_which_proposals_are_in_it() {
     sim.net.retain(|(_, to, _)| *to != 3);
     sim.propose(3, "lost");
     sim.net.retain(|(from, ..)| *from != 3);
-    brought_by_a_snapshot(&mut sim);
+    catch_up_by_snapshot(&mut sim);
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
     assert_eq!(sim.node(3).refused, [(arrived, unknown)], "or it waits for its deadline");
     sim.elect(2);
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(3).lines.last().map(String::as_str), Some("lost"), "it is handed on");
     assert_eq!(sim.node(3).refused.len(), 1);
 }
 
-/// A slow state machine restores a snapshot while entries behind it are committed. These are of a later term, and say
-/// nothing about what the snapshot holds.
+/// A slow state machine restores a snapshot while later entries are committed. These are of a later term, and do not
+/// show which proposals the snapshot holds.
 #[test]
 fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     let mut sim = elected(3);
@@ -183,7 +187,7 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     }
     let (third, snapshot) = (sim.node(3).core.status(), sim.node(2).core.status().snapshot_index);
     assert!(third.commit > snapshot && third.applied < snapshot, "{third:?}");
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
     let expected = [(accepted, unknown.clone()), (unanswered, unknown)];
     assert_eq!(sim.node(3).refused, expected, "they took effect");
@@ -198,19 +202,19 @@ fn a_joint_change_that_a_snapshot_ends_is_answered() {
     let id = sim.change(3, ChangeEntry::joint(joint, ConfChangeTransition::Auto));
     until(&mut sim, |sim| sim.node(3).core.configuration().is_joint());
     assert!(sim.node(3).changed.is_empty());
-    brought_by_a_snapshot(&mut sim);
+    catch_up_by_snapshot(&mut sim);
     assert!(matches!(sim.node(3).changed[..], [(of, Ok(()))] if of == id), "nobody was told");
 }
 
-/// The leader's inbox has room for so many, and says nothing of what it drops.
+/// The leader's inbox is bounded, and drops further proposals without an answer.
 #[test]
 fn a_follower_forwards_as_the_leader_answers() {
     let mut sim = elected(3);
     for n in 0..2000 {
         sim.propose(2, &format!("{n}"));
     }
-    assert_eq!(sim.node(2).forwards, 512, "all at once");
-    go_on(&mut sim);
+    assert_eq!(sim.node(2).forwards, MAX_FORWARDS, "all at once");
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(2).forwards, 2000);
     let lines: Vec<String> = (0..2000).map(|n| format!("{n}")).collect();
     assert_eq!(sim.node(2).lines, lines, "in their order");
@@ -220,7 +224,7 @@ fn a_follower_forwards_as_the_leader_answers() {
 #[test]
 fn what_was_lost_on_the_way_does_not_hold_up_the_rest() {
     let mut sim = elected(3);
-    for n in 0..512 {
+    for n in 0..MAX_FORWARDS {
         sim.propose(2, &format!("{n}"));
     }
     sim.net.clear();
@@ -229,10 +233,10 @@ fn what_was_lost_on_the_way_does_not_hold_up_the_rest() {
     let lines = &sim.node(2).lines;
     let late = lines.iter().position(|line| line == "late").expect("it is held up");
     assert!(late < 300, "{late} of those that were lost went first");
-    assert_eq!(lines.len(), 513, "what was lost is sent again");
+    assert_eq!(lines.len() as u64, MAX_FORWARDS + 1, "what was lost is sent again");
 }
 
-/// For an election timeout the leader and 2 are well.
+/// Lets an election timeout pass for the leader and member 2, without faults.
 fn wait_for_an_answer(sim: &mut Sim) {
     for _ in 0..sim.config.election_timeout().as_millis() / 100 {
         sim.tick(1);
@@ -247,7 +251,8 @@ fn appended(sim: &Sim, text: &str) -> usize {
     sim.history.values().filter(|(_, data)| holds(data)).count()
 }
 
-/// After a cut a follower may hear its leader before its own lane to it is up, and the lane drops what it is given (O22).
+/// After a partition a follower may hear its leader before its own lane to the leader is connected. That lane drops
+/// messages until then (O22).
 #[test]
 fn a_forward_that_was_lost_is_sent_again_in_its_term() {
     let mut sim = elected(3);
@@ -280,7 +285,7 @@ fn a_forward_that_is_sent_again_is_appended_once() {
     assert_eq!(sim.node(2).refused, []);
 }
 
-/// The leader remembers only so many. The copy that is refused may not be the one that was appended (O29).
+/// The leader remembers a limited number of forwards, so it may refuse one copy after it has appended another (O29).
 #[test]
 fn the_refusal_of_a_copy_is_no_certain_failure() {
     for reason in [ForwardRefusal::Busy, ForwardRefusal::NotLeader { leader: 0 }] {
@@ -299,7 +304,7 @@ fn the_refusal_of_a_copy_is_no_certain_failure() {
     }
 }
 
-/// Each is refused on its own, and they wait together for the next leader.
+/// The proposals are refused one by one, and wait together for the next leader.
 #[test]
 fn what_a_deposed_leader_refuses_keeps_its_order() {
     let mut sim = elected(3);
@@ -308,16 +313,17 @@ fn what_a_deposed_leader_refuses_keeps_its_order() {
     }
     let forwards = std::mem::take(&mut sim.net);
     sim.core(1).handle_transfer(3).expect("a voter");
-    sim.cut = vec![2]; // it does not hear of the new leader yet
+    sim.cut = vec![2]; // member 2 does not learn of the new leader yet
     sim.settle();
     sim.cut.clear();
     forwards.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
     sim.propose(2, "d");
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(2).lines, ["a", "b", "c", "d"], "in another order");
 }
 
-/// Each follower gets one message for a commit: with the next proposal if there is one in the same pass, else without (O35).
+/// Each follower gets one message for a commit: with the next proposal if there is one in the same pass, else without
+/// (O35).
 #[test]
 fn a_new_commit_index_goes_with_the_next_append_or_alone() {
     for proposals in [0, 1] {

@@ -21,6 +21,9 @@ use parking_lot::Mutex;
 mod support;
 use support::{Journal, PATIENCE, config, wait_for};
 
+/// The default of `max_request_bytes`, which also limits questions and answers.
+const MAX_BYTES: usize = 8 << 20;
+
 type Answer = dyn Fn(u64, Question) + Send + Sync;
 
 /// Three members whose services answer questions.
@@ -124,7 +127,7 @@ fn the_service_of_the_leader_answers_whoever_asks() {
     }
 }
 
-/// Over TCP it is the same, with a question and an answer of some size.
+/// Question and answer have a mebibyte each.
 #[test]
 fn questions_travel_over_tcp() {
     let ports = [(); 3].map(|()| {
@@ -150,25 +153,25 @@ fn questions_travel_over_tcp() {
     }
 }
 
-/// The old one got it, or not: the next one is asked.
+/// The next leader is asked, whether or not the old one has received the question.
 #[test]
 fn a_question_that_the_leader_does_not_answer_goes_to_the_next() {
     let group = Group::new(Some(Arc::new(echo)));
-    let [first, next, asks] = group.ids();
+    let [first, next, asker] = group.ids();
     group.elect(first);
     group.network.isolate(first);
-    let asked = group.nodes[&asks].ask_leader("?");
+    let asked = group.nodes[&asker].ask_leader("?");
     let asked = asked.wait_timeout(Duration::from_millis(50)).expect_err("nobody can answer");
     wait_for("another leader", || {
         group.nodes[&next].campaign();
         std::thread::sleep(Duration::from_millis(100));
-        (group.leads(next) || group.leads(asks)).then_some(())
+        (group.leads(next) || group.leads(asker)).then_some(())
     });
     let answer = asked.wait().expect("the next leader answers");
     assert_ne!(answer[..8], first.to_be_bytes());
 }
 
-/// Its answer takes longer than the pause after which a question is sent again.
+/// The answer takes longer than the pause after which a question is sent again.
 #[test]
 fn an_answer_may_come_later_and_from_another_thread() {
     let open: Arc<Mutex<Vec<Reply>>> = Arc::default();
@@ -176,9 +179,9 @@ fn an_answer_may_come_later_and_from_another_thread() {
     let group = Group::new(Some(Arc::new(move |_, question: Question| {
         keep.lock().push(question.reply);
     })));
-    let [leader, _, asks] = group.ids();
+    let [leader, _, asker] = group.ids();
     group.elect(leader);
-    let asked = group.nodes[&asks].ask_leader("?");
+    let asked = group.nodes[&asker].ask_leader("?");
     let asked = asked.wait_timeout(config().election_timeout()).expect_err("nobody has answered");
     let mut replies = std::mem::take(&mut *open.lock());
     assert_eq!(replies.len(), 1, "repeated, and given to the service again");
@@ -189,46 +192,46 @@ fn an_answer_may_come_later_and_from_another_thread() {
 #[test]
 fn whoever_gets_no_answer_is_told_why() {
     let group = Group::new(None);
-    let [leader, _, asks] = group.ids();
+    let [leader, _, asker] = group.ids();
     group.elect(leader);
     let unanswered = Err(AskError::Unanswered { leader });
-    for id in [leader, asks] {
+    for id in [leader, asker] {
         assert_eq!(group.nodes[&id].ask_leader("?").wait(), unanswered, "no service answers");
     }
 
     let group = Group::new(Some(Arc::new(|_, question: Question| {
         assert_ne!(question.data, "panic", "asked to panic");
         if question.data == "too much" {
-            question.reply.answer(vec![0; (8 << 20) + 1]);
+            question.reply.answer(vec![0; MAX_BYTES + 1]);
         }
     })));
     group.elect(leader);
     for data in ["what is this", "panic", "and this"] {
-        assert_eq!(group.nodes[&asks].ask_leader(data).wait(), unanswered, "{data}");
+        assert_eq!(group.nodes[&asker].ask_leader(data).wait(), unanswered, "{data}");
     }
-    let answer = group.nodes[&asks].ask_leader("too much").wait();
+    let answer = group.nodes[&asker].ask_leader("too much").wait();
     assert_eq!(answer, Err(AskError::TooLargeForLeader));
-    let (bytes, max) = ((8 << 20) + 1, 8 << 20);
-    let too_large = group.nodes[&asks].ask_leader(vec![0; bytes]).wait();
+    let (bytes, max) = (MAX_BYTES + 1, MAX_BYTES);
+    let too_large = group.nodes[&asker].ask_leader(vec![0; bytes]).wait();
     assert_eq!(too_large, Err(AskError::TooLarge { bytes, max }));
 
     let soon = Instant::now() + Duration::from_millis(100);
-    group.network.isolate(asks);
-    let lost = group.nodes[&asks].ask_leader_by("lost", soon).wait();
+    group.network.isolate(asker);
+    let lost = group.nodes[&asker].ask_leader_by("lost", soon).wait();
     assert_eq!(lost, Err(AskError::TimedOut));
-    let waits = group.nodes[&asks].ask_leader("?");
-    group.nodes[&asks].shutdown();
+    let waits = group.nodes[&asker].ask_leader("?");
+    group.nodes[&asker].shutdown();
     assert_eq!(waits.wait(), Err(AskError::Stopped));
-    assert_eq!(group.nodes[&asks].ask_leader("?").wait(), Err(AskError::Stopped));
+    assert_eq!(group.nodes[&asker].ask_leader("?").wait(), Err(AskError::Stopped));
 }
 
-/// A member of a version without questions: it does not name the ability, and would take such a frame for a fault.
-struct Earlier {
+/// A member of a version without questions. Its hello lacks the ability, and it would treat such a frame as a fault.
+struct WithoutQuestions {
     inner: Arc<dyn Handler>,
     unreadable: Arc<Mutex<Vec<&'static str>>>,
 }
 
-impl Handler for Earlier {
+impl Handler for WithoutQuestions {
     fn hello(&self, peer: u64) -> Bytes {
         Hello::decode(self.inner.hello(peer)).expect("a hello").encode()
     }
@@ -281,13 +284,13 @@ fn a_member_that_does_not_know_questions_gets_none() {
     let old = founders([1, 2, 3]).members().next().expect("three").id;
     let group = Group::with(Some(Arc::new(echo)), |id, inner| {
         let unreadable = Arc::clone(&unreadable);
-        if id == old { Arc::new(Earlier { inner, unreadable }) } else { inner }
+        if id == old { Arc::new(WithoutQuestions { inner, unreadable }) } else { inner }
     });
-    let [_, other, asks] = group.ids();
+    let [_, other, asker] = group.ids();
     group.elect(old);
-    let asked = group.nodes[&asks].ask_leader("?").wait_timeout(PATIENCE).expect("at once");
+    let asked = group.nodes[&asker].ask_leader("?").wait_timeout(PATIENCE).expect("at once");
     assert_eq!(asked, Err(AskError::Unsupported { leader: old }));
     group.elect(other);
-    assert_eq!(group.nodes[&asks].ask_leader("?").wait(), answer_of(other, b"?"));
+    assert_eq!(group.nodes[&asker].ask_leader("?").wait(), answer_of(other, b"?"));
     assert_eq!(*unreadable.lock(), [""; 0]);
 }

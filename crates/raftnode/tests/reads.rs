@@ -1,4 +1,4 @@
-//! Reads, asked of several cores that are wired by hand.
+//! Linearizable reads, on several cores that are wired by hand.
 
 use oarlock_raftnode::raft::eraftpb::MessageType;
 
@@ -25,8 +25,11 @@ fn a_read_does_not_join_a_round_that_has_begun() {
     let mut sim = elected(3);
     sim.core(2).handle_read(1);
     sim.poll(2);
-    // The leader's answer stays under way.
-    let is_answer = |packet: &Packet| matches!(packet, Packet::Raft(m) if m.get_msg_type() == MessageType::MsgReadIndexResp);
+    // Holds back the leader's answer.
+    let is_answer = |packet: &Packet| match packet {
+        Packet::Raft(message) => message.get_msg_type() == MessageType::MsgReadIndexResp,
+        _ => false,
+    };
     while !sim.net.iter().any(|(_, _, packet)| is_answer(packet)) {
         for id in 1..=3 {
             while sim.write(id) {}

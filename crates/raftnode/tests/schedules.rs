@@ -1,6 +1,7 @@
-//! Random schedules of three cores: messages late, doubled and lost, crashes, slow disks and readers. Every proposal
-//! resolves, and what is said of it is true; nothing takes effect twice; every read sees what was applied before it (O22,
-//! O24, O29). That no two members differ is for the simulation itself to see.
+//! Random schedules of three cores: late, duplicated and lost messages, crashes, slow disks and slow readers.
+//!
+//! Every proposal gets a true result, none takes effect twice, and every read sees all entries that were applied before
+//! it (O22, O24, O29). `Sim` itself checks that no two members differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,13 +20,13 @@ struct Schedule {
     sim: Sim,
     rng: fastrand::Rng,
     lines: u64,
-    /// Of the present life of their member, and not resolved yet; and where they were made.
+    /// The unresolved proposals of the present incarnations, with the member that made each.
     open: BTreeMap<ProposalId, u64>,
-    /// Refused for certain.
+    /// The proposals that were refused for certain.
     failed: BTreeSet<ProposalId>,
-    /// Those that count in one term alone.
+    /// The proposals that count in only one term, with that term.
     bound: BTreeMap<ProposalId, u64>,
-    /// Reads that are not answered: where they were asked, and what had been applied anywhere by then.
+    /// The unanswered reads by token: the member, and the highest index that any member had applied at the time.
     reads: BTreeMap<u64, (u64, u64)>,
     tokens: u64,
     leaders: BTreeMap<u64, u64>,
@@ -65,7 +66,7 @@ impl Schedule {
             _ => {}
         }
         self.sim.poll(id);
-        self.look();
+        self.check_results();
     }
 
     fn propose(&mut self, id: u64) {
@@ -82,12 +83,15 @@ impl Schedule {
         self.open.insert(proposal, id);
     }
 
-    /// Mostly the oldest packet, sometimes any; now and then it is lost, or comes again.
+    /// Delivers a packet: mostly the oldest, sometimes a random one. A few are lost or duplicated.
     fn deliver(&mut self) {
         let Some(newest) = self.sim.net.len().checked_sub(1) else { return };
         let at = if self.rng.u32(..4) == 0 { self.rng.usize(..=newest) } else { 0 };
         let Some((from, to, packet)) = self.sim.net.remove(at) else { return };
-        let is_snapshot = matches!(&packet, Packet::Raft(message) if message.get_msg_type() == MessageType::MsgSnapshot);
+        let is_snapshot = match &packet {
+            Packet::Raft(message) => message.get_msg_type() == MessageType::MsgSnapshot,
+            _ => false,
+        };
         match self.rng.u32(..40) {
             0 => return,
             1 if !is_snapshot => self.sim.net.push_back((from, to, packet.clone())),
@@ -103,7 +107,7 @@ impl Schedule {
         self.sim.core(id).handle_read(self.tokens);
     }
 
-    /// Nobody is left who waits for anything there.
+    /// Crashes a member. Its callers no longer wait for their proposals and reads.
     fn crash(&mut self, id: u64) {
         let kept = self.rng.usize(..4);
         self.sim.crash(id, kept);
@@ -111,13 +115,13 @@ impl Schedule {
         self.reads.retain(|_, (at, _)| *at != id);
     }
 
-    /// As when a deadline passes.
+    /// Withdraws a proposal, as when its deadline passes.
     fn cancel(&mut self) {
         let Some((proposal, id)) = self.open.pop_first() else { return };
         self.failed.extend(self.sim.core(id).cancel(&[proposal]));
     }
 
-    fn look(&mut self) {
+    fn check_results(&mut self) {
         for (id, node) in &mut self.sim.nodes {
             for (proposal, error) in node.refused.drain(..) {
                 assert_eq!(
@@ -145,7 +149,7 @@ impl Schedule {
         }
     }
 
-    /// Everything works again, and leaders change: nothing stays open.
+    /// Heals the network, changes the leader a few times, and checks that every request has its true result.
     fn end(mut self) {
         self.sim.cut.clear();
         for round in 0..160 {
@@ -158,7 +162,7 @@ impl Schedule {
                 let _ = self.sim.core(leader).handle_transfer(leader % 3 + 1);
             }
         }
-        self.look();
+        self.check_results();
         let mut applied = BTreeSet::new();
         for (term, data) in self.sim.history.values() {
             let payload = Payload::decode(&data.clone().into());
@@ -170,8 +174,11 @@ impl Schedule {
         self.open.retain(|proposal, _| !applied.contains(proposal));
         assert_eq!(self.open, BTreeMap::new(), "these never resolve");
         assert_eq!(self.reads, BTreeMap::new(), "these are never answered");
-        let lies: Vec<_> = self.failed.intersection(&applied).collect();
-        assert!(lies.is_empty(), "refused for certain, and applied: {lies:?}");
+        let wrongly_refused: Vec<_> = self.failed.intersection(&applied).collect();
+        assert!(
+            wrongly_refused.is_empty(),
+            "refused for certain, and applied: {wrongly_refused:?}"
+        );
         let lines = &self.sim.node(1).lines;
         assert_eq!(
             lines.iter().collect::<BTreeSet<_>>().len(),
@@ -198,7 +205,7 @@ fn any_schedule_resolves_what_was_asked_truthfully() {
     run(1024, |config| config);
 }
 
-/// One entry a message, one message at a time, nothing in memory.
+/// One entry in each message, one message in flight, and no entries in memory.
 #[test]
 fn so_it_does_within_the_smallest_limits() {
     run(0, |config| {
@@ -206,7 +213,7 @@ fn so_it_does_within_the_smallest_limits() {
     });
 }
 
-/// Without the measures that keep leaders in place.
+/// Without pre-vote and check-quorum, which keep leaders in place.
 #[test]
 fn so_it_does_when_anybody_may_campaign() {
     run(300, |config| config.pre_vote(false).check_quorum(false));

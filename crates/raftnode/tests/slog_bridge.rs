@@ -1,4 +1,4 @@
-//! What raft-rs says through slog arrives in `log`. In a process of its own, which has one logger.
+//! raft-rs's slog records arrive in `log`. These tests have their own program, because a process has one logger.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -10,12 +10,12 @@ const TARGET: &str = "raft";
 
 type Seen = (log::Level, String, String);
 
-/// Keeps what arrives from threads that asked for it. `log` takes one logger for the whole process.
-struct Keeper(Mutex<Vec<Seen>>);
+/// The logger of the process, which keeps all records.
+struct Recorder(Mutex<Vec<Seen>>);
 
-static KEEPER: Keeper = Keeper(Mutex::new(Vec::new()));
+static RECORDER: Recorder = Recorder(Mutex::new(Vec::new()));
 
-impl log::Log for Keeper {
+impl log::Log for Recorder {
     fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
         metadata.target() == TARGET
     }
@@ -28,20 +28,20 @@ impl log::Log for Keeper {
     fn flush(&self) {}
 }
 
-fn keep() {
+fn install_logger() {
     // A second call in the same process finds the logger set.
-    let _ = log::set_logger(&KEEPER);
+    let _ = log::set_logger(&RECORDER);
     log::set_max_level(log::LevelFilter::Info);
 }
 
 fn seen_with(text: &str) -> Vec<Seen> {
-    let seen = KEEPER.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let seen = RECORDER.0.lock().unwrap_or_else(PoisonError::into_inner);
     seen.iter().filter(|(.., line)| line.contains(text)).cloned().collect()
 }
 
 #[test]
 fn what_raft_logs_arrives_with_its_values() {
-    keep();
+    install_logger();
     let logger = raft_logger(slog::o!("member" => "bridged"));
     let config = Config::new(41);
     let store = raft::storage::MemStorage::new_with_conf_state((vec![41], vec![]));
@@ -55,7 +55,7 @@ fn what_raft_logs_arrives_with_its_values() {
 
 #[test]
 fn values_of_the_record_come_first_and_levels_match() {
-    keep();
+    install_logger();
     let logger = raft_logger(slog::o!("outer" => 1));
     slog::warn!(logger, "levels {}", 7; "inner" => "x", "flag" => true);
     let line = "levels 7, flag: true, inner: x, outer: 1";
@@ -72,7 +72,7 @@ fn values_of_the_record_come_first_and_levels_match() {
 
 #[test]
 fn ids_are_hexadecimal_and_nothing_else_is() {
-    keep();
+    install_logger();
     let logger = raft_logger(slog::o!());
     let (id, word) = (0x8e9e_05c5_2164_694d_u64, "v10276657743932975437x");
     slog::info!(logger, "ids of [{}, {}] at 0.{}", id, u64::MAX, id; "word" => word, "term" => 123_456_789_u64);
@@ -93,7 +93,7 @@ fn what_nobody_wants_is_not_formatted() {
             panic!("formatted in vain");
         }
     }
-    keep();
+    install_logger();
     let logger = raft_logger(slog::o!());
     slog::debug!(logger, "unwanted"; "value" => Costly);
     assert!(seen_with("unwanted").is_empty());

@@ -10,6 +10,9 @@ mod support;
 use support::member;
 use support::sim::{Packet, Sim, elected};
 
+/// The id of a member that is added to the running cluster.
+const JOINER: u64 = 9;
+
 /// Three members, the last of which is away and lacks what the leader's snapshot covers.
 fn behind() -> Sim {
     falls_behind(elected(3))
@@ -45,7 +48,8 @@ fn a_follower_behind_the_log_catches_up_by_snapshot() {
     );
 }
 
-/// Three members, the last of which has just been given a snapshot that is not in its log yet. Nobody told the leader so.
+/// Three members, the last of which has just received a snapshot that is not in its log yet. The leader has no report
+/// of the transfer.
 fn installing() -> Sim {
     begins_to_install(behind())
 }
@@ -99,7 +103,8 @@ fn ticks_pause_while_a_snapshot_is_installed() {
     );
 }
 
-/// M1: until the snapshot is durable, the log ends where it was applied. What follows has given way, and is not lost.
+/// M1: until the snapshot is durable, the durable log ends at the applied index. The entries after that index are
+/// replaced, not lost.
 #[test]
 fn a_log_that_gives_way_to_a_snapshot_is_no_older_copy() {
     let mut sim = elected(3);
@@ -116,11 +121,12 @@ fn a_log_that_gives_way_to_a_snapshot_is_no_older_copy() {
     assert_eq!(sim.node(3).lines, sim.node(1).lines);
 }
 
-/// O17: raft-rs would take its configuration over, and the changes up to it would then be made a second time.
+/// O17: raft-rs would adopt the second snapshot's configuration, and earlier conf changes would then be applied a
+/// second time.
 #[test]
 fn no_second_snapshot_is_taken_while_one_is_installed() {
     let mut sim = installing();
-    sim.change(1, ChangeEntry::new(Change::AddLearner(member(9))));
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     let mut offered = false;
     for _ in 0..20 {
         for (from, to, packet) in std::mem::take(&mut sim.net) {
@@ -142,7 +148,7 @@ fn no_second_snapshot_is_taken_while_one_is_installed() {
         }
         others_work(&mut sim);
         sim.snapshot(1);
-        // The first one is reported as lost, and then an answer comes from before.
+        // The first snapshot is reported as lost, and then an old answer to a heartbeat arrives.
         sim.core(1).handle_snapshot_sent(3, false);
         let term = sim.node(1).core.vitals().term;
         let mut answer = Message { from: 3, to: 1, term, ..Message::default() };
@@ -160,7 +166,7 @@ fn no_second_snapshot_is_taken_while_one_is_installed() {
     assert_eq!(sim.node(3).lines, sim.node(1).lines);
 }
 
-/// O9: what the log does not hold durably cannot be offered as a snapshot.
+/// O9: a snapshot must not cover entries that are not durable in the log.
 #[test]
 fn a_snapshot_of_what_is_not_durable_is_not_taken() {
     let mut sim = elected(1);

@@ -1,4 +1,4 @@
-//! Who stands still is reported, and costs no more than it must (O12); what panics ends the node and nothing else.
+//! A stalled disk or apply loop is reported, and holds up as little as possible (O12). A panic ends only the node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,7 +48,8 @@ impl Disk {
     }
 }
 
-/// Who was told to stand still, and when; by how much the latest heartbeat was late; and a trap for the next change of role.
+/// Records each stall with its time, and the longest delay of a heartbeat. With `panics`, the next change of role
+/// panics.
 #[derive(Default)]
 struct Watcher {
     stalls: Mutex<Vec<(Stalled, Instant)>>,
@@ -71,7 +72,7 @@ impl Observer for Watcher {
     }
 }
 
-/// Replaces a member's node by one on a disk that can hang, with somebody who watches.
+/// Restarts a member on a disk that can hang, with a `Watcher` as its observer.
 fn watch(cluster: &mut TestCluster, id: u64) -> (Disk, Arc<Watcher>) {
     cluster.stop(id);
     let (disk, watcher) = (Disk::default(), Arc::new(Watcher::default()));
@@ -102,8 +103,8 @@ fn start(
     cluster.start(identity, builder.observer(observer), &journal)
 }
 
-/// A leader with a disk that stalls: heartbeats on time, leadership handed over and the stall reported within two election
-/// timeouts, writes go on elsewhere.
+/// A leader with a disk that stalls: heartbeats on time, leadership handed over and the stall reported within two
+/// election timeouts, writes go on elsewhere.
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_within_two_election_timeouts() {
     let mut cluster = TestCluster::new(3, config());
@@ -129,7 +130,7 @@ fn a_leader_whose_disk_hangs_hands_over_within_two_election_timeouts() {
     let took = began.elapsed();
     let (what, when) = *watcher.stalls.lock().first().expect("nobody was told of the disk");
     assert_eq!(what, Stalled::Disk);
-    // A busy machine makes everybody late, and this by several steps one after the other.
+    // A busy machine delays every thread, and a transfer has several steps in a row.
     let (late, machine) = (*watcher.late.lock(), machine.latest());
     let bound = 2 * cluster.config.election_timeout() + 10 * machine;
     assert!(took < bound, "it took {took:?}, bound is {bound:?}: the machine was {machine:?} late");
@@ -146,7 +147,8 @@ fn a_leader_whose_disk_hangs_hands_over_within_two_election_timeouts() {
     });
 }
 
-/// Nobody can take over from a lone member. Inline the node thread itself hangs; somebody else notices, and says so.
+/// A lone member has no successor. With inline writes the node thread itself hangs, so another thread reports the
+/// stall.
 #[test]
 fn a_lone_member_whose_disk_hangs_says_so_and_refuses() {
     for mode in [WriteMode::Auto, WriteMode::Pipelined] {
@@ -176,7 +178,7 @@ fn a_lone_member_whose_disk_hangs_says_so_and_refuses() {
     }
 }
 
-/// What hangs a disk may well hang a state machine that keeps its state on it.
+/// A disk that hangs also stops a state machine that keeps its state there.
 #[test]
 fn a_disk_that_hangs_together_with_the_state_machine_is_reported() {
     let mut cluster = TestCluster::new(1, config().election_ticks(10));
@@ -201,7 +203,7 @@ fn a_disk_that_hangs_together_with_the_state_machine_is_reported() {
     stuck.wait().expect("both go on");
 }
 
-/// O14: a log that does not close holds up nobody who stops the node, whoever writes it.
+/// O14: a log that does not close does not hold up a stop, in either write mode.
 #[test]
 fn a_log_that_does_not_close_keeps_nobody_waiting() {
     for mode in [WriteMode::Auto, WriteMode::Pipelined] {
@@ -247,7 +249,7 @@ fn a_panic_of_raft_ends_the_node_with_the_reason() {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("two of three");
     }
     *disk.unreadable.lock() = true;
-    cluster.restart(away); // and asks for what is only in the log
+    cluster.restart(away); // it needs entries that are not in memory
     let end = cluster.handle(leader).wait_end();
     let log = matches!(end.error(), Some(NodeError::Log(LogError::Corrupt { .. })));
     assert!(log, "{end:?}");
@@ -271,7 +273,7 @@ fn a_panic_on_the_node_thread_ends_the_node_with_its_message() {
     }
 }
 
-/// O12: after a partition everything that a deposed leader has under way ends at once.
+/// O12: after a partition, the deadlines of all proposals of a deposed leader pass at once.
 #[test]
 fn many_deadlines_at_once_do_not_stop_the_node_thread() {
     const COUNT: usize = 30_000;
@@ -288,7 +290,7 @@ fn many_deadlines_at_once_do_not_stop_the_node_thread() {
     std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
     wait_for("answers", || pending.iter().all(|pending| pending.is_ready()).then_some(()));
     let late = deadline.elapsed();
-    // To refuse so many costs much as to ask for them does: a busy machine is slow at both.
+    // Refusing the proposals costs about as much as making them, and a busy machine is slow at both.
     let bound = Duration::from_secs(2) + 3 * asked;
     assert!(late < bound, "the last was answered {late:?} late, to ask for all took {asked:?}");
     assert!(pending.into_iter().all(|pending| pending.wait().is_err()));
@@ -312,7 +314,7 @@ fn a_restore_that_hangs_is_reported() {
     wait_for("the report", || (cluster.handle(follower).stats().apply_stalls > 0).then_some(()));
 }
 
-/// As the one before, of a restore with which a node starts: nothing runs yet that would watch it.
+/// During the restore with which a node starts, the threads that usually watch it do not run yet.
 #[test]
 fn a_restore_that_hangs_while_the_node_starts_is_reported() {
     let mut cluster = TestCluster::new(1, config().snapshot_count(1));
@@ -325,14 +327,14 @@ fn a_restore_that_hangs_while_the_node_starts_is_reported() {
     let (_, watcher) = watch(&mut cluster, id);
     let restored = Instant::now();
     let stalls = watcher.stalls.lock().clone();
-    let told = stalls.iter().find(|(what, _)| *what == Stalled::Apply);
-    let (_, when) = told.expect("nobody was told of the restore");
+    let report = stalls.iter().find(|(what, _)| *what == Stalled::Apply);
+    let (_, when) = report.expect("nobody was told of the restore");
     assert!(*when + Duration::from_secs(1) < restored, "told when it was nearly over");
     assert_eq!(cluster.handle(id).stats().apply_stalls, 1);
     assert_eq!(cluster.settle(1), [line], "restored in the end");
 }
 
-/// O29: what was applied is answered, however long the next command takes.
+/// O29: an applied command is answered, however long the next command takes.
 #[test]
 fn a_fast_command_is_not_answered_after_the_slow_one_behind_it() {
     let cluster = TestCluster::new(1, config());
@@ -375,7 +377,7 @@ impl SnapshotStore for HangingSnapshots {
     }
 }
 
-/// To remove an old snapshot, or to open one that a follower needs, may take long. Nobody else waits for it (O12).
+/// Removing an old snapshot, or opening one for a follower, may take long. No other work waits for that (O12).
 #[test]
 fn a_leader_whose_snapshots_hang_goes_on() {
     let mut cluster = TestCluster::new(3, config().snapshot_count(20).snapshot_catchup_entries(1));

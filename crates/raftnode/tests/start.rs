@@ -1,4 +1,4 @@
-//! What a node refuses to start from: each mistake would otherwise cost data, or the cluster, later.
+//! The mistakes for which a node refuses to start. Each would otherwise lose data or stop the cluster later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,8 +44,8 @@ fn start(
     )
 }
 
-/// It would take the last start's incarnation for its own: the first proposal would be answered with the result of the
-/// first one of that start, and have no effect.
+/// The node would reuse the incarnation of the last start. Its first proposal would get the result of that start's
+/// first proposal, and have no effect.
 #[test]
 fn a_log_that_was_started_since_it_was_booted_is_booted_again() {
     let mut log = MemStore::new();
@@ -59,7 +59,7 @@ fn a_log_that_was_started_since_it_was_booted_is_booted_again() {
     node.shutdown();
 }
 
-/// Its term and vote would be those of the other log.
+/// The node's term and vote would be those of the other log.
 #[test]
 fn another_log_than_was_booted_is_refused() {
     let recovered = found(&mut MemStore::new());
@@ -89,7 +89,8 @@ fn with_snapshot(token: &str) -> (MemStore, MemSnapshots) {
     (log, snapshots)
 }
 
-/// What it cannot send, a follower that is far behind would wait for in vain; and what is there is not its own to purge.
+/// A follower that is far behind would wait in vain for a snapshot that the node lacks, and the node would purge
+/// another member's snapshots.
 #[test]
 fn other_snapshots_than_were_booted_with_are_refused() {
     let start = |log: &MemStore, booted: &MemSnapshots, given: &MemSnapshots| {
@@ -97,7 +98,7 @@ fn other_snapshots_than_were_booted_with_are_refused() {
         let recovered = boot(&mut log, booted, &Boot::Restart).expect("it boots");
         let identity = Identity::new(recovered.id, recovered.cluster.id());
         let transport = Arc::new(MemNetwork::new(1).endpoint(identity));
-        // The state holds all of it already, so that nobody needs the snapshot to begin with.
+        // The state contains all entries already, so the start does not restore the snapshot.
         let node = NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(given.clone()));
         node.start_handoff::<(), _>(1, |handler| {
             transport.start(handler);
@@ -127,7 +128,7 @@ fn other_snapshots_than_were_booted_with_are_refused() {
     start(&young, &MemSnapshots::new(), &MemSnapshots::new()).expect("none yet");
 }
 
-/// A log whose readers see less than it says it holds, about which raft-rs panics.
+/// A log whose readers see fewer entries than its state reports, which makes raft-rs panic.
 struct Contradiction(MemStore);
 
 impl LogStore for Contradiction {
@@ -191,7 +192,7 @@ fn what_raft_panics_about_is_an_error_of_the_start() {
     );
 }
 
-/// The leader would append it, could never send it, and commit nothing any more.
+/// The leader would append such a request, could never send it, and would commit nothing any more.
 #[test]
 fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
     let start = |config: Config| {

@@ -6,9 +6,9 @@ use oarlock_raftnode::core::should_wait_wal_sync;
 use oarlock_raftnode::raft::storage::MemStorage;
 use oarlock_raftnode::raft::{Config, RawNode};
 
-/// etcd had to save before it applied, in a cluster of one (etcd #14370). raft-rs 0.7 gives out as committed only what it
-/// was told is durable, with its synchronous `advance` as well as behind a pipeline (where the core asserts it on every
-/// Ready).
+/// etcd had to save before it applied, in a cluster of one (etcd #14370). raft-rs 0.7 returns entries as committed only
+/// after they were reported as durable, with its synchronous `advance` as well as behind a pipeline, where the core
+/// asserts that on every Ready.
 #[test]
 fn a_lone_member_is_never_given_as_committed_what_it_has_yet_to_write() {
     let store = MemStorage::new_with_conf_state((vec![1], vec![]));
@@ -29,7 +29,7 @@ fn a_lone_member_is_never_given_as_committed_what_it_has_yet_to_write() {
             if let Some(hard_state) = ready.hs() {
                 store.wl().set_hardstate(hard_state.clone());
             }
-            // Only now, told that they are written, raft-rs says that they are committed.
+            // raft-rs returns the entries as committed only now, when `advance` reports them as written.
             let mut light = raw.advance(ready);
             let committed = light.take_committed_entries();
             let last = committed.last().map(|entry| entry.index);

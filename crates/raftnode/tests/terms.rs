@@ -1,4 +1,4 @@
-//! What a leader does as a leader: it has its leadership confirmed (O31), and proposes for its term alone (O32).
+//! A leader has its leadership confirmed (O31), and makes proposals that count only in its term (O32).
 
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,8 @@ mod support;
 use support::sim::{Sim, elected};
 use support::{TestCluster, config, wait_for};
 
-/// The leader speaks a few times, and everybody does what follows from that.
-fn go_on(sim: &mut Sim) {
+/// Lets the leader send five heartbeats, and does all work that follows.
+fn run_heartbeats(sim: &mut Sim) {
     for _ in 0..5 {
         let leader = sim.leader().expect("somebody leads");
         sim.tick(leader);
@@ -32,7 +32,7 @@ fn a_proposal_for_a_term_is_appended_by_its_leader_or_refused_at_once() {
     let expected = [(early, refusal(term + 1, 1)), (late, refusal(term - 1, 1))];
     assert_eq!(sim.node(1).refused, expected);
     sim.propose_in_term(1, term, "a");
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     for id in 1..=3 {
         assert_eq!(sim.node(id).lines, ["a"]);
     }
@@ -40,7 +40,8 @@ fn a_proposal_for_a_term_is_appended_by_its_leader_or_refused_at_once() {
     assert_eq!((*entered, sim.node(2).forwards), (term, 0));
 }
 
-/// Nothing is known of it while the old leader is cut off. Then the log shows that the next leader did not keep it.
+/// The proposal's outcome is unknown while the old leader is cut off. Then the log shows that the next leader did not
+/// keep it.
 #[test]
 fn what_the_next_leader_did_not_keep_has_failed_for_certain() {
     let mut sim = elected(3);
@@ -52,24 +53,24 @@ fn what_the_next_leader_did_not_keep_has_failed_for_certain() {
     sim.elect(2);
     assert_eq!(sim.node(1).refused, [], "nobody can know yet");
     sim.cut.clear();
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(1).refused, [(bound, refusal(term, 2))]);
     assert_eq!(sim.node(1).lines, ["b"], "only what is not bound to a term is proposed again");
 }
 
-/// It was appended in its term; who commits it does not matter.
+/// The proposal was appended in its term. It does not matter which leader commits it.
 #[test]
 fn what_the_next_leader_kept_counts() {
     let mut sim = elected(3);
     let term = sim.core(1).leads_in().expect("it leads");
     sim.propose_in_term(1, term, "a");
-    sim.deliver_and_write(); // the others hold it
+    sim.deliver_and_write(); // the followers hold the entry
     sim.cut = vec![1];
     sim.net.clear();
     assert_eq!(sim.node(1).lines.len(), 0, "it is not committed");
     sim.elect(2);
     sim.cut.clear();
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     for id in 1..=3 {
         assert_eq!(sim.node(id).lines, ["a"]);
     }
@@ -77,7 +78,7 @@ fn what_the_next_leader_kept_counts() {
     assert!(sim.history.values().any(|(entered, data)| *entered == term && data.ends_with(b"a")));
 }
 
-/// The former leader sees a snapshot instead of the entries, and the snapshot says what it holds.
+/// The former leader gets a snapshot instead of the entries. The snapshot's window shows which proposals it holds.
 #[test]
 fn a_snapshot_tells_that_a_proposal_for_a_term_was_not_kept() {
     let mut sim = elected(3);
@@ -93,13 +94,13 @@ fn a_snapshot_tells_that_a_proposal_for_a_term_was_not_kept() {
     sim.snapshot(2);
     sim.settle();
     sim.cut.clear();
-    (0..3).for_each(|_| go_on(&mut sim));
+    (0..3).for_each(|_| run_heartbeats(&mut sim));
     assert_eq!(sim.node(1).lines.len(), 8);
     assert!(sim.core(1).log_bounds().0 > 5, "it got the entries");
     assert_eq!(sim.node(1).refused, [(bound, refusal(term, 2))]);
 }
 
-/// While leadership is handed on, what is not bound to a term waits for the next leader.
+/// During a transfer, only proposals that are not bound to a term wait for the next leader.
 #[test]
 fn a_proposal_for_a_term_does_not_wait_for_a_transfer() {
     let mut sim = elected(3);
@@ -109,7 +110,7 @@ fn a_proposal_for_a_term_does_not_wait_for_a_transfer() {
     sim.propose(1, "b");
     assert_eq!(sim.node(1).refused, [(bound, ProposeError::Transferring)]);
     sim.settle();
-    go_on(&mut sim);
+    run_heartbeats(&mut sim);
     assert_eq!(sim.node(1).lines, ["b"]);
 }
 
@@ -131,7 +132,7 @@ fn a_leader_is_told_its_term_and_the_others_who_leads() {
     assert_eq!(cluster.settle(1), ["a"]);
 }
 
-/// It takes itself for the leader, and another one leads by now.
+/// The member believes that it leads, but another one may lead by now.
 #[test]
 fn a_leader_that_is_cut_off_is_not_told_that_it_leads() {
     let cluster = TestCluster::new(3, config());
@@ -148,7 +149,7 @@ fn a_leader_that_is_cut_off_is_not_told_that_it_leads() {
         others.into_iter().find(|id| cluster.handle(*id).vitals().role == Role::Leader)
     });
     cluster.network.heal();
-    // As soon as it knows better, and long before their deadlines.
+    // Both requests end when the member learns of the new leader, long before their deadlines.
     let asked = asked.wait_timeout(support::PATIENCE).expect("it is told");
     assert!(matches!(asked, Err(ReadError::NotLeader { .. })), "{asked:?}");
     let proposed = proposed.wait_timeout(support::PATIENCE).expect("it is told");
@@ -159,7 +160,7 @@ fn a_leader_that_is_cut_off_is_not_told_that_it_leads() {
     assert_eq!(cluster.settle(0), [""; 0]);
 }
 
-/// Else it could decide by a state that lacks what an earlier leader had decided.
+/// Otherwise the leader could decide from a state that lacks the decisions of an earlier leader.
 #[test]
 fn a_leader_is_told_its_term_once_it_has_applied_what_was_committed() {
     let cluster = TestCluster::new(3, config());

@@ -21,22 +21,22 @@ const TERM: u64 = 1;
 /// Founds a cluster whose state machines begin with a given content instead of empty, for example that of a backup.
 ///
 /// Each founding member calls this once, by itself, with the same list of members and the same content. After that, and
-/// after a crash, it [restarts](super::Boot::Restart) like any other member. The content's hash is part of the cluster's
-/// id, which `Recovered::cluster` has: founders with different contents refuse each other, and so do members of the
-/// cluster from which the backup was taken. No member counts as removed, and no proposal as applied. Members that join
-/// later get the content by a snapshot.
+/// after a crash, it [restarts](super::Boot::Restart) like any other member. The content's hash is part of the
+/// cluster's id, which `Recovered::cluster` has: founders with different contents refuse each other, and so do members
+/// of the cluster from which the backup was taken. No member counts as removed, and no proposal as applied. Members
+/// that join later get the content by a snapshot.
 ///
 /// To found a cluster from the same backup a second time, choose another token. Members of the first one that still run
 /// would otherwise be taken for members of the second, and be refused only because their data directories differ.
 ///
-/// `content` is written out twice, and has to give the same bytes each time, on every founder. It has to be of the state
-/// machine's level in `cluster` ([`Cluster::founded_at`]; level 0 if that is not called). Let a state machine
+/// `content` is written out twice, and has to give the same bytes each time, on every founder. It has to be of the
+/// state machine's level in `cluster` ([`Cluster::founded_at`]; level 0 if that is not called). Let a state machine
 /// [restore](crate::StateMachine::restore) the backup and take the view from it. That also proves, before anything is
 /// written, that the backup can be restored.
 ///
 /// # Errors
-/// [`BootError`]. After a crash or a failed write the log has no owner ([`is_initialised`](super::is_initialised)), or is
-/// complete. If it has none, call this again: there may be a snapshot already, beside which
+/// [`BootError`]. After a crash or a failed write the log has no owner ([`is_initialised`](super::is_initialised)), or
+/// is complete. If it has none, call this again: there may be a snapshot already, beside which
 /// [`Boot::New`](super::Boot::New) and [`Boot::Join`](super::Boot::Join) are refused ([`BootError::Unfinished`]).
 ///
 /// ```

@@ -90,11 +90,11 @@ pub(super) fn find_snapshot(
 }
 
 /// Reads and checks every entry after the snapshot, since raft-rs will apply them without a check. It is the only pass
-/// over the log at a start, so it also collects the conf changes, and calls `see` with each entry.
+/// over the log at a start, so it also collects the conf changes, and calls `on_entry` with each entry.
 pub(super) fn check_log(
     reader: &dyn LogReader,
     bounds: &Boundaries,
-    see: &mut dyn FnMut(Entry),
+    on_entry: &mut dyn FnMut(Entry),
 ) -> Result<Changes, BootError> {
     let mut index = bounds.snapshot.index;
     let mut term = bounds.snapshot.term;
@@ -117,7 +117,7 @@ pub(super) fn check_log(
             check_entry(&entry)?;
             index = found;
             term = entry.term;
-            see(entry);
+            on_entry(entry);
         }
     }
     if bounds.term < term {

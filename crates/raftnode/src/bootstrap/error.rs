@@ -26,7 +26,8 @@ pub enum BootError {
     /// The other members know this one by another data directory. Use that directory. If it is lost, remove the member
     /// and add it again: with an empty log it would vote again where it has voted before.
     #[error(
-        "member {id:x} has run before, and its data is not here: give it its own directory, or remove it and add it again"
+        "member {id:x} has run before, and its data is not here: give it its own directory, or remove it and add it \
+         again"
     )]
     AlreadyStarted {
         /// The id of the member.
@@ -37,7 +38,8 @@ pub enum BootError {
     NotInitialised,
     /// The log has entries, but no record of its owner. Another program wrote it.
     #[error(
-        "the log holds entries up to {last} but does not say whose they are: another program wrote it, choose another directory"
+        "the log holds entries up to {last} but does not say whose they are: another program wrote it, choose \
+         another directory"
     )]
     ForeignLog {
         /// The index of the last entry.
@@ -65,7 +67,8 @@ pub enum BootError {
     /// There is a snapshot, but the log has no owner: an earlier start ended while it founded a cluster from a backup.
     /// Found it from the backup again, or delete the data first.
     #[error(
-        "snapshot {0} is left of an unfinished founding from a backup: found from the backup again, or delete the data first"
+        "snapshot {0} is left of an unfinished founding from a backup: found from the backup again, or delete the \
+         data first"
     )]
     Unfinished(SnapshotId),
     /// The metadata record cannot be decoded.
@@ -85,8 +88,8 @@ pub enum BootError {
     },
     /// Entries are missing between the snapshot and the log. Restore the snapshot file, or replace the member.
     #[error(
-        "entries {snapshot} < index < {first} are missing: restore the snapshot that holds them, or remove this member and \
-         add it again"
+        "entries {snapshot} < index < {first} are missing: restore the snapshot that holds them, or remove this \
+         member and add it again"
     )]
     Gap {
         /// The last entry of the newest usable snapshot; 0 without one.
@@ -96,8 +99,8 @@ pub enum BootError {
     },
     /// The log needs a snapshot that is missing or damaged. Restore the file, or replace the member.
     #[error(
-        "snapshot {needed} is missing or damaged, and the log begins after it: restore its file, or remove this member and add \
-         it again"
+        "snapshot {needed} is missing or damaged, and the log begins after it: restore its file, or remove this \
+         member and add it again"
     )]
     SnapshotMissing {
         /// The snapshot.
@@ -127,7 +130,8 @@ pub enum BootError {
     },
     /// The last entry has a higher term than the hard state, which was written with it or before. The log is damaged.
     #[error(
-        "the last entry has term {last_term}, the hard state {term}: the log is damaged; remove this member and add it again"
+        "the last entry has term {last_term}, the hard state {term}: the log is damaged; remove this member and add \
+         it again"
     )]
     TermBehindLog {
         /// The term of the hard state.
@@ -169,8 +173,8 @@ pub enum BootError {
     },
     /// The log and the head of the snapshot have different configurations.
     #[error(
-        "the log and the head of snapshot {0} disagree: restore the file that belongs to the log, or remove this member and add \
-         it again"
+        "the log and the head of snapshot {0} disagree: restore the file that belongs to the log, or remove this \
+         member and add it again"
     )]
     SnapshotDisagrees(SnapshotId),
     /// The log and its snapshot belong to different clusters, because files were mixed up.
@@ -203,9 +207,9 @@ pub enum BootError {
     /// The head of a snapshot cannot be read.
     #[error("snapshot {id} cannot be used")]
     SnapshotHead {
-        /// Which.
+        /// The snapshot.
         id: SnapshotId,
-        /// What is wrong with it.
+        /// The fault of its head.
         source: SnapshotHeadError,
     },
     /// The rescue would discard entries that a state machine with its own data may have applied. Use

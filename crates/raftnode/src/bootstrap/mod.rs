@@ -100,7 +100,7 @@ pub enum Boot {
 /// The state from which a node starts. All of it is durable.
 ///
 /// It is valid for one start of the booted log, because it contains the vote and the incarnation at that time. So it
-/// cannot be cloned, and a node refuses an old one ([`StartError::NotRecovered`](crate::StartError::NotRecovered)).
+/// cannot be cloned, and a node refuses an old one ([`StartError::NotRecovered`]).
 ///
 /// # Fields that may be changed
 ///

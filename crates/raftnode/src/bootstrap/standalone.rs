@@ -20,8 +20,8 @@ pub struct Standalone {
     pub tail: UncommittedTail,
     /// Keep the cluster's id, although former members that come back can then connect to the rescued one.
     pub keep_cluster_id: bool,
-    /// Do it even if this log was rescued before. Otherwise a flag that was left in a unit file has no effect at the next
-    /// start.
+    /// Do it even if this log was rescued before. Otherwise a flag that was left in a unit file has no effect at the
+    /// next start.
     pub again: bool,
 }
 
@@ -133,7 +133,7 @@ pub(super) fn rescue(
         incarnation: metadata.incarnation + 1,
         rescue_epoch: plan.epoch,
         // The rescued member must not connect to the lost ones.
-        contacts: vec![self_among(&recovered)],
+        contacts: vec![own_member(&recovered)],
         ..metadata
     };
     // In one batch, so that a crash leaves the log either of the old member or of the rescued one.
@@ -148,8 +148,8 @@ pub(super) fn rescue(
         let count = last - first + 1;
         log::warn!(
             member:% = format_args!("{:x}", plan.id), count, first, last, conf_changes;
-            "the rescue discards {count} entries, {first} to {last}, that are not known to be committed; {conf_changes} of them \
-             change members"
+            "the rescue discards {count} entries, {first} to {last}, that are not known to be committed; \
+             {conf_changes} of them change members"
         );
     }
     log::warn!(
@@ -180,7 +180,7 @@ fn plan(
     let conf = recovered.snapshot.as_ref().map(|mark| &mark.conf_state);
     let conf = conf.map(convert::conf_state_to_record).unwrap_or_default();
     let survivor = Survivor {
-        member: &self_among(recovered),
+        member: &own_member(recovered),
         cluster_id: recovered.cluster.id(),
         cluster: Some(&recovered.cluster),
         conf: &conf,
@@ -211,7 +211,7 @@ fn plan(
 }
 
 /// This member, with everything that is known about it.
-fn self_among(recovered: &Recovered) -> Member {
+fn own_member(recovered: &Recovered) -> Member {
     let known = recovered.cluster.member(recovered.id);
     let known =
         known.or_else(|| recovered.contacts.iter().find(|member| member.id == recovered.id));
@@ -226,13 +226,13 @@ fn examine(
     metadata: &Metadata,
 ) -> Result<(Recovered, Vec<Entry>), BootError> {
     let mut entries = Vec::new();
-    let mut see = |mut entry: Entry| {
+    let mut on_entry = |mut entry: Entry| {
         let normal = entry.get_entry_type() == EntryType::EntryNormal;
         if normal && !matches!(Payload::decode_slice(&entry.data), Ok(Payload::Attributes { .. })) {
             entry.data = convert::to_raft(Payload::Empty.encode());
         }
         entries.push(entry);
     };
-    let recovered = recover(store, snapshots, state, metadata, &mut see)?;
+    let recovered = recover(store, snapshots, state, metadata, &mut on_entry)?;
     Ok((recovered, entries))
 }

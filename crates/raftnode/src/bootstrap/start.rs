@@ -115,14 +115,14 @@ pub(super) fn restart(
     Ok(recovered)
 }
 
-/// Checks the log and its snapshot, and returns their contents, with the incarnation that wrote them. Calls `see` with
-/// every entry after the snapshot.
+/// Checks the log and its snapshot, and returns their contents, with the incarnation that wrote them. Calls `on_entry`
+/// with every entry after the snapshot.
 pub(super) fn recover(
     store: &dyn LogStore,
     snapshots: &dyn SnapshotStore,
     state: &LogState,
     metadata: &Metadata,
-    see: &mut dyn FnMut(Entry),
+    on_entry: &mut dyn FnMut(Entry),
 ) -> Result<Recovered, BootError> {
     let reader = store.reader();
     let found = find_snapshot(reader.as_ref(), snapshots, state)?;
@@ -138,11 +138,11 @@ pub(super) fn recover(
     let mark = head.as_ref().map(|head| head.mark.clone());
     let bounds = Boundaries::of(state, mark.as_ref())?;
     let mut rises = Rises::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
-    let mut see = |entry: Entry| {
+    let mut on_entry = |entry: Entry| {
         rises.append(std::slice::from_ref(&entry));
-        see(entry);
+        on_entry(entry);
     };
-    let changes = check_log(reader.as_ref(), &bounds, &mut see)?;
+    let changes = check_log(reader.as_ref(), &bounds, &mut on_entry)?;
     let mut hard_state = state.hard_state.clone();
     // Everything in a snapshot is committed, but the commit index may lag: it is not synced by itself.
     hard_state.commit = hard_state.commit.max(bounds.snapshot.index);

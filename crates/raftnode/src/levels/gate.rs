@@ -8,7 +8,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::Rises;
 
 /// The limit of remembered peers that are no members, because any process can claim any id.
-const MOST_STRANGERS: usize = 256;
+const MAX_NON_MEMBERS: usize = 256;
 
 /// The levels of the log, and the levels that each peer reads according to its last hello.
 ///
@@ -82,7 +82,7 @@ impl Gate {
     /// The log contains entries that the peer cannot read, committed or not.
     pub fn admit(&mut self, peer: u64, incarnation: u64, reads: Levels) -> Result<(), NotReadable> {
         // Handshakes run in parallel, so one of an earlier incarnation may be checked last.
-        let late = self.peers.get(&peer).is_some_and(|said| said.incarnation > incarnation);
+        let late = self.peers.get(&peer).is_some_and(|hello| hello.incarnation > incarnation);
         if !late {
             self.peers.insert(peer, PeerLevels { incarnation, reads });
         }
@@ -93,7 +93,7 @@ impl Gate {
     /// Whether a hello of this peer can be remembered. That is always so for a member.
     #[must_use]
     pub fn has_room_for(&self, peer: u64, is_member: bool) -> bool {
-        is_member || self.peers.len() < MOST_STRANGERS || self.peers.contains_key(&peer)
+        is_member || self.peers.len() < MAX_NON_MEMBERS || self.peers.contains_key(&peer)
     }
 
     /// Forgets peers that were removed from the cluster.
@@ -104,7 +104,7 @@ impl Gate {
     /// The levels that a peer reads, according to its last hello.
     #[must_use]
     pub fn reads(&self, peer: u64) -> Option<Levels> {
-        self.peers.get(&peer).map(|said| said.reads)
+        self.peers.get(&peer).map(|hello| hello.reads)
     }
 
     /// Whether a message may be sent: not if it contains entries that the receiver cannot read according to its last
@@ -148,11 +148,11 @@ impl Gate {
         members: impl IntoIterator<Item = u64>,
         connected: impl Fn(u64) -> bool,
     ) -> Vec<(u64, Option<Levels>)> {
-        let said = members.into_iter().map(|member| {
+        let levels = members.into_iter().map(|member| {
             let reads = if member == id { Some(self.own) } else { self.reads(member) };
             (member, reads.filter(|_| member == id || connected(member)))
         });
-        said.filter(|(_, reads)| reads.is_none_or(|reads| !reads.covers(needed))).collect()
+        levels.filter(|(_, reads)| reads.is_none_or(|reads| !reads.covers(needed))).collect()
     }
 }
 

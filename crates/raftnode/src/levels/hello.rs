@@ -64,7 +64,7 @@ impl Readable {
 mod tests {
     use super::*;
 
-    /// Byte for byte what a member of the first release says, and what one of this version does.
+    /// The exact bytes of a hello of the first release, and of one with levels.
     #[test]
     fn a_hello_without_levels_is_that_of_the_first_release() {
         let hello =

@@ -76,13 +76,13 @@ pub(super) struct Fetches {
     /// In a `RefCell` because raft-rs asks through a shared reference.
     asked: RefCell<Asked>,
     /// The result of a read, until raft-rs has taken it.
-    here: Vec<Entry>,
+    fetched: Vec<Entry>,
 }
 
 #[derive(Debug, Default)]
 struct Asked {
     /// Requested reads that were not returned by `take` yet.
-    noted: VecDeque<Fetch>,
+    queued: VecDeque<Fetch>,
     /// Reads without a result, by their first entry: the end of each, and whether the log is still unchanged there.
     open: BTreeMap<u64, (u64, bool)>,
 }
@@ -94,16 +94,16 @@ impl Fetches {
 
     /// Adds a read, unless the same one is waiting or in flight, or the limit is reached.
     pub(super) fn note(&self, range: Range<u64>, max_bytes: u64, context: GetEntriesContext) {
-        let Asked { noted, open } = &mut *self.asked.borrow_mut();
+        let Asked { queued, open } = &mut *self.asked.borrow_mut();
         if open.len() < Self::MAX && !open.contains_key(&range.start) {
             open.insert(range.start, (range.end, true));
-            noted.push_back(Fetch { context: Some(context), range, max_bytes });
+            queued.push_back(Fetch { context: Some(context), range, max_bytes });
         }
     }
 
     /// The next read to make.
     pub(super) fn take(&mut self) -> Option<Fetch> {
-        self.asked.get_mut().noted.pop_front()
+        self.asked.get_mut().queued.pop_front()
     }
 
     /// Entries from `index` on were overwritten. A read in flight may have found the old or the new ones.
@@ -117,7 +117,7 @@ impl Fetches {
         gone.for_each(|(_, (_, valid))| *valid = false);
     }
 
-    /// Stores the result of a read for [`here`](Self::here), unless the log has changed there since.
+    /// Stores the result of a read for [`fetched`](Self::fetched), unless the log has changed there since.
     pub(super) fn put(
         &mut self,
         fetch: &Fetch,
@@ -127,19 +127,19 @@ impl Fetches {
         if !asked.is_some_and(|(_, valid)| valid) {
             return Ok(()); // raft-rs asks again if it still needs them
         }
-        self.here = fetch.checked(entries)?;
+        self.fetched = fetch.checked(entries)?;
         Ok(())
     }
 
     /// The result of the last read from `low` on; empty if `low` is not in it.
-    pub(super) fn here(&self, low: u64) -> &[Entry] {
-        let skip = self.here.first().and_then(|first| low.checked_sub(first.index));
+    pub(super) fn fetched(&self, low: u64) -> &[Entry] {
+        let skip = self.fetched.first().and_then(|first| low.checked_sub(first.index));
         let skip = skip.and_then(|skip| usize::try_from(skip).ok());
-        skip.and_then(|skip| self.here.get(skip..)).unwrap_or_default()
+        skip.and_then(|skip| self.fetched.get(skip..)).unwrap_or_default()
     }
 
     /// Forgets the result of the last read.
     pub(super) fn forget(&mut self) {
-        self.here = Vec::new();
+        self.fetched = Vec::new();
     }
 }

@@ -210,7 +210,7 @@ impl LogView {
         }
     }
 
-    /// Frees the memory of durable entries up to `index`, because nobody is expected to ask for them. The log still has them.
+    /// Frees the memory of durable entries up to `index`, because no read of them is expected. The log still has them.
     pub(crate) fn free_through(&mut self, index: u64) {
         self.tail.free_through(index.min(self.durable));
     }

@@ -129,7 +129,8 @@ impl<'a> LogBatch<'a> {
         entry.data.len() as u64 + 32
     }
 
-    /// The same in parts of at most `limit` bytes ([`LogStore::max_batch`]). Each part leaves a log that boots.
+    /// Splits the batch into parts of at most `limit` bytes ([`LogStore::max_batch`]). Each part leaves a log that
+    /// boots.
     pub(crate) fn parts(mut self, limit: u64) -> impl Iterator<Item = Self> {
         std::iter::from_fn(move || {
             if self.is_empty() {
@@ -142,7 +143,8 @@ impl<'a> LogBatch<'a> {
             self.entries = later;
             let mut hard_state = self.hard_state.clone();
             if let Some(hard_state) = &mut hard_state {
-                // The new term goes with the first part, but the commit index must not be beyond the last entry written.
+                // The new term goes with the first part, but the commit index must not be beyond the last entry
+                // written.
                 hard_state.commit = hard_state.commit.min(last.index);
             }
             let (metadata, install) = (self.metadata.take(), self.install.take());

@@ -32,8 +32,8 @@ pub struct Hello {
     pub peer_urls: Vec<String>,
 }
 
-/// What a member can do beyond the first release, in further fields of the same message. Members of earlier versions skip
-/// these fields and do not send them. A frame that needs an ability is sent only to members that name it.
+/// What a member can do beyond the first release, in further fields of the same message. Members of earlier versions
+/// skip these fields and do not send them. A frame that needs an ability is sent only to members that name it.
 ///
 /// ```
 /// use oarlock_raftnode::wire::{Abilities, Hello};

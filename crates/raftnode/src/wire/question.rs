@@ -1,7 +1,7 @@
 //! Questions to the leader's owner, and the answers (O33).
 //!
-//! Members that do not name the ability in their hello ([`Abilities`](super::Abilities)) cannot read these frames, and get
-//! none.
+//! Members that do not name the ability in their hello ([`Abilities`](super::Abilities)) cannot read these frames, and
+//! get none.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ pub struct QuestionFrame {
 pub struct QuestionId {
     /// A random number for each start of the asking node.
     pub life: u64,
-    /// Counts its questions.
+    /// The number of the question since that start.
     pub sequence: u64,
 }
 
@@ -34,7 +34,7 @@ impl QuestionId {
     }
 }
 
-/// What came of a question.
+/// The outcome of a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnswerFrame {
     /// The question.

@@ -1,10 +1,12 @@
+//! Tests of the encoding of messages: round trips, fixed bytes, limits, and malformed input.
+
 use proptest::prelude::*;
 use raft::eraftpb::{ConfState, EntryType, Snapshot};
 
 use super::*;
 use crate::{convert, testing};
 
-const TRAVELLING: [MessageType; 11] = [
+const SENT_TYPES: [MessageType; 11] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
     MessageType::MsgRequestVote,
@@ -18,7 +20,7 @@ const TRAVELLING: [MessageType; 11] = [
     MessageType::MsgRequestPreVoteResponse,
 ];
 
-const STAYING: [MessageType; 7] = [
+const LOCAL_TYPES: [MessageType; 7] = [
     MessageType::MsgHup,
     MessageType::MsgBeat,
     MessageType::MsgPropose,
@@ -64,7 +66,7 @@ fn some_entries() -> impl Strategy<Value = Vec<raft::eraftpb::Entry>> {
 }
 
 fn message() -> impl Strategy<Value = Message> {
-    (prop::sample::select(TRAVELLING.to_vec()), numbers(), some_entries()).prop_map(
+    (prop::sample::select(SENT_TYPES.to_vec()), numbers(), some_entries()).prop_map(
         |(kind, mut message, entries)| {
             message.set_msg_type(kind);
             message.set_entries(convert::list_to_raft(entries));
@@ -169,7 +171,7 @@ proptest! {
             payloads.pop();
         }
         if let Ok(Inbound::Raft(decoded)) = decode(head.into(), payloads) {
-            // Whatever it is now, it can be sent on.
+            // Every message that decodes can be encoded again.
             prop_assert!(encode(&decoded).is_ok());
         }
     }
@@ -213,14 +215,14 @@ fn the_bytes_of_an_append_are_fixed() {
 
 #[test]
 fn each_type_takes_its_lane_or_stays() {
-    for kind in TRAVELLING {
+    for kind in SENT_TYPES {
         let route = route(kind).expect("it travels");
         let append = kind == MessageType::MsgAppend;
         let lane = if append { Lane::Append } else { Lane::Message };
         assert_eq!(route.way, Way::Lane(lane), "{kind:?}");
     }
     assert_eq!(route(MessageType::MsgSnapshot).map(|route| route.way), Some(Way::Snapshot));
-    for kind in STAYING {
+    for kind in LOCAL_TYPES {
         let mut message = Message::default();
         message.set_msg_type(kind);
         assert!(matches!(encode(&message), Err(WireError::NotForTheWire(_))), "{kind:?}");
@@ -314,7 +316,7 @@ fn the_largest_message_fits_and_a_larger_one_is_refused() {
     assert!(matches!(decode(large, vec![]), Err(WireError::TooLarge { .. })), "before decoding");
 }
 
-/// raft-rs's other codec holds vectors: into them and out of them is a copy each.
+/// With raft-rs's other codec, entries hold vectors, so encoding and decoding each make a copy.
 #[cfg(feature = "protobuf-codec")]
 #[test]
 fn data_is_not_copied() {

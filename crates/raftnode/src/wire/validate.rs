@@ -134,7 +134,8 @@ pub enum Refused {
     /// again as a new member. Accepting the lower index would not help, because the leader would still count the lost
     /// entries as replicated here.
     #[error(
-        "the leader committed entry {commit}, which this member acknowledged, and its log ends at {last}: entries were lost"
+        "the leader committed entry {commit}, which this member acknowledged, and its log ends at {last}: entries \
+         were lost"
     )]
     LogLost {
         /// The index up to which the leader assumes that this log has the entries.

@@ -11,8 +11,8 @@ use oarlock_raftnode::{
     Levels, MemSnapshots, MemStore, SnapshotHead, SnapshotStore, SnapshotView, Window,
 };
 
-use crate::life::Life;
-use crate::place::{Place, founders, on_every_store};
+use crate::life::{MAX_TICKS, PlainNode};
+use crate::place::{LOSS_PATTERNS, Place, founders, on_every_store};
 
 struct Backup(Vec<u8>);
 
@@ -86,19 +86,19 @@ fn the_clusters_id_covers_the_backup() {
     }
 }
 
-/// O5, for founders: a power cut after every single change to the disk, in each of several guises.
+/// O5, for founders: a power cut after every single change to the disk, with several patterns of lost writes.
 #[test]
 fn a_crash_while_founding_from_a_backup_leaves_nothing_or_all_of_it() {
-    let (founders, mut cuts, mut halves) = (founders(3), 0, 0);
+    let (founders, mut cuts, mut unfinished) = (founders(3), 0, 0);
     let id = founders.members().next().expect("three").id;
-    for guise in 0..6 {
+    for loss in 0..LOSS_PATTERNS {
         for cut in 0.. {
-            let at = format!("cut {cut}, guise {guise}");
+            let at = format!("cut {cut}, loss {loss}");
             let mut place = Place::disk();
             place.cut_power_after(cut);
             let first = place.try_found_from(&founders, &mut backup()).is_ok();
             let spared = place.untouched_by_the_cut();
-            place.reboot(guise);
+            place.reboot(loss);
             let whole = place.log_is_initialised();
             assert!(whole || !first, "{at}: a founding that returned is durable");
             if !whole {
@@ -107,7 +107,7 @@ fn a_crash_while_founding_from_a_backup_leaves_nothing_or_all_of_it() {
                     // An empty cluster must not begin beside a backup.
                     let empty = place.boot(&Boot::New { id, cluster: founders.clone() });
                     assert!(matches!(empty, Err(BootError::Unfinished(_))), "{at}: {empty:?}");
-                    halves += 1;
+                    unfinished += 1;
                 }
                 let again = place.try_found_from(&founders, &mut backup());
                 again.unwrap_or_else(|error| panic!("{at}: the same call again: {error}"));
@@ -122,7 +122,10 @@ fn a_crash_while_founding_from_a_backup_leaves_nothing_or_all_of_it() {
             cuts += 1;
         }
     }
-    assert!(cuts > 60 && halves > 6, "{cuts} cuts, {halves} with a snapshot alone: too few");
+    assert!(
+        cuts > 60 && unfinished > 6,
+        "{cuts} cuts, {unfinished} with a snapshot alone: too few"
+    );
 }
 
 /// The process fails between the snapshot and the log.
@@ -142,7 +145,7 @@ fn what_is_left_of_an_unfinished_founding_is_not_taken_for_a_new_member() {
         let is_refused = matches!(refused, Err(BootError::Unfinished(_)));
         assert!(is_refused, "it began beside a backup: {refused:?}");
     }
-    // Another backup may take its place.
+    // Another backup may replace the unfinished one.
     let mut other = Backup(b"another".to_vec());
     let founded = found_from_backup(&mut log, &snapshots, id, &cluster, &mut other);
     let expected = founded.expect("there is room now").cluster;
@@ -188,8 +191,8 @@ fn a_founder_from_a_backup_can_be_rescued() {
         let recovered = place.boot(&Boot::Restart).expect("the rescue was durable");
         assert!(content(place, &recovered).1 == backup().0, "with everything that it had");
         let reader = place.open().0.reader();
-        let mut node = Life::begin(&recovered, reader);
-        assert!(node.run(place, 100), "it leads alone");
+        let mut node = PlainNode::begin(&recovered, reader);
+        assert!(node.run(place, MAX_TICKS), "it leads alone");
         assert_eq!(node.cluster.removed().len(), 2);
     });
 }

@@ -1,4 +1,4 @@
-//! Each check has a log that trips it.
+//! For each check of a boot, a log that fails it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use oarlock_raftnode::{
 
 use crate::place::{Place, founders};
 
-fn whose(cluster: &Cluster) -> Metadata {
+fn metadata_of(cluster: &Cluster) -> Metadata {
     Metadata {
         id: cluster.members().next().expect("founded").id,
         cluster_id: cluster.id(),
@@ -52,7 +52,7 @@ fn healthy() -> (Cluster, Place) {
     let cluster = founders(3);
     let mut place = Place::memory();
     place.write(&LogBatch {
-        metadata: Some(whose(&cluster).encode()),
+        metadata: Some(metadata_of(&cluster).encode()),
         entries: &empties(1, 9, 1),
         hard_state: Some(hard_state(1, 0, 9)),
         ..LogBatch::default()
@@ -65,7 +65,7 @@ fn restart(place: &mut Place) -> Result<(), BootError> {
     place.boot(&Boot::Restart).map(drop)
 }
 
-/// A restart that fails and changes nothing.
+/// Restarts, checks that the restart fails and changes nothing, and returns its error.
 fn refused(place: &mut Place) -> BootError {
     let before = place.open().0.state().expect("readable");
     let error = restart(place).expect_err("it must be refused");
@@ -193,7 +193,7 @@ fn an_older_snapshot_serves_if_the_log_continues_it() {
     assert!(matches!(error, BootError::SnapshotMissing { .. }), "entry 5 is nowhere: {error}");
 }
 
-/// O5: the file comes before its mark. Without the mark it never happened.
+/// O5: a snapshot's file is written before its mark. A file without a mark is ignored.
 #[test]
 fn a_snapshot_that_the_log_does_not_vouch_for_is_not_used() {
     let (cluster, mut place) = healthy();
@@ -247,7 +247,7 @@ fn a_removed_member_is_told_to_stay_away() {
     assert!(matches!(refused(&mut place), BootError::Removed { id: removed } if removed == id));
 }
 
-/// Its vote counts until the joint configuration is left, and may be needed for that.
+/// The member's vote counts until the joint configuration is left, and may be needed to leave it.
 #[test]
 fn a_member_that_a_joint_change_removes_restarts_until_that_is_left() {
     let (mut cluster, mut place) = healthy();
@@ -259,7 +259,7 @@ fn a_member_that_a_joint_change_removes_restarts_until_that_is_left() {
     place.boot(&Boot::Restart).expect("it still votes");
 }
 
-/// raft-rs and the log itself take these; whoever wrote them broke the rules of Raft.
+/// raft-rs and the log accept these entries, although they break the rules of Raft.
 #[test]
 fn terms_never_go_back() {
     let with = |entries: &[Entry], term| {
@@ -278,7 +278,7 @@ fn terms_never_go_back() {
     let error = with(&[empty(10, 4)], 3);
     assert!(matches!(error, BootError::TermBehindLog { term: 3, last_term: 4 }), "{error}");
     let mut place = Place::memory();
-    let metadata = Some(whose(&founders(3)).encode());
+    let metadata = Some(metadata_of(&founders(3)).encode());
     place.write(&LogBatch { metadata, entries: &[empty(1, 0)], ..LogBatch::default() });
     assert!(matches!(refused(&mut place), BootError::TermGoesBack { index: 1, .. }));
     let (_, mut place) = healthy();
@@ -311,7 +311,7 @@ fn entries_that_nobody_here_writes_are_refused() {
     assert!(matches!(with(garbage), BootError::Change { index: 10, .. }));
 }
 
-/// Refused by every member when it is applied; if boot were stricter, none of them could start again.
+/// Every member refuses such a change when it is applied. If the boot were stricter, no member could start again.
 #[test]
 fn a_conf_change_with_a_foreign_context_does_not_keep_a_member_from_starting() {
     let (_, mut place) = healthy();
@@ -400,7 +400,7 @@ fn the_log_s_own_failure_passes_through() {
     assert!(matches!(result, Err(BootError::Log(LogError::Poisoned { .. }))), "{result:?}");
 }
 
-/// What a snapshot holds besides the members.
+/// A snapshot's head holds these two besides the members.
 #[test]
 fn window_and_births_come_from_the_snapshot() {
     let (cluster, mut place) = healthy();
@@ -410,7 +410,7 @@ fn window_and_births_come_from_the_snapshot() {
     place.snapshot(&head);
     let recovered = place.boot(&Boot::Restart).expect("nothing is wrong");
     assert_eq!((recovered.window, recovered.births), (head.window, head.births));
-    // An application entry after it is no fault.
+    // An application entry after the snapshot is no fault.
     let data = Payload::Application { id, data: "x".into() }.encode();
     let entry = convert::entry(10, 1, EntryType::EntryNormal, data);
     place.write(&LogBatch { entries: &[entry], ..LogBatch::default() });

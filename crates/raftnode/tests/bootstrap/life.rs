@@ -1,4 +1,4 @@
-//! A raft-rs node started from what a boot left behind.
+//! Runs a plain raft-rs node from the result of a boot.
 
 use oarlock_raftnode::bootstrap::{Boot, Recovered};
 use oarlock_raftnode::membership::{ChangeEntry, Cluster, Configuration};
@@ -11,14 +11,17 @@ use std::sync::Arc;
 
 use crate::place::{Place, on_every_store};
 
-/// raft-rs, and what an apply loop would know.
-pub(crate) struct Life {
+/// Enough ticks for more than one election with raft-rs's default timeout.
+pub(crate) const MAX_TICKS: usize = 100;
+
+/// A node of raft-rs, and the membership that an apply loop would keep.
+pub(crate) struct PlainNode {
     pub(crate) raw: RawNode<LogView>,
     pub(crate) cluster: Cluster,
     pub(crate) configuration: Configuration,
 }
 
-impl Life {
+impl PlainNode {
     pub(crate) fn begin(recovered: &Recovered, reader: Arc<dyn LogReader>) -> Self {
         let config =
             Config { id: recovered.id, applied: recovered.applied(), ..Config::new(recovered.id) };
@@ -31,7 +34,7 @@ impl Life {
         Self { raw, cluster: recovered.cluster.clone(), configuration }
     }
 
-    /// Applies what is committed, writes what is new, and ticks, until it leads or the time is up.
+    /// Applies, writes and ticks until the node leads, for at most `ticks` ticks. Returns whether it leads.
     pub(crate) fn run(&mut self, place: &mut Place, ticks: usize) -> bool {
         for _ in 0..ticks {
             while self.raw.has_ready() {
@@ -108,8 +111,8 @@ fn a_founder_alone_elects_itself_and_does_so_again() {
         let mut recovered = place.found(1);
         for life in 1..4 {
             let reader = place.open().0.reader();
-            let mut node = Life::begin(&recovered, reader);
-            assert!(node.run(place, 100), "life {life}");
+            let mut node = PlainNode::begin(&recovered, reader);
+            assert!(node.run(place, MAX_TICKS), "life {life}");
             assert_eq!(node.raw.raft.term, 1 + life, "each election is a new term");
             assert_eq!(node.cluster.voters().count(), 1);
             let _ = node.raw.propose(vec![], oarlock_raftnode::Payload::Empty.encode().to_vec());
@@ -125,8 +128,8 @@ fn a_founder_among_three_waits_for_the_others() {
     on_every_store(|place| {
         let recovered = place.found(3);
         let reader = place.open().0.reader();
-        let mut node = Life::begin(&recovered, reader);
-        assert!(!node.run(place, 100), "one of three is no majority");
+        let mut node = PlainNode::begin(&recovered, reader);
+        assert!(!node.run(place, MAX_TICKS), "one of three is no majority");
         assert_eq!(node.cluster.voters().count(), 3, "it has applied the founding");
         assert_eq!(node.raw.raft.state, StateRole::Candidate);
     });
@@ -140,8 +143,8 @@ fn a_joiner_never_elects_itself() {
         let id = cluster.members().next().expect("three").id;
         let recovered = place.boot(&Boot::Join { id, cluster }).expect("empty");
         let reader = place.open().0.reader();
-        let mut node = Life::begin(&recovered, reader);
-        assert!(!node.run(place, 200));
+        let mut node = PlainNode::begin(&recovered, reader);
+        assert!(!node.run(place, 2 * MAX_TICKS));
         assert_eq!((node.raw.raft.state, node.raw.raft.term), (StateRole::Follower, 0));
         assert_eq!(node.raw.raft.raft_log.last_index(), 0);
     });

@@ -1,4 +1,4 @@
-//! Every way to begin, on every store, through crashes, faults and damage.
+//! Every kind of boot, on every store, through crashes, faults and damage.
 
 mod backup;
 mod checks;
@@ -17,9 +17,9 @@ use oarlock_raftnode::membership::{Change, Cluster, Member};
 use oarlock_raftnode::raft::eraftpb::EntryType;
 use oarlock_raftnode::{LogStore, MemSnapshots, MemStore};
 
-use place::{Place, founders, on_every_store};
+use place::{LOSS_PATTERNS, Place, founders, on_every_store};
 
-/// What etcd's first start writes: an AddNode per founder, of term 1, all committed.
+/// As in etcd's first start: one AddNode for each founder, of term 1, all committed.
 #[test]
 fn founding_writes_one_entry_per_founder() {
     on_every_store(|place| {
@@ -79,11 +79,11 @@ fn each_start_is_a_new_life_of_the_same_birth() {
     assert_eq!(births.len(), 50, "another directory is another birth");
 }
 
-/// A power cut after every single change to the disk, in each of several guises.
+/// A power cut after every single change to the disk, with several patterns of lost writes.
 #[test]
 fn a_crash_at_any_step_of_a_boot_leaves_a_log_that_boots() {
     let mut cuts = 0;
-    for guise in 0..6 {
+    for loss in 0..LOSS_PATTERNS {
         for cut in 0.. {
             let mut place = Place::disk();
             let found = Boot::New {
@@ -93,32 +93,32 @@ fn a_crash_at_any_step_of_a_boot_leaves_a_log_that_boots() {
             place.cut_power_after(cut);
             let first = place.try_boot(&found).ok();
             let mut spared = place.untouched_by_the_cut();
-            place.reboot(guise);
+            place.reboot(loss);
             let whole = place.log_is_initialised();
             assert!(
                 first.is_none() || whole,
-                "cut {cut}, guise {guise}: a boot that returned is durable"
+                "cut {cut}, loss {loss}: a boot that returned is durable"
             );
             if !whole {
                 place
                     .boot(&found)
-                    .unwrap_or_else(|error| panic!("cut {cut}, guise {guise}: {error}"));
+                    .unwrap_or_else(|error| panic!("cut {cut}, loss {loss}: {error}"));
             }
             let before = place.metadata().incarnation;
 
-            // And the next start, too.
+            // Cuts the power during the next start, too.
             place.cut_power_after(cut);
             let second = place.try_boot(&Boot::Restart).ok();
             spared &= place.untouched_by_the_cut();
-            place.reboot(guise);
+            place.reboot(loss);
             let third = place.boot(&Boot::Restart);
-            let third = third.unwrap_or_else(|error| panic!("cut {cut}, guise {guise}: {error}"));
-            assert!(third.incarnation > before, "cut {cut}, guise {guise}: a life was used twice");
+            let third = third.unwrap_or_else(|error| panic!("cut {cut}, loss {loss}: {error}"));
+            assert!(third.incarnation > before, "cut {cut}, loss {loss}: a life was used twice");
             assert!(second.is_none_or(|second| second.incarnation < third.incarnation));
             assert_eq!(
                 (third.last_index, third.hard_state.commit),
                 (3, 3),
-                "cut {cut}, guise {guise}"
+                "cut {cut}, loss {loss}"
             );
             if spared {
                 break;
@@ -129,7 +129,7 @@ fn a_crash_at_any_step_of_a_boot_leaves_a_log_that_boots() {
     assert!(cuts > 30, "only {cuts} cuts: nothing was tested");
 }
 
-/// A process that dies between write and sync; what the disk keeps is its own affair.
+/// The process dies between write and sync, so the disk may or may not keep the batch.
 #[test]
 fn an_unsynced_boot_is_there_whole_or_not_at_all() {
     for kept in 0..=1 {
@@ -163,7 +163,7 @@ fn metadata_reads_back_or_is_an_error() {
     assert_eq!(Metadata::decode(metadata.encode()), Ok(metadata.clone()));
     let encoded = metadata.encode();
     for len in 0..encoded.len() {
-        // Cut off between two fields it may still be protobuf; it is never another member's.
+        // A record that is cut off between two fields may still decode, but never as another member's.
         if let Ok(shorter) = Metadata::decode(encoded.slice(..len)) {
             assert_eq!((shorter.id, shorter.birth), (1, 3));
         }
@@ -178,7 +178,7 @@ fn metadata_reads_back_or_is_an_error() {
     }
 }
 
-/// The store's own failure passes through as it is, and nothing is half done.
+/// The store's error is returned unchanged, and nothing is written.
 #[test]
 fn a_full_disk_is_told_as_such() {
     let mut log = MemStore::new();

@@ -1,4 +1,4 @@
-//! How often a start reads the log: it may be long.
+//! Counts how often a start reads each entry, because the log may be long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::place::founders;
 use crate::read_through::ReadThrough;
 
-/// What was read of a log: how often each entry, and how many bytes at once.
+/// The reads of a log: how often each entry was read, and the most bytes in one read.
 #[derive(Clone, Default)]
 struct Reads {
     times: Arc<Mutex<BTreeMap<u64, u32>>>,
@@ -50,7 +50,7 @@ impl Reads {
 const LAST: u64 = 103;
 const LEN: usize = 200_000;
 
-/// One of three founders, with a hundred long entries of which nobody knows whether they are committed.
+/// One of three founders, with a hundred large entries that are not known to be committed.
 fn member() -> (ReadThrough, Reads, MemSnapshots) {
     let (mut store, snapshots) = (MemStore::new(), MemSnapshots::new());
     let cluster = founders(3);
@@ -73,7 +73,7 @@ fn member() -> (ReadThrough, Reads, MemSnapshots) {
     (log, reads, snapshots)
 }
 
-/// The checks of the boot see every entry, and what else has to be known of them is noted on the way.
+/// The boot's checks read every entry, and collect the conf changes and levels in the same pass.
 #[test]
 fn a_start_reads_what_is_not_committed_once() {
     let (mut log, reads, snapshots) = member();
@@ -88,7 +88,7 @@ fn a_start_reads_what_is_not_committed_once() {
             Ok(transport)
         })
         .expect("it starts");
-    node.campaign(); // before which raft-rs counts the changes that are committed
+    node.campaign(); // raft-rs first counts the committed conf changes
     assert_eq!(node.status().commit, 3, "it cannot win");
     let deadline = Instant::now() + Duration::from_secs(20);
     while reads.times(3) < 2 {
@@ -112,7 +112,7 @@ fn changes(recovered: &Recovered, log: &ReadThrough) -> Vec<u64> {
     all.expect("there").iter().filter(change).map(|entry| entry.index).collect()
 }
 
-/// The same of a rescue, which adds changes, and may take others away.
+/// A rescue appends conf changes, and may discard others. It needs no second pass either.
 #[test]
 fn a_rescue_reads_every_entry_once_and_knows_what_it_appended() {
     for tail in [UncommittedTail::Keep, UncommittedTail::Discard] {

@@ -1,4 +1,4 @@
-//! Where a member's data is: in memory, or on a simulated disk.
+//! A member's data, in memory or on a simulated disk.
 
 use std::sync::Arc;
 
@@ -13,7 +13,10 @@ use oarlock_raftnode::{
     WalOptions, WalStore,
 };
 
-/// A cluster of so many founders.
+/// The number of patterns for `Place::reboot`: 0 loses all unsynced writes, 1 keeps them, and the others are seeds.
+pub(crate) const LOSS_PATTERNS: u64 = 6;
+
+/// A cluster of `count` founders.
 pub(crate) fn founders(count: u16) -> Cluster {
     let founders: Vec<_> =
         (1..=count).map(|n| (format!("m{n}"), [format!("http://127.0.0.1:{n}")])).collect();
@@ -40,7 +43,7 @@ impl Place {
         Self::Disk { disk: SimDisk::new(), open: None }
     }
 
-    /// Opens what is there; makes it if nothing is.
+    /// Opens the stores, and creates them if they are missing.
     pub(crate) fn open(&mut self) -> (&mut dyn LogStore, Arc<dyn SnapshotStore>) {
         self.try_open().expect("what a crash leaves opens")
     }
@@ -66,20 +69,20 @@ impl Place {
         boot(log, &*snapshots, how)
     }
 
-    /// A boot during which the power may go.
+    /// A boot that a power cut may interrupt.
     pub(crate) fn try_boot(&mut self, how: &Boot) -> Result<Recovered, String> {
         let (log, snapshots) = self.try_open().ok_or("it does not even open")?;
         boot(log, &*snapshots, how).map_err(|error| error.to_string())
     }
 
-    /// Founds a cluster of so many, of which this is the first member.
+    /// Founds a cluster of `members` members, as the first of them.
     pub(crate) fn found(&mut self, members: u16) -> Recovered {
         let cluster = founders(members);
         let id = cluster.members().next().expect("at least one").id;
         self.boot(&Boot::New { id, cluster }).expect("an empty place")
     }
 
-    /// Founds a cluster from a backup, of which this is the first member. The power may go meanwhile.
+    /// Founds a cluster from a backup, as its first member. A power cut may interrupt that.
     pub(crate) fn try_found_from(
         &mut self,
         cluster: &Cluster,
@@ -96,12 +99,12 @@ impl Place {
         self.reboot(0);
     }
 
-    pub(crate) fn reboot(&mut self, guise: u64) {
+    pub(crate) fn reboot(&mut self, loss: u64) {
         match self {
             Self::Memory { log, .. } => *log = log.crash(),
             Self::Disk { disk, open } => {
-                // First the power, then the process: closing would still write.
-                *disk = disk.reboot(match guise {
+                // The power is cut before the store is dropped, because closing would still write.
+                *disk = disk.reboot(match loss {
                     0 => Unsynced::Lost,
                     1 => Unsynced::Kept,
                     seed => Unsynced::Random(seed),
@@ -117,7 +120,7 @@ impl Place {
         }
     }
 
-    /// Whether the last cut came too late to hit anything.
+    /// Whether all writes ended before the planned power cut.
     pub(crate) fn untouched_by_the_cut(&self) -> bool {
         matches!(self, Self::Disk { disk, .. } if !disk.is_off())
     }

@@ -9,8 +9,8 @@ use oarlock_raftnode::testing::hard_state;
 use oarlock_raftnode::{AttributeUpdate, LogBatch, Payload, convert};
 
 use crate::checks::head_of;
-use crate::life::Life;
-use crate::place::{Place, founders, on_every_store};
+use crate::life::{MAX_TICKS, PlainNode};
+use crate::place::{LOSS_PATTERNS, Place, founders, on_every_store};
 
 const KEEP: Standalone =
     Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
@@ -66,8 +66,8 @@ fn the_rescued_member_leads_alone() {
             assert_eq!(entries.iter().filter(|entry| entry.term == 2).count() as u64, kept - 3);
 
             let reader = place.open().0.reader();
-            let mut node = Life::begin(&recovered, reader);
-            assert!(node.run(place, 100), "it elects itself");
+            let mut node = PlainNode::begin(&recovered, reader);
+            assert!(node.run(place, MAX_TICKS), "it elects itself");
             assert_eq!(node.cluster.members().map(|member| member.id).collect::<Vec<_>>(), [id]);
             assert_eq!(node.cluster.removed().len(), 2, "the others stay removed");
             assert_eq!(node.cluster.id(), plan.cluster_id);
@@ -82,8 +82,8 @@ fn a_flag_left_on_changes_nothing() {
         survivor(place);
         let first = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");
         // Meanwhile the cluster has grown again.
-        let mut node = Life::begin(&first, place.open().0.reader());
-        assert!(node.run(place, 100));
+        let mut node = PlainNode::begin(&first, place.open().0.reader());
+        assert!(node.run(place, MAX_TICKS));
         let next = node.raw.raft.raft_log.last_index() + 1;
         let joiner = Member::joining(["http://127.0.0.1:9"], 5);
         let grown = change(next, node.raw.raft.term, &ChangeEntry::new(Change::AddVoter(joiner)));
@@ -113,7 +113,7 @@ fn a_flag_left_on_changes_nothing() {
     });
 }
 
-/// Its own directory was never rescued: it knows of the earlier rescue from the log alone.
+/// The joiner's own directory was never rescued, so only its log shows the earlier rescue.
 #[test]
 fn a_member_that_joined_a_rescued_cluster_can_be_rescued_in_its_turn() {
     on_every_store(|place| {
@@ -166,8 +166,8 @@ fn a_sole_voter_can_drop_its_tail() {
         let entries = place.entries();
         assert_eq!((entries[2].term, entries[3].term), (2, 3), "an empty entry cuts the tail off");
         assert!(entries[3].data.is_empty());
-        let mut node = Life::begin(&recovered, place.open().0.reader());
-        assert!(node.run(place, 100));
+        let mut node = PlainNode::begin(&recovered, place.open().0.reader());
+        assert!(node.run(place, MAX_TICKS));
     });
 }
 
@@ -182,7 +182,7 @@ fn the_cluster_id_can_be_kept() {
     assert_eq!(place.boot(&Boot::Restart).expect("as it was").cluster.id(), old);
 }
 
-/// etcd cannot do either (#13213, #13848).
+/// etcd can rescue neither (etcd #13213, #13848).
 #[test]
 fn a_learner_or_a_removed_member_can_be_the_survivor() {
     for removed in [false, true] {
@@ -192,7 +192,7 @@ fn a_learner_or_a_removed_member_can_be_the_survivor() {
             let mut myself = cluster.member(id).expect("a founder").clone();
             cluster.apply(&Change::Remove(id)).expect("known");
             if !removed {
-                // Another member joins as a learner; the log is its log.
+                // The log now belongs to another member, which joined as a learner.
                 myself = Member::joining(["http://127.0.0.1:9"], 1);
                 cluster.apply(&Change::AddLearner(myself.clone())).expect("new");
                 let metadata = Metadata { id: myself.id, ..place.metadata() };
@@ -209,8 +209,8 @@ fn a_learner_or_a_removed_member_can_be_the_survivor() {
                 assert!(matches!(place.boot(&Boot::Restart), Err(BootError::Removed { .. })));
             }
             let recovered = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");
-            let mut node = Life::begin(&recovered, place.open().0.reader());
-            assert!(node.run(place, 100), "removed: {removed}");
+            let mut node = PlainNode::begin(&recovered, place.open().0.reader());
+            assert!(node.run(place, MAX_TICKS), "removed: {removed}");
             let voters: Vec<_> = node.cluster.voters().map(|member| member.id).collect();
             assert_eq!(voters, [myself.id]);
             drop(node);
@@ -232,7 +232,7 @@ fn the_plan_sees_what_the_apply_loop_saw() {
     let proposal = ProposalId { origin: other, incarnation: 1, sequence: 1 };
     let update = AttributeUpdate::PeerUrls { member: other, peer_urls: vec!["http://x:1".into()] };
     let moved = Payload::Attributes { id: proposal, update }.encode();
-    // Refused, because somebody has moved to this URL.
+    // This addition is refused, because another member has moved to its URL.
     let late = Member::joining(["http://x:1"], 1);
     let refused = ChangeEntry::new(Change::AddVoter(late));
     place.write(&LogBatch {
@@ -265,8 +265,8 @@ fn a_joint_configuration_is_left_first() {
             ..LogBatch::default()
         });
         let recovered = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");
-        let mut node = Life::begin(&recovered, place.open().0.reader());
-        assert!(node.run(place, 100));
+        let mut node = PlainNode::begin(&recovered, place.open().0.reader());
+        assert!(node.run(place, MAX_TICKS));
         let voters: Vec<_> = node.cluster.voters().map(|member| member.id).collect();
         assert_eq!(voters, [id]);
         assert!(!node.configuration.is_joint());
@@ -288,7 +288,7 @@ fn a_log_that_lost_what_was_committed_is_no_survivor() {
 #[test]
 fn a_crash_during_a_rescue_leaves_the_old_member_or_the_rescued_one() {
     let (mut before, mut after) = (0, 0);
-    for guise in 0..6 {
+    for loss in 0..LOSS_PATTERNS {
         for cut in 0.. {
             let mut place = Place::disk();
             survivor(&mut place);
@@ -297,16 +297,16 @@ fn a_crash_during_a_rescue_leaves_the_old_member_or_the_rescued_one() {
             place.cut_power_after(cut);
             let done = place.try_boot(&Boot::Standalone(DISCARD)).is_ok();
             let spared = place.untouched_by_the_cut();
-            place.reboot(guise);
+            place.reboot(loss);
             let metadata = place.metadata();
             let last = place.entries().last().map(|entry| entry.index);
             match metadata.rescue_epoch {
                 0 => {
-                    assert!(!done, "cut {cut}, guise {guise}: a rescue that returned is durable");
+                    assert!(!done, "cut {cut}, loss {loss}: a rescue that returned is durable");
                     assert_eq!(
                         (last, metadata.incarnation),
                         (Some(8), 1),
-                        "cut {cut}, guise {guise}"
+                        "cut {cut}, loss {loss}"
                     );
                     before += 1;
                 }
@@ -314,16 +314,16 @@ fn a_crash_during_a_rescue_leaves_the_old_member_or_the_rescued_one() {
                     assert_eq!(
                         (last, metadata.incarnation),
                         (Some(8), 2),
-                        "cut {cut}, guise {guise}"
+                        "cut {cut}, loss {loss}"
                     );
                     let terms: Vec<_> = place.entries().iter().map(|entry| entry.term).collect();
-                    assert_eq!(terms[6..], [3, 3], "cut {cut}, guise {guise}");
+                    assert_eq!(terms[6..], [3, 3], "cut {cut}, loss {loss}");
                     after += 1;
                 }
             }
             let recovered = place.boot(&Boot::Standalone(DISCARD));
-            let recovered = recovered.unwrap_or_else(|e| panic!("cut {cut}, guise {guise}: {e}"));
-            assert_eq!(recovered.rescue_epoch, 1, "cut {cut}, guise {guise}: once");
+            let recovered = recovered.unwrap_or_else(|e| panic!("cut {cut}, loss {loss}: {e}"));
+            assert_eq!(recovered.rescue_epoch, 1, "cut {cut}, loss {loss}: once");
             if spared {
                 break;
             }

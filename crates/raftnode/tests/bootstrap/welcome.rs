@@ -1,4 +1,4 @@
-//! What the others say before a member begins, or goes on.
+//! The answers of other members decide whether a member may start or continue.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn nobody_founds_a_cluster_alone_among_strangers() {
     let cases: [(&[Option<Cluster>], bool); 5] = [
         (&[], true), // alone on purpose
         (&[None, None], true),
-        (&[strangers.clone(), None], true), // the silent one may be ours
+        (&[strangers.clone(), None], true), // the silent peer may be of this cluster
         (&[strangers.clone(), ours], true),
         (&[strangers.clone(), strangers], false),
     ];
@@ -33,7 +33,7 @@ fn nobody_founds_a_cluster_alone_among_strangers() {
     }
 }
 
-/// It would vote again where it has voted.
+/// The founder would vote a second time in terms in which it has voted.
 #[test]
 fn a_founder_that_lost_its_data_does_not_found_again() {
     let (cluster, a, b) = three();
@@ -86,7 +86,7 @@ fn only_what_is_certain_ends_a_member() {
 fn nobody_serves_from_the_place_of_another() {
     let (all, a, b) = three();
     let cluster_id = all.id();
-    let mut moved = all.clone(); // a went to h4, and b to where it was
+    let mut moved = all.clone(); // a has moved to h4, and b to a's old URL
     for (id, url) in [(a, "http://h4:1"), (b, "http://h1:1")] {
         moved.update_peer_urls(id, &[url.to_owned()]).expect("nobody else is there");
     }
@@ -97,9 +97,9 @@ fn nobody_serves_from_the_place_of_another() {
         (&[h1], &[all.clone(), all.clone()], true),
         (&[h2], &[all.clone(), None], false),
         (&[h2], &[all.clone(), all.clone()], false),
-        (&[h2], &[all.clone(), empty.clone()], false), // it has not heard of anybody
+        (&[h2], &[all.clone(), empty.clone()], false), // the second peer knows no members yet
         (&[h2, h1], &[all.clone(), all.clone()], true),
-        (&[h9], &[all.clone(), all.clone()], true), // behind a translation of addresses
+        (&[h9], &[all.clone(), all.clone()], true), // behind address translation
         (&[], &[all.clone(), all.clone()], true),
         (&[h2], &[None, empty], true),
         (&[h1], &[moved.clone(), moved.clone()], false),
@@ -111,14 +111,14 @@ fn nobody_serves_from_the_place_of_another() {
         assert_eq!(judged.is_ok(), good, "{claimed:?} {answers:?}");
         assert!(matches!(judged, Ok(()) | Err(Unwelcome::NotItsPlace { .. })), "{judged:?}");
     }
-    // Of those who update, one may be behind.
+    // One of the peers may not have applied the updates yet.
     let claimed = [h1.to_owned()];
     let own = Place { cluster_id, id: b, claimed: &claimed };
     check_welcome(own, &[all, moved]).expect("b lives there by now");
 }
 
-/// A snapshot from before a rescue lists the members that the rescue has removed. They may come back with the old cluster's id,
-/// and would end the rescued one.
+/// A snapshot from before a rescue lists the members that the rescue has removed. They may come back with the old
+/// cluster's id, and would end the rescued one.
 #[test]
 fn a_rescued_member_does_not_ask_whom_the_rescue_removed() {
     let (cluster, id, _) = three();
@@ -134,15 +134,15 @@ fn a_rescued_member_does_not_ask_whom_the_rescue_removed() {
     assert_eq!(recovered.others().count(), 0);
 }
 
-/// Nobody there, nobody who knows anybody, and somebody who does; all at once.
+/// Peers that never answer are asked in parallel, so their timeouts do not add up.
 #[test]
 fn the_silent_are_waited_for_once() {
-    let nobody = || {
+    let silent_peer = || {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}", taken.local_addr().expect("bound"));
         (taken, vec![url])
     };
-    let silent: Vec<_> = (0..8).map(|_| nobody()).collect();
+    let silent: Vec<_> = (0..8).map(|_| silent_peer()).collect();
     let urls: Vec<_> = silent.iter().map(|(_, urls)| urls.clone()).collect();
     let began = std::time::Instant::now();
     let answers = ask_members(&urls, Duration::from_millis(500));

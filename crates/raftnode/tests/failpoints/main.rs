@@ -1,8 +1,8 @@
 //! A member dies, fails or waits at each failpoint, as the leader, as a follower and alone, while clients write.
 //!
-//! Each run proves that the point was reached. Afterwards nothing that was acknowledged is missing, every member has the
-//! same state, and the cluster takes writes again. Whoever dies does so as a machine does: its disk (simulated) stops at
-//! that instant and keeps of what was not synced what the seed says, and nothing that it sends leaves any more.
+//! Each run proves that the point was reached. Afterwards no acknowledged write is missing, every member has the same
+//! state, and the cluster takes writes again. A member dies as in a power cut: its simulated disk stops at that
+//! instant, the seed decides which unsynced writes stay, and none of its messages leave any more.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -51,13 +51,13 @@ fn try_all(group: &[Point]) {
             }
         }
     }
-    side_by_side(&runs, try_one);
+    run_in_parallel(&runs, try_one);
 }
 
-/// Some runs at a time; all of them must come to a good end.
-fn side_by_side(runs: &[Run<'_>], try_one: impl Fn(&Run<'_>) -> Result<(), String> + Sync) {
+/// Makes several runs at a time, and fails if any of them fails.
+fn run_in_parallel(runs: &[Run<'_>], try_one: impl Fn(&Run<'_>) -> Result<(), String> + Sync) {
     let next = AtomicUsize::new(0);
-    // They mostly wait: for elections, deadlines, and what was told to wait.
+    // The runs mostly wait: for elections, deadlines and paused threads.
     let failures: Vec<String> = thread::scope(|scope| {
         let workers: Vec<_> = (0..4)
             .map(|_| {
@@ -80,7 +80,7 @@ fn try_one(run: &Run<'_>) -> Result<(), String> {
     let name = format!("{}, {place:?}, {action:?}", point.name);
     let tried = std::panic::catch_unwind(|| {
         let mut world = World::new(&name, *place);
-        world.meet(run);
+        world.reach_point(run);
         world.check();
     });
     tried.map_err(|panic| {

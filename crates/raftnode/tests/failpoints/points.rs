@@ -1,9 +1,9 @@
-//! Every failpoint of the crate, where it can be reached, and what must be going on for it.
+//! Every failpoint of the crate, the roles in which a member reaches it, and the activity that leads there.
 
-/// Which member of which cluster the point is set on.
+/// The member on which the point is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// The only member there is.
+    /// The member of a cluster of one.
     Alone,
     /// The leader of three.
     Leader,
@@ -11,12 +11,12 @@ pub(crate) enum Place {
     Follower,
 }
 
-/// What makes a member come to the point, beside the writes that are always under way.
+/// The activity that leads a member to the point, in addition to the writes that never stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stir {
-    /// The writes do; they lead to snapshots of the own state, too.
+pub(crate) enum Trigger {
+    /// The writes are enough. They also lead to snapshots of the member's own state.
     Writes,
-    /// Leadership moves away from the member or to it; alone, it starts again.
+    /// Leadership moves away from the member or to it. A lone member restarts.
     Election,
     /// A follower needs a snapshot from the leader.
     Install,
@@ -26,12 +26,12 @@ pub(crate) enum Stir {
     Restart,
 }
 
-/// What becomes of an error that is injected at the point.
+/// The effect of an error that is injected at the point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// Nothing can fail there.
     None,
-    /// The node ends with it.
+    /// The node ends with the error.
     EndsNode,
     /// The member does not boot.
     FailsBoot,
@@ -44,7 +44,7 @@ pub(crate) enum Failure {
 pub(crate) struct Point {
     pub(crate) name: &'static str,
     pub(crate) places: &'static [Place],
-    pub(crate) stir: Stir,
+    pub(crate) trigger: Trigger,
     pub(crate) failure: Failure,
 }
 
@@ -56,90 +56,90 @@ const FOLLOWER: &[Place] = &[Place::Follower];
 const fn point(
     name: &'static str,
     places: &'static [Place],
-    stir: Stir,
+    trigger: Trigger,
     failure: Failure,
 ) -> Point {
-    Point { name, places, stir, failure }
+    Point { name, places, trigger, failure }
 }
 
-/// O1: the role before anything else of a Ready.
+/// O1: the role is published before all other effects of a Ready.
 pub(crate) const ROLE: &[Point] = &[
-    point("raftBeforePublishRole", EVERYWHERE, Stir::Election, Failure::None),
-    point("raftAfterPublishRole", EVERYWHERE, Stir::Election, Failure::None),
+    point("raftBeforePublishRole", EVERYWHERE, Trigger::Election, Failure::None),
+    point("raftAfterPublishRole", EVERYWHERE, Trigger::Election, Failure::None),
 ];
 
-/// O4, O7, O15, O16: who may speak before the disk has, and who may not.
+/// O4, O7, O15, O16: which messages may leave before the sync.
 pub(crate) const SENDING: &[Point] = &[
-    point("raftBeforeLeaderSend", LEADER, Stir::Writes, Failure::None),
-    point("raftAfterLeaderSend", LEADER, Stir::Writes, Failure::None),
-    point("raftBeforeAdvance", EVERYWHERE, Stir::Writes, Failure::None),
-    point("raftAfterAdvance", EVERYWHERE, Stir::Writes, Failure::None),
-    point("raftBeforeFollowerSend", FOLLOWER, Stir::Writes, Failure::None),
-    point("raftAfterFollowerSend", FOLLOWER, Stir::Writes, Failure::None),
+    point("raftBeforeLeaderSend", LEADER, Trigger::Writes, Failure::None),
+    point("raftAfterLeaderSend", LEADER, Trigger::Writes, Failure::None),
+    point("raftBeforeAdvance", EVERYWHERE, Trigger::Writes, Failure::None),
+    point("raftAfterAdvance", EVERYWHERE, Trigger::Writes, Failure::None),
+    point("raftBeforeFollowerSend", FOLLOWER, Trigger::Writes, Failure::None),
+    point("raftAfterFollowerSend", FOLLOWER, Trigger::Writes, Failure::None),
 ];
 
-/// O3, O7, O16: what is written, and when it counts.
+/// O3, O7, O16: writes and syncs of the log.
 pub(crate) const SAVING: &[Point] = &[
-    point("raftBeforeSave", EVERYWHERE, Stir::Writes, Failure::EndsNode),
-    point("raftBeforeSync", EVERYWHERE, Stir::Writes, Failure::EndsNode),
-    point("raftAfterSave", EVERYWHERE, Stir::Writes, Failure::EndsNode),
+    point("raftBeforeSave", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
+    point("raftBeforeSync", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
+    point("raftAfterSave", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
 ];
 
-/// O3, O23: what is applied.
+/// O3, O23: committed entries are applied.
 pub(crate) const APPLYING: &[Point] = &[
-    point("raftBeforeApply", EVERYWHERE, Stir::Writes, Failure::None),
-    point("raftAfterApply", EVERYWHERE, Stir::Writes, Failure::None),
-    point("beforeApplyOneEntryNormal", EVERYWHERE, Stir::Writes, Failure::EndsNode),
-    point("afterApplyOneEntryNormal", EVERYWHERE, Stir::Writes, Failure::None),
+    point("raftBeforeApply", EVERYWHERE, Trigger::Writes, Failure::None),
+    point("raftAfterApply", EVERYWHERE, Trigger::Writes, Failure::None),
+    point("beforeApplyOneEntryNormal", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
+    point("afterApplyOneEntryNormal", EVERYWHERE, Trigger::Writes, Failure::None),
 ];
 
-/// O6, O9: snapshots of the own state, and what the log gives up for them.
+/// O6, O9: snapshots of the member's own state, and the release of the entries that they cover.
 pub(crate) const OWN_SNAPSHOTS: &[Point] = &[
-    point("raftBeforeTakeSnap", EVERYWHERE, Stir::Writes, Failure::EndsNode),
-    point("raftAfterTakeSnap", EVERYWHERE, Stir::Writes, Failure::None),
-    point("raftBeforeCommitSnap", EVERYWHERE, Stir::Writes, Failure::FailsSnapshot),
-    point("raftAfterCommitSnap", EVERYWHERE, Stir::Writes, Failure::FailsSnapshot),
-    point("raftBeforeMarkSnap", EVERYWHERE, Stir::Writes, Failure::EndsNode),
-    point("raftAfterMarkSnap", EVERYWHERE, Stir::Writes, Failure::None),
-    point("raftBeforeWALRelease", EVERYWHERE, Stir::Writes, Failure::EndsNode),
-    point("raftAfterWALRelease", EVERYWHERE, Stir::Writes, Failure::EndsNode),
+    point("raftBeforeTakeSnap", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
+    point("raftAfterTakeSnap", EVERYWHERE, Trigger::Writes, Failure::None),
+    point("raftBeforeCommitSnap", EVERYWHERE, Trigger::Writes, Failure::FailsSnapshot),
+    point("raftAfterCommitSnap", EVERYWHERE, Trigger::Writes, Failure::FailsSnapshot),
+    point("raftBeforeMarkSnap", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
+    point("raftAfterMarkSnap", EVERYWHERE, Trigger::Writes, Failure::None),
+    point("raftBeforeWALRelease", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
+    point("raftAfterWALRelease", EVERYWHERE, Trigger::Writes, Failure::EndsNode),
 ];
 
 /// O5, O10, O17, O25: snapshots that come from a leader.
 pub(crate) const INSTALLING: &[Point] = &[
-    point("raftBeforeReceiveSnap", FOLLOWER, Stir::Install, Failure::FailsTransfer),
-    point("raftAfterReceiveSnap", FOLLOWER, Stir::Install, Failure::FailsTransfer),
-    point("raftBeforeStepSnap", FOLLOWER, Stir::Install, Failure::None),
-    point("raftAfterStepSnap", FOLLOWER, Stir::Install, Failure::None),
-    point("raftBeforeSaveSnap", FOLLOWER, Stir::Install, Failure::EndsNode),
-    point("raftAfterSaveSnap", FOLLOWER, Stir::Install, Failure::EndsNode),
-    point("raftBeforeApplySnap", FOLLOWER, Stir::Install, Failure::EndsNode),
-    point("raftAfterApplySnap", FOLLOWER, Stir::Install, Failure::None),
-    point("raftBeforeReportSnap", LEADER, Stir::Install, Failure::None),
-    point("raftAfterReportSnap", LEADER, Stir::Install, Failure::None),
+    point("raftBeforeReceiveSnap", FOLLOWER, Trigger::Install, Failure::FailsTransfer),
+    point("raftAfterReceiveSnap", FOLLOWER, Trigger::Install, Failure::FailsTransfer),
+    point("raftBeforeStepSnap", FOLLOWER, Trigger::Install, Failure::None),
+    point("raftAfterStepSnap", FOLLOWER, Trigger::Install, Failure::None),
+    point("raftBeforeSaveSnap", FOLLOWER, Trigger::Install, Failure::EndsNode),
+    point("raftAfterSaveSnap", FOLLOWER, Trigger::Install, Failure::EndsNode),
+    point("raftBeforeApplySnap", FOLLOWER, Trigger::Install, Failure::EndsNode),
+    point("raftAfterApplySnap", FOLLOWER, Trigger::Install, Failure::None),
+    point("raftBeforeReportSnap", LEADER, Trigger::Install, Failure::None),
+    point("raftAfterReportSnap", LEADER, Trigger::Install, Failure::None),
 ];
 
 /// O7, O8: changes of the members.
 pub(crate) const CHANGING: &[Point] = &[
-    point("beforeApplyOneConfChange", EVERYWHERE, Stir::Change, Failure::None),
-    point("afterApplyOneConfChange", EVERYWHERE, Stir::Change, Failure::None),
-    point("raftBeforeAnswerChange", EVERYWHERE, Stir::Change, Failure::None),
-    point("raftAfterAnswerChange", EVERYWHERE, Stir::Change, Failure::None),
+    point("beforeApplyOneConfChange", EVERYWHERE, Trigger::Change, Failure::None),
+    point("afterApplyOneConfChange", EVERYWHERE, Trigger::Change, Failure::None),
+    point("raftBeforeAnswerChange", EVERYWHERE, Trigger::Change, Failure::None),
+    point("raftAfterAnswerChange", EVERYWHERE, Trigger::Change, Failure::None),
 ];
 
 /// O14: the end of a node, in order.
 pub(crate) const STOPPING: &[Point] = &[
-    point("raftBeforeStop", EVERYWHERE, Stir::Restart, Failure::None),
-    point("raftBeforeTransportStop", EVERYWHERE, Stir::Restart, Failure::None),
-    point("raftAfterTransportStop", OF_THREE, Stir::Restart, Failure::None),
-    point("raftBeforeLogClose", EVERYWHERE, Stir::Restart, Failure::None),
-    point("raftAfterLogClose", EVERYWHERE, Stir::Restart, Failure::None),
+    point("raftBeforeStop", EVERYWHERE, Trigger::Restart, Failure::None),
+    point("raftBeforeTransportStop", EVERYWHERE, Trigger::Restart, Failure::None),
+    point("raftAfterTransportStop", OF_THREE, Trigger::Restart, Failure::None),
+    point("raftBeforeLogClose", EVERYWHERE, Trigger::Restart, Failure::None),
+    point("raftAfterLogClose", EVERYWHERE, Trigger::Restart, Failure::None),
 ];
 
-/// O20: what is made durable before raft sees it.
+/// O20: a boot makes the log durable before raft sees it.
 pub(crate) const BOOTING: &[Point] = &[
-    point("bootBeforeSave", EVERYWHERE, Stir::Restart, Failure::FailsBoot),
-    point("bootAfterSave", EVERYWHERE, Stir::Restart, Failure::FailsBoot),
+    point("bootBeforeSave", EVERYWHERE, Trigger::Restart, Failure::FailsBoot),
+    point("bootAfterSave", EVERYWHERE, Trigger::Restart, Failure::FailsBoot),
 ];
 
 pub(crate) const ALL: &[&[Point]] =

@@ -1,16 +1,17 @@
-//! The same with a process of its own, on real files: it aborts at the point, and all its members with it.
+//! Tries the failpoints in a child process on real files. The process aborts at the point, with all its members.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use crate::points::{self, Place};
 use crate::world::{ACK, World};
-use crate::{Action, Run, side_by_side};
+use crate::{Action, Run, run_in_parallel};
 
-/// In the process that is to abort: where its files are, the point's name, and which member comes to it.
+/// The environment variable that gives the child its directory, the point's name, and the member that reaches the
+/// point.
 const CHILD: &str = "OARLOCK_FAILPOINT_CHILD";
 
-/// The name of the test below, for the process to run nothing else.
+/// The name of the test below, which is the only one that the child runs.
 const TEST: &str = "process::nothing_is_lost_when_the_process_aborts_at_any_point";
 
 #[test]
@@ -23,7 +24,7 @@ fn nothing_is_lost_when_the_process_aborts_at_any_point() {
         let places = point.places.iter();
         runs.extend(places.map(|&place| Run { point, place, action: Action::Abort }));
     }
-    side_by_side(&runs, |run| {
+    run_in_parallel(&runs, |run| {
         let name = name(run.point.name, run.place);
         let tried = std::panic::catch_unwind(|| try_one(run, &name));
         tried.unwrap_or_else(|panic| {
@@ -45,20 +46,20 @@ fn try_one(run: &Run<'_>, name: &str) -> Result<(), String> {
     command.args(["--exact", TEST, "--nocapture", "--test-threads=1"]).env(CHILD, child);
     let output = command.stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
     if !aborted(&output) {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{name}: it did not abort: {}\n{said}", output.status));
+        let printed = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{name}: it did not abort: {}\n{printed}", output.status));
     }
-    let said = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     let acknowledged: Vec<String> =
-        said.lines().filter_map(|line| Some(line.split_once(ACK)?.1.to_owned())).collect();
+        printed.lines().filter_map(|line| Some(line.split_once(ACK)?.1.to_owned())).collect();
     if acknowledged.is_empty() {
         return Err(format!("{name}: nothing was acknowledged before it aborted"));
     }
-    World::below(folder.path(), name, run.place, false).check_with(acknowledged);
+    World::on_files(folder.path(), name, run.place, false).check_with(acknowledged);
     Ok(())
 }
 
-/// Only the point makes a process end like this.
+/// Whether the child ended by SIGABRT, which only the failpoint causes.
 #[cfg(unix)]
 fn aborted(output: &Output) -> bool {
     use std::os::unix::process::ExitStatusExt;
@@ -71,7 +72,7 @@ fn aborted(output: &Output) -> bool {
     !output.status.success()
 }
 
-/// A healthy cluster that comes to the point.
+/// The child's work: runs a healthy cluster until it reaches the point.
 fn abort(child: &str) {
     let mut words = child.split('|');
     let (folder, point, place) =
@@ -81,6 +82,6 @@ fn abort(child: &str) {
     let mut places = point.places.iter().copied();
     let place = places.find(|listed| Some(format!("{listed:?}").as_str()) == place);
     let place = place.expect("a place where it can be reached");
-    let mut world = World::below(Path::new(folder), &name(point.name, place), place, true);
-    world.meet(&Run { point, place, action: Action::Abort });
+    let mut world = World::on_files(Path::new(folder), &name(point.name, place), place, true);
+    world.reach_point(&Run { point, place, action: Action::Abort });
 }

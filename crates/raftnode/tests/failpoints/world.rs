@@ -16,19 +16,19 @@ use oarlock_raftnode::wal::testing::{SimDisk, Unsynced};
 use oarlock_raftnode::{Config, NodeBuilder, NodeEnd, NodeHandle, Role, WalOptions};
 use parking_lot::Mutex;
 
-use crate::points::{Failure, Place, Stir};
+use crate::points::{Failure, Place, Trigger};
 use crate::support::{Journal, member, wait_for};
 use crate::{Action, Run};
 
-/// What a process says before each line that was acknowledged to one of its clients.
+/// The prefix with which a child process prints each acknowledged line.
 pub(crate) const ACK: &str = "acknowledged: ";
 
 /// Longer than an election timeout.
 const PAUSE: Duration = Duration::from_millis(450);
-/// How often a thread stands still; a writer that always did would never be done.
+/// How often a thread pauses. A writer that paused every time would never finish.
 const PAUSES: usize = 2;
 /// Writes that must succeed before the fault and after it.
-const SOME: usize = 30;
+const WRITES_PER_PHASE: usize = 30;
 
 pub(crate) struct World {
     seed: u64,
@@ -68,36 +68,36 @@ struct Member {
     disk: Disk,
     journal: Journal,
     handle: Option<NodeHandle<usize>>,
-    /// What it says from now on nobody hears: its power is off.
+    /// Whether the member's power is off. Its answers then no longer count.
     dead: Arc<AtomicBool>,
 }
 
-/// Who can be asked, and whether what it answers still counts.
-type Asked = (NodeHandle<usize>, Arc<AtomicBool>);
+/// A member's handle for clients, and its flag `dead`.
+type ClientHandle = (NodeHandle<usize>, Arc<AtomicBool>);
 
-/// Clients, and what they were told.
+/// The clients, and their acknowledged lines.
 #[derive(Default)]
 struct Load {
-    handles: Arc<Mutex<BTreeMap<u64, Asked>>>,
+    handles: Arc<Mutex<BTreeMap<u64, ClientHandle>>>,
     acknowledged: Arc<Mutex<Vec<String>>>,
     stop: Arc<AtomicBool>,
     clients: Vec<JoinHandle<()>>,
 }
 
 impl World {
-    /// A healthy cluster that takes writes. The name makes its members' ids its own, so that several can run beside each
-    /// other in a process that has one registry of failpoints.
+    /// A healthy cluster that takes writes. The members' ids are derived from `name`, so that several clusters can
+    /// share the process's one registry of failpoints.
     pub(crate) fn new(name: &str, place: Place) -> Self {
         Self::on(name, place, None, false)
     }
 
-    /// The same on real files below a folder, as they were left there. Aloud, so that another process hears of what is
-    /// acknowledged.
-    pub(crate) fn below(folder: &Path, name: &str, place: Place, aloud: bool) -> Self {
-        Self::on(name, place, Some(folder), aloud)
+    /// As `new`, on real files in `folder`, which may exist already. With `prints_acks`, acknowledged lines are printed
+    /// for the parent process.
+    pub(crate) fn on_files(folder: &Path, name: &str, place: Place, prints_acks: bool) -> Self {
+        Self::on(name, place, Some(folder), prints_acks)
     }
 
-    fn on(name: &str, place: Place, folder: Option<&Path>, aloud: bool) -> Self {
+    fn on(name: &str, place: Place, folder: Option<&Path>, prints_acks: bool) -> Self {
         let seed = name.bytes().fold(7, |seed: u64, byte| seed.wrapping_mul(31) ^ u64::from(byte));
         let alone = place == Place::Alone;
         let count = if alone { 1 } else { 3 };
@@ -140,7 +140,7 @@ impl World {
             thread::sleep(Duration::from_millis(20));
             world.leader()
         });
-        world.load.start(&ids, seed, aloud);
+        world.load.start(&ids, seed, prints_acks);
         world.load.wait_for_more();
         let leader = wait_for("a leader", || world.leader());
         world.target = match place {
@@ -185,13 +185,13 @@ impl World {
         Ok(())
     }
 
-    /// Lets the target come to the point, and what is to happen there happen.
-    pub(crate) fn meet(&mut self, run: &Run<'_>) {
+    /// Drives the target to the point, where the run's action happens.
+    pub(crate) fn reach_point(&mut self, run: &Run<'_>) {
         let point = format!("{}@{:x}", run.point.name, self.target);
         let hits = Arc::new(AtomicUsize::new(0));
         match run.action {
             Action::Abort => fail::cfg(&point, "return(abort)").expect("an action"),
-            Action::Die => fail::cfg_callback(&point, self.death(&hits)).expect("a callback"),
+            Action::Die => fail::cfg_callback(&point, self.power_cut(&hits)).expect("a callback"),
             Action::Fail => fail::cfg(&point, "1*return->off").expect("an action"),
             Action::Wait => fail::cfg_callback(&point, pause(&hits)).expect("a callback"),
         }
@@ -199,7 +199,7 @@ impl World {
         let mut failed = None;
         loop {
             let done = match run.action {
-                Action::Abort => false, // nobody is left then
+                Action::Abort => false, // the process ends at the point
                 Action::Die | Action::Wait => hits.load(Ordering::SeqCst) > 0,
                 Action::Fail => failed.is_some() || self.has_failed(run.point.failure),
             };
@@ -207,7 +207,7 @@ impl World {
                 break;
             }
             assert!(Instant::now() < deadline, "the point is not reached");
-            if let Err(error) = self.stir(run.point.stir) {
+            if let Err(error) = self.trigger(run.point.trigger) {
                 failed = Some(error);
             }
         }
@@ -216,25 +216,25 @@ impl World {
             assert!(error.contains("injected by a failpoint") || self.is_dead(), "{error}");
         }
         if run.action == Action::Die {
-            self.bury();
+            self.restore_power();
         }
         self.restart_if_ended();
     }
 
-    /// Power off, at the instant at which a thread of the target comes to the point.
-    fn death(&self, hits: &Arc<AtomicUsize>) -> impl Fn() + Send + Sync + 'static {
+    /// A callback that cuts the target's power when one of its threads reaches the point.
+    fn power_cut(&self, hits: &Arc<AtomicUsize>) -> impl Fn() + Send + Sync + 'static {
         let member = &self.members[&self.target];
         let (disk, dead, hits) =
             (member.disk.simulated().clone(), Arc::clone(&member.dead), Arc::clone(hits));
         let (network, target) = (self.network.clone(), self.target);
         move || {
-            dead.store(true, Ordering::SeqCst); // first: what is answered from here on, nobody hears
+            dead.store(true, Ordering::SeqCst); // first, so that later answers do not count
             disk.cut_power_after(0);
             network.isolate(target);
             hits.fetch_add(1, Ordering::SeqCst);
             let thread = thread::current();
             let ends = ["oarlock-node", "oarlock-writer", "oarlock-apply", "oarlock-snapshot"];
-            // The others are the test's and the network's.
+            // Other threads belong to the test or to the network, and must not unwind.
             if thread.name().is_some_and(|name| ends.contains(&name)) {
                 std::panic::resume_unwind(Box::new("the power is off"));
             }
@@ -245,8 +245,8 @@ impl World {
         self.members[&self.target].dead.load(Ordering::SeqCst)
     }
 
-    /// The dead machine gets its power back.
-    fn bury(&mut self) {
+    /// Gives the target its power back.
+    fn restore_power(&mut self) {
         let member = self.members.get_mut(&self.target).expect("a member");
         self.load.handles.lock().remove(&self.target);
         let disk = Disk::Simulated(member.disk.simulated().reboot(Unsynced::Random(self.seed)));
@@ -257,7 +257,7 @@ impl World {
         self.network.heal();
     }
 
-    /// Whether an injected error shows.
+    /// Whether the injected error has had its effect.
     fn has_failed(&self, failure: Failure) -> bool {
         let stats = |id: &u64| self.members[id].handle.as_ref().map(NodeHandle::stats);
         match failure {
@@ -272,25 +272,25 @@ impl World {
             Failure::FailsTransfer => {
                 self.members.keys().filter_map(stats).any(|stats| stats.snapshots_send_failed > 0)
             }
-            Failure::FailsBoot | Failure::None => false, // the boot itself says so
+            Failure::FailsBoot | Failure::None => false, // the boot returns the error
         }
     }
 
-    /// Does once what may lead to the point. An error is that of a boot.
-    fn stir(&mut self, stir: Stir) -> Result<(), String> {
-        match stir {
-            Stir::Writes => thread::sleep(Duration::from_millis(2)),
-            Stir::Election if self.alone => {
+    /// Performs the activity that may lead to the point once. Only a boot returns an error.
+    fn trigger(&mut self, trigger: Trigger) -> Result<(), String> {
+        match trigger {
+            Trigger::Writes => thread::sleep(Duration::from_millis(2)),
+            Trigger::Election if self.alone => {
                 self.stop_and_start()?;
                 let deadline = Instant::now() + Duration::from_secs(1);
                 while self.leader().is_none() && !self.is_dead() && Instant::now() < deadline {
                     thread::sleep(Duration::from_millis(5));
                 }
             }
-            Stir::Election => self.move_leadership(),
-            Stir::Install => self.fall_behind(),
-            Stir::Change => self.change_members(),
-            Stir::Restart => return self.stop_and_start(),
+            Trigger::Election => self.move_leadership(),
+            Trigger::Install => self.fall_behind(),
+            Trigger::Change => self.change_members(),
+            Trigger::Restart => return self.stop_and_start(),
         }
         Ok(())
     }
@@ -307,16 +307,16 @@ impl World {
         self.boot(target, &Boot::Restart)
     }
 
-    /// To the target, or away from it.
+    /// Transfers leadership to the target, or away from it.
     fn move_leadership(&self) {
         let Some(leader) = self.leader() else { return thread::sleep(Duration::from_millis(5)) };
         let other = self.members.keys().find(|id| **id != self.target).copied().expect("three");
         let to = if leader == self.target { other } else { self.target };
         let moved = self.handle(leader).transfer_leader(to);
-        let _ = moved.wait_timeout(Duration::from_secs(1)); // it may not come to it
+        let _ = moved.wait_timeout(Duration::from_secs(1)); // the failpoint may prevent the transfer
     }
 
-    /// Cuts a follower off until the log no longer holds what it needs, and lets it come back.
+    /// Cuts a follower off until the leader has released the entries that it needs, and reconnects it.
     fn fall_behind(&self) {
         let Some(leader) = self.leader() else { return thread::sleep(Duration::from_millis(5)) };
         let behind = if leader == self.target {
@@ -351,7 +351,7 @@ impl World {
                 return;
             }
             let changed = self.handle(self.target).change_members(change);
-            let _ = changed.wait_timeout(Duration::from_secs(1)); // it may not come to it
+            let _ = changed.wait_timeout(Duration::from_secs(1)); // the failpoint may prevent the change
         }
     }
 
@@ -372,12 +372,12 @@ impl World {
         }
     }
 
-    /// The cluster takes writes, at every member; nothing acknowledged is lost, and all have the same.
+    /// Checks that every member takes writes, that no acknowledged line is lost, and that all states are equal.
     pub(crate) fn check(self) {
         self.check_with(Vec::new());
     }
 
-    /// The same, with what an earlier life acknowledged.
+    /// As `check`, including the lines that an earlier process acknowledged.
     pub(crate) fn check_with(mut self, mut acknowledged: Vec<String>) {
         self.load.wait_for_more();
         acknowledged.extend(self.load.stop());
@@ -397,7 +397,7 @@ impl World {
         });
         let mut sorted = lines.clone();
         sorted.sort();
-        // The last lines are asked for again until one is answered; the rest is there once at most.
+        // The last lines are proposed again until they are answered. All others occur at most once.
         let doubled =
             sorted.windows(2).find(|pair| pair[0] == pair[1] && !pair[0].starts_with("at last"));
         assert_eq!(doubled, None, "applied twice");
@@ -417,9 +417,9 @@ impl Member {
 }
 
 impl Load {
-    /// With lines that no other process writes.
-    fn start(&mut self, ids: &[u64], seed: u64, aloud: bool) {
-        let life = std::process::id();
+    /// Starts the clients. Their lines contain the process id, so no other process writes the same.
+    fn start(&mut self, ids: &[u64], seed: u64, prints_acks: bool) {
+        let process = std::process::id();
         self.clients = (0..2)
             .map(|client: u64| {
                 let mut rng = fastrand::Rng::with_seed(seed ^ client);
@@ -435,12 +435,12 @@ impl Load {
                         let Some((handle, dead)) = handles.lock().get(&at).cloned() else {
                             continue;
                         };
-                        let line = format!("life {life}, client {client}, line {n}");
+                        let line = format!("life {process}, client {client}, line {n}");
                         let deadline = Instant::now() + Duration::from_millis(400);
-                        let told = handle.propose_by(line.clone(), deadline).wait();
-                        // Of what was answered in the instant of the power cut nobody knows whether anybody heard it.
-                        if told.is_ok() && !dead.load(Ordering::SeqCst) {
-                            if aloud {
+                        let outcome = handle.propose_by(line.clone(), deadline).wait();
+                        // An answer in the instant of the power cut might not have reached a real client.
+                        if outcome.is_ok() && !dead.load(Ordering::SeqCst) {
+                            if prints_acks {
                                 let _ = writeln!(std::io::stdout().lock(), "{ACK}{line}");
                             }
                             acknowledged.lock().push(line);
@@ -451,10 +451,12 @@ impl Load {
             .collect();
     }
 
-    /// Writes go on.
+    /// Waits until more writes are acknowledged.
     fn wait_for_more(&self) {
         let before = self.acknowledged.lock().len();
-        wait_for("writes", || (self.acknowledged.lock().len() >= before + SOME).then_some(()));
+        wait_for("writes", || {
+            (self.acknowledged.lock().len() >= before + WRITES_PER_PHASE).then_some(())
+        });
     }
 
     fn stop(&mut self) -> Vec<String> {

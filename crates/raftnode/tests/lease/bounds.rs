@@ -7,19 +7,19 @@ use oarlock_raftnode::membership::record::ConfChangeTransition;
 use oarlock_raftnode::membership::{Change, ChangeEntry};
 
 use crate::support::member;
-use crate::{elected, lease, round, set_time, with_lease};
+use crate::{READ_TOKEN, START_MS, elected, lease, round, set_time, with_lease};
 
 #[test]
 fn a_confirmed_round_leaves_a_lease_that_ends() {
     let mut sim = with_lease();
     let last = sim.config.lease().as_millis() as u64;
-    set_time(&mut sim, 10_000 + last);
+    set_time(&mut sim, START_MS + last);
     let commit = sim.core(1).vitals().commit;
     assert_eq!(sim.core(1).lease_read(), Some(commit));
     assert_eq!(sim.core(2).lease_read(), None, "a follower has none");
-    set_time(&mut sim, 10_001 + last);
+    set_time(&mut sim, START_MS + 1 + last);
     assert_eq!(sim.core(1).lease_read(), None);
-    set_time(&mut sim, 10_000 + last);
+    set_time(&mut sim, START_MS + last);
     assert_eq!(sim.core(1).lease_read(), None, "what has ended has ended");
 }
 
@@ -28,32 +28,32 @@ fn a_confirmed_round_leaves_a_lease_that_ends() {
 fn a_lease_in_use_is_renewed() {
     let mut sim = with_lease();
     for step in 1..=40 {
-        set_time(&mut sim, 10_000 + 100 * step);
+        set_time(&mut sim, START_MS + 100 * step);
         assert!(sim.core(1).lease_read().is_some(), "after {step} ticks");
         sim.settle();
     }
 }
 
-/// The followers' promises run from when they heard the heartbeat, however long their answers took.
+/// A follower's promise begins when it receives the heartbeat, however long its answer takes.
 #[test]
 fn a_lease_begins_when_its_round_was_asked() {
     let mut sim = elected(1);
-    sim.core(1).handle_read(99);
+    sim.core(1).handle_read(READ_TOKEN);
     sim.poll(1);
-    set_time(&mut sim, 10_400);
+    set_time(&mut sim, START_MS + 400);
     sim.settle();
     let last = sim.config.lease().as_millis() as u64;
-    set_time(&mut sim, 10_000 + last);
+    set_time(&mut sim, START_MS + last);
     assert!(sim.core(1).lease_read().is_some());
-    set_time(&mut sim, 10_001 + last);
+    set_time(&mut sim, START_MS + 1 + last);
     assert_eq!(sim.core(1).lease_read(), None, "it goes on for longer than was promised");
 }
 
-/// The promise in an answer to an earlier try runs from an earlier time.
+/// The promise in an answer to an earlier attempt began earlier, and ends earlier.
 #[test]
 fn an_answer_to_an_earlier_try_confirms_reads_and_begins_no_lease() {
     let mut sim = elected(1);
-    sim.core(1).handle_read(99);
+    sim.core(1).handle_read(READ_TOKEN);
     sim.poll(1);
     for (from, to, packet) in std::mem::take(&mut sim.net) {
         sim.deliver(from, to, packet);
@@ -63,7 +63,7 @@ fn an_answer_to_an_earlier_try_confirms_reads_and_begins_no_lease() {
         sim.sync(id);
     }
     let answers = std::mem::take(&mut sim.net);
-    set_time(&mut sim, 10_400);
+    set_time(&mut sim, START_MS + 400);
     for _ in 0..5 {
         sim.tick(1);
     }
@@ -76,8 +76,8 @@ fn an_answer_to_an_earlier_try_confirms_reads_and_begins_no_lease() {
     assert_eq!(sim.core(1).lease_read(), None, "what was promised earlier ends earlier");
 }
 
-/// All that the assumptions allow for, at once: followers whose clocks are as much faster as may be, and who count five ticks
-/// that were none of theirs.
+/// The worst case within the assumptions: the followers' clocks are faster by the whole allowed drift, and they count
+/// five ticks too many.
 #[test]
 fn the_fastest_followers_elect_nobody_within_the_lease_of_the_slowest_leader() {
     let mut sim = elected(10);
@@ -95,18 +95,18 @@ fn the_fastest_followers_elect_nobody_within_the_lease_of_the_slowest_leader() {
     sim.settle();
     // Five intervals of a clock that runs at 110 percent.
     let passed = 5 * Duration::from_millis(100) * 100 / 110;
-    sim.core(1).set_time(Duration::from_secs(10) + passed);
+    sim.core(1).set_time(Duration::from_millis(START_MS) + passed);
     assert_eq!(sim.node(1).core.vitals().role, Role::Leader, "it does not know yet");
     assert_eq!(sim.core(1).lease_read(), None, "stale");
 }
 
-/// What raft-rs's own leases do not see: a leader that was cut off still believes that it leads when another is elected, for
-/// check-quorum has only looked at it once since.
+/// raft-rs's own leases miss this case: a leader that was cut off still believes that it leads when another is elected,
+/// because check-quorum has run only once since.
 #[test]
 fn a_deposed_leader_has_no_lease_left_when_another_is_elected() {
     let mut sim = with_lease();
     sim.cut.push(1);
-    let mut now = 10_000;
+    let mut now = START_MS;
     let second = loop {
         now += 100;
         set_time(&mut sim, now);
@@ -119,7 +119,7 @@ fn a_deposed_leader_has_no_lease_left_when_another_is_elected() {
         {
             break id;
         }
-        assert!(now < 20_000, "nobody is elected");
+        assert!(now < START_MS + 10_000, "nobody is elected");
     };
     assert_eq!(sim.node(1).core.vitals().role, Role::Leader, "it does not know yet");
     assert_eq!(sim.core(1).lease_read(), None, "{now}");
@@ -172,7 +172,7 @@ fn a_lease_of_another_term_is_none() {
     assert_eq!(sim.core(1).lease_read(), None, "by the time it is still in force");
 }
 
-/// Of two majorities the answers show one at most.
+/// A joint configuration needs two majorities, and the answers prove at most one.
 #[test]
 fn there_is_no_lease_in_a_joint_configuration() {
     let mut sim = with_lease();

@@ -1,5 +1,5 @@
-//! Reads within a lease: what ends one, whose promises it takes, and that none is ever stale while clocks keep to what was
-//! assumed.
+//! Reads within a lease: the events that end a lease, the promises that it needs, and that no read is stale while
+//! clocks stay within the assumed drift.
 
 use std::time::Duration;
 
@@ -16,15 +16,22 @@ mod schedule;
 mod storm;
 mod threads;
 
-/// Three members with lease reads and clocks that may differ by so many percent; the first leads, and it is 10 s o'clock.
+/// The time on all clocks when a test begins.
+const START_MS: u64 = 10_000;
+
+/// The token of reads whose answers need not be told apart.
+const READ_TOKEN: u64 = 99;
+
+/// Three members with lease reads, whose clocks may differ by `drift` percent. Member 1 leads, and the time is
+/// `START_MS`.
 fn elected(drift: u32) -> Sim {
     let mut sim = Sim::new_with(3, 7, |config| config.lease_reads(drift));
     sim.elect(1);
-    set_time(&mut sim, 10_000);
+    set_time(&mut sim, START_MS);
     sim
 }
 
-/// The same, and the first holds a lease from then on.
+/// As `elected`, and member 1 holds a lease from `START_MS` on.
 fn with_lease() -> Sim {
     let mut sim = elected(1);
     lease(&mut sim, 1);
@@ -37,16 +44,16 @@ fn set_time(sim: &mut Sim, millis: u64) {
     }
 }
 
-/// A round of reads; whether it leaves a lease behind.
+/// Runs a round of reads, and returns whether the member has a lease afterwards.
 fn round(sim: &mut Sim, id: u64) -> bool {
     let before = sim.node(id).reads.len();
-    sim.core(id).handle_read(99);
+    sim.core(id).handle_read(READ_TOKEN);
     sim.settle();
     assert!(sim.node(id).reads.len() > before, "the round was confirmed");
     sim.core(id).lease_read().is_some()
 }
 
-/// A round of reads, which leaves a lease behind.
+/// Runs a round of reads, and checks that the member has a lease afterwards.
 fn lease(sim: &mut Sim, id: u64) {
     assert!(round(sim, id), "no lease");
 }

@@ -1,4 +1,4 @@
-//! What members promise each other, and keep.
+//! Members promise to withhold their votes, and keep that promise across terms and restarts.
 
 use oarlock_raftnode::membership::{Change, ChangeEntry};
 use oarlock_raftnode::raft::eraftpb::{Message, MessageType};
@@ -6,13 +6,13 @@ use oarlock_raftnode::{Config, LogStore, Role, bootstrap::Metadata};
 
 use crate::support::member;
 use crate::support::sim::{Packet, Sim};
-use crate::{lease, restart, round, set_time, with_lease};
+use crate::{START_MS, lease, restart, round, set_time, with_lease};
 
-fn on() -> Config {
+fn leases_on() -> Config {
     Config::new().seed(7).lease_reads(1)
 }
 
-fn off() -> Config {
+fn leases_off() -> Config {
     Config::new().seed(7)
 }
 
@@ -23,14 +23,14 @@ fn nobody_campaigns_or_votes_while_a_lease_may_be_in_force() {
     sim.core(2).handle_campaign();
     sim.settle();
     assert_eq!(sim.node(2).core.vitals().role, Role::Follower, "it campaigns despite its promise");
-    // One that never heard of the leader, or has forgotten it, asks; both of the others have promised.
+    // Member 3 forgets the leader in a restart, and asks for votes. Both other members are bound by promises.
     sim.crash(3, 0);
     for _ in 0..25 {
         sim.tick(3);
         sim.settle();
     }
     assert_eq!(sim.node(3).core.vitals().role, Role::PreCandidate, "nobody answers it");
-    // And one that has forgotten votes for nobody, though 3 may by now.
+    // Member 2 forgets the leader too. It still does not vote, although member 3 may campaign by now.
     sim.crash(2, 0);
     for _ in 0..9 {
         sim.tick(2);
@@ -48,7 +48,8 @@ fn nobody_campaigns_or_votes_while_a_lease_may_be_in_force() {
     assert_eq!(sim.node(3).core.vitals().role, Role::Leader, "the promise is over");
 }
 
-/// A message of a later term makes raft-rs forget its leader, and vote for anybody; the promise is to be kept all the same.
+/// A message of a later term makes raft-rs forget its leader, and vote for any candidate. The promise must still be
+/// kept.
 #[test]
 fn a_promise_outlives_the_term_it_was_made_in() {
     let mut sim = with_lease();
@@ -65,14 +66,14 @@ fn a_promise_outlives_the_term_it_was_made_in() {
     assert_eq!(sim.node(2).core.status().vote, 0, "it gave away what it had promised");
 }
 
-/// Reads are answered all the same, by rounds.
+/// Without a lease, reads are still answered, by rounds of heartbeats.
 #[test]
 fn a_lease_takes_the_promises_of_a_majority() {
     let mut sim = with_lease();
-    restart(&mut sim, 2, off());
+    restart(&mut sim, 2, leases_off());
     lease(&mut sim, 1); // 1 and 3 are two of three
-    restart(&mut sim, 3, off());
-    set_time(&mut sim, 11_000);
+    restart(&mut sim, 3, leases_off());
+    set_time(&mut sim, START_MS + 1_000);
     for _ in 0..3 {
         assert!(!round(&mut sim, 1), "a lease without promises");
     }
@@ -82,9 +83,9 @@ fn a_lease_takes_the_promises_of_a_majority() {
     assert_eq!(status.promise_ms, 500);
     assert_eq!(status.peers.iter().map(|peer| peer.promise_ms).collect::<Vec<_>>(), [500, 0, 0]);
 
-    restart(&mut sim, 3, on().election_ticks(9));
+    restart(&mut sim, 3, leases_on().election_ticks(9));
     assert!(!round(&mut sim, 1), "400 ms is less than 500");
-    restart(&mut sim, 3, on().election_ticks(20));
+    restart(&mut sim, 3, leases_on().election_ticks(20));
     lease(&mut sim, 1);
     assert_eq!(sim.node(1).promises, [(2, false), (3, false), (3, true)]);
     let status = sim.node(1).core.status();
@@ -92,7 +93,7 @@ fn a_lease_takes_the_promises_of_a_majority() {
     assert_eq!(status.peers.iter().map(|peer| peer.promise_ms).collect::<Vec<_>>(), [500, 0, 1500]);
 }
 
-/// The majority is that of the voters: a learner's promise does not count, nor does that of one who promises nothing.
+/// A lease needs a majority of the voters. Neither a learner nor a voter without a promise counts.
 #[test]
 fn a_learner_s_promise_is_no_voter_s() {
     let mut sim = with_lease();
@@ -101,9 +102,9 @@ fn a_learner_s_promise_is_no_voter_s() {
     sim.join(4, 1);
     sim.tick(1);
     sim.settle();
-    restart(&mut sim, 2, off());
-    restart(&mut sim, 3, off());
-    set_time(&mut sim, 20_000);
+    restart(&mut sim, 2, leases_off());
+    restart(&mut sim, 3, leases_off());
+    set_time(&mut sim, START_MS + 10_000);
     assert!(!round(&mut sim, 1), "a lease without promises");
     sim.change(1, ChangeEntry::new(Change::Remove(2)));
     sim.settle();
@@ -112,18 +113,19 @@ fn a_learner_s_promise_is_no_voter_s() {
     lease(&mut sim, 1); // 1 and 4, of 1, 3 and 4
 }
 
-/// Its own vote is one of those it promised: with that of somebody who has promised nothing it would be elected.
+/// A promise also covers the member's vote for itself. With that vote and the vote of a member without a promise, it
+/// would be elected.
 #[test]
 fn a_shorter_timeout_does_not_cut_a_promise_short() {
     let mut sim = with_lease();
-    restart(&mut sim, 3, off());
+    restart(&mut sim, 3, leases_off());
     (0..10).for_each(|_| sim.tick(3));
     sim.cut = vec![3];
     sim.net.clear();
-    set_time(&mut sim, 20_000);
+    set_time(&mut sim, START_MS + 10_000);
     lease(&mut sim, 1); // 1 and 2, while 3 hears nothing
     sim.cut = vec![1];
-    restart(&mut sim, 2, off().election_ticks(5));
+    restart(&mut sim, 2, leases_off().election_ticks(5));
     for tick in 1..=10 {
         let role = sim.node(2).core.vitals().role;
         assert_ne!(role, Role::Leader, "elected before tick {tick}, while a lease is in force");
@@ -135,7 +137,8 @@ fn a_shorter_timeout_does_not_cut_a_promise_short() {
     assert_eq!(sim.node(2).core.vitals().role, Role::Leader, "the promise is over");
 }
 
-/// Nobody votes before ten ticks of their own: not those who promised it, and have forgotten it, and would not do it again.
+/// Checks that members 2 and 3 elect no leader for ten ticks. They promised that before a restart, whatever their
+/// configuration is now.
 fn nobody_is_elected_for_ten_ticks(mut sim: Sim) {
     for tick in 1..=10 {
         for id in [2, 3] {
@@ -159,34 +162,34 @@ fn nobody_is_elected_for_ten_ticks(mut sim: Sim) {
 fn a_promise_is_kept_by_those_who_start_again_without_leases() {
     let mut sim = with_lease();
     sim.cut.push(1);
-    restart(&mut sim, 2, off());
-    restart(&mut sim, 3, off());
+    restart(&mut sim, 2, leases_off());
+    restart(&mut sim, 3, leases_off());
     nobody_is_elected_for_ten_ticks(sim);
 }
 
-/// Nor does a new and shorter promise replace it.
+/// A new, shorter promise does not replace the earlier one.
 #[test]
 fn a_promise_is_kept_by_those_who_start_again_with_a_shorter_timeout() {
     let mut sim = with_lease();
     sim.cut.push(1);
-    restart(&mut sim, 2, off().election_ticks(5).pre_vote(false));
-    restart(&mut sim, 3, on().election_ticks(6).pre_vote(false));
+    restart(&mut sim, 2, leases_off().election_ticks(5).pre_vote(false));
+    restart(&mut sim, 3, leases_on().election_ticks(6).pre_vote(false));
     nobody_is_elected_for_ten_ticks(sim);
 }
 
-/// Again and again: it is not known whether the promise of the last life but one is over.
+/// After several restarts, the promise of the first incarnation may still be in force.
 #[test]
 fn a_promise_is_kept_by_those_who_start_again_more_than_once() {
     let mut sim = with_lease();
     sim.cut.push(1);
-    for config in [off(), on().election_ticks(6), off()] {
+    for config in [leases_off(), leases_on().election_ticks(6), leases_off()] {
         restart(&mut sim, 2, config.clone());
         restart(&mut sim, 3, config);
     }
     nobody_is_elected_for_ten_ticks(sim);
 }
 
-/// Its own addition of another voter may be what it does not know of any more, for a commit index is not synced.
+/// The member may have forgotten that it added another voter, because the commit index is not synced.
 #[test]
 fn one_that_takes_itself_for_the_only_voter_keeps_its_promise() {
     let mut sim = Sim::new_with(1, 7, |config| config.lease_reads(1));
@@ -211,18 +214,18 @@ fn what_is_promised_is_on_disk_and_never_becomes_less() {
     };
     let first = promised(&sim);
     assert_eq!(first, sim.config.promise());
-    restart(&mut sim, 2, off());
+    restart(&mut sim, 2, leases_off());
     assert_eq!(promised(&sim), first);
-    restart(&mut sim, 2, on().election_ticks(20));
+    restart(&mut sim, 2, leases_on().election_ticks(20));
     assert_eq!(promised(&sim), 3 * first);
 }
 
-/// Whatever it has written is durable.
+/// Makes all writes of the member durable.
 fn sync(sim: &mut Sim, id: u64) {
     sim.nodes.get_mut(&id).expect("a node").store.sync().expect("no fault");
 }
 
-/// A member that waits once for what it promised need not do so for good.
+/// After a member has waited for the end of a promise, later starts need not wait again.
 #[test]
 fn a_promise_that_is_over_is_forgotten() {
     let mut sim = with_lease();
@@ -230,7 +233,7 @@ fn a_promise_that_is_over_is_forgotten() {
         let metadata = sim.node(2).store.state().expect("it reads").metadata;
         Metadata::decode(metadata).expect("ours").promised
     };
-    let (long, short) = (sim.config.promise(), on().election_ticks(6));
+    let (long, short) = (sim.config.promise(), leases_on().election_ticks(6));
     restart(&mut sim, 2, short.clone());
     for _ in 0..9 {
         sim.tick(2);
@@ -248,7 +251,7 @@ fn a_promise_that_is_over_is_forgotten() {
     sync(&mut sim, 2);
     assert_eq!(promised(&sim), short.promise());
     sim.cut.push(2);
-    restart(&mut sim, 2, off());
+    restart(&mut sim, 2, leases_off());
     let bound = |sim: &mut Sim| {
         let ticks = (0..100).take_while(|_| {
             let bound = sim.node(2).core.is_bound();
@@ -259,40 +262,40 @@ fn a_promise_that_is_over_is_forgotten() {
     };
     assert_eq!(bound(&mut sim), 6, "100 ms and five ticks for those that were counted badly");
     sync(&mut sim, 2);
-    restart(&mut sim, 2, off());
+    restart(&mut sim, 2, leases_off());
     assert_eq!(bound(&mut sim), 0, "nothing was promised since");
 }
 
-/// Not by the life after the next: what is left of a promise is not known to it, so it keeps all of it.
+/// The next incarnation does not know how much of the promise is left, so it waits for the whole length.
 #[test]
 fn a_promise_is_kept_by_those_who_start_again_before_it_is_over() {
     let mut sim = with_lease();
     sim.cut.push(1);
     for id in [2, 3] {
-        restart(&mut sim, id, off());
+        restart(&mut sim, id, leases_off());
         (0..9).for_each(|_| sim.tick(id));
         sim.poll(id);
         sync(&mut sim, id);
-        restart(&mut sim, id, off());
+        restart(&mut sim, id, leases_off());
     }
     nobody_is_elected_for_ten_ticks(sim);
 }
 
-/// Whoever drives a core alone and does not write it down.
+/// The case of a driver that does not call `Recovered::promise`.
 #[test]
 fn what_is_not_on_disk_is_not_promised() {
     let mut sim = with_lease();
-    restart(&mut sim, 2, on().election_ticks(20));
+    restart(&mut sim, 2, leases_on().election_ticks(20));
     sim.writes_promises = false;
-    restart(&mut sim, 3, on().election_ticks(20)); // its log knows of 10 only
+    restart(&mut sim, 3, leases_on().election_ticks(20)); // its log has the promise for 10 ticks
     sim.core(1).handle_read(7);
     sim.poll(1);
-    let mut said = Vec::new();
+    let mut promises = Vec::new();
     while let Some((from, to, packet)) = sim.net.pop_front() {
         if let Packet::Raft(message) = &packet
             && message.get_msg_type() == MessageType::MsgHeartbeatResponse
         {
-            said.push((from, oarlock_raftnode::wire::promise(message).as_millis()));
+            promises.push((from, oarlock_raftnode::wire::promise(message).as_millis()));
         }
         sim.deliver(from, to, packet);
         for id in 1..=3 {
@@ -300,6 +303,6 @@ fn what_is_not_on_disk_is_not_promised() {
             sim.sync(id);
         }
     }
-    said.sort_unstable();
-    assert_eq!(said, [(2, 1500), (3, 0)], "a promise that a crash would undo");
+    promises.sort_unstable();
+    assert_eq!(promises, [(2, 1500), (3, 0)], "a promise that a crash would undo");
 }

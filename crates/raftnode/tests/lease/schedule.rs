@@ -1,14 +1,14 @@
-//! Random schedules: calm, in which leases begin, and storms, in which all others do what they can to elect somebody else
-//! while one is in force.
+//! Random schedules with calm phases, in which leases begin, and storms, in which the other members try to elect a new
+//! leader while a lease is in force.
 //!
-//! Of the bugs that are planted in leases these schedules find about half. The others need a test of their own:
-//! * what clocks may differ by shows only if every tick is at its worst too, within less than fifty milliseconds;
-//! * a lease of an earlier term, only on a leader that has not heard what was committed while others led;
-//! * a lease that outlives a change, only after several changes that leave no majority in common, all within that lease; one
-//!   while a change is pending or half made is forbidden as a precaution, and no reading of it alone is stale;
-//! * a promise that is cut short or not written down, only by one certain restart at one certain time, and a voter that takes
-//!   itself for the only one, only after a change whose commit was lost;
-//! * what the threads do with time is not seen by cores.
+//! These schedules find about half of the bugs that are planted in leases. The others need tests of their own:
+//! * Ignoring the drift of clocks shows only if every tick is at its worst too, and for less than 50 ms.
+//! * A lease of an earlier term shows only on a leader that has not learned of the commits of other leaders.
+//! * A lease that outlives a conf change shows only after several changes within that lease that leave no majority in
+//!   common. A lease during a pending or joint change is forbidden as a precaution, and alone causes no stale read.
+//! * A promise that is cut short or not recorded shows only with one particular restart at one particular time.
+//! * A voter that wrongly considers itself the only one exists only after a change whose commit index was lost.
+//! * The cores do not see how the threads handle time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::support::member;
 use crate::support::sim::{Packet, Sim};
 
 const SEEDS: u64 = 50;
-/// Milliseconds.
+/// The length of a run, and of a step, in milliseconds.
 const LENGTH: u64 = 22_000;
 const STEP: u64 = 10;
 
@@ -34,18 +34,18 @@ pub(crate) struct Run {
     pub(crate) rng: fastrand::Rng,
     pub(crate) sim: Sim,
     pub(crate) clocks: BTreeMap<u64, Clock>,
-    /// On their way, with when they arrive.
+    /// Messages in flight, with their times of arrival.
     pub(crate) delayed: Vec<(u64, Sent)>,
-    /// Nothing that these send from now on arrives, nor what is sent to them; what is on its way does.
+    /// New messages from and to these members are lost. Those in flight still arrive.
     pub(crate) cut: Vec<u64>,
     pub(crate) now: u64,
-    /// How long messages take.
+    /// The longest usual delay of a message, in milliseconds.
     pub(crate) delay: u64,
     pub(crate) storm: Storm,
-    /// Some have no leases, and promise nothing.
+    /// Whether some members run without leases, and so promise nothing.
     mixed: bool,
     leased: u64,
-    /// In which somebody led.
+    /// The terms that had a leader.
     terms: BTreeSet<u64>,
     next_member: u64,
 }
@@ -72,17 +72,17 @@ impl Run {
             next_member: count,
         };
         if run.rng.u32(..6) == 0 {
-            // Whoever drives these does not write down what they promise: that is to be nothing.
+            // The driver of these members does not record promises, so they must promise nothing.
             run.sim.writes_promises = false;
             run.sim.config = run.sim.config.clone().election_ticks(20);
         }
         for id in 1..=count {
-            run.settles_in(id);
+            run.choose_config(id);
         }
         run
     }
 
-    fn settles_in(&mut self, id: u64) {
+    fn choose_config(&mut self, id: u64) {
         if self.mixed && self.rng.u32(..5) < 2 {
             self.sim.configs.insert(id, Config::new().seed(self.seed));
         }
@@ -92,49 +92,49 @@ impl Run {
     fn run(mut self) -> (u64, u64) {
         while self.now < LENGTH {
             for id in self.ids() {
-                self.time_passes(id);
+                self.advance_clock(id);
             }
             let storms = self.now < self.storm.until;
-            self.network(storms && self.storm.swift);
+            self.network(storms && self.storm.is_instant);
             if storms {
-                self.rage();
+                self.force_elections();
             } else {
-                self.in_calm();
-                self.weather();
+                self.random_operation();
+                self.network_faults();
             }
             self.now += STEP;
         }
         (self.leased, self.terms.len() as u64)
     }
 
-    /// Who takes part.
+    /// The members that were not removed.
     pub(crate) fn ids(&self) -> Vec<u64> {
         let nodes = self.sim.nodes.iter().filter(|(_, node)| !node.core.is_removed());
         nodes.map(|(id, _)| *id).collect()
     }
 
-    pub(crate) fn anybody(&mut self) -> u64 {
+    pub(crate) fn random_member(&mut self) -> u64 {
         let ids = self.ids();
         *self.rng.choice(&ids).expect("there are some")
     }
 
-    /// Whoever leads, as they think.
+    /// The members that believe that they lead.
     pub(crate) fn leaders(&self) -> Vec<u64> {
         let leads = |id: &u64| self.sim.node(*id).core.vitals().role == Role::Leader;
         self.ids().into_iter().filter(leads).collect()
     }
 
-    fn time_passes(&mut self, id: u64) {
+    fn advance_clock(&mut self, id: u64) {
         let calm = self.now >= self.storm.until;
         let clock = self.clocks.get_mut(&id).expect("it has one");
-        let ticks = clock.passes(&mut self.rng, STEP, calm);
-        let shows = Duration::from_micros(clock.shows());
-        self.sim.core(id).set_time(shows);
+        let ticks = clock.advance(&mut self.rng, STEP, calm);
+        let micros = Duration::from_micros(clock.micros());
+        self.sim.core(id).set_time(micros);
         for _ in 0..ticks {
             self.sim.tick(id);
         }
         self.work(id);
-        self.look(true);
+        self.check_lease_reads(true);
     }
 
     pub(crate) fn work(&mut self, id: u64) {
@@ -144,8 +144,9 @@ impl Run {
         while self.sim.apply(id) {}
     }
 
-    /// Everybody with a lease is read from: nothing that was applied anywhere may be missing. Some of the others are `asked`.
-    fn look(&mut self, asked: bool) {
+    /// Reads from every leader with a lease, and checks that the read includes every entry that any member has applied.
+    /// With `starts_rounds`, leaders without a lease sometimes start a round of reads.
+    fn check_lease_reads(&mut self, starts_rounds: bool) {
         let seen = self.sim.history.keys().next_back().copied().unwrap_or(0);
         for id in self.leaders() {
             let (seed, now) = (self.seed, self.now);
@@ -157,7 +158,7 @@ impl Run {
                     let stale = index < seen;
                     assert!(!stale, "seed {seed}: stale on node {id} at {now}: {index} < {seen}");
                 }
-                None if asked && self.rng.u32(..8) == 0 => core.handle_read(now),
+                None if starts_rounds && self.rng.u32(..8) == 0 => core.handle_read(now),
                 None => {}
             }
         }
@@ -165,10 +166,10 @@ impl Run {
 
     pub(crate) fn deliver(&mut self, (from, to, packet): Sent) {
         self.sim.deliver(from, to, packet);
-        self.look(false);
+        self.check_lease_reads(false);
     }
 
-    /// What was sent since it was last looked, and is not lost.
+    /// Takes the messages that were sent since the last call, without the lost ones.
     pub(crate) fn sent(&mut self) -> Vec<Sent> {
         let loss = if self.now < self.storm.until { self.storm.loss } else { 1 };
         let mut sent: Vec<Sent> = std::mem::take(&mut self.sim.net).into();
@@ -180,13 +181,13 @@ impl Run {
         sent
     }
 
-    fn network(&mut self, swift: bool) {
-        for _ in 0..if swift { 12 } else { 1 } {
+    fn network(&mut self, is_instant: bool) {
+        for _ in 0..if is_instant { 12 } else { 1 } {
             let mut arrives = Vec::new();
             for sent in self.sent() {
-                // Some take long enough to be of another time.
+                // A few messages take so long that they arrive in a later term or lease.
                 let most = if self.rng.u32(..50) == 0 { 3000 } else { self.delay };
-                if swift && most == self.delay {
+                if is_instant && most == self.delay {
                     arrives.push(sent);
                 } else {
                     self.delayed.push((self.now + self.rng.u64(..most), sent));
@@ -206,17 +207,17 @@ impl Run {
             for sent in arrives {
                 self.deliver(sent);
             }
-            if swift {
+            if is_instant {
                 for id in self.ids() {
                     self.work(id);
-                    self.look(false);
+                    self.check_lease_reads(false);
                 }
             }
         }
     }
 
-    fn in_calm(&mut self) {
-        let id = self.anybody();
+    fn random_operation(&mut self) {
+        let id = self.random_member();
         match self.rng.u32(..200) {
             0..10 => self.propose(id),
             10 => self.transfer(id),
@@ -231,7 +232,7 @@ impl Run {
         self.sim.propose(id, &format!("{}", self.now));
     }
 
-    /// With leases most often, sometimes without, sometimes with another timeout.
+    /// Restarts a member: mostly with leases, sometimes without, sometimes with another timeout.
     pub(crate) fn restart(&mut self, id: u64) {
         let ticks = self.rng.u32(5..20);
         let config = match self.rng.u32(..8) {
@@ -242,12 +243,12 @@ impl Run {
         };
         self.sim.configs.insert(id, config);
         self.sim.crash(id, 0);
-        let shows = Duration::from_micros(self.clocks[&id].shows());
-        self.sim.core(id).set_time(shows);
+        let micros = Duration::from_micros(self.clocks[&id].micros());
+        self.sim.core(id).set_time(micros);
     }
 
     pub(crate) fn transfer(&mut self, id: u64) {
-        let to = self.anybody();
+        let to = self.random_member();
         let _ = self.sim.core(id).handle_transfer(to); // refused unless it leads, and `to` votes
         self.sim.poll(id);
     }
@@ -276,7 +277,7 @@ impl Run {
         self.sim.change(id, change);
     }
 
-    /// Whoever was added and does not run yet.
+    /// Starts a member that was added and does not run yet, if there is one.
     pub(crate) fn join(&mut self, via: u64) {
         let members = self.sim.node(via).core.configuration().ids();
         let joiner = members.into_iter().find(|id| !self.sim.nodes.contains_key(id));
@@ -286,13 +287,13 @@ impl Run {
             self.sim.join(joiner, via);
             let clock = Clock::new(&mut self.rng, self.now * 1000);
             self.clocks.insert(joiner, clock);
-            self.settles_in(joiner);
+            self.choose_config(joiner);
         }
     }
 }
 
-/// Clocks that differ by what is allowed, members who count their ticks as badly as is allowed, a network that does what it
-/// likes, restarts with and without leases, transfers, changes.
+/// The schedules have the largest allowed drift and miscount of ticks; lost, late and reordered messages; restarts with
+/// and without leases; transfers; and conf changes.
 #[test]
 fn no_read_by_lease_is_ever_stale() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());

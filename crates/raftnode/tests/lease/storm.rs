@@ -1,4 +1,4 @@
-//! Storms: whoever has a lease is heard no more, and the others are in a hurry.
+//! Election storms: cuts off the leader that holds a lease, and lets the other members campaign.
 
 use crate::clock::{FASTEST, SLOWEST};
 use crate::schedule::Run;
@@ -6,18 +6,19 @@ use crate::schedule::Run;
 #[derive(Default)]
 pub(crate) struct Storm {
     pub(crate) until: u64,
-    /// Messages take no time.
-    pub(crate) swift: bool,
-    /// In percent, how many are lost.
+    /// Whether messages arrive without a delay.
+    pub(crate) is_instant: bool,
+    /// The percentage of lost messages.
     pub(crate) loss: u32,
-    /// In percent, how often in a step a node starts again, and hands over if it leads.
+    /// The chances in percent, for each step, that a member restarts, and that a leader hands over.
     restarts: u32,
     transfers: u32,
 }
 
 impl Run {
-    /// A storm begins when somebody has a lease, most often when the others are about to tick, and lasts longer than that.
-    pub(crate) fn weather(&mut self) {
+    /// Heals the network after a storm, and may begin the next one. A storm begins while a leader has a lease, mostly
+    /// just before the other members tick, and lasts longer than the lease.
+    pub(crate) fn network_faults(&mut self) {
         if self.now == self.storm.until {
             self.cut.clear();
             self.delay = if self.rng.u32(..4) == 0 { 450 } else { 30 };
@@ -25,41 +26,42 @@ impl Run {
         let quiet = self.now >= self.storm.until + 300;
         let leased = self.leaders().into_iter().find(|id| self.sim.node(*id).core.status().leased);
         let Some(leader) = leased.filter(|_| quiet) else { return };
-        let ripe = self.ids().iter().all(|id| *id == leader || self.clocks[id].is_ripe());
-        if self.rng.u32(..64) > if ripe { 32 } else { 3 } {
+        let others_tick_soon =
+            self.ids().iter().all(|id| *id == leader || self.clocks[id].ticks_soon());
+        if self.rng.u32(..64) > if others_tick_soon { 32 } else { 3 } {
             return;
         }
         self.storm = Storm {
             until: self.now + 10 * self.rng.u64(60..130),
-            swift: self.rng.u32(..4) != 0,
+            is_instant: self.rng.u32(..4) != 0,
             restarts: if self.rng.bool() { self.rng.u32(1..6) } else { 0 },
             loss: 1,
             transfers: 0,
         };
         for (id, clock) in &mut self.clocks {
-            clock.runs(if *id == leader { SLOWEST } else { FASTEST });
+            clock.set_speed(if *id == leader { SLOWEST } else { FASTEST });
             if *id != leader {
-                clock.hurry();
+                clock.add_surplus_ticks();
             }
         }
         match self.rng.u32(..8) {
             0 | 1 => self.late_answers(leader),
-            2 => self.orders(leader),
-            3 => self.changes(leader),
+            2 => self.begin_transfer(leader),
+            3 => self.change_members(leader),
             4 => {
                 (self.storm.transfers, self.storm.loss) = (30, 25);
-                return; // nobody is cut off
+                return; // no member is cut off
             }
             _ => {}
         }
         self.cut.push(leader);
         if self.rng.u32(..8) == 0 {
-            let second = self.anybody();
+            let second = self.random_member();
             self.cut.push(second);
         }
     }
 
-    /// The last that the leader says is a question of a round. The answers take their time.
+    /// Before it is cut off, the leader starts a round of reads, whose answers are delayed.
     fn late_answers(&mut self, leader: u64) {
         self.sim.core(leader).handle_read(self.now);
         self.sim.poll(leader);
@@ -75,8 +77,8 @@ impl Run {
         }
     }
 
-    /// The last that the leader says is that another is to lead.
-    fn orders(&mut self, leader: u64) {
+    /// Before it is cut off, the leader orders another member to take over.
+    fn begin_transfer(&mut self, leader: u64) {
         let Some(to) = self.sim.node(leader).core.successor() else { return };
         let _ = self.sim.core(leader).handle_transfer(to);
         self.sim.poll(leader);
@@ -85,8 +87,8 @@ impl Run {
         }
     }
 
-    /// The last that the leader does is to change the members, some times.
-    fn changes(&mut self, leader: u64) {
+    /// Before it is cut off, the leader makes up to three conf changes.
+    fn change_members(&mut self, leader: u64) {
         for _ in 0..self.rng.u32(1..4) {
             self.change(leader);
             self.join(leader);
@@ -101,8 +103,8 @@ impl Run {
         }
     }
 
-    /// Everybody but those who are cut off does what they can.
-    pub(crate) fn rage(&mut self) {
+    /// One step of a storm: each member that is not cut off may restart, campaign, hand over or propose.
+    pub(crate) fn force_elections(&mut self) {
         let leaders = self.leaders();
         for id in self.ids() {
             if self.cut.contains(&id) {

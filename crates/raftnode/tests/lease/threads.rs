@@ -1,4 +1,4 @@
-//! Leases through the threads.
+//! Leases on real nodes, with their threads.
 
 use std::time::{Duration, Instant};
 
@@ -20,10 +20,10 @@ fn without_the_option_there_is_no_lease_and_without_check_quorum_no_option() {
     let refused = std::panic::catch_unwind(|| {
         TestCluster::new(1, config().lease_reads(1).check_quorum(false));
     });
-    let said = refused.expect_err("it must not start");
-    let said = said.downcast_ref::<String>().expect("a message");
+    let message = refused.expect_err("it must not start");
+    let message = message.downcast_ref::<String>().expect("a message");
     let expected = format!("{:?}", StartError::Config(ConfigError::LeaseWithoutCheckQuorum));
-    assert!(said.contains(&expected), "{said}");
+    assert!(message.contains(&expected), "{message}");
 }
 
 /// A leader answers alone, and no longer does once it is cut off.
@@ -57,7 +57,7 @@ fn a_leader_answers_alone_until_it_is_cut_off() {
     });
 }
 
-/// A member that starts without leases is noticed, and so is its return.
+/// The leader notices when a member restarts without leases, and when it restarts with them again.
 #[test]
 fn members_without_leases_cost_rounds_and_nothing_else() {
     let mut cluster = TestCluster::new(3, config().lease_reads(1));
@@ -109,7 +109,7 @@ fn time_is_not_hastened_for_those_who_have_promised() {
     assert_eq!(handle.status().role, Role::Follower, "an election before its time");
 }
 
-/// Nor is the first election after a start, though all are connected at once.
+/// The first election after a start is not brought forward, although all members are connected at once.
 #[test]
 fn a_cluster_that_starts_again_waits_for_what_was_promised() {
     let config = config().heartbeat_interval(Duration::from_millis(40)).lease_reads(1);

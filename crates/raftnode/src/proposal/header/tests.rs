@@ -1,3 +1,5 @@
+//! Tests of the header's bytes: round trips, fixed encodings, and malformed input.
+
 use proptest::prelude::*;
 
 use super::*;

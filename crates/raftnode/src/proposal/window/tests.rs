@@ -1,3 +1,5 @@
+//! Tests of the window's verdicts and its encoding, also against a model that remembers every id.
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -94,7 +96,7 @@ fn inconsistent_bytes_are_refused() {
     assert!(matches!(Window::decode(b"\xff"), Err(WindowError::Malformed(_))));
 }
 
-/// The plainest window: it remembers everything.
+/// A model of the window that remembers every id.
 #[derive(Default)]
 struct Model {
     seen: BTreeMap<u64, (u64, BTreeSet<u64>)>,

@@ -62,7 +62,7 @@ impl Storage for LogView {
             Some((mark, head))
                 if mark.index >= request_index
                     && mark.index >= self.dummy.0
-                    && names(&mark.conf_state, to) =>
+                    && has_member(&mark.conf_state, to) =>
             {
                 let mut snapshot = Snapshot::default();
                 snapshot.set_data(convert::to_raft(head.clone()));
@@ -92,7 +92,7 @@ impl LogView {
     ) -> raft::Result<Vec<Entry>> {
         self.check_inside(low, high - 1).map_err(|error| self.translate(error))?;
         let from_log = self.only_in_log(low, high);
-        let fetched = fetches.here(low);
+        let fetched = fetches.fetched(low);
         if !from_log.is_empty() && fetched.is_empty() {
             let end = from_log.end.min(low + Self::MAX_READ as u64);
             fetches.note(low..end, max_bytes, context);
@@ -160,7 +160,7 @@ impl LogView {
     }
 }
 
-fn names(conf_state: &ConfState, id: u64) -> bool {
+fn has_member(conf_state: &ConfState, id: u64) -> bool {
     [
         conf_state.get_voters(),
         conf_state.get_learners(),

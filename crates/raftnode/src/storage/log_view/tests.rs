@@ -1,3 +1,5 @@
+//! Tests of `LogView` as raft-rs uses it: bounds, memory, snapshots, and the search for conf changes.
+
 use raft::eraftpb::EntryType;
 use raft::{GetEntriesContext, Storage, StorageError};
 
@@ -24,7 +26,7 @@ fn view(last: u64) -> (MemStore, LogView) {
     (log, view)
 }
 
-/// What a writer does: the same entries, durably.
+/// Appends and syncs entries, as the writer thread does.
 fn write(log: &mut MemStore, entries: &[Entry]) {
     log.append(&LogBatch { entries, ..LogBatch::default() }).expect("fits");
     log.sync().expect("no fault");
@@ -34,7 +36,7 @@ fn get(view: &LogView, low: u64, high: u64) -> raft::Result<Vec<Entry>> {
     Storage::entries(view, low, high, u64::MAX, GetEntriesContext::empty(false))
 }
 
-fn is(result: raft::Result<impl std::fmt::Debug>, expected: StorageError) -> bool {
+fn fails_with(result: raft::Result<impl std::fmt::Debug>, expected: StorageError) -> bool {
     matches!(&result, Err(raft::Error::Store(error)) if *error == expected)
 }
 
@@ -43,7 +45,7 @@ fn an_empty_log_begins_at_one() {
     let view = view(0).1;
     assert_eq!((view.first_index(), view.last_index()), (Ok(1), Ok(0)));
     assert_eq!(view.term(0), Ok(0), "raft-rs asks for the entry before the first");
-    assert!(is(view.term(1), StorageError::Unavailable));
+    assert!(fails_with(view.term(1), StorageError::Unavailable));
     assert_eq!(get(&view, 1, 1), Ok(vec![]));
 }
 
@@ -62,11 +64,11 @@ fn bounds_are_told_as_raft_expects_them() {
     let (_, mut view) = view(9);
     view.compact_to(4).expect("durable");
     assert_eq!((view.first_index(), view.last_index()), (Ok(5), Ok(9)));
-    assert!(is(get(&view, 4, 6), StorageError::Compacted));
-    assert!(is(get(&view, 5, 11), StorageError::Unavailable));
+    assert!(fails_with(get(&view, 4, 6), StorageError::Compacted));
+    assert!(fails_with(get(&view, 5, 11), StorageError::Unavailable));
     assert_eq!(view.term(4), Ok(1), "the entry before the first is known by its term");
-    assert!(is(view.term(3), StorageError::Compacted));
-    assert!(is(view.term(10), StorageError::Unavailable));
+    assert!(fails_with(view.term(3), StorageError::Compacted));
+    assert!(fails_with(view.term(10), StorageError::Unavailable));
     assert_eq!(get(&view, 5, 10), Ok(entries(5, 9, 1)));
     view.compact_to(2).expect("gone already");
     assert_eq!(view.first(), 5, "it never goes back");
@@ -122,7 +124,7 @@ fn unsynced_entries_stay_in_memory_whatever_they_cost() {
     assert_eq!(get(&view, 1, 101), Ok(new));
 }
 
-/// The hazard of a pipelined log: the notice of a write arrives after another leader has overwritten its entries.
+/// The hazard of a pipelined log: a write is reported as durable after another leader has overwritten its entries.
 #[test]
 fn a_late_notice_does_not_unpin_what_replaced_its_entries() {
     let (mut log, mut view) = view(3);
@@ -146,7 +148,7 @@ fn overwriting_durable_entries_takes_durability_back() {
     view.append(&entries(5, 6, 2)).expect("fits");
     assert_eq!((view.last(), view.durable()), (6, 4));
     assert_eq!(get(&view, 1, 7), Ok([entries(1, 4, 1), entries(5, 6, 2)].concat()));
-    assert!(is(view.term(7), StorageError::Unavailable), "the old tail is gone");
+    assert!(fails_with(view.term(7), StorageError::Unavailable), "the old tail is gone");
     write(&mut log, &entries(5, 6, 2));
     view.persisted(6, 2);
     assert_eq!(view.durable(), 6);
@@ -171,7 +173,7 @@ fn an_installed_snapshot_replaces_everything() {
     view.install(mark(7, 3));
     assert_eq!((view.first(), view.last(), view.durable()), (8, 7, 7));
     assert_eq!(view.term(7), Ok(3));
-    assert!(is(view.term(8), StorageError::Unavailable), "entries after it are gone, too");
+    assert!(fails_with(view.term(8), StorageError::Unavailable), "entries after it are gone, too");
     assert!(view.snapshot_offered().is_none(), "the old one ends before the log begins");
     view.persisted(8, 1);
     assert_eq!(view.durable(), 7, "a notice from before changes nothing");
@@ -208,8 +210,8 @@ fn a_limited_read_fits_a_frame_by_count_too() {
 #[test]
 fn a_snapshot_is_offered_only_if_it_helps() {
     let (_, mut view) = view(9);
-    assert!(is(view.snapshot(0, 2), StorageError::SnapshotTemporarilyUnavailable));
-    assert!(is(view.snapshot(5, 3), StorageError::SnapshotTemporarilyUnavailable));
+    assert!(fails_with(view.snapshot(0, 2), StorageError::SnapshotTemporarilyUnavailable));
+    assert!(fails_with(view.snapshot(5, 3), StorageError::SnapshotTemporarilyUnavailable));
     let wishes = [view.take_snapshot_wish(), view.take_snapshot_wish(), view.take_snapshot_wish()];
     let wish = |to, request_index| Some(SnapshotWish { to, request_index });
     assert_eq!(wishes, [wish(2, 0), wish(3, 5), None]);
@@ -219,13 +221,19 @@ fn a_snapshot_is_offered_only_if_it_helps() {
     assert_eq!(offered.get_data(), b"head");
     assert_eq!((offered.get_metadata().index, offered.get_metadata().term), (6, 1));
     assert_eq!(offered.get_metadata().get_conf_state(), &mark(6, 1).conf_state);
-    assert!(is(view.snapshot(7, 2), StorageError::SnapshotTemporarilyUnavailable), "too old");
+    assert!(
+        fails_with(view.snapshot(7, 2), StorageError::SnapshotTemporarilyUnavailable),
+        "too old"
+    );
     view.set_snapshot(mark(3, 1), Bytes::from("late"));
     assert_eq!(view.snapshot_offered().map(|mark| mark.index), Some(6), "never an older one");
 
     view.compact_to(8).expect("durable");
     let after = view.snapshot(0, 2);
-    assert!(is(after, StorageError::SnapshotTemporarilyUnavailable), "entries 7 and 8 are nowhere");
+    assert!(
+        fails_with(after, StorageError::SnapshotTemporarilyUnavailable),
+        "entries 7 and 8 are nowhere"
+    );
 }
 
 /// A log that was released by whole segments begins anywhere; raft-rs needs the term before its first entry.
@@ -275,7 +283,7 @@ fn a_fault_of_the_log_is_kept_for_whoever_catches_the_panic() {
             5
         }
     }
-    let begin = Some(mark(5, 1)); // nothing follows that would be read to open it
+    let begin = Some(mark(5, 1)); // no entry follows, so opening reads nothing
     let mut view = LogView::new(Arc::new(Broken), begin, hard_state(1, 0, 5), 0).expect("opens");
     assert!(matches!(get(&view, 1, 3), Err(raft::Error::Store(StorageError::Other(_)))));
     assert!(matches!(view.take_error(), Some(LogError::Corrupt { .. })));
@@ -286,20 +294,20 @@ fn is_change(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
 }
 
-/// As raft-rs asks, and counts.
-fn ask(view: &LogView, low: u64, high: u64) -> usize {
+/// Counts the conf changes in `[low, high)` as raft-rs does.
+fn count_changes(view: &LogView, low: u64, high: u64) -> usize {
     let entries = view.entries(low, high, None, GetEntriesContext::empty(false));
     entries.expect("there").iter().filter(|entry| is_change(entry)).count()
 }
 
-/// A log that answers no question about its entries once it was opened.
-struct Shut {
+/// A reader that records its largest read, and panics on reads of entries once it is shut.
+struct ShuttableReader {
     log: Arc<dyn LogReader>,
     largest: std::sync::atomic::AtomicU64,
     shut: std::sync::atomic::AtomicBool,
 }
 
-impl LogReader for Shut {
+impl LogReader for ShuttableReader {
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
         use std::sync::atomic::Ordering::Relaxed;
         assert!(!self.shut.load(Relaxed), "entries {low} to {high} are read");
@@ -318,7 +326,7 @@ impl LogReader for Shut {
     }
 }
 
-/// Before each election raft-rs searches all that is committed and not applied.
+/// Before each election raft-rs searches all entries that are committed and not applied.
 #[test]
 fn conf_changes_are_counted_without_reading_the_log() {
     use std::sync::atomic::Ordering::Relaxed;
@@ -330,24 +338,26 @@ fn conf_changes_are_counted_without_reading_the_log() {
     let entry = |index| crate::convert::entry(index, 1, kind(index), vec![b'x'; 10_000]);
     let mut log = MemStore::new();
     write(&mut log, &(1..=1000).map(entry).collect::<Vec<_>>());
-    let shut = Arc::new(Shut { log: log.reader(), largest: 0.into(), shut: false.into() });
+    let shut =
+        Arc::new(ShuttableReader { log: log.reader(), largest: 0.into(), shut: false.into() });
     let reader = Arc::clone(&shut) as Arc<dyn LogReader>;
     let mut view = LogView::new(reader, None, hard_state(1, 0, 0), BUDGET).expect("opens");
     let largest = shut.largest.load(Relaxed);
     assert!(largest <= 1 << 20, "{largest} bytes of a log of 10 MB are read at once");
     shut.shut.store(true, Relaxed);
     for (low, high, there) in [(1, 1001, 2), (301, 700, 0), (301, 701, 1), (701, 1001, 0)] {
-        assert_eq!(ask(&view, low, high), there, "{low} to {high}");
+        assert_eq!(count_changes(&view, low, high), there, "{low} to {high}");
     }
-    // If raft-rs has more, it looks at that only if the answer is not short of an entry (`RaftLog::slice`).
+    // raft-rs searches its unstable entries only if the answer has every requested entry (`RaftLog::slice`).
     view.set_more(true);
     let whole = view.entries(701, 1001, None, GetEntriesContext::empty(false)).expect("there");
     assert_eq!(whole.len(), 300);
     assert!(whole.iter().all(|entry| entry.data.is_empty() && !is_change(entry)));
 }
 
-/// raft-rs 0.7 searches without a limit, its master branch page by page with one, and it ends the process over an empty
-/// page. How it asks must not matter: an election over a conf change that is not applied elects two leaders (O7).
+/// raft-rs 0.7 searches without a limit. Its master branch searches in limited pages, and ends the process if a page is
+/// empty. Both must find the change, because an election over a conf change that is not applied elects two leaders
+/// (O7).
 #[test]
 fn conf_changes_are_found_however_raft_rs_asks() {
     let (mut log, _) = view(0);
@@ -382,7 +392,7 @@ fn it_always_reads_like_a_plain_list() {
         let (mut log, mut view) = view(0);
         let mut list: Vec<Entry> = Vec::new();
         let (mut before, mut before_term, mut term) = (0, 0, 1);
-        // Written to the log, not yet told to the view.
+        // Writes that are in the log, but not yet reported to the view.
         let mut notices = Vec::new();
         for step in 0..60 {
             let last = before + list.len() as u64;
@@ -398,7 +408,7 @@ fn it_always_reads_like_a_plain_list() {
                     view.append(&new).expect("fits");
                     list.truncate((first - before - 1) as usize);
                     list.extend(new.iter().cloned());
-                    // The writer is behind or not.
+                    // The report of this write may come several steps later.
                     write(&mut log, &new);
                     notices.push((new[new.len() - 1].index, term));
                 }
@@ -438,7 +448,7 @@ fn it_always_reads_like_a_plain_list() {
                 "{context}"
             );
             let low = random.u64(before + 1..=last + 1);
-            let counted = ask(&view, low, last + 1);
+            let counted = count_changes(&view, low, last + 1);
             let there = list.iter().filter(|entry| entry.index >= low && is_change(entry));
             assert_eq!(counted, there.count(), "{context}");
             assert!(view.durable() <= last, "{context}");

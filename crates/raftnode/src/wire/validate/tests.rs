@@ -1,4 +1,4 @@
-//! Each rule by a table, and all of them together in front of real raft-rs nodes that are spoken to at random.
+//! Tests each rule of the validator with a table of messages, and all rules together in front of real raft-rs nodes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -11,6 +11,12 @@ use crate::testing::{entries, entry, hard_state, mark};
 use crate::{LogView, MemStore, convert};
 
 mod random;
+
+/// The id of a removed member.
+const REMOVED: u64 = 9;
+
+/// The id of a member that the node does not know.
+const UNKNOWN: u64 = 77;
 
 /// Member 1 of three, with a snapshot at 5 and entries 6 to 10, of which 7 are committed, all of term 1; at term 2.
 struct Node {
@@ -77,13 +83,13 @@ impl Node {
         node
     }
 
-    fn judge(&self, peer: u64, message: &Message) -> Result<(), Refused> {
-        validate(peer, message, &View::new(&self.raw.raft, &|id| id == 9))
+    fn validate(&self, peer: u64, message: &Message) -> Result<(), Refused> {
+        validate(peer, message, &View::new(&self.raw.raft, &|id| id == REMOVED))
     }
 
-    /// What a node does with every message.
+    /// Validates a message and steps it, as a node does.
     fn deliver(&mut self, message: Message) {
-        if self.judge(message.from, &message).is_ok() {
+        if self.validate(message.from, &message).is_ok() {
             let _ = self.raw.step(message); // an error is an answer, a panic is not
         }
     }
@@ -173,11 +179,11 @@ fn read(kind: MessageType, term: u64, contexts: &[&'static str]) -> Message {
     with(kind, term, |m| m.set_entries(convert::list_to_raft(contexts.iter().map(entry).collect())))
 }
 
-/// What honest members say, at any time: all of it must pass, or be told from a fault.
+/// Messages that correct members send, early or late, must pass.
 #[test]
 fn honest_messages_pass() {
     let (follower, candidate, leader) = (Node::follower(), Node::candidate(), Node::leader());
-    let at = |node: &Node, message: Message| node.judge(message.from, &message);
+    let at = |node: &Node, message: Message| node.validate(message.from, &message);
     let in_order = [entries(11, 12, 1), entries(13, 13, 2)].concat();
     for message in [
         append(2, 10, 1, in_order),
@@ -189,11 +195,11 @@ fn honest_messages_pass() {
         with(MessageType::MsgRequestPreVote, 3, |m| (m.index, m.log_term) = (30, 2)),
         message(MessageType::MsgTimeoutNow, 2),
         with(read(MessageType::MsgReadIndexResp, 2, &["id"]).get_msg_type(), 2, |m| {
-            m.index = 30; // it may lie beyond what has arrived here
+            m.index = 30; // the index may be beyond this node's log
             m.set_entries(read(MessageType::MsgReadIndexResp, 2, &["id"]).take_entries());
         }),
         // A leader that we do not know of yet, in a later term.
-        with(MessageType::MsgHeartbeat, 5, |m| m.from = 77),
+        with(MessageType::MsgHeartbeat, 5, |m| m.from = UNKNOWN),
     ] {
         assert_eq!(at(&follower, message.clone()), Ok(()), "{message:?}");
     }
@@ -215,13 +221,13 @@ fn honest_messages_pass() {
     }
 }
 
-/// Who a message is spoken to.
+/// The role of the node that receives a message.
 #[derive(Clone, Copy, Debug)]
 enum To {
     Follower,
     Candidate,
     Leader,
-    /// Nobody leads, as far as it knows.
+    /// A follower that knows no leader.
     Idle,
 }
 
@@ -253,12 +259,12 @@ fn hostile() -> Vec<(&'static str, To, Message, bool)> {
     with_context.set_context(convert::to_raft("ctx".into()));
     let bad_change = convert::entry(11, 2, EntryType::EntryConfChange, &b"\x10\x09\x18\x01"[..]);
     vec![
-        // Whom, and from whom.
+        // Receiver and sender.
         ("for somebody else", Follower, with(MsgHeartbeat, 2, |m| m.to = 3), false),
         ("from nobody", Follower, with(MsgHeartbeat, 2, |m| m.from = 0), false),
         ("from ourselves", Follower, with(MsgHeartbeat, 2, |m| m.from = 1), false),
-        ("from a removed member", Follower, with(MsgHeartbeat, 3, |m| m.from = 9), false),
-        // Types that do not travel.
+        ("from a removed member", Follower, with(MsgHeartbeat, 3, |m| m.from = REMOVED), false),
+        // Types that are never sent.
         ("hup", Follower, message(MsgHup, 2), false),
         ("beat", Leader, message(MsgBeat, 3), false),
         ("check quorum", Leader, message(MsgCheckQuorum, 3), false),
@@ -280,7 +286,7 @@ fn hostile() -> Vec<(&'static str, To, Message, bool)> {
         (
             "the last term, from a stranger",
             Leader,
-            with(MsgAppendResponse, huge, |m| m.from = 77),
+            with(MsgAppendResponse, huge, |m| m.from = UNKNOWN),
             false,
         ),
         ("a term that the log has no room for", Follower, message(MsgHeartbeat, 1 << 56), false),
@@ -315,7 +321,7 @@ fn hostile() -> Vec<(&'static str, To, Message, bool)> {
             false,
         ),
         ("a match beyond the log", Follower, append(2, 500, 0, entries(501, 501, 2)), true),
-        // What was lost here.
+        // Entries that this node has lost.
         ("commit beyond the log", Follower, with(MsgHeartbeat, 2, |m| m.commit = LAST + 1), true),
         (
             "commit beyond the log, new leader",
@@ -426,9 +432,9 @@ fn each_hostile_message_is_refused() {
             continue; // it depends on what is durable; see below
         }
         let node = to.node();
-        // The transport tells who a connection belongs to; some lie about that.
+        // The transport reports the peer of the connection. Some messages name another sender.
         let peer = if [0, 1].contains(&message.from) { 2 } else { message.from };
-        let verdict = node.judge(peer, &message);
+        let verdict = node.validate(peer, &message);
         assert!(verdict.is_err(), "{name}: {message:?}");
         let untimely = [
             "a removed",
@@ -446,7 +452,7 @@ fn each_hostile_message_is_refused() {
     }
 }
 
-/// Why the table is what it is. When a new raft-rs no longer panics on one of these, this test says so.
+/// Shows that the marked messages need the validator. Fails when a new raft-rs no longer panics on one of them.
 #[test]
 fn raft_panics_on_the_marked_messages_without_the_validator() {
     let mut taken = Vec::new();
@@ -491,10 +497,10 @@ fn a_vote_before_our_log_is_durable_is_refused() {
     node.write();
     node.raw.campaign().expect("promotable");
     let vote = message(MessageType::MsgRequestPreVoteResponse, 3);
-    assert!(matches!(node.judge(2, &vote), Err(Refused::NotNow(_))));
+    assert!(matches!(node.validate(2, &vote), Err(Refused::NotNow(_))));
     node.settle();
     node.persist();
-    assert_eq!(node.judge(2, &vote), Ok(()));
+    assert_eq!(node.validate(2, &vote), Ok(()));
 }
 
 /// raft-rs looks for conf changes among the entries that a snapshot has just replaced.
@@ -503,20 +509,20 @@ fn no_election_while_a_snapshot_is_being_installed() {
     let mut node = Node::follower();
     node.raw.step(snapshot(2, &mark(20, 2))).expect("a snapshot");
     let order = message(MessageType::MsgTimeoutNow, 2);
-    assert!(matches!(node.judge(2, &order), Err(Refused::NotNow(_))));
+    assert!(matches!(node.validate(2, &order), Err(Refused::NotNow(_))));
     node.settle();
-    assert_eq!(node.judge(2, &order), Ok(()), "it is applied now");
+    assert_eq!(node.validate(2, &order), Ok(()), "it is applied now");
 }
 
 #[test]
 fn removed_members_and_strangers_are_told_apart() {
     let node = Node::follower();
     let from = |from| with(MessageType::MsgRequestVote, 3, |m| m.from = from);
-    assert_eq!(node.judge(9, &from(9)), Err(Refused::Removed { from: 9 }));
+    assert_eq!(node.validate(REMOVED, &from(REMOVED)), Err(Refused::Removed { from: REMOVED }));
     assert_eq!(
-        node.judge(77, &from(77)),
+        node.validate(UNKNOWN, &from(UNKNOWN)),
         Ok(()),
         "added by entries that have not arrived here yet"
     );
-    assert_eq!(node.judge(3, &from(2)), Err(Refused::WrongSender { from: 2, peer: 3 }));
+    assert_eq!(node.validate(3, &from(2)), Err(Refused::WrongSender { from: 2, peer: 3 }));
 }

@@ -1,18 +1,18 @@
-//! What is read elsewhere.
+//! Tests of the reads that another thread makes for a `LogView`.
 
 use super::*;
 
-/// As raft-rs asks when it has something to send.
+/// Requests entries as raft-rs does for a message to a follower.
 fn send(view: &LogView, low: u64, max_bytes: u64) -> raft::Result<Vec<Entry>> {
     Storage::entries(view, low, view.last() + 1, max_bytes, GetEntriesContext::empty(true))
 }
 
 fn unavailable(result: raft::Result<Vec<Entry>>) -> bool {
-    is(result, StorageError::LogTemporarilyUnavailable)
+    fails_with(result, StorageError::LogTemporarilyUnavailable)
 }
 
 /// A view of 40 entries, of which the last few are in memory, and which reads nothing for followers.
-fn cold() -> (MemStore, LogView, u64) {
+fn mostly_on_disk() -> (MemStore, LogView, u64) {
     let (mut log, mut view) = view(0);
     for index in 1..=40 {
         let new = [entry(index, 1)];
@@ -33,21 +33,21 @@ fn put(view: &mut LogView, fetch: &Fetch) -> Result<(), LogError> {
 
 #[test]
 fn what_memory_holds_is_given_at_once() {
-    let (_, mut view, first) = cold();
+    let (_, mut view, first) = mostly_on_disk();
     assert_eq!(send(&view, first, u64::MAX), Ok(entries(first, 40, 1)));
-    assert!(is(send(&view, 0, u64::MAX), StorageError::Compacted));
+    assert!(fails_with(send(&view, 0, u64::MAX), StorageError::Compacted));
     assert!(view.take_fetch().is_none());
 }
 
-/// raft-rs, when it makes a Ready, cannot wait; and looks at nothing but where what is committed ends.
+/// raft-rs cannot wait while it creates a Ready, and uses only the last index of the committed entries.
 #[test]
 fn what_is_committed_raft_is_only_told_the_end_of() {
-    let (_, mut view, first) = cold();
+    let (_, mut view, first) = mostly_on_disk();
     view.set_makes_ready(true);
     assert_eq!(get(&view, 1, 41), Ok(vec![entry(40, 1)].into_iter().map(bare).collect()));
     assert_eq!(get(&view, 1, first), Ok(vec![bare(entry(first - 1, 0))]));
-    assert!(is(get(&view, 0, 41), StorageError::Compacted));
-    assert!(is(get(&view, 1, 42), StorageError::Unavailable));
+    assert!(fails_with(get(&view, 0, 41), StorageError::Compacted));
+    assert!(fails_with(get(&view, 1, 42), StorageError::Unavailable));
     assert!(view.take_fetch().is_none());
 }
 
@@ -57,7 +57,7 @@ fn bare(entry: Entry) -> Entry {
 
 #[test]
 fn what_is_to_be_applied_comes_from_memory_or_is_to_be_fetched_to_where_memory_begins() {
-    let (_, view, first) = cold();
+    let (_, view, first) = mostly_on_disk();
     assert_eq!(view.in_memory(first..38, u64::MAX), entries(first, 37, 1));
     assert_eq!(view.in_memory(first..38, 1), entries(first, first, 1));
     assert!(view.fetch_to_apply(first..38, u64::MAX).is_none());
@@ -73,7 +73,7 @@ fn what_is_to_be_applied_comes_from_memory_or_is_to_be_fetched_to_where_memory_b
 
 #[test]
 fn what_is_fetched_is_given_with_what_memory_holds_and_then_forgotten() {
-    let (_, mut view, first) = cold();
+    let (_, mut view, first) = mostly_on_disk();
     assert!(unavailable(send(&view, 3, u64::MAX)));
     let fetch = view.take_fetch().expect("noted");
     assert_eq!(*fetch.range(), 3..first, "the rest is in memory");
@@ -85,10 +85,10 @@ fn what_is_fetched_is_given_with_what_memory_holds_and_then_forgotten() {
     assert!(unavailable(send(&view, 3, u64::MAX)), "it was to be forgotten");
 }
 
-/// So that the same messages leave, whoever reads.
+/// The messages are the same, whichever thread reads the entries.
 #[test]
 fn a_message_ends_where_it_would_have_ended() {
-    let (_, mut view, _) = cold();
+    let (_, mut view, _) = mostly_on_disk();
     for max_bytes in [0, 1, 40, 100, 333, 1000, 5000] {
         assert!(unavailable(send(&view, 2, max_bytes)));
         let fetch = view.take_fetch().expect("noted");
@@ -101,7 +101,7 @@ fn a_message_ends_where_it_would_have_ended() {
 
 #[test]
 fn one_read_is_asked_for_once_and_sixteen_at_most() {
-    let (_, mut view, _) = cold();
+    let (_, mut view, _) = mostly_on_disk();
     let mut under_way = Vec::new();
     for _ in 0..3 {
         (1..=19).for_each(|low| assert!(unavailable(send(&view, low, 100))));
@@ -126,18 +126,18 @@ fn what_has_changed_meanwhile_is_void_be_it_entries_or_an_error() {
     ];
     for change in changes {
         for fails in [false, true] {
-            let (_, mut view, _) = cold();
+            let (_, mut view, _) = mostly_on_disk();
             assert!(unavailable(send(&view, 2, u64::MAX)));
             let fetch = view.take_fetch().expect("noted");
             let read = fetch.read(&*view.reader());
             change(&mut view);
             let read = if fails { Err(LogError::Poisoned { cause: None }) } else { read };
             view.put_fetched(&fetch, read).expect("of no interest");
-            assert!(view.fetches.as_ref().is_some_and(|fetches| fetches.here(2).is_empty()));
+            assert!(view.fetches.as_ref().is_some_and(|fetches| fetches.fetched(2).is_empty()));
         }
     }
-    // What follows is another matter.
-    let (_, mut view, first) = cold();
+    // Changes outside of the range do not void a read.
+    let (_, mut view, first) = mostly_on_disk();
     assert!(unavailable(send(&view, 2, u64::MAX)));
     let fetch = view.take_fetch().expect("noted");
     view.append(&entries(first, 50, 2)).expect("fits");
@@ -152,13 +152,13 @@ fn a_read_that_fails_or_brings_something_else_is_an_error() {
     let wrong: [Vec<Entry>; 4] =
         [vec![], entries(3, 5, 1), vec![entry(2, 1), entry(4, 1)], entries(2, 41, 1)];
     for wrong in wrong {
-        let (_, mut view, _) = cold();
+        let (_, mut view, _) = mostly_on_disk();
         assert!(unavailable(send(&view, 2, u64::MAX)));
         let fetch = view.take_fetch().expect("noted");
         let answer = view.put_fetched(&fetch, Ok(wrong));
         assert!(matches!(answer, Err(LogError::Corrupt { .. })), "{answer:?}");
     }
-    let (_, mut view, _) = cold();
+    let (_, mut view, _) = mostly_on_disk();
     assert!(unavailable(send(&view, 2, u64::MAX)));
     let fetch = view.take_fetch().expect("noted");
     assert!(matches!(

@@ -1,8 +1,8 @@
-//! Real raft-rs nodes behind the validator, spoken to at random.
+//! Sends random messages through the validator to real raft-rs nodes.
 
 use super::*;
 
-/// Numbers around everything that matters to a node.
+/// A random number, mostly near one of the node's indexes or its term.
 fn number(random: &mut fastrand::Rng, node: &Node) -> u64 {
     let log = &node.raw.raft.raft_log;
     let near =
@@ -69,7 +69,7 @@ fn any_message(random: &mut fastrand::Rng, node: &Node) -> Message {
             message.term = if message.get_msg_type() == MsgReadIndex { 0 } else { message.term };
             message.set_entries(read(MsgReadIndex, 0, &["id"]).take_entries());
         }
-        // A leader's snapshot, as it should be.
+        // A valid snapshot from a leader.
         MsgSnapshot if random.bool() => {
             message.term = term.max(2);
             message.from = [node.raw.raft.leader_id, 2][usize::from(node.raw.raft.leader_id < 2)];
@@ -97,7 +97,7 @@ fn any_message(random: &mut fastrand::Rng, node: &Node) -> Message {
     message
 }
 
-/// Peers that say anything at all, to a node in any state: it may lose its election, never its life.
+/// Arbitrary messages to a node in any state may cost it an election, but never make it panic.
 #[test]
 fn nothing_that_passes_makes_raft_panic() {
     let (mut passed, mut snapshots) = (0, 0);
@@ -105,7 +105,7 @@ fn nothing_that_passes_makes_raft_panic() {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut node = [To::Follower, To::Candidate, To::Leader][random.usize(0..3)].node();
         for step in 0..60 {
-            let mut said = None;
+            let mut last_message = None;
             let result = catch_unwind(AssertUnwindSafe(|| match random.u8(0..12) {
                 0 => {
                     // O17: no ticks while a snapshot is under way.
@@ -124,21 +124,21 @@ fn nothing_that_passes_makes_raft_panic() {
                 }
                 _ => {
                     let message = any_message(&mut random, &node);
-                    let verdict = node.judge(message.from, &message);
+                    let verdict = node.validate(message.from, &message);
                     passed += usize::from(verdict.is_ok());
                     snapshots += usize::from(verdict.is_ok() && message.has_snapshot());
-                    said = Some(message.clone());
+                    last_message = Some(message.clone());
                     node.deliver(message);
                 }
             }));
-            assert!(result.is_ok(), "seed {seed}, step {step}: {said:?}");
+            assert!(result.is_ok(), "seed {seed}, step {step}: {last_message:?}");
         }
     }
     assert!(passed > 2000, "only {passed} messages passed: the test speaks nonsense");
     assert!(snapshots > 100, "only {snapshots} snapshots passed");
 }
 
-/// `check_conf_state` accepts what raft-rs can start from, and nothing that it panics about or changes.
+/// `check_conf_state` accepts no configuration that makes raft-rs panic or start from another one.
 #[test]
 fn raft_starts_from_every_configuration_that_passes() {
     let (mut good, mut bad) = (0, 0);
