@@ -8,7 +8,7 @@ use bytes::Bytes;
 /// see [`Transport::send_snapshot`](crate::Transport::send_snapshot).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// For small and urgent messages: heartbeats, votes, acknowledgements, forwarded proposals.
+    /// For small and urgent messages: heartbeats, votes, acknowledgements.
     Message,
     /// For log entries, which may be large and must not delay urgent messages (etcd's `msgapp` stream).
     Append,
@@ -62,6 +62,34 @@ pub struct Envelope {
 }
 
 impl Envelope {
+    /// An envelope without payloads, with [`Shed::Normal`], and with the lane's name as its label.
+    #[must_use]
+    pub fn new(to: u64, lane: Lane, head: impl Into<Bytes>) -> Self {
+        let (label, shed) = (lane.label(), Shed::Normal);
+        Self { to, lane, label, shed, head: head.into(), payloads: Vec::new() }
+    }
+
+    /// Sets the name for metrics and traces.
+    #[must_use]
+    pub const fn with_label(mut self, label: &'static str) -> Self {
+        self.label = label;
+        self
+    }
+
+    /// Sets when a full queue drops the envelope.
+    #[must_use]
+    pub const fn with_shed(mut self, shed: Shed) -> Self {
+        self.shed = shed;
+        self
+    }
+
+    /// Sets the large parts.
+    #[must_use]
+    pub fn with_payloads(mut self, payloads: Vec<Bytes>) -> Self {
+        self.payloads = payloads;
+        self
+    }
+
     /// The size of head and payloads in bytes.
     #[must_use]
     pub fn content_len(&self) -> usize {
@@ -76,6 +104,20 @@ pub struct SnapshotEnvelope {
     pub to: u64,
     /// Opaque to the transport; at most 1 MiB.
     pub head: Bytes,
-    /// The exact length of the content in bytes.
+    /// The exact length of the content in bytes, or [`UNKNOWN_LEN`](Self::UNKNOWN_LEN).
     pub len: u64,
+}
+
+impl SnapshotEnvelope {
+    /// The `len` of content that ends when its reader returns `Ok(0)`. The receiver's handler gets the same `len`.
+    ///
+    /// Over TCP, a receiver of the first release needs the length:
+    /// [`SnapshotSendError::LengthRequired`](crate::SnapshotSendError::LengthRequired).
+    pub const UNKNOWN_LEN: u64 = u64::MAX;
+
+    /// Describes a snapshot for member `to`, with `len` bytes of content.
+    #[must_use]
+    pub fn new(to: u64, head: impl Into<Bytes>, len: u64) -> Self {
+        Self { to, head: head.into(), len }
+    }
 }

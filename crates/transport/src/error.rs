@@ -113,7 +113,10 @@ pub enum SnapshotSendError {
     #[error("cannot read the snapshot's content")]
     Content(#[source] io::Error),
     /// The content does not have the declared length. This is the caller's fault.
-    #[error("the content is not {declared} bytes long: it {}", if *.read < *.declared { "ends early" } else { "goes on" })]
+    #[error(
+        "the content is not {declared} bytes long: it {}",
+        if *.read < *.declared { "ends early" } else { "goes on" }
+    )]
     WrongLength {
         /// The length in the envelope.
         declared: u64,
@@ -131,7 +134,7 @@ pub enum SnapshotSendError {
     /// The receiver refused the snapshot, with a reason.
     #[error("refused: {0}")]
     Refused(#[source] Refusal),
-    /// The connection broke during the transfer.
+    /// The connection broke during the transfer, and the transfer could not be resumed.
     #[error("the connection broke")]
     Lost(#[source] io::Error),
     /// Everything was sent, but the receiver did not confirm in time that it accepted the snapshot.
@@ -146,4 +149,8 @@ pub enum SnapshotSendError {
     /// The transport stopped, or the sending thread panicked.
     #[error("the transport stopped")]
     Stopped,
+    /// The envelope has [`UNKNOWN_LEN`](crate::SnapshotEnvelope::UNKNOWN_LEN), and the receiver's version needs the
+    /// length. No content was read. Upgrade the receiver, or declare the length.
+    #[error("the receiver needs the length of a snapshot in advance: upgrade it")]
+    LengthRequired,
 }

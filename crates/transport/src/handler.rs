@@ -57,9 +57,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Receives a snapshot. Return `Ok` only when it is stored completely and accepted, because the sender is told so
     /// (O25).
     ///
-    /// `content` returns `len` bytes, and verifies each chunk before. It returns `Ok(0)` only after the sender has
-    /// confirmed the end. A read error means that the connection to the sender is lost. You may return `Ok` before the
-    /// end if you need no more. This method may take long, because it has its own thread.
+    /// `content` returns `len` bytes, or any number if `len` is [`UNKNOWN_LEN`](crate::SnapshotEnvelope::UNKNOWN_LEN),
+    /// and verifies each chunk before. It returns `Ok(0)` only after the sender has confirmed the end, so read that far
+    /// before you trust the whole. A read blocks while the transport replaces a broken connection; a read error means
+    /// that the rest will not arrive. You may return `Ok` before the end if you need no more. This method may take
+    /// long, because it has its own thread.
     ///
     /// # Errors
     /// The refusal is sent to the sender.

@@ -98,6 +98,14 @@ pub struct PeerInfo {
 }
 
 impl PeerInfo {
+    /// The peer that has sent this identity and this hello, with no limit for frames. A transport passes it to
+    /// [`Handler::admit`](crate::Handler::admit).
+    #[must_use]
+    pub fn from_identity(identity: &Identity, hello: Bytes) -> Self {
+        let Identity { id, cluster, incarnation, urls } = identity.clone();
+        Self { incarnation, urls, hello, ..Self::new(id, cluster) }
+    }
+
     /// A peer with incarnation 0, no URLs, an empty hello and no limit for frames. For tests of handlers.
     #[must_use]
     pub const fn new(id: u64, cluster: u64) -> Self {

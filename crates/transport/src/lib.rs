@@ -1,5 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+#![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
 mod envelope;
 pub use envelope::{Envelope, Lane, Shed, SnapshotEnvelope};
@@ -39,6 +41,10 @@ mod mem;
 #[cfg(feature = "testing")]
 pub use mem::{Faults, MemNetwork, MemTransport};
 
+#[cfg(feature = "testing")]
+pub mod testing;
+
+mod bandwidth;
 mod counters;
 mod outcome;
 mod reporter;

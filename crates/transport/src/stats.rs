@@ -61,6 +61,8 @@ pub struct PeerStats {
     pub snapshots_sent: u64,
     /// Snapshots to the peer that failed.
     pub snapshots_failed: u64,
+    /// How often a snapshot to the peer continued on a new connection.
+    pub snapshots_resumed: u64,
     /// Snapshots from the peer that this member accepted.
     pub snapshots_received: u64,
     /// Snapshots from the peer that were refused, or not completed.

@@ -1,6 +1,7 @@
 //! The trait for sending.
 
 use std::io::Read;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,63 @@ pub type SnapshotDone = Box<dyn FnOnce(Result<(), SnapshotSendError>) + Send>;
 /// Every method may be called from any thread, also from the methods of a [`Handler`](crate::Handler). Only two wait
 /// for the network: `query`, for the given time, and `stop`, for at most two seconds. These methods never call the
 /// handler themselves, but they may call the `done` of a snapshot.
+///
+/// # The order of calls
+/// The owner creates the transport with its [`Identity`], starts it with its [`Handler`], adds the peers, sends, and
+/// stops it. Creating and starting are not part of this trait.
+///
+/// # Writing a transport
+/// A transport may lose and delay envelopes, but has the duties below. With the feature `testing`,
+/// `testing::transport` checks them. The example `own_transport` fulfils them over channels.
+///
+/// ## The handshake
+/// The owner's safety depends on it. A Raft node learns from the hello that a peer has lost its disk, and with it its
+/// votes and acknowledgements, or that a peer cannot read the log. If such a peer is heard, acknowledged writes can be
+/// lost. Before the first envelope or snapshot from member A reaches the handler of member B:
+///
+/// 1. A's transport calls [`hello`]`(B)`, and sends the result with A's identity.
+/// 2. B's transport calls [`Identity::check_dialler`], and then [`admit`] with [`PeerInfo::from_identity`].
+/// 3. If either refuses, A's transport passes the refusal to [`refused`], delivers nothing, and tries again later.
+/// 4. Otherwise B's transport calls [`hello`]`(A)`, and answers with the result and B's identity.
+/// 5. A's transport calls [`Identity::check_acceptor`], and then [`admit`]. If either refuses, it sends nothing.
+///
+/// The handshake begins when A adds B as a peer, without waiting for an envelope. B need not have added A: only `admit`
+/// decides. A hello changes over time, so `hello` is called for each handshake, and never cached.
+///
+/// A handshake holds for one run of each side. It is repeated after either side has restarted, after a break that may
+/// hide a restart, and after either side has removed the other. A transport without connections has to detect restarts
+/// by other means, such as a random number for each run in every packet.
+///
+/// ## Envelopes
+/// * An envelope arrives unchanged, with its lane and its true sender, or not at all.
+/// * For one peer and lane, envelopes arrive in order, at most once, and in one call of the handler at a time.
+/// * [`send`](Self::send) never waits for the receiver. Queues are bounded; [`Shed`](crate::Shed) says what to drop.
+/// * A peer whose envelopes are dropped, or that has stopped, is reported to [`unreachable`].
+///
+/// ## Snapshots
+/// * The receiver's reader returns `Ok(0)` only after the whole content. If the content fails, has another length than
+///   declared, or is cut off, the reader returns an error.
+/// * `done` is called exactly once, and with `Ok` only after [`receive_snapshot`] has returned `Ok`. Raft does not
+///   replicate to the peer until then.
+/// * Envelopes pass a snapshot, however long its handler takes.
+///
+/// ## Threads
+/// The handler is called on threads of the transport, which hold no lock that a method of this trait needs.
+///
+/// ## Optional parts
+/// Methods with a default may be left out, and [`stats`](Self::stats) may return `Stats::default()`. Without
+/// [`query`](Self::query), the owner cannot ask other members whether it is still welcome.
+///
+/// [`Identity`]: crate::Identity
+/// [`Identity::check_dialler`]: crate::Identity::check_dialler
+/// [`Identity::check_acceptor`]: crate::Identity::check_acceptor
+/// [`PeerInfo::from_identity`]: crate::PeerInfo::from_identity
+/// [`Handler`]: crate::Handler
+/// [`hello`]: crate::Handler::hello
+/// [`admit`]: crate::Handler::admit
+/// [`refused`]: crate::Handler::refused
+/// [`unreachable`]: crate::Handler::unreachable
+/// [`receive_snapshot`]: crate::Handler::receive_snapshot
 pub trait Transport: Send + Sync + 'static {
     /// Queues envelopes, and keeps their order per peer and lane. Never blocks.
     ///
@@ -25,17 +83,27 @@ pub trait Transport: Send + Sync + 'static {
     /// thread. Envelopes to this member itself or to id 0 are dropped.
     fn send(&self, envelopes: Vec<Envelope>);
 
-    /// Sends a snapshot with `envelope.len` bytes of `content`, which a thread of the transport reads.
+    /// Sends a snapshot with `envelope.len` bytes of `content`, which a thread of the transport reads once, from
+    /// front to back. The content may be a slow stream, also of [unknown length](SnapshotEnvelope::UNKNOWN_LEN).
     ///
     /// `done` is called exactly once in every case (O10, O25), also when the peer is removed, the transport stops or
     /// the reader panics. If sending cannot start, it may be called on the calling thread before this returns. It must
-    /// not block.
+    /// not block. If a `read` of `content` hangs, `done` may be called before `content` is dropped.
     fn send_snapshot(
         &self,
         envelope: SnapshotEnvelope,
         content: Box<dyn Read + Send>,
         done: SnapshotDone,
     );
+
+    /// Limits the bytes of content that all snapshots from this member take together; `None` lifts the limit. It also
+    /// applies to snapshots that are being sent. Envelopes are never slowed, and no timeout expires because of it (T8).
+    ///
+    /// Returns `false` if the transport cannot limit snapshots, which is the default.
+    fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
+        let _ = bytes_per_second;
+        false
+    }
 
     /// Adds a peer and starts to connect to it. For a known peer, updates its URLs.
     ///
@@ -88,7 +156,7 @@ pub trait Transport: Send + Sync + 'static {
     fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError>;
 
     /// Removes a peer; unknown ids are ignored. Envelopes queued for it are still sent for up to a second, so that it
-    /// can learn of its removal. Nothing more is received from it, and its snapshots end with
+    /// can learn of its removal. Nothing more is received from it without a new handshake, and its snapshots end with
     /// [`SnapshotSendError::PeerRemoved`].
     fn remove_peer(&self, id: u64);
 
@@ -129,6 +197,10 @@ impl<T: Transport + ?Sized> Transport for Arc<T> {
         done: SnapshotDone,
     ) {
         (**self).send_snapshot(envelope, content, done);
+    }
+
+    fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
+        (**self).set_snapshot_bandwidth(bytes_per_second)
     }
 
     fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {

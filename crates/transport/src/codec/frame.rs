@@ -26,6 +26,10 @@ pub(crate) enum Kind {
     SnapshotAccepted = 10,
     /// The answer to a query.
     Answer = 11,
+    /// Continues a snapshot on a new connection. The head is the transfer's id.
+    SnapshotResume = 12,
+    /// The head is the number of bytes of the content that the receiver has.
+    SnapshotReceived = 13,
 }
 
 impl Kind {
@@ -42,6 +46,8 @@ impl Kind {
             9 => Self::SnapshotEnd,
             10 => Self::SnapshotAccepted,
             11 => Self::Answer,
+            12 => Self::SnapshotResume,
+            13 => Self::SnapshotReceived,
             _ => return None,
         })
     }

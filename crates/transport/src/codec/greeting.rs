@@ -104,6 +104,9 @@ pub(crate) struct Greeting {
     /// Whether the sender, as a dialler, opens reverse connections on request (see [`Requests`]).
     #[prost(bool, tag = "13")]
     pub(crate) opens_reverse: bool,
+    /// Whether the sender of the greeting receives snapshots that have a transfer id, and so can be resumed.
+    #[prost(bool, tag = "14")]
+    pub(crate) resumes_snapshots: bool,
 }
 
 /// The head of `Alive`: requests to a dialler whose greeting has `opens_reverse`.
@@ -154,6 +157,7 @@ impl Greeting {
             urls: us.urls.iter().take(MAX_URLS).cloned().collect(),
             hello,
             opens_reverse: true,
+            resumes_snapshots: true,
             ..Self::default()
         }
     }

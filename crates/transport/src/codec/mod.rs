@@ -24,3 +24,6 @@ pub(crate) use greeting::{Greeting, Purpose, Requests, decode_refusal, encode_re
 mod preface;
 pub use preface::Stranger;
 pub(crate) use preface::{PREFACE, PREFACE_LEN, PrefaceError, check_preface};
+
+mod snapshot;
+pub(crate) use snapshot::{ContentDigest, SnapshotStart, decode_u64};

@@ -2,7 +2,9 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::fmt;
 use std::io::Read;
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -11,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use super::Net;
+use crate::bandwidth::Bandwidth;
 use crate::counters::{Counters, bump};
 use crate::outcome::{InFlight, Outcome};
 use crate::reporter::Reporter;
@@ -37,6 +40,14 @@ pub struct MemTransport {
     endpoint: Arc<Endpoint>,
 }
 
+impl fmt::Debug for MemTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemTransport")
+            .field("identity", &self.endpoint.identity)
+            .finish_non_exhaustive()
+    }
+}
+
 impl MemTransport {
     pub(super) fn new(net: Arc<Net>, identity: Identity) -> Self {
         let endpoint = Endpoint {
@@ -46,6 +57,7 @@ impl MemTransport {
             threads: Threads::new(),
             reporter: Reporter::default(),
             counters: Counters::default(),
+            bandwidth: Bandwidth::default(),
             in_flight: Arc::default(),
             paused: AtomicBool::new(false),
             peers: Mutex::default(),
@@ -119,6 +131,11 @@ impl Transport for MemTransport {
             drop(place); // before `report`, so that `done` can send the next one
             outcome.report(result);
         });
+    }
+
+    fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
+        self.endpoint.bandwidth.set(bytes_per_second);
+        true
     }
 
     fn add_peer(&self, id: u64, _urls: &[String]) -> Result<(), PeerError> {
@@ -204,6 +221,7 @@ pub(super) struct Endpoint {
     pub(super) identity: Identity,
     pub(super) threads: Arc<Threads>,
     pub(super) counters: Counters,
+    pub(super) bandwidth: Bandwidth,
     handler: OnceLock<Arc<dyn Handler>>,
     reporter: Reporter,
     in_flight: Arc<InFlight>,
@@ -434,15 +452,10 @@ impl Endpoint {
             .check_dialler(dials.cluster, dials.id, accepts.id)
             .map_err(NotConnected::Refused)?;
         theirs
-            .admit(&self.introduce(ours.hello(there.identity.id)))
+            .admit(&PeerInfo::from_identity(dials, ours.hello(there.identity.id)))
             .map_err(NotConnected::Refused)?;
-        ours.admit(&there.introduce(theirs.hello(self.identity.id)))
+        ours.admit(&PeerInfo::from_identity(accepts, theirs.hello(self.identity.id)))
             .map_err(NotConnected::WeRefused)
-    }
-
-    fn introduce(&self, hello: Bytes) -> PeerInfo {
-        let Identity { id, cluster, incarnation, ref urls } = self.identity;
-        PeerInfo { incarnation, urls: urls.clone(), hello, ..PeerInfo::new(id, cluster) }
     }
 
     fn disconnected(&self, id: u64) {

@@ -9,6 +9,7 @@ pub use faults::Faults;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,6 +66,12 @@ use endpoint::Endpoint;
 #[derive(Clone)]
 pub struct MemNetwork {
     net: Arc<Net>,
+}
+
+impl fmt::Debug for MemNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemNetwork").field("seed", &self.net.seed).finish_non_exhaustive()
+    }
 }
 
 impl MemNetwork {

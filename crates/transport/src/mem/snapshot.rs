@@ -2,9 +2,13 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::endpoint::{Endpoint, NotConnected};
 use crate::{Refusal, SnapshotEnvelope, SnapshotSendError};
+
+/// How often a snapshot that waits for bandwidth checks its link and the limit.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends one snapshot on the current thread, which the caller created for it.
 pub(super) fn send(
@@ -65,6 +69,24 @@ impl Content<'_> {
         io::ErrorKind::UnexpectedEof.into()
     }
 
+    /// Waits until the bandwidth allows `bytes` more.
+    fn wait_for_bandwidth(&mut self, mut bytes: usize) -> io::Result<()> {
+        let Endpoint { bandwidth, threads, .. } = &**self.from;
+        while bytes > 0 {
+            let reservation = bandwidth.reserve(bytes, Instant::now());
+            while Instant::now() < reservation.due && bandwidth.is_valid(&reservation) {
+                threads.sleep(
+                    reservation.due.saturating_duration_since(Instant::now()).min(POLL_INTERVAL),
+                );
+                if let Some(failure) = self.broken() {
+                    return Err(self.fail(failure));
+                }
+            }
+            bytes -= reservation.bytes;
+        }
+        Ok(())
+    }
+
     /// The reason why a real connection would be broken by now, if there is one.
     fn broken(&self) -> Option<SnapshotSendError> {
         let (from, to) = (self.from.identity.id, self.there.identity.id);
@@ -88,6 +110,9 @@ impl Read for Content<'_> {
         if let Some(failure) = self.broken() {
             return Err(self.fail(failure));
         }
+        if self.failure.is_some() {
+            return Err(io::ErrorKind::UnexpectedEof.into()); // a later read must not look like the end
+        }
         if buffer.is_empty() {
             return Ok(0);
         }
@@ -98,11 +123,12 @@ impl Read for Content<'_> {
         let target = if at_end { &mut probe[..] } else { &mut buffer[..room] };
         let wrong = |read| SnapshotSendError::WrongLength { declared: self.declared, read };
         match self.content.read(target) {
-            Ok(0) if at_end => Ok(0),
+            Ok(0) if at_end || self.declared == SnapshotEnvelope::UNKNOWN_LEN => Ok(0),
             Ok(count) if at_end => Err(self.fail(wrong(self.read + count as u64))),
             Ok(0) => Err(self.fail(wrong(self.read))),
             Ok(count) => {
                 self.read += count as u64;
+                self.wait_for_bandwidth(count)?;
                 Ok(count)
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),

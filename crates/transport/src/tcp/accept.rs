@@ -269,6 +269,7 @@ fn accept_reverse(
         key,
         back: ReturnPath::new(reader.buffer().to_vec(), back),
         limits: theirs.limits(),
+        resumes_snapshots: theirs.resumes_snapshots,
         _registered: shared.sockets.register(stream),
         _place: Some(place),
     };

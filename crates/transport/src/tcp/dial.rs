@@ -105,6 +105,8 @@ pub(super) struct Established {
     pub(super) receive: Key,
     /// The limits of the frames that the other side reads.
     pub(super) limits: Limits,
+    /// Whether the other side can resume a snapshot.
+    pub(super) resumes_snapshots: bool,
 }
 
 /// A connection for sending to an admitted peer.
@@ -114,6 +116,8 @@ pub(super) struct Link {
     pub(super) back: ReturnPath,
     /// The limits of the frames that the other side reads.
     pub(super) limits: Limits,
+    /// Whether the other side can resume a snapshot.
+    pub(super) resumes_snapshots: bool,
     pub(super) _registered: Option<Registered>,
     /// The place of a reverse connection among the accepted ones.
     pub(super) _place: Option<Counted>,
@@ -169,7 +173,13 @@ impl Dialled {
     /// Combines both greetings into the keys and limits of the connection.
     pub(super) fn meet(self, ours: &Greeting, theirs: &Greeting) -> Established {
         let (send, receive) = Key::pair(ours.nonce, theirs.nonce);
-        Established { dialled: self, send, receive, limits: theirs.limits() }
+        Established {
+            dialled: self,
+            send,
+            receive,
+            limits: theirs.limits(),
+            resumes_snapshots: theirs.resumes_snapshots,
+        }
     }
 
     /// Turns it into a reader. The connection is registered while the second part is kept.
@@ -181,12 +191,13 @@ impl Dialled {
 impl Established {
     /// Turns it into a connection for sending.
     pub(super) fn into_link(self) -> Link {
-        let Self { dialled, send, receive, limits } = self;
+        let Self { dialled, send, receive, limits, resumes_snapshots } = self;
         Link {
             stream: dialled.stream,
             key: send,
             back: ReturnPath::new(dialled.reader.buffer().to_vec(), receive),
             limits,
+            resumes_snapshots,
             _registered: dialled._registered,
             _place: None,
         }

@@ -286,6 +286,7 @@ mod tests {
             key,
             back: ReturnPath::new(flood, back),
             limits: Limits::HANDSHAKE,
+            resumes_snapshots: false,
             _registered: None,
             _place: None,
         };

@@ -34,8 +34,10 @@ pub use options::TcpOptions;
 mod query;
 pub use query::{QueryError, query, query_members, query_with};
 
+use std::fmt;
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -144,6 +146,15 @@ pub struct TcpTransport {
     listeners: Mutex<Vec<(TcpListener, Accepts)>>,
 }
 
+impl fmt::Debug for TcpTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TcpTransport")
+            .field("identity", &self.shared.identity)
+            .field("addresses", &self.addresses)
+            .finish_non_exhaustive()
+    }
+}
+
 impl TcpTransport {
     /// Listens on every address that `addresses` resolves to. Port 0 chooses a free port. With certificates in the
     /// options, only TLS is accepted.
@@ -152,7 +163,7 @@ impl TcpTransport {
     /// The identity is invalid, or the transport cannot listen on an address.
     pub fn bind(
         identity: Identity,
-        addresses: impl ToSocketAddrs + std::fmt::Debug,
+        addresses: impl ToSocketAddrs + fmt::Debug,
         options: TcpOptions,
     ) -> Result<Self, TcpError> {
         let failed = |address: String| move |source| TcpError::Listen { address, source };
@@ -397,7 +408,7 @@ impl Transport for TcpTransport {
     fn send_snapshot(
         &self,
         envelope: SnapshotEnvelope,
-        mut content: Box<dyn Read + Send>,
+        content: Box<dyn Read + Send>,
         done: SnapshotDone,
     ) {
         let outcome = Outcome::new(done);
@@ -405,14 +416,13 @@ impl Transport for TcpTransport {
             Ok(peer) => peer,
             Err(error) => return outcome.report(Err(error)),
         };
-        let Some(place) = self.shared.in_flight.begin(peer.id) else {
+        let Some(place) = self.shared.in_flight.begin(peer.id).map(Arc::new) else {
             return outcome.report(Err(SnapshotSendError::Busy));
         };
         let shared = Arc::clone(&self.shared);
         // If no thread can be started, the closure is dropped, and dropping `outcome` reports the failure.
         let _ = self.shared.threads.spawn(format!("oarlock-snap-{:x}", peer.id), move || {
-            let result = snapshot::send(&shared, &peer, &envelope, &mut *content);
-            drop(content);
+            let result = snapshot::send(&shared, &peer, &envelope, content, Arc::clone(&place));
             shared.counters.peer(peer.id, |stats| match &result {
                 Ok(()) => stats.snapshots_sent += 1,
                 Err(_) => stats.snapshots_failed += 1,
@@ -420,6 +430,11 @@ impl Transport for TcpTransport {
             drop(place); // before `report`, so that `done` can send the next one
             outcome.report(result);
         });
+    }
+
+    fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
+        self.shared.bandwidth.set(bytes_per_second);
+        true
     }
 
     fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
@@ -468,6 +483,7 @@ impl Transport for TcpTransport {
         // Before the connections are closed, because a thread that admits one checks the number afterwards.
         shared.removals.fetch_add(1, Ordering::AcqRel);
         shared.clear_slots(id);
+        shared.incoming_snapshots.cancel(|from| from == id);
         shared.counters.remove_peer(id);
     }
 
@@ -493,6 +509,8 @@ impl Transport for TcpTransport {
             shared.threads.begin_stop();
             shared.reporter.stop();
             shared.sockets.close();
+            shared.peers.lock().values().for_each(|peer| peer.snapshot_sockets.close());
+            shared.incoming_snapshots.cancel(|_| true);
             self.listeners.lock().clear();
             self.addresses.iter().copied().for_each(accept::wake);
         }

@@ -1,5 +1,6 @@
 //! Limits and deadlines of a [`TcpTransport`](super::TcpTransport).
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::codec::Limits;
@@ -12,6 +13,8 @@ pub struct TcpOptions {
     pub(super) idle_timeout: Duration,
     pub(super) write_timeout: Duration,
     pub(super) snapshot_timeout: Duration,
+    pub(super) snapshot_grace: Duration,
+    pub(super) snapshot_bandwidth: Option<NonZeroU64>,
     pub(super) backoff: (Duration, Duration),
     pub(super) max_frame: usize,
     pub(super) max_payloads: usize,
@@ -32,6 +35,8 @@ impl Default for TcpOptions {
             idle_timeout: Duration::from_secs(5),
             write_timeout: Duration::from_secs(5),
             snapshot_timeout: Duration::from_secs(120),
+            snapshot_grace: Duration::from_secs(10),
+            snapshot_bandwidth: None,
             backoff: (Duration::from_millis(100), Duration::from_secs(1)),
             max_frame: 16 << 20,
             max_payloads: 1 << 16,
@@ -87,12 +92,33 @@ impl TcpOptions {
 
     /// How long the receiver of a snapshot may take to store and accept it after its last byte, and how long the
     /// content may pause because the disk of either side is slow. Defaults to 120 s, for large files on slow disks. A
-    /// dead peer is noticed earlier, because its signs of life stop: after [`idle_timeout`] at most.
+    /// dead peer is noticed earlier, because its signs of life stop: after [`idle_timeout`] and
+    /// [`snapshot_grace`](Self::snapshot_grace).
     ///
     /// [`idle_timeout`]: Self::idle_timeout
     #[must_use]
     pub fn snapshot_timeout(mut self, timeout: Duration) -> Self {
         self.snapshot_timeout = timeout.max(Duration::from_millis(10));
+        self
+    }
+
+    /// How long the sender of a snapshot dials again after its connection broke, to continue where it stopped (T7). The
+    /// receiver waits one [`idle_timeout`](Self::idle_timeout) longer, because the sender may notice the break later.
+    ///
+    /// Defaults to 10 s, and is at most an hour. A longer time bridges longer outages, but delays the report of a
+    /// receiver whose machine has died. A closed port or a restarted receiver is reported at the first attempt. With
+    /// zero, a snapshot fails when its connection breaks.
+    #[must_use]
+    pub fn snapshot_grace(mut self, time: Duration) -> Self {
+        self.snapshot_grace = time.min(Duration::from_secs(3600));
+        self
+    }
+
+    /// The bandwidth of all snapshots that this member sends, together. Defaults to `None`, which is no limit.
+    /// [`Transport::set_snapshot_bandwidth`](crate::Transport::set_snapshot_bandwidth) changes it later.
+    #[must_use]
+    pub const fn snapshot_bandwidth(mut self, bytes_per_second: Option<NonZeroU64>) -> Self {
+        self.snapshot_bandwidth = bytes_per_second;
         self
     }
 

@@ -1,7 +1,6 @@
 //! A peer to send to: its URLs, and the queue of each lane.
 
 use std::fmt;
-use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,10 +8,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::mailbox::Mailbox;
+use super::net::Sockets;
 use super::options::TcpOptions;
 use super::reverse::{Awaited, Openings};
 use super::url::{PeerUrl, Urls};
-use super::wire::Wire;
 use crate::Lane;
 use crate::codec::Purpose;
 
@@ -22,8 +21,8 @@ pub(super) struct Peer {
     pub(super) urls: Mutex<Urls>,
     /// When the message lane was connected; `None` while it is not.
     pub(super) active: Mutex<Option<Instant>>,
-    /// The connection of the snapshot that is being sent.
-    pub(super) snapshot: Mutex<Option<Arc<Wire>>>,
+    /// The connection of the snapshot that is being sent, from the start of its handshake on.
+    pub(super) snapshot_sockets: Arc<Sockets>,
     /// A snapshot waits here for the reverse connection that was requested from the peer.
     pub(super) awaited: Awaited,
     /// The reverse connections that this side opens for the peer.
@@ -43,7 +42,7 @@ impl Peer {
             id,
             urls: Mutex::new(Urls::new(urls)),
             active: Mutex::default(),
-            snapshot: Mutex::default(),
+            snapshot_sockets: Arc::default(),
             awaited: Awaited::default(),
             openings: Openings::default(),
             removed: AtomicBool::new(false),
@@ -83,9 +82,7 @@ impl Peer {
     /// Called when the peer is removed. Also ends its snapshot.
     pub(super) fn remove(&self, grace: Duration) {
         self.removed.store(true, Ordering::Release);
-        if let Some(stream) = self.snapshot.lock().take() {
-            let _ = stream.shutdown(Shutdown::Both);
-        }
+        self.snapshot_sockets.close();
         self.finish(grace);
     }
 

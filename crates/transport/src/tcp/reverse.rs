@@ -144,11 +144,11 @@ pub(super) fn snapshot_link(
     peer: &Peer,
     error: DialError,
 ) -> Result<Link, DialError> {
-    let asks =
-        error.is_missing() && shared.slot(peer.id, Purpose::Lane(Lane::Message)).opens_reverse();
+    let message_lane = shared.slot(peer.id, Purpose::Lane(Lane::Message));
     let end = Instant::now() + shared.options.handshake_timeout;
-    let wanted = || !shared.threads.is_stopping() && !peer.is_removed();
-    asks.then(|| peer.awaited.wait(end, wanted)).flatten().ok_or(error)
+    let wanted =
+        || message_lane.opens_reverse() && !shared.threads.is_stopping() && !peer.is_removed();
+    error.is_missing().then(|| peer.awaited.wait(end, wanted)).flatten().ok_or(error)
 }
 
 /// A reverse connection that this side has requested and accepted.

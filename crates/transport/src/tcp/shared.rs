@@ -14,8 +14,10 @@ use super::net::{Sockets, write_frame};
 use super::options::TcpOptions;
 use super::peer::Peer;
 use super::secure::{self, Insecure, Secure};
+use super::snapshot::IncomingSnapshots;
 use super::url::PeerUrl;
 use super::wire::Wire;
+use crate::bandwidth::Bandwidth;
 use crate::codec::{FrameError, Greeting, Kind, Limits, Purpose, encode_refusal};
 use crate::counters::{Counters, bump};
 use crate::outcome::InFlight;
@@ -34,6 +36,8 @@ pub(super) struct Shared {
     pub(super) reporter: Reporter,
     pub(super) counters: Counters,
     pub(super) in_flight: Arc<InFlight>,
+    pub(super) bandwidth: Bandwidth,
+    pub(super) incoming_snapshots: IncomingSnapshots,
     pub(super) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
     /// Removed peers whose lanes may still be sending.
     pub(super) leaving: Mutex<BTreeMap<u64, Weak<Peer>>>,
@@ -52,6 +56,8 @@ impl Shared {
     pub(super) fn new(identity: Identity, options: TcpOptions) -> Self {
         Self {
             identity,
+            bandwidth: Bandwidth::new(options.snapshot_bandwidth),
+            incoming_snapshots: IncomingSnapshots::default(),
             options,
             handler: OnceLock::new(),
             lanes: Threads::new(),
@@ -141,7 +147,7 @@ impl Shared {
     ) -> Result<(PeerUrl, Established), DialError> {
         let Some(handler) = self.handler.get() else { return Err(DialError::Stopping) };
         let Some(url) = peer.urls.lock().pick() else { return Err(DialError::Stopping) };
-        let result = self.shake_hands(handler, peer.id, &url, purpose);
+        let result = self.shake_hands(handler, peer, &url, purpose);
         let Err(error) = result else { return result.map(|established| (url, established)) };
         if matches!(error, DialError::Stopping) || self.threads.is_stopping() {
             return Err(DialError::Stopping);
@@ -183,7 +189,7 @@ impl Shared {
     fn shake_hands(
         &self,
         handler: &Arc<dyn Handler>,
-        id: u64,
+        peer: &Peer,
         url: &PeerUrl,
         purpose: Purpose,
     ) -> Result<Established, DialError> {
@@ -193,15 +199,16 @@ impl Shared {
             write: self.options.write_timeout,
         };
         let side = secure::dialling(&self.options, url).map_err(DialError::Insecure)?;
-        let ours = self.greeting(handler, purpose, id);
-        let sockets = Some(&self.sockets);
+        let ours = self.greeting(handler, purpose, peer.id);
+        let sockets =
+            Some(if purpose == Purpose::Snapshot { &peer.snapshot_sockets } else { &self.sockets });
         let dialled = dial(url, side, &ours, None, patience, Limits::HANDSHAKE, sockets)?;
         if dialled.kind != Kind::Welcome {
             return Err(DialError::Frame(FrameError::Malformed("expected a welcome")));
         }
         let (_, theirs) = Greeting::read(&dialled.head).map_err(DialError::WeRefused)?;
         let mut established = dialled.meet(&ours, &theirs);
-        self.judge(handler, id, theirs).map_err(|refusal| {
+        self.judge(handler, peer.id, theirs).map_err(|refusal| {
             let head = encode_refusal(&refusal);
             let _ = write_frame(
                 &established.dialled.stream,

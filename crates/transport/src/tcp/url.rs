@@ -130,6 +130,10 @@ impl Urls {
         }
     }
 
+    pub(super) const fn len(&self) -> usize {
+        self.all.len()
+    }
+
     /// The hosts of all URLs.
     pub(super) fn hosts(&self) -> Vec<String> {
         self.all.iter().map(|url| url.host.clone()).collect()

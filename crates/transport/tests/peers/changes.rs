@@ -6,34 +6,28 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use oarlock_transport::{Identity, Lane, Refusal, TcpOptions, TcpTransport, Transport};
+use oarlock_transport::{Lane, Refusal, TcpOptions, TcpTransport, Transport};
 use parking_lot::Mutex;
 
 use crate::common::proxy::{Proxy, Way};
-use crate::common::raw::{ENVELOPE, Greeting, Key, PREFACE, REFUSAL, Raw, WELCOME, frame};
-use crate::common::{Recorder, envelope, eventually};
-
-const CLUSTER: u64 = 0xc1;
+use crate::common::raw::{
+    ENVELOPE, FROM_DIALLER, Greeting, Key, PREFACE, REFUSAL, Raw, TO_DIALLER, WELCOME, frame,
+    purpose,
+};
+use crate::common::{CLUSTER, NOWHERE, Recorder, envelope, eventually, tcp_member, url};
 
 /// A member with long timeouts, so that only the change itself can end a connection.
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
     let options = TcpOptions::new()
         .backoff(Duration::from_millis(5), Duration::from_millis(20))
         .idle_timeout(Duration::from_secs(60));
-    let transport = TcpTransport::bind(Identity::new(id, CLUSTER), "127.0.0.1:0", options);
-    let (transport, handler) = (transport.expect("a free port"), Recorder::new());
-    transport.start(handler.clone()).expect("started");
-    (transport, handler)
-}
-
-fn url(transport: &TcpTransport) -> String {
-    format!("http://{}", transport.local_addrs()[0])
+    tcp_member(id, options)
 }
 
 /// A listener that sends the welcome of member 2 when the test tells it to.
-struct Doorman(TcpListener);
+struct SlowAcceptor(TcpListener);
 
-impl Doorman {
+impl SlowAcceptor {
     fn new() -> Self {
         Self(TcpListener::bind("127.0.0.1:0").expect("a port"))
     }
@@ -57,7 +51,7 @@ impl Doorman {
             nonce: 5,
             max_frame: 1 << 20,
             max_payloads: 1,
-            purpose: 1,
+            purpose: purpose::MESSAGE,
             ..Greeting::default()
         };
         let head = prost::Message::encode_to_vec(&greeting);
@@ -71,11 +65,11 @@ impl Doorman {
 fn a_peer_that_moves_while_it_is_being_dialled_is_followed() {
     let (one, _) = member(1);
     let (two, inbox) = member(2);
-    let doorman = Doorman::new();
-    one.add_peer(2, &[doorman.url()]).expect("a good url");
-    let waiting = [doorman.next().0, doorman.next().0];
+    let acceptor = SlowAcceptor::new();
+    one.add_peer(2, &[acceptor.url()]).expect("a good url");
+    let waiting = [acceptor.next().0, acceptor.next().0];
     one.update_peer(2, &[url(&two)]).expect("known");
-    waiting.iter().for_each(Doorman::welcome);
+    waiting.iter().for_each(SlowAcceptor::welcome);
     eventually("both lanes at the new address", || {
         Lane::ALL.iter().for_each(|&lane| one.send(vec![envelope(2, lane, "here?")]));
         Lane::ALL.iter().all(|lane| !inbox.heads(*lane).is_empty())
@@ -99,7 +93,7 @@ fn gate() -> (impl Fn() + Send + Sync + 'static, impl FnOnce(), Receiver<()>) {
 fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
     let (one, first) = member(1);
     let address: SocketAddr = one.local_addrs()[0];
-    one.add_peer(2, &["http://127.0.0.1:1".into()]).expect("a good url");
+    one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
     let (wait, release, arrived) = gate();
     let removed = Arc::new(Mutex::new(false));
     let inner = Arc::clone(&removed);
@@ -108,23 +102,29 @@ fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
         wait();
         if gone { Err(Refusal::Removed) } else { Ok(()) }
     });
-    let hello = Greeting { purpose: 1, cluster: CLUSTER, from: 2, to: 1, ..Greeting::default() };
+    let hello = Greeting {
+        purpose: purpose::MESSAGE,
+        cluster: CLUSTER,
+        from: 2,
+        to: 1,
+        ..Greeting::default()
+    };
     let mut two = Raw::greet(address, &hello);
     arrived.recv().expect("it is being judged");
     *removed.lock() = true;
     one.remove_peer(2);
     release();
     // Either the peer is refused, or it is admitted and its message received, which is the error.
-    let mut said = two.read_answer().expect("an answer");
-    if said.0 == WELCOME {
-        let welcome: Greeting = prost::Message::decode(&said.1[..]).expect("a greeting");
-        two.send = Key::of(1, 0, welcome.nonce);
-        two.receive = Key::of(2, 0, welcome.nonce);
+    let mut answer = two.read_answer().expect("an answer");
+    if answer.0 == WELCOME {
+        let welcome: Greeting = prost::Message::decode(&answer.1[..]).expect("a greeting");
+        two.send = Key::of(FROM_DIALLER, 0, welcome.nonce);
+        two.receive = Key::of(TO_DIALLER, 0, welcome.nonce);
         let _ = two.stream.write_all(&frame(&mut two.send, ENVELOPE, b"zombie", &[]));
-        said = two.read().unwrap_or_default();
+        answer = two.read().unwrap_or_default();
     }
     assert!(first.heads(Lane::Message).is_empty(), "a removed member was heard");
-    assert_eq!(said.0, REFUSAL, "it is told why");
+    assert_eq!(answer.0, REFUSAL, "it is told why");
 }
 
 /// Nothing that was queued for a removed peer arrives after it was added again.
@@ -151,8 +151,8 @@ fn a_peer_that_is_added_again_hears_nothing_of_its_former_life() {
         std::thread::sleep(Duration::from_millis(2));
     }
     eventually("the last one", || {
-        one.send(vec![envelope(2, Lane::Append, 999u32.to_be_bytes().to_vec())]);
-        inbox.heads(Lane::Append).last().is_some_and(|head| head[..] == 999u32.to_be_bytes())
+        one.send(vec![envelope(2, Lane::Append, u32::MAX.to_be_bytes().to_vec())]);
+        inbox.heads(Lane::Append).last().is_some_and(|head| head[..] == u32::MAX.to_be_bytes())
     });
     let heads = inbox.heads(Lane::Append);
     assert!(heads.is_sorted(), "out of order: {heads:?}");

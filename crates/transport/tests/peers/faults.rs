@@ -8,23 +8,28 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_transport::{
-    Envelope, Identity, Lane, Shed, SnapshotEnvelope, SnapshotSendError, TcpOptions, TcpTransport,
-    Transport,
+    Envelope, Lane, Shed, SnapshotSendError, TcpOptions, TcpTransport, Transport,
 };
 use parking_lot::Mutex;
 
+use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
 use crate::common::proxy::{Proxy, Way};
-use crate::common::{BOUND, Event, Outcome, Recorder, envelope, eventually, outcome};
+use crate::common::{BOUND, Event, Outcome, Recorder, envelope, eventually, tcp_member};
 
-const CLUSTER: u64 = 0xc1;
 const IDLE: Duration = Duration::from_millis(500);
 
+/// How many envelopes `send_while` sends: so many bursts of this length.
+const BURSTS: u32 = 60;
+const BURST_LEN: u32 = 50;
+
+/// Snapshots are not resumed here, so that each break shows. `resume.rs` tests the default.
 fn options() -> TcpOptions {
     TcpOptions::new()
         .backoff(Duration::from_millis(5), Duration::from_millis(20))
         .handshake_timeout(4 * IDLE)
         .idle_timeout(IDLE)
         .write_timeout(IDLE)
+        .snapshot_grace(Duration::ZERO)
 }
 
 /// Member 1 reaches member 2 through a proxy. Member 2 does not dial.
@@ -38,13 +43,7 @@ struct Pair {
 
 impl Pair {
     fn new(options: &TcpOptions) -> Self {
-        let member = |id| {
-            let identity = Identity::new(id, CLUSTER);
-            let transport = TcpTransport::bind(identity, "127.0.0.1:0", options.clone());
-            let (transport, handler) = (transport.expect("a free port"), Recorder::new());
-            transport.start(handler.clone()).expect("started");
-            (transport, handler)
-        };
+        let member = |id| tcp_member(id, options.clone());
         let ((one, first), (two, second)) = (member(1), member(2));
         let proxy = Proxy::to(two.local_addrs()[0]);
         one.add_peer(2, &[proxy.url()]).expect("a good url");
@@ -66,10 +65,7 @@ impl Pair {
     }
 
     fn begin_snapshot(&self, len: u64, content: impl Read + Send + 'static) -> Outcome {
-        let (done, outcome) = outcome();
-        let envelope = SnapshotEnvelope { to: 2, head: Bytes::from_static(b"meta"), len };
-        self.one.send_snapshot(envelope, Box::new(content), done);
-        outcome
+        begin_snapshot(&self.one, len, content)
     }
 }
 
@@ -96,13 +92,17 @@ fn intact_and_in_order(events: &[Event], seed: u64) -> usize {
     count
 }
 
-/// Sends numbered envelopes on both lanes, and calls `harm` now and then.
-fn send_while(pair: &Pair, rng: &mut fastrand::Rng, mut harm: impl FnMut(&mut fastrand::Rng)) {
-    for burst in 0..60 {
-        let numbers = burst * 50..(burst + 1) * 50;
+/// Sends numbered envelopes on both lanes, and calls `inject_fault` now and then.
+fn send_while(
+    pair: &Pair,
+    rng: &mut fastrand::Rng,
+    mut inject_fault: impl FnMut(&mut fastrand::Rng),
+) {
+    for burst in 0..BURSTS {
+        let numbers = burst * BURST_LEN..(burst + 1) * BURST_LEN;
         pair.one.send(numbers.map(|n| numbered(n, Lane::ALL[n as usize % 2])).collect());
         if burst % 4 == 1 {
-            harm(rng);
+            inject_fault(rng);
         }
         std::thread::sleep(Duration::from_micros(rng.u64(0..4000)));
     }
@@ -122,14 +122,14 @@ fn through_cuts_what_arrives_is_in_order_and_nothing_twice() {
     let mut rng = fastrand::Rng::with_seed(seed);
     let pair = Pair::new(&options());
     send_while(&pair, &mut rng, |_| pair.proxy.cut());
-    all_are_accounted_for(&pair, 3000);
+    all_are_accounted_for(&pair, (BURSTS * BURST_LEN).into());
     pair.gets_through("the end");
     let count = intact_and_in_order(&pair.second.events(), seed);
     assert!(count > 0, "seed {seed}");
     assert!(pair.one.stats().peers[&2].connects > 4, "it was cut again and again, seed {seed}");
 }
 
-/// N3: TCP's own checksum misses one error in 65,536.
+/// TCP's own checksum misses one error in 65,536.
 #[test]
 fn a_flipped_bit_ends_the_connection_and_never_reaches_the_handler() {
     let seed = fastrand::u64(..);
@@ -175,7 +175,7 @@ fn a_half_open_connection_is_given_up_by_both_sides() {
     pair.gets_through("after it");
 }
 
-/// N1 in one direction: without answers, a sender cannot know whether its messages arrive.
+/// A cable that fails in one direction: without answers, a sender cannot know whether its messages arrive.
 #[test]
 fn silence_one_way_is_noticed_by_the_dialler_either_way() {
     for way in [Way::There, Way::Back] {
@@ -191,7 +191,8 @@ fn silence_one_way_is_noticed_by_the_dialler_either_way() {
 /// A frame that takes longer than the idle timeout does not count as silence, on either side.
 #[test]
 fn a_slow_link_is_not_a_dead_one() {
-    let pair = Pair::new(&options());
+    // On a busy machine, the proxy may take longer than `IDLE` to make room for the next write.
+    let pair = Pair::new(&options().write_timeout(BOUND));
     eventually("both lanes", || pair.one.stats().peers[&2].connects == 2);
     pair.proxy.rate(4 << 20);
     pair.proxy.delay(Duration::from_millis(1));
@@ -247,9 +248,9 @@ fn appends_behind_a_gap_are_not_sent() {
     pair.gets_through("after it");
     let heads = pair.second.heads(Lane::Append);
     let numbers = heads.iter().filter_map(|head| <[u8; 4]>::try_from(&head[..]).ok());
-    let in_vain = numbers.zip(0u32..).filter(|(head, n)| *head != n.to_be_bytes()).count();
-    assert_eq!(in_vain, 0, "appends arrived behind a gap");
-    assert!(heads.iter().any(|head| head == "forward"), "what is not repeated was dropped");
+    let behind_a_gap = numbers.zip(0u32..).filter(|(head, n)| *head != n.to_be_bytes()).count();
+    assert_eq!(behind_a_gap, 0, "appends arrived behind a gap");
+    assert!(heads.iter().any(|head| head == "forward"), "a forwarded proposal was dropped");
 }
 
 /// Returns bytes for ever, slowly, and counts the calls.
@@ -257,7 +258,7 @@ fn appends_behind_a_gap_are_not_sent() {
 struct Endless(Arc<AtomicU64>);
 
 impl Endless {
-    fn is_on_its_way(&self) {
+    fn wait_until_partly_read(&self) {
         eventually("sending some of it", || self.0.load(Ordering::Relaxed) > 64);
     }
 }
@@ -279,8 +280,8 @@ fn broken_snapshots(pair: &Pair) -> usize {
 fn a_snapshot_torn_or_damaged_on_its_way_is_not_accepted_and_the_next_one_is() {
     let pair = Pair::new(&options());
     let content = Endless::default();
-    let running = pair.begin_snapshot(u64::MAX, content.clone());
-    content.is_on_its_way();
+    let running = pair.begin_snapshot(UNKNOWN_LEN, content.clone());
+    content.wait_until_partly_read();
     pair.proxy.cut();
     let result = running.get();
     let (lost, refused) = (
@@ -312,8 +313,8 @@ fn a_snapshot_torn_or_damaged_on_its_way_is_not_accepted_and_the_next_one_is() {
 fn a_receiver_that_vanishes_under_a_snapshot_is_noticed_soon() {
     let pair = Pair::new(&options());
     let content = Endless::default();
-    let running = pair.begin_snapshot(u64::MAX, content.clone());
-    content.is_on_its_way();
+    let running = pair.begin_snapshot(UNKNOWN_LEN, content.clone());
+    content.wait_until_partly_read();
     pair.proxy.swallow(&[Way::There, Way::Back]);
     let start = Instant::now();
     let result = running.get();
@@ -360,23 +361,23 @@ fn a_receiver_that_stores_slowly_is_waited_for() {
 #[test]
 fn a_sender_that_reads_its_content_slowly_is_waited_for() {
     let pair = Pair::new(&options());
-    pair.begin_snapshot(3 << 20, Hesitating(0).take(3 << 20)).get().expect("it was only slow");
+    pair.begin_snapshot(3 << 20, SlowSecondRead(0).take(3 << 20)).get().expect("it was only slow");
 }
 
 /// But not for ever, because a snapshot without progress keeps others from being sent.
 #[test]
 fn a_sender_that_says_only_that_it_is_there_is_given_up() {
     let pair = Pair::new(&options().snapshot_timeout(IDLE));
-    let result = pair.begin_snapshot(3 << 20, Hesitating(0).take(3 << 20)).get();
+    let result = pair.begin_snapshot(3 << 20, SlowSecondRead(0).take(3 << 20)).get();
     assert!(result.is_err(), "it took four times as long as it may");
     eventually("the receiver gives up", || broken_snapshots(&pair) == 1);
     assert!(pair.two.stats().faults.contains_key("timeout"));
 }
 
 /// Content whose second part is slow.
-struct Hesitating(usize);
+struct SlowSecondRead(usize);
 
-impl Read for Hesitating {
+impl Read for SlowSecondRead {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0 += 1;
         std::thread::sleep(if self.0 == 2 { 4 * IDLE } else { Duration::ZERO });

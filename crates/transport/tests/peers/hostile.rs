@@ -6,26 +6,29 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_transport::{Identity, Lane, TcpOptions, TcpTransport, Transport};
+use oarlock_transport::{Lane, TcpOptions, TcpTransport, Transport};
 
 use crate::common::raw::{
-    ENVELOPE, Greeting, HELLO, Key, PING, PREFACE, Raw, RefusalRecord, SNAPSHOT_CHUNK,
-    SNAPSHOT_END, SNAPSHOT_START, WELCOME, frame,
+    ENVELOPE, Greeting, HELLO, Key, PING, PREFACE, REFUSAL, Raw, RefusalRecord, SNAPSHOT_ACCEPTED,
+    SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_START, TO_DIALLER, WELCOME, code, frame, purpose,
 };
-use crate::common::{Event, Recorder, eventually};
+use crate::common::{CLUSTER, Event, Recorder, eventually, tcp_member};
 
-const CLUSTER: u64 = 0xc1;
+// The documented limits.
+const MAX_HELLO: usize = 4 << 10;
+const MAX_URLS: usize = 16;
+const MAX_HANDSHAKE_FRAME: usize = 64 << 10;
+const MAX_COUNTED_PEERS: usize = 1024;
+/// The lowest limit for frames that the options allow.
+const MAX_FRAME: usize = 64 << 10;
 
-fn victim(options: TcpOptions) -> (TcpTransport, Arc<Recorder>, SocketAddr) {
-    let transport =
-        TcpTransport::bind(Identity::new(1, CLUSTER), "127.0.0.1:0", options).expect("a free port");
-    let handler = Recorder::new();
-    transport.start(handler.clone()).expect("started");
+fn listening_member(options: TcpOptions) -> (TcpTransport, Arc<Recorder>, SocketAddr) {
+    let (transport, handler) = tcp_member(1, options);
     let address = transport.local_addrs()[0];
     (transport, handler, address)
 }
 
-/// The hello of member 2, for a lane (1, 2) or a snapshot (3).
+/// The hello of member 2 to member 1, without the abilities that came after the first release.
 fn hello(purpose: u32) -> Greeting {
     Greeting { purpose, cluster: CLUSTER, from: 2, to: 1, nonce: 77, ..Greeting::default() }
 }
@@ -41,8 +44,9 @@ fn counted(transport: &TcpTransport, label: &'static str, count: u64) {
 /// A machine that dies in the middle of a large frame is noticed as soon as one that dies between two frames.
 #[test]
 fn silence_within_a_frame_ends_the_connection() {
-    let (one, _, address) = victim(TcpOptions::new().idle_timeout(Duration::from_millis(300)));
-    let mut raw = Raw::admitted(address, &hello(2));
+    let (one, _, address) =
+        listening_member(TcpOptions::new().idle_timeout(Duration::from_millis(300)));
+    let mut raw = Raw::admitted(address, &hello(purpose::APPEND));
     let whole = frame(&mut raw.send, ENVELOPE, &vec![0; 8 << 20], &[]);
     raw.write(&whole[..1 << 20]);
     counted(&one, "timeout", 1);
@@ -50,27 +54,43 @@ fn silence_within_a_frame_ends_the_connection() {
 
 #[test]
 fn hellos_are_judged_and_refused_by_type() {
-    let (one, handler, address) = victim(TcpOptions::new());
+    let (one, handler, address) = listening_member(TcpOptions::new());
     for (greeting, expected) in [
-        (Greeting { cluster: 5, ..hello(1) }, refusal(1, CLUSTER, 5)),
-        (Greeting { to: 9, ..hello(1) }, refusal(2, 9, 1)),
+        (
+            Greeting { cluster: CLUSTER + 1, ..hello(purpose::MESSAGE) },
+            refusal(code::WRONG_CLUSTER, CLUSTER, CLUSTER + 1),
+        ),
+        (Greeting { to: 9, ..hello(purpose::MESSAGE) }, refusal(code::WRONG_MEMBER, 9, 1)),
     ] {
         assert_eq!(Raw::greet(address, &greeting).refusal(), expected);
     }
     for (greeting, code) in [
-        (Greeting { from: 0, ..hello(1) }, 6),
-        (Greeting { from: 1, ..hello(1) }, 6),
-        (Greeting { group: 3, ..hello(1) }, 6),
-        (hello(0), 7),
-        (hello(9), 7),
-        (Greeting { hello: vec![0; (4 << 10) + 1], ..hello(1) }, 7),
-        (Greeting { urls: vec!["http://a:1".into(); 17], ..hello(1) }, 7),
-        (Greeting { purpose: 4, query: "weather".into(), ..Greeting::default() }, 10),
+        (Greeting { from: 0, ..hello(purpose::MESSAGE) }, code::REJECTED),
+        (Greeting { from: 1, ..hello(purpose::MESSAGE) }, code::REJECTED),
+        (Greeting { group: 3, ..hello(purpose::MESSAGE) }, code::REJECTED),
+        (hello(0), code::PROTOCOL),
+        (hello(purpose::UNASSIGNED), code::PROTOCOL),
+        (Greeting { hello: vec![0; MAX_HELLO + 1], ..hello(purpose::MESSAGE) }, code::PROTOCOL),
+        (
+            Greeting { urls: vec!["http://a:1".into(); MAX_URLS + 1], ..hello(purpose::MESSAGE) },
+            code::PROTOCOL,
+        ),
+        (
+            Greeting {
+                purpose: purpose::QUERY,
+                query: "unknown kind".into(),
+                ..Greeting::default()
+            },
+            code::NO_ANSWER,
+        ),
     ] {
         assert_eq!(Raw::greet(address, &greeting).refusal().code, code, "{greeting:?}");
     }
-    let largest =
-        Greeting { hello: vec![0; 4 << 10], urls: vec!["http://a:1".into(); 16], ..hello(1) };
+    let largest = Greeting {
+        hello: vec![0; MAX_HELLO],
+        urls: vec!["http://a:1".into(); MAX_URLS],
+        ..hello(purpose::MESSAGE)
+    };
     let mut raw = Raw::greet(address, &largest);
     assert_eq!(raw.read_answer().expect("welcome").0, WELCOME);
     let events = handler.events();
@@ -86,16 +106,16 @@ fn hellos_are_judged_and_refused_by_type() {
 
 #[test]
 fn other_versions_are_refused_with_both_versions() {
-    let (one, _, address) = victim(TcpOptions::new());
+    let (one, _, address) = listening_member(TcpOptions::new());
     let mut raw = Raw::connect(address);
     raw.write(b"OARLOCK\x07 whatever version 7 says next");
-    assert_eq!(raw.refusal(), refusal(5, 1, 7));
+    assert_eq!(raw.refusal(), refusal(code::INCOMPATIBLE, 1, 7));
     assert_eq!(one.stats().refused["incompatible"], 1);
 }
 
 #[test]
 fn strangers_are_counted_and_http_gets_a_sentence() {
-    let (one, _, address) = victim(TcpOptions::new());
+    let (one, _, address) = listening_member(TcpOptions::new());
     let mut raw = Raw::connect(address);
     raw.write(b"GET /members HTTP/1.1\r\nhost: x\r\n\r\n");
     let mut answer = String::new();
@@ -114,14 +134,15 @@ fn strangers_are_counted_and_http_gets_a_sentence() {
     let mut raw = Raw::connect(address);
     raw.write(b"OAR");
     raw.stream.shutdown(std::net::Shutdown::Write).expect("open");
-    assert_eq!(raw.refusal().code, 7);
+    assert_eq!(raw.refusal().code, code::PROTOCOL);
     counted(&one, "truncated", 1);
 }
 
 /// Single bytes at intervals do not hold a connection for longer than a handshake may take.
 #[test]
 fn slow_handshakes_time_out() {
-    let (one, _, address) = victim(TcpOptions::new().handshake_timeout(Duration::from_millis(300)));
+    let (one, _, address) =
+        listening_member(TcpOptions::new().handshake_timeout(Duration::from_millis(300)));
     let start = Instant::now();
     let mut raw = Raw::connect(address);
     let dripped = PREFACE.iter().chain(&[0; 1000]).take_while(|byte| {
@@ -137,15 +158,18 @@ fn slow_handshakes_time_out() {
 /// One address gets half of the places. Its next connection is refused, or replaces one that was idle for a while.
 #[test]
 fn half_open_connections_are_few_and_keep_nobody_out() {
-    let (one, _, address) = victim(TcpOptions::new().max_half_open(6));
+    let (one, _, address) = listening_member(TcpOptions::new().max_half_open(6));
     let mut idle: Vec<Raw> = (0..100).map(|_| Raw::connect(address)).collect();
     eventually("one is refused", || one.stats().refused.contains_key("busy"));
     assert!(one.stats().half_open <= 3);
     let answer = idle.iter_mut().rev().find_map(|raw| raw.read_answer().ok());
-    let (kind, head) = answer.expect("whoever is refused is told");
-    assert_eq!((kind, prost::Message::decode(&head[..]).ok()), (3, Some(refusal(8, 0, 0))));
+    let (kind, head) = answer.expect("a refused dialler is told");
+    assert_eq!(
+        (kind, prost::Message::decode(&head[..]).ok()),
+        (REFUSAL, Some(refusal(code::BUSY, 0, 0)))
+    );
     std::thread::sleep(Duration::from_millis(150));
-    Raw::admitted(address, &hello(1));
+    Raw::admitted(address, &hello(purpose::MESSAGE));
     drop(idle);
     eventually("all places are free again", || one.stats().half_open == 0);
 }
@@ -153,14 +177,15 @@ fn half_open_connections_are_few_and_keep_nobody_out() {
 /// Each case is one faulty frame on an admitted connection.
 #[test]
 fn broken_frames_are_refused_by_type() {
-    let (one, handler, address) = victim(TcpOptions::new().max_frame(1 << 16).max_payloads(4));
+    let (one, handler, address) =
+        listening_member(TcpOptions::new().max_frame(MAX_FRAME).max_payloads(4));
     let mut count = 0;
     let mut broken = |label: &'static str, faults: u64, write: &dyn Fn(&mut Raw)| {
-        let mut raw = Raw::admitted(address, &hello(1));
+        let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
         raw.send(ENVELOPE, b"good", &[b"payload"]);
         write(&mut raw);
         let refusal = raw.refusal();
-        assert_eq!(refusal.code, 7, "{label}: {refusal:?}");
+        assert_eq!(refusal.code, code::PROTOCOL, "{label}: {refusal:?}");
         counted(&one, label, faults);
         count += 1;
     };
@@ -170,7 +195,7 @@ fn broken_frames_are_refused_by_type() {
         header[4..8].copy_from_slice(&u32::MAX.to_be_bytes());
         raw.write(&header);
     });
-    broken("oversize", 2, &|raw| raw.send(ENVELOPE, &[0; (1 << 16) + 1], &[]));
+    broken("oversize", 2, &|raw| raw.send(ENVELOPE, &[0; MAX_FRAME + 1], &[]));
     broken("oversize", 3, &|raw| raw.send(ENVELOPE, b"", &[&b""[..]; 5]));
     broken("checksum", 1, &|raw| {
         let mut bytes = frame(&mut raw.send, ENVELOPE, b"head", &[b"payload"]);
@@ -182,7 +207,8 @@ fn broken_frames_are_refused_by_type() {
         let bytes = frame(&mut raw.send, ENVELOPE, b"head", &[]);
         raw.write(&[&bytes[..], &bytes].concat());
     });
-    broken("malformed", 1, &|raw| raw.send(99, b"", &[]));
+    let unknown_kind = 99;
+    broken("malformed", 1, &|raw| raw.send(unknown_kind, b"", &[]));
     broken("malformed", 2, &|raw| raw.send(HELLO, b"", &[]));
     broken("malformed", 3, &|raw| raw.send(SNAPSHOT_CHUNK, b"", &[b"x"]));
     broken("truncated", 1, &|raw| {
@@ -191,12 +217,12 @@ fn broken_frames_are_refused_by_type() {
         raw.stream.shutdown(std::net::Shutdown::Write).expect("open");
     });
     // A frame at the limit is valid. A ping is not passed to the handler.
-    let mut raw = Raw::admitted(address, &hello(1));
+    let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
     raw.send(PING, b"", &[]);
-    raw.send(ENVELOPE, &[1; 1 << 16], &[]);
+    raw.send(ENVELOPE, &[1; MAX_FRAME], &[]);
     // The valid frames: one of each connection, the first of the repeated pair, and the last.
     handler.wait_received(count + 2);
-    assert!(handler.heads(Lane::Message).iter().all(|head| [4, 1 << 16].contains(&head.len())));
+    assert!(handler.heads(Lane::Message).iter().all(|head| [4, MAX_FRAME].contains(&head.len())));
 }
 
 /// Random bytes, after a valid handshake and instead of one. The transport keeps working.
@@ -204,12 +230,12 @@ fn broken_frames_are_refused_by_type() {
 fn noise_does_no_harm() {
     let seed = fastrand::u64(..);
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (one, handler, address) = victim(TcpOptions::new());
+    let (one, handler, address) = listening_member(TcpOptions::new());
     for round in 0..60 {
         let noise: Vec<u8> = (0..rng.usize(1..3000)).map(|_| rng.u8(..)).collect();
         let mut raw = match round % 3 {
             0 => Raw::connect(address),
-            1 => Raw::admitted(address, &hello(1 + round % 2)),
+            1 => Raw::admitted(address, &hello([purpose::MESSAGE, purpose::APPEND][round % 2])),
             _ => {
                 let mut raw = Raw::connect(address);
                 raw.write(&PREFACE);
@@ -220,22 +246,23 @@ fn noise_does_no_harm() {
         let _ = raw.stream.shutdown(std::net::Shutdown::Write);
         let _ = raw.stream.read_to_end(&mut Vec::new());
     }
-    let mut raw = Raw::admitted(address, &hello(1));
+    let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
     raw.send(ENVELOPE, b"still here", &[]);
-    handler
-        .wait("seed", |events| events.iter().any(|event| matches!(event, Event::Received { .. })));
+    handler.wait("the envelope after the noise", |events| {
+        events.iter().any(|event| matches!(event, Event::Received { .. }))
+    });
     assert_eq!(handler.heads(Lane::Message), ["still here"], "seed {seed}");
     eventually("the connections are gone", || one.stats().half_open == 0);
 }
 
 #[test]
 fn a_newer_connection_displaces_the_older_one() {
-    let (_one, handler, address) = victim(TcpOptions::new());
-    let mut old = Raw::admitted(address, &hello(1));
+    let (_one, handler, address) = listening_member(TcpOptions::new());
+    let mut old = Raw::admitted(address, &hello(purpose::MESSAGE));
     old.send(ENVELOPE, b"old", &[]);
     handler.wait_received(1);
-    let mut other_lane = Raw::admitted(address, &hello(2));
-    let mut new = Raw::admitted(address, &Greeting { nonce: 78, ..hello(1) });
+    let mut other_lane = Raw::admitted(address, &hello(purpose::APPEND));
+    let mut new = Raw::admitted(address, &Greeting { nonce: 78, ..hello(purpose::MESSAGE) });
     old.assert_ended();
     new.send(ENVELOPE, b"new", &[]);
     handler.wait_received(2);
@@ -246,8 +273,9 @@ fn a_newer_connection_displaces_the_older_one() {
 
 #[test]
 fn a_peer_that_falls_silent_is_let_go() {
-    let (_one, _, address) = victim(TcpOptions::new().idle_timeout(Duration::from_millis(100)));
-    let mut raw = Raw::admitted(address, &hello(1));
+    let (_one, _, address) =
+        listening_member(TcpOptions::new().idle_timeout(Duration::from_millis(100)));
+    let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
     let start = Instant::now();
     let mut rest = Vec::new();
     let _ = raw.stream.read_to_end(&mut rest);
@@ -256,11 +284,11 @@ fn a_peer_that_falls_silent_is_let_go() {
 
 #[test]
 fn snapshots_that_lie_are_not_accepted() {
-    let (one, handler, address) = victim(TcpOptions::new());
+    let (one, handler, address) = listening_member(TcpOptions::new());
     let lying = |write: &dyn Fn(&mut Raw)| {
-        let mut raw = Raw::admitted(address, &hello(3));
+        let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
         write(&mut raw);
-        assert_eq!(raw.refusal().code, 7);
+        assert_eq!(raw.refusal().code, code::PROTOCOL);
     };
     let start = |raw: &mut Raw, len: u64| raw.send(SNAPSHOT_START, b"meta", &[&len.to_be_bytes()]);
     lying(&|raw| raw.send(SNAPSHOT_CHUNK, b"", &[b"no start"]));
@@ -285,7 +313,7 @@ fn snapshots_that_lie_are_not_accepted() {
         raw.write(&chunk);
     });
     // If the sender has gone, there is no answer.
-    let mut raw = Raw::admitted(address, &hello(3));
+    let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
     start(&mut raw, u64::MAX);
     raw.send(SNAPSHOT_CHUNK, b"", &[&[7; 1000]]);
     drop(raw);
@@ -295,11 +323,11 @@ fn snapshots_that_lie_are_not_accepted() {
     assert!(!handler.events().iter().any(|event| matches!(event, Event::Snapshot { .. })));
     eventually("counting", || one.stats().peers[&2].snapshots_refused == 5);
 
-    let mut raw = Raw::admitted(address, &hello(3));
+    let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
     start(&mut raw, 5);
     raw.send(SNAPSHOT_CHUNK, b"", &[b"five."]);
     raw.send(SNAPSHOT_END, b"", &[]);
-    assert_eq!(raw.read().expect("a verdict").0, 10, "accepted");
+    assert_eq!(raw.read().expect("a verdict").0, SNAPSHOT_ACCEPTED);
     let whole =
         Event::Snapshot { from: 2, head: Bytes::from_static(b"meta"), content: b"five.".to_vec() };
     assert!(handler.events().contains(&whole));
@@ -307,27 +335,27 @@ fn snapshots_that_lie_are_not_accepted() {
 
 #[test]
 fn the_first_frame_must_be_a_hello() {
-    let (one, _, address) = victim(TcpOptions::new());
+    let (one, _, address) = listening_member(TcpOptions::new());
     let mut raw = Raw::connect(address);
     raw.write(&PREFACE);
     raw.write(&frame(&mut Key::GREETING.clone(), ENVELOPE, b"hi", &[]));
-    assert_eq!(raw.refusal().code, 7);
+    assert_eq!(raw.refusal().code, code::PROTOCOL);
     counted(&one, "malformed", 1);
     let mut raw = Raw::connect(address);
     raw.write(&PREFACE);
-    raw.write(&frame(&mut Key::GREETING.clone(), HELLO, &[0; (64 << 10) + 1], &[]));
-    assert_eq!(raw.refusal().code, 7);
+    raw.write(&frame(&mut Key::GREETING.clone(), HELLO, &[0; MAX_HANDSHAKE_FRAME + 1], &[]));
+    assert_eq!(raw.refusal().code, code::PROTOCOL);
     counted(&one, "oversize", 1);
 }
 
 /// A process can claim any number of ids, but not use more than the limit of threads and memory.
 #[test]
 fn admitted_connections_are_bounded_however_many_ids_say_hello() {
-    let (one, handler, address) = victim(TcpOptions::new().max_admitted(3));
-    let from = |id| Greeting { from: id, ..hello(1) };
+    let (one, handler, address) = listening_member(TcpOptions::new().max_admitted(3));
+    let from = |id| Greeting { from: id, ..hello(purpose::MESSAGE) };
     let held: Vec<Raw> = (2..5).map(|id| Raw::admitted(address, &from(id))).collect();
     assert_eq!(one.stats().admitted, 3);
-    assert_eq!(Raw::greet(address, &from(9)).refusal(), refusal(8, 0, 0));
+    assert_eq!(Raw::greet(address, &from(9)).refusal(), refusal(code::BUSY, 0, 0));
     // A connection that replaces an earlier one of the same id needs no other place.
     let mut again = Raw::admitted(address, &Greeting { nonce: 78, ..from(3) });
     again.send(ENVELOPE, b"again", &[]);
@@ -340,19 +368,19 @@ fn admitted_connections_are_bounded_however_many_ids_say_hello() {
 /// The number of remembered ids is limited, too.
 #[test]
 fn few_of_many_ids_that_say_hello_are_remembered() {
-    let (one, _, address) = victim(TcpOptions::new());
-    let from = |id| Greeting { from: id, ..hello(1) };
+    let (one, _, address) = listening_member(TcpOptions::new());
+    let from = |id| Greeting { from: id, ..hello(purpose::MESSAGE) };
     for id in 1000..2500 {
         drop(Raw::admitted(address, &from(id)));
     }
     let known = one.stats().peers.len();
-    assert!(known <= 1024, "{known} peers are counted");
+    assert!(known <= MAX_COUNTED_PEERS, "{known} peers are counted");
 }
 
 /// An acceptor sends only signs of life and refusals on a lane. Any other frame is a fault, and no sign of life.
 #[test]
 fn an_acceptor_that_says_what_it_may_not_is_left() {
-    let (one, handler, _) = victim(TcpOptions::new());
+    let (one, handler, _) = listening_member(TcpOptions::new());
     let acceptor = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", acceptor.local_addr().expect("bound"));
     one.add_peer(2, &[url]).expect("a good url");
@@ -360,11 +388,11 @@ fn an_acceptor_that_says_what_it_may_not_is_left() {
     let mut raw = Raw { stream, send: Key::GREETING, receive: Key::GREETING };
     let (_, head) = raw.read_answer().expect("a hello");
     let theirs: Greeting = prost::Message::decode(&head[..]).expect("a greeting");
-    let greeting = Greeting { from: 2, to: 1, max_frame: 1 << 20, ..hello(1) };
+    let greeting = Greeting { from: 2, to: 1, max_frame: 1 << 20, ..hello(purpose::MESSAGE) };
     let mut key = Key::GREETING;
     let welcome = frame(&mut key, WELCOME, &prost::Message::encode_to_vec(&greeting), &[]);
     raw.write(&[&PREFACE[..], &welcome].concat());
-    raw.send = Key::of(2, theirs.nonce, greeting.nonce);
+    raw.send = Key::of(TO_DIALLER, theirs.nonce, greeting.nonce);
     raw.send(ENVELOPE, b"who asked you?", &[]);
     counted(&one, "malformed", 1);
     handler.wait_unreachable(2);

@@ -10,10 +10,8 @@ use bytes::Bytes;
 use oarlock_transport::{Envelope, Identity, Lane, TcpOptions, TcpTransport, Transport};
 use parking_lot::Mutex;
 
-use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame};
-use crate::common::{Recorder, envelope, eventually};
-
-const CLUSTER: u64 = 0xc1;
+use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
+use crate::common::{CLUSTER, Recorder, envelope, eventually, tcp_member, url};
 
 fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
     let handler = Recorder::new();
@@ -21,21 +19,12 @@ fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
     (transport, handler)
 }
 
-fn member(id: u64, options: TcpOptions) -> (TcpTransport, Arc<Recorder>) {
-    let transport = TcpTransport::bind(Identity::new(id, CLUSTER), "127.0.0.1:0", options);
-    started(transport.expect("a free port"))
-}
-
-fn url(transport: &TcpTransport) -> String {
-    format!("http://{}", transport.local_addrs()[0])
-}
-
 /// The receiver's limit applies, not the sender's. Otherwise the receiver would end the connection, and the same
 /// message would be sent again.
 #[test]
 fn the_receivers_limits_hold_for_the_sender() {
-    let (one, first) = member(1, TcpOptions::new());
-    let (two, second) = member(2, TcpOptions::new().max_frame(64 << 10).max_payloads(3));
+    let (one, first) = tcp_member(1, TcpOptions::new());
+    let (two, second) = tcp_member(2, TcpOptions::new().max_frame(64 << 10).max_payloads(3));
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     let sized = |len: usize| envelope(2, Lane::Append, vec![1; len]);
     let parts = |count| Envelope { payloads: vec![Bytes::new(); count], ..sized(1) };
@@ -62,7 +51,7 @@ fn names_and_ipv6_addresses_are_listened_on_and_dialled() {
         let urls = [format!("http://{host}:{port}")];
         let bound = TcpTransport::bind_urls(Identity::new(2, CLUSTER), &urls, TcpOptions::new());
         let (_two, inbox) = started(bound.expect("the port was free just now"));
-        let (one, _) = member(1, TcpOptions::new());
+        let (one, _) = tcp_member(1, TcpOptions::new());
         one.add_peer(2, &urls).expect("a good url");
         one.send(vec![envelope(2, Lane::Message, host)]);
         inbox.wait_received(1);
@@ -83,15 +72,20 @@ fn connections_that_end_at_once_are_not_made_in_a_storm() {
             counting.fetch_add(1, Ordering::Relaxed);
             let mut raw = Raw { stream, send: Key::GREETING, receive: Key::GREETING };
             let _ = raw.read_answer();
-            let greeting =
-                Greeting { purpose: 1, cluster: CLUSTER, from: 2, to: 1, ..Greeting::default() };
+            let greeting = Greeting {
+                purpose: purpose::MESSAGE,
+                cluster: CLUSTER,
+                from: 2,
+                to: 1,
+                ..Greeting::default()
+            };
             let head = prost::Message::encode_to_vec(&greeting);
             let welcome = frame(&mut Key::GREETING.clone(), WELCOME, &head, &[]);
             let _ = raw.stream.write_all(&[&PREFACE[..], &welcome].concat());
         }
     });
     let pauses = (Duration::from_millis(20), Duration::from_millis(500));
-    let (one, handler) = member(1, TcpOptions::new().backoff(pauses.0, pauses.1));
+    let (one, handler) = tcp_member(1, TcpOptions::new().backoff(pauses.0, pauses.1));
     one.add_peer(2, &[format!("http://{address}")]).expect("a good url");
     handler.wait_unreachable(2);
     // This test needs real time: two seconds of attempts, whose pauses are at least half of the doubling value.
@@ -104,8 +98,8 @@ fn connections_that_end_at_once_are_not_made_in_a_storm() {
 /// A handler that never returns is a bug of its owner. `stop` names the thread, and returns.
 #[test]
 fn stop_does_not_wait_for_a_handler_that_does_not_return() {
-    let (one, _) = member(1, TcpOptions::new());
-    let (two, inbox) = member(2, TcpOptions::new());
+    let (one, _) = tcp_member(1, TcpOptions::new());
+    let (two, inbox) = tcp_member(2, TcpOptions::new());
     let gate = Arc::new(Mutex::new(()));
     let held = gate.lock();
     let (inner, entered) = (Arc::clone(&gate), Arc::new(AtomicU32::new(0)));

@@ -1,13 +1,16 @@
 //! Transports and their handlers, over real sockets and over the in-memory network.
 
+mod bandwidth;
 mod changes;
 mod common;
 mod faults;
 mod hostile;
 mod limits;
 mod mem;
+mod resume;
 mod reverse;
 mod snapshot;
+mod snapshot_wire;
 mod tcp;
 #[cfg(feature = "certificates")]
 mod tls;

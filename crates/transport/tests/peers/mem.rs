@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::{Event, Recorder, envelope, eventually, outcome};
+use crate::common::{CLUSTER, Event, Recorder, envelope, eventually, outcome};
 use bytes::Bytes;
 use oarlock_transport::{
     Faults, FrameFault, Identity, Lane, MemNetwork, MemTransport, PeerError, Refusal,
@@ -13,7 +13,6 @@ use oarlock_transport::{
 };
 
 const SEED: u64 = 20_26;
-const CLUSTER: u64 = 0xc1;
 
 fn member(network: &MemNetwork, id: u64, peers: &[u64]) -> (MemTransport, Arc<Recorder>) {
     let transport =
@@ -316,6 +315,6 @@ fn queries_are_answered_without_an_id() {
     assert_eq!(network.query(1, "members", Bytes::new()), None);
     *first.members.lock() = Some(Bytes::from_static(b"us"));
     assert_eq!(network.query(1, "members", Bytes::new()), Some(Bytes::from_static(b"us")));
-    assert_eq!(network.query(1, "weather", Bytes::new()), None);
+    assert_eq!(network.query(1, "unknown kind", Bytes::new()), None);
     assert_eq!(network.query(2, "members", Bytes::new()), None);
 }

@@ -13,26 +13,17 @@ use oarlock_transport::{
 use prost::Message;
 
 use crate::common::proxy::{Proxy, Way};
-use crate::common::raw::{ALIVE, Greeting, PING, REFUSAL, Raw, RefusalRecord};
-use crate::common::{BOUND, Event, Recorder, envelope, eventually, outcome};
-
-const CLUSTER: u64 = 0xc1;
-/// No process listens at this address.
-const NOWHERE: &str = "http://127.0.0.1:1";
+use crate::common::raw::{ALIVE, Greeting, PING, REFUSAL, Raw, RefusalRecord, code, purpose};
+use crate::common::{
+    BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, outcome, tcp_member, url,
+};
 
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
     let options = TcpOptions::new()
         .handshake_timeout(Duration::from_secs(1))
         .backoff(Duration::from_millis(5), Duration::from_millis(20))
         .idle_timeout(Duration::from_millis(600));
-    let transport = TcpTransport::bind(Identity::new(id, CLUSTER), "127.0.0.1:0", options);
-    let (transport, handler) = (transport.expect("a free port"), Recorder::new());
-    transport.start(handler.clone()).expect("started");
-    (transport, handler)
-}
-
-fn url(transport: &TcpTransport) -> String {
-    format!("http://{}", transport.local_addrs()[0])
+    tcp_member(id, options)
 }
 
 /// Member 1, which cannot dial member 2, and member 2, which can dial member 1.
@@ -45,7 +36,7 @@ fn one_way() -> [(TcpTransport, Arc<Recorder>); 2] {
 
 /// Sends on both lanes until a message has arrived on each.
 #[track_caller]
-fn talk(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
+fn deliver_on_both_lanes(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
     eventually(word, || {
         Lane::ALL.iter().for_each(|&lane| from.send(vec![envelope(to, lane, word)]));
         Lane::ALL.iter().all(|lane| inbox.heads(*lane).contains(&Bytes::from(word)))
@@ -55,8 +46,8 @@ fn talk(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
 #[test]
 fn a_member_that_cannot_be_dialled_receives_over_connections_that_it_opens() {
     let [(one, first), (two, second)] = one_way();
-    talk(&one, 2, &second, "there");
-    talk(&two, 1, &first, "back");
+    deliver_on_both_lanes(&one, 2, &second, "there");
+    deliver_on_both_lanes(&two, 1, &first, "back");
     assert!(one.active_since(2).is_some_and(|since| since.elapsed() < BOUND));
     assert!(two.active_since(1).is_some());
 }
@@ -70,7 +61,7 @@ fn a_peer_goes_on_dialling_while_it_is_served_over_reverse_connections() {
     proxy.swallow(&[Way::There, Way::Back]);
     one.add_peer(2, &[proxy.url()]).expect("a good url");
     two.add_peer(1, &[url(&one)]).expect("a good url");
-    talk(&one, 2, &second, "reverse");
+    deliver_on_both_lanes(&one, 2, &second, "reverse");
     let unreachable =
         |events: Vec<Event>| events.iter().filter(|event| **event == Event::Unreachable(2)).count();
     let (before, failed) = (unreachable(first.events()), one.stats().peers[&2].connect_failures);
@@ -79,7 +70,7 @@ fn a_peer_goes_on_dialling_while_it_is_served_over_reverse_connections() {
     assert_eq!(one.stats().peers[&2].connects, 2);
     proxy.heal();
     eventually("ordinary lanes", || one.stats().peers[&2].connects == 4);
-    talk(&one, 2, &second, "ordinary");
+    deliver_on_both_lanes(&one, 2, &second, "ordinary");
 }
 
 /// A member that dials is running, so it is dialled at once, and needs no reverse connection.
@@ -109,7 +100,7 @@ fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
 #[test]
 fn once_it_can_be_dialled_the_peer_returns_to_ordinary_connections() {
     let [(one, _), (two, second)] = one_way();
-    talk(&one, 2, &second, "reverse");
+    deliver_on_both_lanes(&one, 2, &second, "reverse");
     assert_eq!(two.stats().accepted, 0, "nobody can dial it");
     // The receiver is slower than the sender, so some messages are still unread when the next connection brings more.
     *second.receive.lock() = Box::new(|_| {
@@ -138,7 +129,7 @@ fn once_it_can_be_dialled_the_peer_returns_to_ordinary_connections() {
 #[test]
 fn snapshots_reach_a_member_that_cannot_be_dialled() {
     let [(one, _), (_two, second)] = one_way();
-    talk(&one, 2, &second, "connected");
+    deliver_on_both_lanes(&one, 2, &second, "connected");
     for refused in [false, true] {
         *second.after_snapshot.lock() =
             Box::new(move || if refused { Err(Refusal::rejected("full")) } else { Ok(()) });
@@ -173,21 +164,21 @@ fn reverse_connections_come_again() {
     two.add_peer(1, &[NOWHERE.into()]).expect("a good url");
     std::thread::sleep(Duration::from_millis(100));
     two.update_peer(1, &[proxy.url()]).expect("known");
-    talk(&one, 2, &second, "found");
+    deliver_on_both_lanes(&one, 2, &second, "found");
     proxy.swallow(&[Way::There, Way::Back]);
     eventually("the loss", || one.active_since(2).is_none() && two.active_since(1).is_none());
     proxy.heal();
-    talk(&one, 2, &second, "healed");
+    deliver_on_both_lanes(&one, 2, &second, "healed");
     two.stop();
     let (two, second) = member(2);
     two.add_peer(1, &[proxy.url()]).expect("a good url");
-    talk(&one, 2, &second, "restarted");
+    deliver_on_both_lanes(&one, 2, &second, "restarted");
 }
 
 #[test]
 fn a_removed_member_hears_the_last_word_over_a_reverse_connection_and_is_heard_no_more() {
     let [(one, first), (two, second)] = one_way();
-    talk(&one, 2, &second, "connected");
+    deliver_on_both_lanes(&one, 2, &second, "connected");
     one.send((0..500).map(|_| envelope(2, Lane::Append, "last words")).collect());
     one.remove_peer(2);
     eventually("the last word", || {
@@ -196,8 +187,8 @@ fn a_removed_member_hears_the_last_word_over_a_reverse_connection_and_is_heard_n
     // In the other direction: after a member has removed its peer, it receives nothing over the connections that it had
     // opened.
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
-    talk(&one, 2, &second, "again");
-    talk(&two, 1, &first, "to the first");
+    deliver_on_both_lanes(&one, 2, &second, "again");
+    deliver_on_both_lanes(&two, 1, &first, "to the first");
     two.remove_peer(1);
     eventually("the end of it", || one.active_since(2).is_none());
     let heard = second.events().len();
@@ -225,7 +216,7 @@ fn hello(purpose: u32, opens_reverse: bool) -> Greeting {
 
 /// The connections that the member requests in its signs of life, within a few of them.
 fn asked(address: SocketAddr, opens_reverse: bool) -> Vec<u8> {
-    let mut raw = Raw::admitted(address, &hello(1, opens_reverse));
+    let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE, opens_reverse));
     let (begin, mut asked) = (Instant::now(), Vec::new());
     for _ in 0..20 {
         raw.send(PING, b"", &[]);
@@ -261,14 +252,21 @@ fn reverse_connections_that_nobody_wants_are_refused() {
     let (one, _) = member(1);
     let (two, _) = member(2);
     let address = one.local_addrs()[0];
-    let busy = 8;
-    for purpose in 5..=7 {
-        assert_eq!(Raw::greet(address, &hello(purpose, true)).refusal().code, busy, "no peer");
+    for purpose in purpose::REVERSE {
+        assert_eq!(
+            Raw::greet(address, &hello(purpose, true)).refusal().code,
+            code::BUSY,
+            "no peer"
+        );
     }
     one.add_peer(2, &[url(&two)]).expect("a good url");
     eventually("both lanes", || one.stats().peers[&2].connects == 2);
-    for purpose in 5..=7 {
-        assert_eq!(Raw::greet(address, &hello(purpose, true)).refusal().code, busy, "connected");
+    for purpose in purpose::REVERSE {
+        assert_eq!(
+            Raw::greet(address, &hello(purpose, true)).refusal().code,
+            code::BUSY,
+            "connected"
+        );
     }
 }
 
@@ -278,8 +276,8 @@ fn a_refusal_on_a_reverse_connection_is_counted_and_not_believed() {
     let (one, first) = member(1);
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
     eventually("attempts on both lanes", || one.stats().peers[&2].connect_failures >= 10);
-    let mut raw = Raw::admitted(one.local_addrs()[0], &hello(5, true));
-    let removed = RefusalRecord { code: 4, ..RefusalRecord::default() };
+    let mut raw = Raw::admitted(one.local_addrs()[0], &hello(purpose::REVERSE_MESSAGE, true));
+    let removed = RefusalRecord { code: code::REMOVED, ..RefusalRecord::default() };
     raw.send(REFUSAL, &removed.encode_to_vec(), &[]);
     eventually("the refusal", || one.stats().peers[&2].refused_us.contains_key("removed"));
     first.wait_unreachable(2);

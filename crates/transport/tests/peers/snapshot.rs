@@ -8,34 +8,17 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_transport::{
-    Identity, Lane, Refusal, SnapshotEnvelope, SnapshotSendError, TcpOptions, TcpTransport,
-    Transport,
+    Lane, Refusal, SnapshotEnvelope, SnapshotSendError, TcpOptions, TcpTransport, Transport,
 };
 
-use crate::common::{Event, Outcome, Recorder, envelope, eventually, outcome};
-
-const CLUSTER: u64 = 0xc1;
-
-fn member(id: u64, options: TcpOptions) -> (TcpTransport, Arc<Recorder>) {
-    let transport = TcpTransport::bind(Identity::new(id, CLUSTER), "127.0.0.1:0", options)
-        .expect("a free port");
-    let handler = Recorder::new();
-    transport.start(handler.clone()).expect("started");
-    (transport, handler)
-}
+use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
+use crate::common::{Event, Recorder, envelope, eventually, outcome, tcp_member, url};
 
 fn pair() -> (TcpTransport, TcpTransport, Arc<Recorder>) {
-    let (one, _) = member(1, TcpOptions::new());
-    let (two, second) = member(2, TcpOptions::new());
-    one.add_peer(2, &[format!("http://{}", two.local_addrs()[0])]).expect("a good peer");
+    let (one, _) = tcp_member(1, TcpOptions::new());
+    let (two, second) = tcp_member(2, TcpOptions::new());
+    one.add_peer(2, &[url(&two)]).expect("a good peer");
     (one, two, second)
-}
-
-fn begin(one: &TcpTransport, len: u64, content: impl Read + Send + 'static) -> Outcome {
-    let (done, outcome) = outcome();
-    let envelope = SnapshotEnvelope { to: 2, head: Bytes::from_static(b"meta"), len };
-    one.send_snapshot(envelope, Box::new(content), done);
-    outcome
 }
 
 fn send(
@@ -43,7 +26,7 @@ fn send(
     len: u64,
     content: impl Read + Send + 'static,
 ) -> Result<(), SnapshotSendError> {
-    begin(one, len, content).get()
+    begin_snapshot(one, len, content).get()
 }
 
 /// Returns bytes for ever, slowly, and counts them.
@@ -132,7 +115,7 @@ fn the_receivers_refusal_comes_back_typed_early_and_late() {
     let (one, two, second) = pair();
     *second.before_snapshot.lock() = Box::new(|| Err(Refusal::Busy));
     let (content, given) = endless();
-    let result = send(&one, u64::MAX, content);
+    let result = send(&one, UNKNOWN_LEN, content);
     assert!(matches!(result, Err(SnapshotSendError::Refused(Refusal::Busy))), "{result:?}");
     assert!(given.load(Ordering::Relaxed) < 64 << 20, "it stopped sending soon");
     *second.before_snapshot.lock() = Box::new(|| Ok(()));
@@ -152,7 +135,7 @@ fn the_receivers_refusal_comes_back_typed_early_and_late() {
 fn a_receiver_that_is_gone_is_reported() {
     let (one, two, second) = pair();
     let (content, given) = endless();
-    let running = begin(&one, u64::MAX, content);
+    let running = begin_snapshot(&one, UNKNOWN_LEN, content);
     eventually("some of it is sent", || given.load(Ordering::Relaxed) > 4 << 20);
     two.stop();
     let result = running.get();
@@ -166,9 +149,9 @@ fn a_receiver_that_is_gone_is_reported() {
 
 #[test]
 fn a_receiver_that_says_nothing_is_given_up() {
-    let (one, _) = member(1, TcpOptions::new().snapshot_timeout(Duration::from_millis(200)));
-    let (two, second) = member(2, TcpOptions::new());
-    one.add_peer(2, &[format!("http://{}", two.local_addrs()[0])]).expect("a good peer");
+    let (one, _) = tcp_member(1, TcpOptions::new().snapshot_timeout(Duration::from_millis(200)));
+    let (two, second) = tcp_member(2, TcpOptions::new());
+    one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (release, held) = std::sync::mpsc::channel::<()>();
     let held = parking_lot::Mutex::new(held);
     *second.after_snapshot.lock() = Box::new(move || {
@@ -184,7 +167,7 @@ fn a_receiver_that_says_nothing_is_given_up() {
 fn removing_the_peer_or_stopping_ends_a_snapshot() {
     let (one, two, _second) = pair();
     let (content, given) = endless();
-    let running = begin(&one, u64::MAX, content);
+    let running = begin_snapshot(&one, UNKNOWN_LEN, content);
     eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
     assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Busy)), "one at a time");
     one.remove_peer(2);
@@ -192,9 +175,9 @@ fn removing_the_peer_or_stopping_ends_a_snapshot() {
     assert!(matches!(result, Err(SnapshotSendError::PeerRemoved)), "{result:?}");
     assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::UnknownPeer { id: 2 })));
 
-    one.add_peer(2, &[format!("http://{}", two.local_addrs()[0])]).expect("a good peer");
+    one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (content, given) = endless();
-    let running = begin(&one, u64::MAX, content);
+    let running = begin_snapshot(&one, UNKNOWN_LEN, content);
     eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
     one.pause();
     assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Paused)));
@@ -211,7 +194,7 @@ fn removing_the_peer_or_stopping_ends_a_snapshot() {
 fn messages_pass_a_snapshot_on_its_way() {
     let (one, _two, second) = pair();
     let (content, given) = endless();
-    let running = begin(&one, u64::MAX, content);
+    let running = begin_snapshot(&one, UNKNOWN_LEN, content);
     eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
     one.send(vec![envelope(2, Lane::Message, "heartbeat"), envelope(2, Lane::Append, "entries")]);
     second.wait_received(2);
@@ -221,7 +204,7 @@ fn messages_pass_a_snapshot_on_its_way() {
 
 #[test]
 fn an_unreachable_peer_is_reported_with_the_cause() {
-    let (one, _) = member(1, TcpOptions::new());
+    let (one, _) = tcp_member(1, TcpOptions::new());
     let dead = TcpListener::bind("127.0.0.1:0")
         .and_then(|listener| listener.local_addr())
         .expect("a port");

@@ -4,14 +4,12 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::common::{BOUND, Event, Recorder, envelope, eventually, raw};
+use crate::common::{BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, raw, url};
 use bytes::Bytes;
 use oarlock_transport::{
     Envelope, FrameFault, Identity, Lane, PeerError, QueryError, Refusal, Shed, TcpError,
     TcpOptions, TcpTransport, Transport, query, query_members,
 };
-
-const CLUSTER: u64 = 0xc1;
 
 fn options() -> TcpOptions {
     TcpOptions::new().backoff(Duration::from_millis(10), Duration::from_millis(50))
@@ -27,10 +25,6 @@ fn member_at(id: u64, address: SocketAddr, options: TcpOptions) -> (TcpTransport
 
 fn member(id: u64, options: TcpOptions) -> (TcpTransport, Arc<Recorder>) {
     member_at(id, ([127, 0, 0, 1], 0).into(), options)
-}
-
-fn url(transport: &TcpTransport) -> String {
-    format!("http://{}", transport.local_addrs()[0])
 }
 
 fn introduce(one: &TcpTransport, id: u64, two: &TcpTransport) {
@@ -433,7 +427,7 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
         for _ in 0..2 {
             let (mut stream, _) = silent.accept().expect("a lane");
             let greeting = raw::Greeting {
-                purpose: 1,
+                purpose: raw::purpose::MESSAGE,
                 cluster: CLUSTER,
                 from: 3,
                 max_frame: 1 << 20,
@@ -461,7 +455,7 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     one.add_peer(2, &[format!("http://{}", silent.local_addr().expect("bound"))])
         .expect("a good url");
-    one.add_peer(3, &["http://127.0.0.1:1".into()]).expect("a good url");
+    one.add_peer(3, &[NOWHERE.into()]).expect("a good url");
     let (four, inbox) = member(4, options());
     introduce(&one, 4, &four);
     connected(&one, 4);
@@ -475,7 +469,7 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     one.stop();
     assert!(start.elapsed() < Duration::from_millis(100), "the second took {:?}", start.elapsed());
     inbox.wait_received(200);
-    assert_eq!(one.add_peer(5, &["http://127.0.0.1:1".into()]), Err(PeerError::Stopped));
+    assert_eq!(one.add_peer(5, &[NOWHERE.into()]), Err(PeerError::Stopped));
     assert!(matches!(one.start(Recorder::new()), Err(TcpError::Stopped)));
     one.send(vec![envelope(4, Lane::Message, "too late")]);
     let address = one.local_addrs()[0];
@@ -504,7 +498,7 @@ fn stopping_from_within_the_handler_neither_hangs_nor_waits_for_itself() {
 fn a_transport_that_was_not_started_still_stops() {
     let one = TcpTransport::bind(Identity::new(1, CLUSTER), "127.0.0.1:0", options())
         .expect("a free port");
-    one.add_peer(2, &["http://127.0.0.1:1".into()]).expect("a good url");
+    one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
     one.send(vec![envelope(2, Lane::Message, "queued")]);
     one.stop();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -518,7 +512,7 @@ fn a_transport_that_was_not_started_still_stops() {
 #[test]
 fn peers_need_ids_and_urls() {
     let (one, _) = member(1, options());
-    let good = ["http://127.0.0.1:1".to_owned()];
+    let good = [NOWHERE.to_owned()];
     assert_eq!(one.add_peer(0, &good), Err(PeerError::ZeroId));
     assert_eq!(one.add_peer(1, &good), Err(PeerError::OwnId { id: 1 }));
     assert_eq!(one.add_peer(2, &[]), Err(PeerError::NoUrl { id: 2 }));
@@ -545,7 +539,7 @@ fn questions_are_answered_without_an_id() {
     assert!(query_members(&both, BOUND).is_ok(), "the second one answers");
     assert!(matches!(query_members(&both[..1], BOUND), Err(QueryError::Unreachable { .. })));
     assert!(matches!(
-        query(&urls, "weather", Bytes::new(), BOUND),
+        query(&urls, "unknown kind", Bytes::new(), BOUND),
         Err(QueryError::Refused { .. })
     ));
     let long = Bytes::from(vec![0; 40_000]);

@@ -12,18 +12,18 @@ use oarlock_transport::{
     TcpTransport, Transport, query_members, query_with,
 };
 
+use crate::common::content::{MIB, begin_random, random_bytes};
+use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::Raw;
-use crate::common::{Recorder, envelope, eventually, outcome};
-
-const CLUSTER: u64 = 0xc1;
+use crate::common::{CLUSTER, Recorder, envelope, eventually, outcome};
 
 /// A CA, and the certificates that it has issued.
-struct Office {
+struct TestCa {
     dir: tempfile::TempDir,
     authority: Authority,
 }
 
-impl Office {
+impl TestCa {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let authority = Authority::new("the members' CA").expect("made");
@@ -76,7 +76,7 @@ fn introduce(one: (u64, &TcpTransport), two: (u64, &TcpTransport)) {
 
 /// Sends on both lanes until a message has arrived on each.
 #[track_caller]
-fn talk(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
+fn deliver_on_both_lanes(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
     eventually(word, || {
         Lane::ALL.iter().for_each(|&lane| from.send(vec![envelope(to, lane, word)]));
         Lane::ALL.iter().all(|lane| inbox.heads(*lane).contains(&Bytes::from(word)))
@@ -85,12 +85,12 @@ fn talk(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
 
 #[test]
 fn members_with_certificates_exchange_messages_and_snapshots() {
-    let office = Office::new();
-    let (one, first) = member(1, office.options(host(1)));
-    let (two, second) = member(2, office.options(host(2)));
+    let ca = TestCa::new();
+    let (one, first) = member(1, ca.options(host(1)));
+    let (two, second) = member(2, ca.options(host(2)));
     introduce((1, &one), (2, &two));
-    talk(&one, 2, &second, "there");
-    talk(&two, 1, &first, "back");
+    deliver_on_both_lanes(&one, 2, &second, "there");
+    deliver_on_both_lanes(&two, 1, &first, "back");
 
     // Larger than what is encrypted at once, in parts of all sizes.
     let part = |n: usize| Bytes::from(vec![n as u8; n * n]);
@@ -116,12 +116,25 @@ fn members_with_certificates_exchange_messages_and_snapshots() {
     assert!(one.stats().faults.is_empty() && two.stats().faults.is_empty());
 }
 
+#[test]
+fn an_encrypted_snapshot_continues_after_each_break() {
+    let ca = TestCa::new();
+    let (one, _) = member(1, ca.options(host(1)));
+    let (two, second) = member(2, ca.options(host(1))); // dialled at the proxy's host
+    let proxy = Proxy::to(two.local_addrs()[0]);
+    proxy.cut_each_after(Way::There, 3 * MIB / 2);
+    one.add_peer(2, &[proxy.url().replace("http", "https")]).expect("a good url");
+    begin_random(&one, 4 * MIB).get().expect("the snapshot is resumed");
+    second.assert_only_snapshot(&random_bytes(4 * MIB));
+    assert!(one.stats().peers[&2].snapshots_resumed >= 2);
+}
+
 /// A certificate of the same CA does not make its owner another member.
 #[test]
 fn another_members_certificate_is_refused_by_name() {
-    let office = Office::new();
-    let (one, _) = member(1, office.options(host(1)));
-    let (two, second) = member(2, office.options(host(3)));
+    let ca = TestCa::new();
+    let (one, _) = member(1, ca.options(host(1)));
+    let (two, second) = member(2, ca.options(host(3)));
     introduce((1, &one), (2, &two));
     let refusal = second.wait_refused(1);
     let Refusal::WrongCertificate { reason } = refusal else { panic!("{refusal:?}") };
@@ -136,11 +149,11 @@ fn another_members_certificate_is_refused_by_name() {
 /// Whoever was not added yet must have a certificate for the URLs that it names, which the owner then adds.
 #[test]
 fn a_member_that_is_not_known_yet_proves_the_urls_that_it_names() {
-    let office = Office::new();
-    let (one, first) = member(1, office.options(host(1)));
+    let ca = TestCa::new();
+    let (one, first) = member(1, ca.options(host(1)));
     let two = |claims: &str| {
         let identity = Identity::new(2, CLUSTER).urls([format!("https://{claims}:1")]);
-        let two = TcpTransport::new(identity, Vec::new(), office.options(host(2)));
+        let two = TcpTransport::new(identity, Vec::new(), ca.options(host(2)));
         let (two, second) = (two.expect("usable"), Recorder::new());
         two.start(second.clone()).expect("started");
         two.add_peer(1, &[url(&one)]).expect("a good url");
@@ -149,50 +162,47 @@ fn a_member_that_is_not_known_yet_proves_the_urls_that_it_names() {
     let (_lies, second) = two(host(1));
     assert!(matches!(second.wait_refused(1), Refusal::WrongCertificate { .. }));
     let (two, _) = two(host(2));
-    talk(&two, 1, &first, "admitted");
+    deliver_on_both_lanes(&two, 1, &first, "admitted");
 }
 
 /// A process with a certificate of its own has claimed to be member 2 before the owner knew it.
 #[test]
 fn a_member_that_is_added_takes_its_place_from_whoever_claimed_it() {
-    let office = Office::new();
-    let (one, first) = member(1, office.options(host(1)));
+    let ca = TestCa::new();
+    let (one, first) = member(1, ca.options(host(1)));
     let identity = Identity::new(2, CLUSTER).urls([format!("https://{}:1", host(3))]);
-    let claims = TcpTransport::new(identity, Vec::new(), office.options(host(3))).expect("usable");
+    let claims = TcpTransport::new(identity, Vec::new(), ca.options(host(3))).expect("usable");
     claims.start(Recorder::new()).expect("started");
     claims.add_peer(1, &[url(&one)]).expect("a good url");
-    talk(&claims, 1, &first, "admitted");
+    deliver_on_both_lanes(&claims, 1, &first, "admitted");
     // What it says of itself binds nobody else.
     one.add_unlisted_peer(2, &[format!("https://{}:1", host(3))]).expect("a good url");
-    let (two, _) = member(2, office.options(host(2)));
+    let (two, _) = member(2, ca.options(host(2)));
     two.add_peer(1, &[url(&one)]).expect("a good url");
-    talk(&two, 1, &first, "also admitted");
+    deliver_on_both_lanes(&two, 1, &first, "also admitted");
     drop(two);
-    talk(&claims, 1, &first, "admitted again");
+    deliver_on_both_lanes(&claims, 1, &first, "admitted again");
 
     one.add_peer(2, &[format!("https://{}:1", host(2))]).expect("a good url");
     eventually("it is cut off", || claims.active_since(1).is_none());
     one.add_unlisted_peer(2, &[format!("https://{}:1", host(3))]).expect("a good url");
-    let (two, _) = member(2, office.options(host(2)));
+    let (two, _) = member(2, ca.options(host(2)));
     two.add_peer(1, &[url(&one)]).expect("a good url");
-    talk(&two, 1, &first, "the real one");
+    deliver_on_both_lanes(&two, 1, &first, "the real one");
 }
 
 #[test]
 fn without_a_good_certificate_there_is_no_connection() {
-    let office = Office::new();
-    let (one, _) = member(1, office.options(host(1)));
-    let stranger = Office::new();
+    let ca = TestCa::new();
+    let (one, _) = member(1, ca.options(host(1)));
+    let stranger = TestCa::new();
     let now = std::time::SystemTime::now();
     let hour = Duration::from_secs(3600);
     let expired = Request::new([host(2)]).valid(now - 2 * hour, now - hour);
     for (label, tls) in [
         ("certificate_unknown_ca", stranger.issue("two", &Request::new([host(2)]))),
-        ("certificate_expired", office.issue("expired", &expired)),
-        (
-            "certificate_wrong_purpose",
-            office.issue("server", &Request::new([host(2)]).only_accepts()),
-        ),
+        ("certificate_expired", ca.issue("expired", &expired)),
+        ("certificate_wrong_purpose", ca.issue("server", &Request::new([host(2)]).only_accepts())),
     ] {
         // It trusts everybody, so that it is the other side that refuses.
         let (two, _) = member(2, options().tls(load(tls.trust_anybody())));
@@ -207,24 +217,24 @@ fn without_a_good_certificate_there_is_no_connection() {
 /// Members move to TLS one by one: for a while, some know each other by `http`, others by `https`.
 #[test]
 fn one_port_accepts_both_while_members_move() {
-    let office = Office::new();
+    let ca = TestCa::new();
     let free = TcpListener::bind((host(1), 0)).and_then(|free| free.local_addr()).expect("a port");
     let urls = [format!("http://{free}"), format!("https://{free}")];
-    let one = TcpTransport::bind_urls(Identity::new(1, CLUSTER), &urls, office.options(host(1)));
+    let one = TcpTransport::bind_urls(Identity::new(1, CLUSTER), &urls, ca.options(host(1)));
     let (one, first) = (one.expect("a free port"), Recorder::new());
     one.start(first.clone()).expect("started");
     let (plain, _) = member(2, options());
     plain.add_peer(1, &urls[..1]).expect("a good url");
-    talk(&plain, 1, &first, "plain");
-    let (secure, _) = member(3, office.options(host(3)));
+    deliver_on_both_lanes(&plain, 1, &first, "plain");
+    let (secure, _) = member(3, ca.options(host(3)));
     secure.add_peer(1, &urls[1..]).expect("a good url");
-    talk(&secure, 1, &first, "secure");
+    deliver_on_both_lanes(&secure, 1, &first, "secure");
 }
 
 #[test]
 fn the_wrong_scheme_is_named_on_both_sides() {
-    let office = Office::new();
-    let (secure, _) = member(1, office.options(host(1)));
+    let ca = TestCa::new();
+    let (secure, _) = member(1, ca.options(host(1)));
     let (plain, inbox) = member(2, options());
     // Plain text to a port with TLS.
     plain.add_peer(1, &[url(&secure).replace("https", "http")]).expect("a good url");
@@ -242,13 +252,13 @@ fn the_wrong_scheme_is_named_on_both_sides() {
 
 #[test]
 fn certificates_have_to_fit_the_listeners() {
-    let office = Office::new();
+    let ca = TestCa::new();
     let identity = || Identity::new(1, CLUSTER);
     let refused =
         TcpTransport::bind_urls(identity(), &["https://127.0.0.1:2379".into()], options());
     assert!(matches!(refused, Err(TcpError::Certificates { .. })));
-    office.issue("one", &Request::new([host(1)]));
-    let path = |kind: &str| office.dir.path().join(format!("one.{kind}"));
+    ca.issue("one", &Request::new([host(1)]));
+    let path = |kind: &str| ca.dir.path().join(format!("one.{kind}"));
     let trusts_nobody = options().tls(load(TlsOptions::new(path("pem"), path("key"))));
     let refused = TcpTransport::bind(identity(), "127.0.0.1:0", trusts_nobody);
     assert!(matches!(refused, Err(TcpError::Certificates { .. })));
@@ -257,49 +267,48 @@ fn certificates_have_to_fit_the_listeners() {
 /// A process that wants to join has a certificate, and no member id.
 #[test]
 fn queries_are_encrypted_too() {
-    let office = Office::new();
-    let (one, first) = member(1, office.options(host(1)));
+    let ca = TestCa::new();
+    let (one, first) = member(1, ca.options(host(1)));
     *first.members.lock() = Some(Bytes::from_static(b"these"));
     let (urls, time) = ([url(&one)], Duration::from_secs(5));
     let ask = |options: &TcpOptions| query_with(options, &urls, "members", Bytes::new(), time);
-    assert_eq!(ask(&office.options(host(2))).expect("answered"), "these");
+    assert_eq!(ask(&ca.options(host(2))).expect("answered"), "these");
     let error = query_members(&urls, time).expect_err("no certificates");
     assert!(matches!(error, QueryError::Insecure { .. }), "{error}");
-    let error = ask(&Office::new().options(host(2))).expect_err("another CA");
+    let error = ask(&TestCa::new().options(host(2))).expect_err("another CA");
     assert!(error.to_string().contains("CA"), "{error}");
 }
 
 /// A member whose own URL cannot be dialled opens the connections on which it receives.
 #[test]
 fn reverse_connections_are_encrypted_too() {
-    let office = Office::new();
-    let (one, first) = member(1, office.options(host(1)));
-    let (two, second) = member(2, office.options(host(2)));
+    let ca = TestCa::new();
+    let (one, first) = member(1, ca.options(host(1)));
+    let (two, second) = member(2, ca.options(host(2)));
     one.add_peer(2, &["https://127.0.0.2:1".into()]).expect("a good url");
     two.add_peer(1, &[url(&one)]).expect("a good url");
-    talk(&two, 1, &first, "there");
-    talk(&one, 2, &second, "back");
+    deliver_on_both_lanes(&two, 1, &first, "there");
+    deliver_on_both_lanes(&one, 2, &second, "back");
 }
 
 #[test]
 fn changed_certificates_count_from_the_next_connection_on() {
-    let office = Office::new();
-    let (one, _) = member(1, office.options(host(1)));
+    let ca = TestCa::new();
+    let (one, _) = member(1, ca.options(host(1)));
     // Its certificate is for another host at first.
-    let (two, second) =
-        member(2, options().tls(load(office.issue("two", &Request::new([host(3)])))));
+    let (two, second) = member(2, options().tls(load(ca.issue("two", &Request::new([host(3)])))));
     two.add_peer(1, &[url(&one)]).expect("a good url");
     one.add_peer(2, &[url(&two)]).expect("a good url");
     second.wait_refused(1);
-    office.issue("two", &Request::new([host(2)]));
-    talk(&one, 2, &second, "now it is right");
+    ca.issue("two", &Request::new([host(2)]));
+    deliver_on_both_lanes(&one, 2, &second, "now it is right");
 }
 
 /// Silent connections and unfinished handshakes keep neither a member out nor a stop waiting.
 #[test]
 fn unfinished_handshakes_hold_up_nobody() {
-    let office = Office::new();
-    let (one, first) = member(1, office.options(host(1)).max_half_open(8));
+    let ca = TestCa::new();
+    let (one, first) = member(1, ca.options(host(1)).max_half_open(8));
     let address = one.local_addrs()[0];
     let idle: Vec<Raw> = (0..50)
         .map(|n| {
@@ -311,9 +320,9 @@ fn unfinished_handshakes_hold_up_nobody() {
             raw
         })
         .collect();
-    let (two, _) = member(2, office.options(host(2)));
+    let (two, _) = member(2, ca.options(host(2)));
     two.add_peer(1, &[url(&one)]).expect("a good url");
-    talk(&two, 1, &first, "through");
+    deliver_on_both_lanes(&two, 1, &first, "through");
     let start = Instant::now();
     one.stop();
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
@@ -323,9 +332,9 @@ fn unfinished_handshakes_hold_up_nobody() {
 /// A message of the handshake in parts of one byte, which never ends: rustls takes 64 KiB of it, and then no more.
 #[test]
 fn a_handshake_that_is_too_long_ends_at_once() {
-    let office = Office::new();
+    let ca = TestCa::new();
     let patience = Duration::from_secs(60);
-    let (one, _) = member(1, office.options(host(1)).handshake_timeout(patience));
+    let (one, _) = member(1, ca.options(host(1)).handshake_timeout(patience));
     let mut raw = Raw::connect(one.local_addrs()[0]);
     // A hello (1) of 60000 bytes.
     let message = [1, 0, 0xea, 0x60].into_iter().chain(std::iter::repeat(0));
@@ -336,9 +345,9 @@ fn a_handshake_that_is_too_long_ends_at_once() {
 
 #[test]
 fn a_hello_that_trickles_in_ends_by_the_deadline() {
-    let office = Office::new();
-    let (one, _) = member(1, office.options(host(1)).handshake_timeout(Duration::from_secs(2)));
-    let config = load(office.issue("slow", &Request::new([host(2)]))).dialler().expect("a CA");
+    let ca = TestCa::new();
+    let (one, _) = member(1, ca.options(host(1)).handshake_timeout(Duration::from_secs(2)));
+    let config = load(ca.issue("slow", &Request::new([host(2)]))).dialler().expect("a CA");
     let name = host(1).try_into().expect("an address");
     let mut tls = rustls::ClientConnection::new(config, name).expect("a client");
     let mut raw = Raw::connect(one.local_addrs()[0]);

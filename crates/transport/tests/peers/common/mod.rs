@@ -1,5 +1,6 @@
 //! A handler that records its calls, and functions that wait for conditions instead of sleeping.
 
+pub(crate) mod content;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 
@@ -9,9 +10,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_transport::{
-    Envelope, FrameFault, Handler, Lane, PeerInfo, Refusal, Shed, SnapshotSendError,
+    Envelope, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, SnapshotSendError,
+    TcpOptions, TcpTransport,
 };
 use parking_lot::{Condvar, Mutex};
+
+pub(crate) const CLUSTER: u64 = 0xc1;
+/// No process listens at this address.
+pub(crate) const NOWHERE: &str = "http://127.0.0.1:1";
 
 /// How long a test waits for an expected event. Shorter for planted bugs, which prevent it.
 pub(crate) const BOUND: Duration =
@@ -21,6 +27,7 @@ pub(crate) const BOUND: Duration =
 pub(crate) enum Event {
     Received { from: u64, lane: Lane, head: Bytes, payloads: Vec<Bytes> },
     Snapshot { from: u64, head: Bytes, content: Vec<u8> },
+    SnapshotBegun,
     BrokenSnapshot { from: u64, read: usize },
     Unreachable(u64),
     Refused(u64, Refusal),
@@ -29,7 +36,7 @@ pub(crate) enum Event {
 
 type Admit = Box<dyn Fn(&PeerInfo) -> Result<(), Refusal> + Send + Sync>;
 type Receive = Box<dyn Fn(&Bytes) -> Result<(), FrameFault> + Send + Sync>;
-type ReceiveSnapshot = Box<dyn Fn() -> Result<(), Refusal> + Send + Sync>;
+pub(crate) type ReceiveSnapshot = Box<dyn Fn() -> Result<(), Refusal> + Send + Sync>;
 
 pub(crate) struct Recorder {
     events: Mutex<Vec<Event>>,
@@ -54,7 +61,7 @@ impl Recorder {
         })
     }
 
-    fn note(&self, event: Event) {
+    fn record(&self, event: Event) {
         self.events.lock().push(event);
         self.changed.notify_all();
     }
@@ -73,6 +80,30 @@ impl Recorder {
             assert!(!late || condition(&events), "{what} did not happen, but: {:?}", tail(&events));
         }
         events.clone()
+    }
+
+    pub(crate) fn snapshots_begun(&self) -> usize {
+        self.events.lock().iter().filter(|event| **event == Event::SnapshotBegun).count()
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_snapshot_begun(&self) {
+        eventually("the start of a snapshot", || self.snapshots_begun() > 0);
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_broken_snapshot(&self) {
+        let is_broken = |event: &Event| matches!(event, Event::BrokenSnapshot { .. });
+        eventually("a read error in the handler", || self.events.lock().iter().any(is_broken));
+    }
+
+    /// Checks that the handler was called for one snapshot, and has stored this content.
+    #[track_caller]
+    pub(crate) fn assert_only_snapshot(&self, expected: &[u8]) {
+        assert_eq!(self.snapshots_begun(), 1, "calls of the handler");
+        let is_intact =
+            |event: &Event| matches!(event, Event::Snapshot { content, .. } if content == expected);
+        assert!(self.events.lock().iter().any(is_intact), "the content is not intact");
     }
 
     /// The heads received so far on a lane.
@@ -122,7 +153,7 @@ impl Handler for Recorder {
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
         (self.admit.lock())(peer)?;
-        self.note(Event::Admitted(peer.clone()));
+        self.record(Event::Admitted(peer.clone()));
         Ok(())
     }
 
@@ -134,7 +165,7 @@ impl Handler for Recorder {
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
         (self.receive.lock())(&head)?;
-        self.note(Event::Received { from, lane, head, payloads });
+        self.record(Event::Received { from, lane, head, payloads });
         Ok(())
     }
 
@@ -145,24 +176,25 @@ impl Handler for Recorder {
         len: u64,
         content: &mut dyn Read,
     ) -> Result<(), Refusal> {
+        self.record(Event::SnapshotBegun);
         (self.before_snapshot.lock())()?;
         let mut bytes = Vec::new();
         if content.read_to_end(&mut bytes).is_err() {
-            self.note(Event::BrokenSnapshot { from, read: bytes.len() });
+            self.record(Event::BrokenSnapshot { from, read: bytes.len() });
             return Err(Refusal::rejected("broke off"));
         }
-        assert_eq!(bytes.len() as u64, len, "Ok(0) before the end");
+        assert!([bytes.len() as u64, content::UNKNOWN_LEN].contains(&len), "Ok(0) before the end");
         (self.after_snapshot.lock())()?;
-        self.note(Event::Snapshot { from, head, content: bytes });
+        self.record(Event::Snapshot { from, head, content: bytes });
         Ok(())
     }
 
     fn unreachable(&self, peer: u64) {
-        self.note(Event::Unreachable(peer));
+        self.record(Event::Unreachable(peer));
     }
 
     fn refused(&self, peer: u64, refusal: &Refusal) {
-        self.note(Event::Refused(peer, refusal.clone()));
+        self.record(Event::Refused(peer, refusal.clone()));
     }
 
     fn members(&self) -> Option<Bytes> {
@@ -171,14 +203,19 @@ impl Handler for Recorder {
 }
 
 pub(crate) fn envelope(to: u64, lane: Lane, head: impl Into<Bytes>) -> Envelope {
-    Envelope {
-        to,
-        lane,
-        label: "test",
-        shed: Shed::Normal,
-        head: head.into(),
-        payloads: Vec::new(),
-    }
+    Envelope::new(to, lane, head).with_label("test")
+}
+
+/// A started member on a free loopback port.
+pub(crate) fn tcp_member(id: u64, options: TcpOptions) -> (TcpTransport, Arc<Recorder>) {
+    let transport = TcpTransport::bind(Identity::new(id, CLUSTER), "127.0.0.1:0", options);
+    let (transport, handler) = (transport.expect("a free port"), Recorder::new());
+    transport.start(handler.clone()).expect("started");
+    (transport, handler)
+}
+
+pub(crate) fn url(transport: &TcpTransport) -> String {
+    format!("http://{}", transport.local_addrs()[0])
 }
 
 /// A `done` for a snapshot, and a channel with its calls.

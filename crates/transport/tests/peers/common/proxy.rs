@@ -29,7 +29,12 @@ struct Wires {
 
 #[derive(Default)]
 struct State {
+    /// Two sockets for each connection: the one to the dialler, then the one to the target.
     open: Vec<TcpStream>,
+    /// Counts the calls of `cut_diallers_only`. The end of an earlier connection is not passed on.
+    half_cuts: u32,
+    /// Each connection is closed when it would carry more bytes than this.
+    byte_limit: [Option<usize>; 2],
     /// Bytes are read and discarded, and no end is reported: an unplugged cable, or a firewall that lost its state.
     swallow: [bool; 2],
     /// Nothing is read, as by a stopped receiver.
@@ -59,6 +64,21 @@ impl Proxy {
     /// Closes all present connections. New ones are possible.
     pub(crate) fn cut(&self) {
         end(&mut self.wires.state.lock().open);
+    }
+
+    /// Closes the present connections for their diallers. The target is not told.
+    pub(crate) fn cut_diallers_only(&self) {
+        self.set(|state| {
+            state.half_cuts += 1;
+            for to_dialler in state.open.iter().step_by(2) {
+                let _ = to_dialler.shutdown(Shutdown::Both);
+            }
+        });
+    }
+
+    /// Closes each connection when it has carried so many bytes in this direction.
+    pub(crate) fn cut_each_after(&self, way: Way, bytes: usize) {
+        self.set(|state| state.byte_limit[way as usize] = Some(bytes));
     }
 
     /// Discards everything in these directions from now on. Existing connections stay dead after that ends.
@@ -128,18 +148,20 @@ impl Wires {
                 return;
             }
             let Ok(far) = TcpStream::connect(self.target) else { continue };
+            let mut state = self.state.lock(); // no byte passes before `cut` can find the connection
             for (from, to, way) in [(&near, &far, Way::There), (&far, &near, Way::Back)] {
                 let clone = |stream: &TcpStream| stream.try_clone().expect("a descriptor");
                 let (wires, from, to) = (Arc::clone(&self), clone(from), clone(to));
                 let _ = from.set_nodelay(true);
                 thread::spawn(move || wires.carry(way, from, to));
             }
-            self.state.lock().open.extend([near, far]);
+            state.open.extend([near, far]);
         }
     }
 
     fn carry(&self, way: Way, mut from: TcpStream, mut to: TcpStream) {
         let mut buffer = [0; 16 << 10];
+        let (mut carried, half_cuts) = (0, self.state.lock().half_cuts);
         loop {
             let mut state = self.state.lock();
             while state.stall[way as usize] && !state.ended {
@@ -153,6 +175,15 @@ impl Wires {
             let mut state = self.state.lock();
             if state.swallow[way as usize] {
                 continue;
+            }
+            carried += count;
+            if state.byte_limit[way as usize].is_some_and(|limit| carried > limit) {
+                // All handles are dropped, so that a blocked writer gets a reset.
+                let addresses =
+                    |stream: &TcpStream| (stream.local_addr().ok(), stream.peer_addr().ok());
+                let own = [addresses(&from), addresses(&to)];
+                state.open.retain(|stream| !own.contains(&addresses(stream)));
+                return end(&mut vec![from, to]);
             }
             if let Some(after) = state.flip[way as usize] {
                 state.flip[way as usize] = after.checked_sub(count);
@@ -168,7 +199,8 @@ impl Wires {
                 break;
             }
         }
-        if !self.state.lock().swallow[way as usize] {
+        let state = self.state.lock();
+        if !state.swallow[way as usize] && state.half_cuts == half_cuts {
             let _ = to.shutdown(Shutdown::Write);
         }
     }

@@ -1,8 +1,8 @@
 //! A second, independent implementation of the wire format, for misbehaving peers.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 use prost::Message;
 
@@ -16,6 +16,38 @@ pub(crate) const ENVELOPE: u8 = 6;
 pub(crate) const SNAPSHOT_START: u8 = 7;
 pub(crate) const SNAPSHOT_CHUNK: u8 = 8;
 pub(crate) const SNAPSHOT_END: u8 = 9;
+pub(crate) const SNAPSHOT_ACCEPTED: u8 = 10;
+pub(crate) const SNAPSHOT_RESUME: u8 = 12;
+pub(crate) const SNAPSHOT_RECEIVED: u8 = 13;
+
+/// The directions of a connection, as they go into its keys.
+pub(crate) const FROM_DIALLER: u8 = 1;
+pub(crate) const TO_DIALLER: u8 = 2;
+
+/// The purposes in a greeting.
+pub(crate) mod purpose {
+    pub(crate) const MESSAGE: u32 = 1;
+    pub(crate) const APPEND: u32 = 2;
+    pub(crate) const SNAPSHOT: u32 = 3;
+    pub(crate) const QUERY: u32 = 4;
+    pub(crate) const REVERSE_MESSAGE: u32 = 5;
+    pub(crate) const REVERSE_APPEND: u32 = 6;
+    pub(crate) const REVERSE_SNAPSHOT: u32 = 7;
+    pub(crate) const REVERSE: [u32; 3] = [REVERSE_MESSAGE, REVERSE_APPEND, REVERSE_SNAPSHOT];
+    pub(crate) const UNASSIGNED: u32 = 9;
+}
+
+/// The codes in a refusal.
+pub(crate) mod code {
+    pub(crate) const WRONG_CLUSTER: u32 = 1;
+    pub(crate) const WRONG_MEMBER: u32 = 2;
+    pub(crate) const REMOVED: u32 = 4;
+    pub(crate) const INCOMPATIBLE: u32 = 5;
+    pub(crate) const REJECTED: u32 = 6;
+    pub(crate) const PROTOCOL: u32 = 7;
+    pub(crate) const BUSY: u32 = 8;
+    pub(crate) const NO_ANSWER: u32 = 10;
+}
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Greeting {
@@ -45,6 +77,8 @@ pub(crate) struct Greeting {
     pub group: u32,
     #[prost(bool, tag = "13")]
     pub opens_reverse: bool,
+    #[prost(bool, tag = "14")]
+    pub resumes_snapshots: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -123,9 +157,35 @@ impl Raw {
         let (kind, head) = raw.read_answer().expect("an answer");
         assert_eq!(kind, WELCOME);
         let welcome = Greeting::decode(&head[..]).expect("a greeting");
-        raw.send = Key::of(1, hello.nonce, welcome.nonce);
-        raw.receive = Key::of(2, hello.nonce, welcome.nonce);
+        raw.send = Key::of(FROM_DIALLER, hello.nonce, welcome.nonce);
+        raw.receive = Key::of(TO_DIALLER, hello.nonce, welcome.nonce);
         raw
+    }
+
+    /// Accepts connections until one has the purpose of `welcome`, and completes its handshake.
+    pub(crate) fn accept(listener: &TcpListener, welcome: &Greeting) -> Self {
+        let deadline = Instant::now() + super::BOUND;
+        loop {
+            assert!(Instant::now() < deadline, "no connection with this purpose was made");
+            let (stream, _) = listener.accept().expect("a connection");
+            stream.set_read_timeout(Some(super::BOUND)).expect("a timeout");
+            let mut raw = Self { stream, send: Key::GREETING, receive: Key::GREETING };
+            let Ok((_, head)) = raw.read_answer() else { continue };
+            let hello = Greeting::decode(&head[..]).expect("a greeting");
+            if hello.purpose == welcome.purpose {
+                raw.write(&PREFACE);
+                raw.send(WELCOME, &welcome.encode_to_vec(), &[]);
+                raw.send = Key::of(TO_DIALLER, hello.nonce, welcome.nonce);
+                raw.receive = Key::of(FROM_DIALLER, hello.nonce, welcome.nonce);
+                return raw;
+            }
+        }
+    }
+
+    /// As [`read`](Self::read), for a frame that must arrive.
+    #[track_caller]
+    pub(crate) fn next(&mut self) -> (u8, Vec<u8>) {
+        self.read().expect("a frame")
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) {
@@ -145,7 +205,7 @@ impl Raw {
         self.read()
     }
 
-    /// Reads the next frame, and returns its kind and head. Its checksum must be right.
+    /// Reads the next frame, and returns its kind, and its head followed by its payloads. Its checksum must be right.
     pub(crate) fn read(&mut self) -> io::Result<(u8, Vec<u8>)> {
         let mut header = [0; 20];
         self.stream.read_exact(&mut header)?;
@@ -166,7 +226,7 @@ impl Raw {
         while next.0 == ALIVE {
             next = self.read().expect("a frame");
         }
-        assert_eq!(next.0, REFUSAL);
+        assert_eq!(next.0, REFUSAL, "expected a refusal");
         self.assert_ended();
         RefusalRecord::decode(&next.1[..]).expect("a refusal")
     }

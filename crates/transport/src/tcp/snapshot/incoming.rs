@@ -1,0 +1,43 @@
+//! The transfers that this member receives.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::transfer::{Abort, Transfer};
+
+/// The transfers whose handler runs, and the newest one, whose sender may still ask for a lost answer.
+#[derive(Default)]
+pub(in crate::tcp) struct IncomingSnapshots(Mutex<Vec<Arc<Transfer>>>);
+
+impl IncomingSnapshots {
+    /// Adds a transfer, and ends the grace time of all others: a handler that stores one snapshot at a time must not
+    /// keep a new leader waiting for the former one (T7).
+    ///
+    /// Returns the unfinished transfers of the same sender, or `None` if `limit` handlers are running.
+    pub(super) fn begin(&self, new: &Arc<Transfer>, limit: usize) -> Option<Vec<Arc<Transfer>>> {
+        let mut transfers = self.0.lock();
+        transfers.retain(|transfer| !transfer.is_finished());
+        transfers.iter().for_each(|transfer| transfer.supersede());
+        if transfers.len() >= limit {
+            return None;
+        }
+        let earlier = transfers.iter().filter(|old| old.from == new.from).cloned().collect();
+        transfers.push(Arc::clone(new));
+        Some(earlier)
+    }
+
+    /// The transfer that an admitted peer continues on a new connection.
+    pub(super) fn resume(&self, from: u64, transfer_id: u64) -> Option<Arc<Transfer>> {
+        let newest = self.0.lock().last().cloned()?;
+        let is_same = newest.from == from && newest.start.transfer_id == Some(transfer_id);
+        (is_same && newest.resume()).then_some(newest)
+    }
+
+    /// Ends the transfers of the senders that `is_affected` selects.
+    pub(in crate::tcp) fn cancel(&self, is_affected: impl Fn(u64) -> bool) {
+        for transfer in self.0.lock().iter().filter(|transfer| is_affected(transfer.from)) {
+            transfer.abort(Abort::Cancelled);
+        }
+    }
+}

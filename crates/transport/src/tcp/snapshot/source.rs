@@ -1,0 +1,118 @@
+//! Reads a snapshot's content, once and from front to back, on a thread of its own.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::codec::ContentDigest;
+use crate::outcome::Place;
+use crate::threads::Threads;
+use crate::{SnapshotEnvelope, SnapshotSendError};
+
+/// The largest chunk, in bytes.
+const MAX_CHUNK: u64 = 1 << 20;
+/// The time after which a chunk is sent although it is not full, so that the receiver sees slow content progress.
+const MAX_FILL_TIME: Duration = Duration::from_millis(50);
+/// How long the outcome of a transfer waits for a `read` of the content that has not returned.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The next part of the content.
+pub(super) enum Piece {
+    Chunk(Bytes),
+    End(ContentDigest),
+}
+
+/// The content, as the sending thread sees it.
+pub(super) struct Source {
+    pieces: Receiver<Result<Piece, SnapshotSendError>>,
+    /// Is disconnected when the content has been dropped.
+    closed: Receiver<()>,
+}
+
+impl Source {
+    /// Starts to read. The thread keeps `place`, so that reads that hang cannot pile up.
+    pub(super) fn spawn(
+        threads: &Arc<Threads>,
+        envelope: &SnapshotEnvelope,
+        content: Box<dyn Read + Send>,
+        place: Arc<Place>,
+    ) -> Self {
+        let ((sender, pieces), (_closed, closed)) = (sync_channel(1), sync_channel(0));
+        let (declared, digest) = (envelope.len, ContentDigest::default());
+        let reader =
+            ContentReader { content, declared, digest, at_end: false, _place: place, _closed };
+        // If no thread can be started, `sender` is dropped, and `next` reports that.
+        let _ =
+            threads.spawn(format!("oarlock-read-{:x}", envelope.to), move || reader.run(&sender));
+        Self { pieces, closed }
+    }
+
+    /// The next piece, if it is ready within `timeout`.
+    pub(super) fn next(&self, timeout: Duration) -> Result<Option<Piece>, SnapshotSendError> {
+        match self.pieces.recv_timeout(timeout) {
+            Ok(piece) => piece.map(Some),
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            Err(RecvTimeoutError::Disconnected) => Err(SnapshotSendError::Stopped),
+        }
+    }
+
+    /// Ends the reading, and waits until the content is dropped, for at most [`CLOSE_TIMEOUT`].
+    pub(super) fn close(self) {
+        drop(self.pieces);
+        let _ = self.closed.recv_timeout(CLOSE_TIMEOUT);
+    }
+}
+
+struct ContentReader {
+    content: Box<dyn Read + Send>,
+    declared: u64,
+    digest: ContentDigest,
+    at_end: bool,
+    _place: Arc<Place>,
+    /// The last field, so that it is dropped last.
+    _closed: SyncSender<()>,
+}
+
+impl ContentReader {
+    fn run(mut self, pieces: &SyncSender<Result<Piece, SnapshotSendError>>) {
+        loop {
+            let piece = self.read_piece();
+            let is_last = !matches!(piece, Ok(Piece::Chunk(_)));
+            if pieces.send(piece).is_err() || is_last {
+                return;
+            }
+        }
+    }
+
+    fn read_piece(&mut self) -> Result<Piece, SnapshotSendError> {
+        let declared = self.declared;
+        // At the declared end, one more byte is requested, to notice content that is too long.
+        let room = (declared - self.digest.len()).clamp(1, MAX_CHUNK);
+        let chunk = self.read_chunk(room as usize).map_err(SnapshotSendError::Content)?;
+        self.digest.update(&chunk);
+        let read = self.digest.len();
+        let may_end = read == declared || declared == SnapshotEnvelope::UNKNOWN_LEN;
+        if read > declared || (chunk.is_empty() && !may_end) {
+            return Err(SnapshotSendError::WrongLength { declared, read });
+        }
+        Ok(if chunk.is_empty() { Piece::End(self.digest.clone()) } else { Piece::Chunk(chunk) })
+    }
+
+    /// Reads up to `room` bytes. Returns none only at the end of the content.
+    fn read_chunk(&mut self, room: usize) -> io::Result<Bytes> {
+        let (mut chunk, mut filled, started) = (vec![0; room], 0, Instant::now());
+        while !self.at_end && filled < room && (filled == 0 || started.elapsed() < MAX_FILL_TIME) {
+            match self.content.read(&mut chunk[filled..]) {
+                Ok(0) => self.at_end = true,
+                Ok(count) => filled += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        chunk.truncate(filled);
+        Ok(chunk.into_boxed_slice().into()) // frees the unused room, which the window does not count
+    }
+}

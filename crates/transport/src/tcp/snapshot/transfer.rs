@@ -1,0 +1,265 @@
+//! The receiver's state of one transfer. Its connections fill it one after the other, and the handler reads from it.
+//!
+//! This module knows no socket.
+
+use std::io::{self, Read};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use parking_lot::{Condvar, Mutex};
+
+use super::POLL_INTERVAL;
+use crate::codec::{ContentDigest, FrameError, SnapshotStart};
+use crate::{Refusal, SnapshotEnvelope};
+
+/// Why the rest of the content will not arrive. The handler gets it as the error of `read`.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Abort {
+    #[error("the connection broke, and the sender did not resume the snapshot")]
+    NotResumed,
+    #[error("a newer snapshot has begun")]
+    Superseded,
+    #[error("the sender was removed, or this member stops")]
+    Cancelled,
+    #[error("the sender gave up: {0}")]
+    SenderFailed(Refusal),
+    #[error("{0}")]
+    Frame(std::sync::Arc<FrameError>),
+}
+
+/// The next frame for the sender.
+pub(super) enum Reply {
+    /// So many bytes of the content have arrived.
+    Received(u64),
+    Alive,
+    Answer(Result<(), Refusal>),
+}
+
+pub(super) struct Transfer {
+    pub(super) from: u64,
+    pub(super) start: SnapshotStart,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct State {
+    /// The chunk that the handler reads next.
+    chunk: Option<Bytes>,
+    /// Covers all chunks so far, of all connections.
+    digest: ContentDigest,
+    last_chunk_at: Instant,
+    /// Whether the sender has confirmed the end.
+    is_complete: bool,
+    /// Whether the present connection still carries replies.
+    is_replying: bool,
+    /// Set while the transfer has no connection: the end of the grace time.
+    resume_by: Option<Instant>,
+    /// Whether a newer transfer has begun. This one then ends with its connection.
+    is_superseded: bool,
+    abort: Option<Abort>,
+    /// Whether the handler has returned or panicked.
+    is_finished: bool,
+    answer: Option<Result<(), Refusal>>,
+}
+
+impl State {
+    const fn is_active(&self) -> bool {
+        self.is_replying && !self.is_finished && self.abort.is_none()
+    }
+}
+
+impl Transfer {
+    /// A transfer on its first connection.
+    pub(super) fn new(from: u64, start: SnapshotStart) -> Self {
+        let state = State {
+            chunk: None,
+            digest: ContentDigest::default(),
+            last_chunk_at: Instant::now(),
+            is_complete: false,
+            is_replying: true,
+            resume_by: None,
+            is_superseded: false,
+            abort: None,
+            is_finished: false,
+            answer: None,
+        };
+        Self { from, start, state: Mutex::new(state), changed: Condvar::new() }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut self.state.lock());
+        self.changed.notify_all();
+        result
+    }
+
+    pub(super) const fn is_resumable(&self) -> bool {
+        self.start.transfer_id.is_some()
+    }
+
+    /// Waits while the content is complete or a chunk is unread. Returns whether to read another frame: `false` if the
+    /// transfer has ended, or if `is_current` says that the connection was replaced.
+    pub(super) fn wait_for_room(&self, is_current: impl Fn() -> bool) -> bool {
+        let mut state = self.state.lock();
+        while state.is_active() && is_current() {
+            if state.chunk.is_none() && !state.is_complete {
+                return true;
+            }
+            self.changed.wait_for(&mut state, POLL_INTERVAL);
+        }
+        false
+    }
+
+    /// Adds a chunk. Call [`wait_for_room`](Self::wait_for_room) first.
+    pub(super) fn push(&self, chunk: Bytes) -> Result<(), FrameError> {
+        self.update(|state| {
+            if chunk.len() as u64 > self.start.len - state.digest.len() {
+                return Err(FrameError::Malformed("the snapshot is longer than declared"));
+            }
+            state.digest.update(&chunk);
+            state.chunk = (!state.is_finished).then_some(chunk);
+            Ok(())
+        })
+    }
+
+    /// Checks the content against the head of `SnapshotEnd`, and lets the handler read the end.
+    pub(super) fn complete(&self, head: &[u8]) -> Result<(), FrameError> {
+        self.update(|state| {
+            let any_length = self.is_resumable() && self.start.len == SnapshotEnvelope::UNKNOWN_LEN;
+            if !any_length && state.digest.len() != self.start.len {
+                return Err(FrameError::Malformed("the snapshot is shorter than declared"));
+            }
+            if self.is_resumable() && state.digest.encode() != head {
+                return Err(FrameError::Checksum);
+            }
+            state.is_complete = true;
+            Ok(())
+        })
+    }
+
+    /// The time since the handler took the last chunk, or since the start.
+    pub(super) fn time_without_content(&self) -> Duration {
+        self.state.lock().last_chunk_at.elapsed()
+    }
+
+    /// Waits for the next reply, at most for `keepalive`. `acknowledged` is the last offset that this connection has
+    /// carried; so an offset is the first reply on each connection. `None` if no reply will follow.
+    pub(super) fn next_reply(
+        &self,
+        acknowledged: Option<u64>,
+        keepalive: Duration,
+    ) -> Option<Reply> {
+        let deadline = Instant::now() + keepalive;
+        let mut state = self.state.lock();
+        loop {
+            if self.is_resumable() && acknowledged != Some(state.digest.len()) {
+                return Some(Reply::Received(state.digest.len()));
+            }
+            if !state.is_active() {
+                return state.answer.clone().map(Reply::Answer);
+            }
+            if self.changed.wait_until(&mut state, deadline).timed_out() {
+                return Some(Reply::Alive);
+            }
+        }
+    }
+
+    /// Ends the waits of both threads of the present connection.
+    pub(super) fn stop_replying(&self) {
+        self.update(|state| state.is_replying = false);
+    }
+
+    /// Records that the connection has ended. The handler waits for another one for at most `grace`.
+    pub(super) fn suspend(&self, grace: Duration) {
+        self.update(|state| state.resume_by = Some(Instant::now() + grace));
+    }
+
+    /// Records a new connection. Returns `false` if the transfer can neither continue nor be answered.
+    pub(super) fn resume(&self) -> bool {
+        self.update(|state| {
+            let has_panicked = state.is_finished && state.answer.is_none();
+            if state.abort.is_some() || state.is_superseded || has_panicked {
+                return false;
+            }
+            (state.resume_by, state.is_replying) = (None, true);
+            true
+        })
+    }
+
+    pub(super) fn supersede(&self) {
+        self.update(|state| state.is_superseded = true);
+    }
+
+    pub(super) fn abort(&self, reason: Abort) {
+        self.update(|state| {
+            state.abort.get_or_insert(reason);
+        });
+    }
+
+    pub(super) fn abort_reason(&self) -> Option<Abort> {
+        self.state.lock().abort.clone()
+    }
+
+    /// Records the handler's answer; `None` if it has panicked or was never called.
+    pub(super) fn finish(&self, answer: Option<Result<(), Refusal>>) {
+        self.update(|state| (state.is_finished, state.answer, state.chunk) = (true, answer, None));
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.state.lock().is_finished
+    }
+
+    /// Returns whether the handler has returned by `deadline`.
+    pub(super) fn wait_until_finished(&self, deadline: Instant) -> bool {
+        let mut state = self.state.lock();
+        self.changed.wait_while_until(&mut state, |state| !state.is_finished, deadline);
+        state.is_finished
+    }
+
+    /// The content as a reader for the handler.
+    pub(super) fn content(&self) -> impl Read {
+        Content { transfer: self, chunk: Bytes::new() }
+    }
+
+    /// Waits for the next chunk, which is empty at the end.
+    fn next_chunk(&self) -> Result<Bytes, Abort> {
+        let mut state = self.state.lock();
+        loop {
+            if let Some(reason) = &state.abort {
+                return Err(reason.clone());
+            }
+            if let Some(chunk) = state.chunk.take() {
+                state.last_chunk_at = Instant::now();
+                self.changed.notify_all();
+                return Ok(chunk);
+            }
+            if state.is_complete {
+                return Ok(Bytes::new());
+            }
+            match state.resume_by {
+                None => self.changed.wait(&mut state), // the timeouts of the connection bound this wait
+                Some(_) if state.is_superseded => state.abort = Some(Abort::Superseded),
+                Some(deadline) if Instant::now() >= deadline => {
+                    state.abort = Some(Abort::NotResumed)
+                }
+                Some(deadline) => _ = self.changed.wait_until(&mut state, deadline),
+            }
+        }
+    }
+}
+
+struct Content<'a> {
+    transfer: &'a Transfer,
+    chunk: Bytes,
+}
+
+impl Read for Content<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.is_empty() && !buffer.is_empty() {
+            let aborted = |reason| io::Error::new(io::ErrorKind::ConnectionAborted, reason);
+            self.chunk = self.transfer.next_chunk().map_err(aborted)?;
+        }
+        let count = self.chunk.len().min(buffer.len());
+        self.chunk.copy_to_slice(&mut buffer[..count]);
+        Ok(count)
+    }
+}

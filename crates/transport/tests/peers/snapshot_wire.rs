@@ -1,0 +1,188 @@
+//! The frames of snapshots, against golden bytes and against peers without the ability to resume.
+
+use std::io::{self, Read};
+use std::net::TcpListener;
+use std::time::Duration;
+
+use oarlock_transport::{SnapshotSendError, TcpOptions, TcpTransport, Transport};
+
+use crate::common::content::{MIB, UNKNOWN_LEN, begin_snapshot};
+use crate::common::raw::{
+    Greeting, Key, PING, Raw, SNAPSHOT_ACCEPTED, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_RECEIVED,
+    SNAPSHOT_RESUME, SNAPSHOT_START, code, frame, purpose,
+};
+use crate::common::{CLUSTER, tcp_member};
+
+const TRANSFER_ID: u64 = 0x0102_0304_0506_0708;
+/// The usual input for checking a CRC-32, which is cbf43926.
+const CONTENT: &[u8] = b"123456789";
+const LEN: u64 = CONTENT.len() as u64;
+const DIGEST: &[u8] = b"\0\0\0\0\0\0\0\x09\xcb\xf4\x39\x26";
+/// The number of bytes that arrive on the first connection.
+const BREAK_AT: usize = 4;
+const OFFSET: [u8; 8] = (BREAK_AT as u64).to_be_bytes();
+
+fn start_payload() -> Vec<u8> {
+    [LEN.to_be_bytes(), TRANSFER_ID.to_be_bytes()].concat()
+}
+
+/// Without signs of life, so that the tests know each frame.
+fn options() -> TcpOptions {
+    TcpOptions::new().idle_timeout(Duration::from_secs(600))
+}
+
+/// The other tests of this file show that the transport writes and reads the frames that `frame` makes of these values.
+#[test]
+fn the_frames_for_resuming_match_their_golden_bytes() {
+    let ability =
+        prost::Message::encode_to_vec(&Greeting { resumes_snapshots: true, ..Greeting::default() });
+    let first_frame =
+        |kind, head: &[u8], payloads: &[&[u8]]| frame(&mut { Key::GREETING }, kind, head, payloads);
+    let encoded = [
+        ability,
+        first_frame(SNAPSHOT_START, b"meta", &[&start_payload()]),
+        first_frame(SNAPSHOT_RESUME, &TRANSFER_ID.to_be_bytes(), &[]),
+        first_frame(SNAPSHOT_RECEIVED, &OFFSET, &[]),
+        first_frame(SNAPSHOT_END, DIGEST, &[]),
+    ];
+    let hex =
+        encoded.map(|bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+    let golden = include_str!("../golden/snapshot-resume-1.hex")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    assert_eq!(golden.collect::<Vec<_>>(), hex);
+}
+
+fn greeting(from: u64, to: u64, resumes_snapshots: bool) -> Greeting {
+    Greeting {
+        purpose: purpose::SNAPSHOT,
+        cluster: CLUSTER,
+        from,
+        to,
+        resumes_snapshots,
+        ..Greeting::default()
+    }
+}
+
+/// Sends the first part of the content as member 1, and waits for its acknowledgement.
+fn send_first_part(receiver: &TcpTransport) -> Raw {
+    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(1, 2, true));
+    raw.send(SNAPSHOT_START, b"meta", &[&start_payload()]);
+    assert_eq!(raw.next(), (SNAPSHOT_RECEIVED, 0u64.to_be_bytes().into()));
+    raw.send(SNAPSHOT_CHUNK, b"", &[&CONTENT[..BREAK_AT]]);
+    assert_eq!(raw.next(), (SNAPSHOT_RECEIVED, OFFSET.into()));
+    raw
+}
+
+fn ask_to_resume(receiver: &TcpTransport, from: u64, transfer_id: u64) -> Raw {
+    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(from, 2, true));
+    raw.send(SNAPSHOT_RESUME, &transfer_id.to_be_bytes(), &[]);
+    raw
+}
+
+fn resume_with(receiver: &TcpTransport, rest: &[u8]) -> Raw {
+    let mut raw = ask_to_resume(receiver, 1, TRANSFER_ID);
+    assert_eq!(raw.next(), (SNAPSHOT_RECEIVED, OFFSET.into()));
+    raw.send(SNAPSHOT_CHUNK, b"", &[rest]);
+    assert_eq!(raw.next(), (SNAPSHOT_RECEIVED, LEN.to_be_bytes().into()));
+    raw.send(SNAPSHOT_END, DIGEST, &[]);
+    raw
+}
+
+#[test]
+fn only_the_same_peer_with_the_same_id_resumes_a_transfer() {
+    let (receiver, inbox) = tcp_member(2, options());
+    drop(send_first_part(&receiver));
+    let other_peer = 3;
+    for (from, transfer_id) in [(other_peer, TRANSFER_ID), (1, TRANSFER_ID + 1)] {
+        assert_eq!(ask_to_resume(&receiver, from, transfer_id).refusal().code, code::REJECTED);
+    }
+    assert_eq!(resume_with(&receiver, &CONTENT[BREAK_AT..]).next().0, SNAPSHOT_ACCEPTED);
+    inbox.assert_only_snapshot(CONTENT);
+}
+
+/// Each frame is intact and the length is right, but the second connection continues at the wrong byte.
+#[test]
+fn the_checksum_covers_the_content_of_all_connections() {
+    let (receiver, inbox) = tcp_member(2, options());
+    drop(send_first_part(&receiver));
+    let raw = resume_with(&receiver, &CONTENT[..CONTENT.len() - BREAK_AT]);
+    assert_eq!(raw.refusal().code, code::PROTOCOL);
+    inbox.wait_broken_snapshot();
+}
+
+/// Member 1, and a listener that it takes for member 2.
+fn sender(options: TcpOptions) -> (TcpTransport, TcpListener) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (sender, _) = tcp_member(1, options);
+    sender
+        .add_peer(2, &[format!("http://{}", listener.local_addr().expect("bound"))])
+        .expect("a good url");
+    (sender, listener)
+}
+
+#[test]
+fn the_sender_continues_at_the_offset_that_the_receiver_names() {
+    let (sender, listener) = sender(options());
+    let running = begin_snapshot(&sender, LEN, CONTENT);
+    let mut raw = Raw::accept(&listener, &greeting(2, 1, true));
+    let (kind, start) = raw.next();
+    let (head_and_len, transfer_id) = start.split_last_chunk::<8>().expect("an id");
+    assert_eq!(
+        (kind, head_and_len),
+        (SNAPSHOT_START, &[b"meta", &LEN.to_be_bytes()[..]].concat()[..])
+    );
+    assert_eq!(raw.next(), (SNAPSHOT_CHUNK, CONTENT.into()));
+    drop(raw);
+    let mut raw = Raw::accept(&listener, &greeting(2, 1, true));
+    assert_eq!(raw.next(), (SNAPSHOT_RESUME, transfer_id.into()));
+    raw.send(SNAPSHOT_RECEIVED, &OFFSET, &[]);
+    assert_eq!(raw.next(), (SNAPSHOT_CHUNK, CONTENT[BREAK_AT..].into()));
+    assert_eq!(raw.next(), (SNAPSHOT_END, DIGEST.into()));
+    raw.send(SNAPSHOT_ACCEPTED, b"", &[]);
+    running.get().expect("accepted");
+}
+
+#[test]
+fn the_sender_stops_at_a_full_window() {
+    let window = 8 * MIB;
+    let (sender, listener) = sender(TcpOptions::new());
+    let _running = begin_snapshot(&sender, UNKNOWN_LEN, io::repeat(7));
+    let mut raw = Raw::accept(&listener, &greeting(2, 1, true));
+    let mut unacknowledged = 0;
+    loop {
+        match raw.next() {
+            (SNAPSHOT_CHUNK, chunk) => unacknowledged += chunk.len(),
+            (PING, _) if unacknowledged >= window => break,
+            _ => {}
+        }
+        assert!(unacknowledged <= window, "the window is exceeded");
+    }
+}
+
+#[test]
+fn a_receiver_of_the_first_release_gets_the_frames_that_it_knows() {
+    let (sender, listener) = sender(options());
+    let accept = || Raw::accept(&listener, &greeting(2, 1, false));
+    // More than a window, because this receiver acknowledges nothing.
+    let len = 10 * MIB as u64;
+    let running = begin_snapshot(&sender, len, io::repeat(7).take(len));
+    let mut raw = accept();
+    assert_eq!(
+        raw.next(),
+        (SNAPSHOT_START, [b"meta", &len.to_be_bytes()[..]].concat()),
+        "no transfer id"
+    );
+    let end = std::iter::repeat_with(|| raw.next()).find(|(kind, _)| *kind != SNAPSHOT_CHUNK);
+    assert_eq!(end, Some((SNAPSHOT_END, Vec::new())));
+    raw.send(SNAPSHOT_ACCEPTED, b"", &[]);
+    running.get().expect("accepted");
+
+    let running = begin_snapshot(&sender, LEN, CONTENT);
+    accept().next();
+    assert!(matches!(running.get(), Err(SnapshotSendError::Lost(_))), "a break ends the snapshot");
+
+    let running = begin_snapshot(&sender, UNKNOWN_LEN, CONTENT);
+    let _raw = accept();
+    assert!(matches!(running.get(), Err(SnapshotSendError::LengthRequired)));
+}
