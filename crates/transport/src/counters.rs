@@ -46,14 +46,14 @@ impl Counters {
     }
 
     pub(crate) fn refused(&self, refusal: &Refusal) {
-        bump(&mut self.0.lock().refused, refusal.label());
+        increment(&mut self.0.lock().refused, refusal.label());
     }
 
     pub(crate) fn refused_us(&self, id: u64, refusal: &Refusal) {
-        self.peer(id, |peer| bump(&mut peer.refused_us, refusal.label()));
+        self.peer(id, |peer| increment(&mut peer.refused_us, refusal.label()));
     }
 }
 
-pub(crate) fn bump(counts: &mut BTreeMap<&'static str, u64>, label: &'static str) {
+pub(crate) fn increment(counts: &mut BTreeMap<&'static str, u64>, label: &'static str) {
     *counts.entry(label).or_default() += 1;
 }

@@ -41,9 +41,9 @@ pub trait Handler: Send + Sync + 'static {
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault>;
 
-    /// Receives messages that arrived together, each a head with its payloads, in order. Returns the errors of those that
-    /// are faulty. The default calls [`receive`](Self::receive) for each. Implement it to take a lock, or to wake a
-    /// thread, only once for all.
+    /// Receives messages that arrived together, each a head with its payloads, in order. Returns the errors of those
+    /// that are faulty. The default calls [`receive`](Self::receive) for each. Implement it to take a lock, or to wake
+    /// a thread, only once for all.
     fn receive_many(
         &self,
         from: u64,

@@ -39,21 +39,21 @@ impl Drop for Outcome {
 pub(crate) struct InFlight(Mutex<BTreeSet<u64>>);
 
 impl InFlight {
-    /// Reserves a place until the guard is dropped.
-    pub(crate) fn begin(self: &Arc<Self>, peer: u64) -> Option<Place> {
+    /// Counts a snapshot to `peer` until the permit is dropped. `None` beyond the limits.
+    pub(crate) fn begin(self: &Arc<Self>, peer: u64) -> Option<SnapshotPermit> {
         let mut peers = self.0.lock();
         (peers.len() < MAX_SNAPSHOTS && peers.insert(peer))
-            .then(|| Place { in_flight: Arc::clone(self), peer })
+            .then(|| SnapshotPermit { in_flight: Arc::clone(self), peer })
     }
 }
 
-/// A reserved place among the snapshots in flight.
-pub(crate) struct Place {
+/// The permission to send one snapshot.
+pub(crate) struct SnapshotPermit {
     in_flight: Arc<InFlight>,
     peer: u64,
 }
 
-impl Drop for Place {
+impl Drop for SnapshotPermit {
     fn drop(&mut self) {
         self.in_flight.0.lock().remove(&self.peer);
     }

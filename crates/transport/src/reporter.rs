@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::Handler;
 
 /// The pause between two rounds of reports. Many dropped envelopes then cause few reports.
-const PACE: Duration = Duration::from_millis(10);
+const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Merges reports. `send` may drop a thousand envelopes to a peer, and must not call the handler itself, because its
 /// caller may hold a lock that the handler needs.
@@ -54,7 +54,7 @@ impl Reporter {
             }
             let mut state = self.state.lock();
             if !state.stopped {
-                let _ = self.wake.wait_for(&mut state, PACE);
+                let _ = self.wake.wait_for(&mut state, REPORT_INTERVAL);
             }
         }
     }

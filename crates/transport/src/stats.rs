@@ -14,8 +14,8 @@ pub struct Stats {
     /// Handshakes, snapshots and queries that this member refused, by [`Refusal::label`](crate::Refusal::label).
     pub refused: BTreeMap<&'static str, u64>,
     /// Connections that were ended because of a fault of the other side: `http`, `tls` or `garbage` instead of this
-    /// protocol, or `plain_text` instead of TLS; a reason from `HandshakeFault::label`; frames that are `oversize`, `malformed` or `truncated`, or have a wrong `checksum`; and `timeout` for
-    /// too slow ones.
+    /// protocol, or `plain_text` instead of TLS; a reason from `HandshakeFault::label`; frames that are `oversize`,
+    /// `malformed` or `truncated`, or have a wrong `checksum`; and `timeout` for too slow ones.
     pub faults: BTreeMap<&'static str, u64>,
     /// Envelopes dropped because their receiver is not a known peer.
     pub dropped_unknown: u64,

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_does_not_leave_is_named() {
+    fn a_thread_that_does_not_end_is_named() {
         let threads = Threads::new();
         let (release, held) = std::sync::mpsc::channel::<()>();
         threads

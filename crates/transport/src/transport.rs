@@ -111,8 +111,8 @@ pub trait Transport: Send + Sync + 'static {
     /// The id or a URL is invalid, or the transport has stopped. Nothing was changed.
     fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError>;
 
-    /// Adds a peer at the URLs that it names itself, so that it can be answered before the owner knows it. Changes nothing
-    /// about a peer that was [added](Self::add_peer). The default adds it like any other.
+    /// Adds a peer at the URLs that it names itself, so that it can be answered before the owner knows it. Changes
+    /// nothing about a peer that was [added](Self::add_peer). The default adds it like any other.
     ///
     /// # Errors
     /// As for [`add_peer`](Self::add_peer).
@@ -132,7 +132,7 @@ pub trait Transport: Send + Sync + 'static {
     }
 
     /// Sends a query to member `id` at these URLs, even if it is no peer. Its [`Handler::query`](crate::Handler::query)
-    /// answers. Blocks for at most about `patience`. The default supports no queries.
+    /// answers. Blocks for at most about `timeout`. The default supports no queries.
     ///
     /// # Errors
     /// [`QueryError::Unsupported`] by default; otherwise as for [`query`](crate::query).
@@ -142,9 +142,9 @@ pub trait Transport: Send + Sync + 'static {
         urls: &[String],
         kind: &str,
         payload: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, QueryError> {
-        let _ = (id, urls, kind, payload, patience);
+        let _ = (id, urls, kind, payload, timeout);
         Err(QueryError::Unsupported)
     }
 
@@ -221,9 +221,9 @@ impl<T: Transport + ?Sized> Transport for Arc<T> {
         urls: &[String],
         kind: &str,
         payload: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, QueryError> {
-        (**self).query(id, urls, kind, payload, patience)
+        (**self).query(id, urls, kind, payload, timeout)
     }
 
     fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {

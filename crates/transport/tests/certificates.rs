@@ -1,4 +1,4 @@
-//! Who is let in with which certificate, and what the log says of the others.
+//! Which certificates are accepted, and which reason is given for the others.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,6 +9,11 @@ use oarlock_transport::tls::{
 };
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, Connection, ServerConnection};
+
+/// A little more than the second after which changed files are read.
+const AFTER_RELOAD_INTERVAL: Duration = Duration::from_millis(1050);
+/// More round trips than any handshake needs.
+const MAX_ROUND_TRIPS: usize = 10;
 
 /// A CA, and files for several sides.
 struct Setup {
@@ -48,10 +53,10 @@ fn load(options: TlsOptions) -> Tls {
     Tls::load(options).expect("the files are good")
 }
 
-/// What each side says of the other after both have tried.
+/// The result of a handshake for the acceptor, with the dialler's certificate, and for the dialler.
 type Outcome = (Result<Option<Certificate>, HandshakeFault>, Result<(), HandshakeFault>);
 
-/// Connects both sides in memory; `dialler` believes to dial `host`.
+/// Connects both sides in memory; `dialler` expects a certificate for `host`.
 fn connect(acceptor: &Tls, dialler: &Tls, host: &'static str) -> Outcome {
     let name = ServerName::try_from(host).expect("a host");
     let config = dialler.dialler().expect("it says whom to trust");
@@ -59,7 +64,7 @@ fn connect(acceptor: &Tls, dialler: &Tls, host: &'static str) -> Outcome {
     let mut server =
         Connection::Server(ServerConnection::new(acceptor.acceptor()).expect("usable"));
     let (mut of_server, mut of_client) = (Ok(()), Ok(()));
-    for _ in 0..10 {
+    for _ in 0..MAX_ROUND_TRIPS {
         pass(&mut client, &mut server, &mut of_server);
         pass(&mut server, &mut client, &mut of_client);
     }
@@ -70,7 +75,7 @@ fn connect(acceptor: &Tls, dialler: &Tls, host: &'static str) -> Outcome {
 }
 
 /// Gives the bytes of one side to the other.
-fn pass(from: &mut Connection, to: &mut Connection, of_to: &mut Result<(), HandshakeFault>) {
+fn pass(from: &mut Connection, to: &mut Connection, result: &mut Result<(), HandshakeFault>) {
     let mut bytes = Vec::new();
     while from.wants_write() {
         from.write_tls(&mut bytes).expect("memory has room");
@@ -79,8 +84,8 @@ fn pass(from: &mut Connection, to: &mut Connection, of_to: &mut Result<(), Hands
     while !rest.is_empty() {
         to.read_tls(&mut rest).expect("it has room");
         if let Err(error) = to.process_new_packets() {
-            if of_to.is_ok() {
-                *of_to = Err((&error).into());
+            if result.is_ok() {
+                *result = Err((&error).into());
             }
             return;
         }
@@ -102,7 +107,7 @@ fn two_sides_with_certificates_of_one_ca_connect() {
     }
 }
 
-/// Each of them is refused, with its reason on the side that refuses and a hint on the other.
+/// Each bad certificate is refused, with its reason on the side that refuses and a hint on the other.
 #[test]
 fn whoever_is_refused_is_refused_by_name() {
     let setup = Setup::new();
@@ -282,7 +287,7 @@ fn options_that_exclude_each_other_are_refused() {
 
 /// A CA's own certificate, as `openssl req -x509` makes it, cannot identify a host; many first attempts use one.
 #[test]
-fn the_certificate_of_a_ca_is_called_so() {
+fn the_certificate_of_a_ca_is_refused_with_its_own_reason() {
     let setup = Setup::new();
     let one = load(setup.local("one"));
     let other = CertificateOfCa::write(&setup);
@@ -315,42 +320,44 @@ fn changed_files_count_for_new_connections_and_broken_ones_do_not() {
         let seen = connect(&one, tls, "localhost").0.expect("let in").expect("demanded");
         seen.common_name().expect("it has one")
     };
-    let settle = || {
-        std::thread::sleep(Duration::from_millis(1050));
+    let wait_and_refresh = || {
+        std::thread::sleep(AFTER_RELOAD_INTERVAL);
         two.refresh();
     };
     assert_eq!(name(&two), "two");
     let new = Request::new(["localhost"]).common_name("renewed");
     let new = setup.authority.issue(&new).expect("issued");
     fs::write(setup.path("two.pem"), new.cert()).expect("written");
-    settle();
+    wait_and_refresh();
     assert_eq!(name(&two), "two", "its key is not there yet");
     new.write(setup.path("two.pem"), setup.path("two.key")).expect("written");
     two.refresh();
     assert_eq!(name(&two), "two", "the files are read at most once a second");
-    settle();
+    wait_and_refresh();
     assert_eq!(name(&two), "renewed");
     fs::remove_file(setup.path("two.key")).expect("removed");
-    settle();
+    wait_and_refresh();
     assert_eq!(name(&two), "renewed", "the last good pair stays");
 }
 
-/// One of them reads the files. The others must not use the earlier ones meanwhile, which may let in whoever was revoked.
+/// One connection reads the files. The others must not use the earlier ones meanwhile, which may accept a revoked
+/// certificate.
 #[test]
 fn connections_that_begin_together_all_use_the_changed_files() {
     let setup = Setup::new();
     let tls = load(setup.local("one"));
     let before = tls.acceptor();
     setup.local("one");
-    std::thread::sleep(Duration::from_millis(1050));
-    let all = std::sync::Barrier::new(8);
+    std::thread::sleep(AFTER_RELOAD_INTERVAL);
+    let connections = 8;
+    let all = std::sync::Barrier::new(connections);
     let is_old = || {
         all.wait();
         tls.refresh();
         std::sync::Arc::ptr_eq(&before, &tls.acceptor())
     };
     let old = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..8).map(|_| scope.spawn(is_old)).collect();
+        let threads: Vec<_> = (0..connections).map(|_| scope.spawn(is_old)).collect();
         threads.into_iter().filter_map(|thread| thread.join().ok()).filter(|old| *old).count()
     });
     assert_eq!(old, 0, "connections with the earlier certificates");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 pub(crate) const HEADER_LEN: usize = 20;
 /// The buffer that is allocated for a body before its bytes arrive.
-const FIRST_GROWTH: usize = 64 << 10;
+const INITIAL_CAPACITY: usize = 64 << 10;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -271,7 +271,7 @@ pub(crate) fn read_body(
 ) -> Result<(Bytes, Vec<Bytes>), FrameError> {
     let mut body = Vec::new();
     while body.len() < header.len {
-        let target = header.len.min(FIRST_GROWTH.max(body.len() * 2));
+        let target = header.len.min(INITIAL_CAPACITY.max(body.len() * 2));
         body.reserve_exact(target - body.len());
         let want = (target - body.len()) as u64;
         if reader.by_ref().take(want).read_to_end(&mut body)? as u64 != want {
@@ -284,10 +284,10 @@ pub(crate) fn read_body(
     if hasher.finalize().to_be_bytes() != header.bytes[..4] {
         return Err(FrameError::Checksum);
     }
-    open(Bytes::from(body), header)
+    split_body(Bytes::from(body), header)
 }
 
-fn open(mut body: Bytes, header: &Header) -> Result<(Bytes, Vec<Bytes>), FrameError> {
+fn split_body(mut body: Bytes, header: &Header) -> Result<(Bytes, Vec<Bytes>), FrameError> {
     let short = FrameError::Malformed("the parts are longer than the whole");
     if 4 * header.payloads + header.head > body.len() {
         return Err(short);
@@ -349,7 +349,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_survive_the_journey(
+        fn frames_round_trip(
             head in prop::collection::vec(any::<u8>(), 0..300),
             payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..3000), 0..8),
             nonces in any::<(u64, u64)>(),
@@ -397,7 +397,9 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_neither_panic_nor_allocate_beyond_the_cap(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+        fn arbitrary_bytes_neither_panic_nor_allocate_beyond_the_cap(
+            bytes in prop::collection::vec(any::<u8>(), 0..400),
+        ) {
             let _ = read(&bytes, &mut Key::greeting(), LIMITS);
         }
 

@@ -256,19 +256,11 @@ pub(crate) fn decode_refusal(head: &Bytes) -> Refusal {
     }
 }
 
+/// Cuts a reason to [`MAX_REASON`] bytes, between characters. The oldest supported compiler lacks
+/// `floor_char_boundary`.
 fn shorten(text: &str) -> &str {
-    &text[..text.floor_char_boundary_at(MAX_REASON)]
-}
-
-/// `str::floor_char_boundary`, which the oldest supported compiler lacks.
-trait FloorCharBoundary {
-    fn floor_char_boundary_at(&self, index: usize) -> usize;
-}
-
-impl FloorCharBoundary for str {
-    fn floor_char_boundary_at(&self, index: usize) -> usize {
-        (0..=index.min(self.len())).rev().find(|at| self.is_char_boundary(*at)).unwrap_or(0)
-    }
+    let end = (0..=MAX_REASON).rev().find(|at| text.is_char_boundary(*at));
+    &text[..end.unwrap_or(0)]
 }
 
 #[cfg(test)]
@@ -295,7 +287,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn refusals_survive_the_journey(refusal in refusals()) {
+        fn refusals_round_trip(refusal in refusals()) {
             prop_assert_eq!(decode_refusal(&encode_refusal(&refusal)), refusal);
         }
 
@@ -328,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn greetings_survive_the_journey_and_are_bounded() {
+    fn greetings_round_trip_and_are_bounded() {
         let us = Identity::new(1, 2).incarnation(3).urls(["http://a:1"; 20]);
         let ordinary = [
             Purpose::Lane(Lane::Message),

@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Net;
 use crate::bandwidth::Bandwidth;
-use crate::counters::{Counters, bump};
+use crate::counters::{Counters, increment};
 use crate::outcome::{InFlight, Outcome};
 use crate::reporter::Reporter;
 use crate::threads::Threads;
@@ -24,14 +24,14 @@ use crate::{
 };
 
 /// The pause between attempts to connect while a peer is not connected.
-const REDIAL: Duration = Duration::from_millis(20);
+const REDIAL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the endpoint checks for unconnected peers.
-const LOOK: Duration = Duration::from_millis(100);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The limit of undelivered envelopes to one endpoint. More are dropped, and the peer is reported unreachable.
-const MAX_UNDER_WAY: usize = 1 << 16;
+const MAX_UNDELIVERED: usize = 1 << 16;
 /// The number of faulty messages that end a connection, as over TCP.
-const STRIKES: u32 = 3;
-const STOP_BOUND: Duration = Duration::from_secs(2);
+const MAX_FAULTY_MESSAGES: u32 = 3;
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A [`Transport`] over a [`MemNetwork`](super::MemNetwork). It ignores peer URLs, and uses ids as addresses.
 ///
@@ -116,7 +116,7 @@ impl Transport for MemTransport {
         if !endpoint.peers.lock().contains_key(&to) {
             return outcome.report(Err(SnapshotSendError::UnknownPeer { id: to }));
         }
-        let Some(place) = endpoint.in_flight.begin(to) else {
+        let Some(permit) = endpoint.in_flight.begin(to) else {
             return outcome.report(Err(SnapshotSendError::Busy));
         };
         let sending = Arc::clone(endpoint);
@@ -128,7 +128,7 @@ impl Transport for MemTransport {
                 Ok(()) => peer.snapshots_sent += 1,
                 Err(_) => peer.snapshots_failed += 1,
             });
-            drop(place); // before `report`, so that `done` can send the next one
+            drop(permit); // before `report`, so that `done` can send the next one
             outcome.report(result);
         });
     }
@@ -158,17 +158,17 @@ impl Transport for MemTransport {
         _urls: &[String],
         kind: &str,
         payload: Bytes,
-        _patience: Duration,
+        _timeout: Duration,
     ) -> Result<Bytes, QueryError> {
         let own = self.endpoint.identity.id;
-        let there = self.endpoint.net.reach(own, id).filter(|_| !self.endpoint.is_paused());
+        let remote = self.endpoint.net.reach(own, id).filter(|_| !self.endpoint.is_paused());
         let unreachable = || {
             let source = std::io::ErrorKind::NotConnected.into();
             QueryError::Unreachable { url: format!("member {id:x}"), source }
         };
         let refused =
             || QueryError::Refused { url: format!("member {id:x}"), refusal: Refusal::NoAnswer };
-        there.ok_or_else(unreachable)?.query(kind, payload).ok_or_else(refused)
+        remote.ok_or_else(unreachable)?.query(kind, payload).ok_or_else(refused)
     }
 
     fn update_peer(&self, id: u64, _urls: &[String]) -> Result<(), PeerError> {
@@ -188,9 +188,9 @@ impl Transport for MemTransport {
     }
 
     fn active_since(&self, id: u64) -> Option<Instant> {
-        let (there, since) = self.endpoint.peers.lock().get(&id)?.connected.clone()?;
+        let (remote, since) = self.endpoint.peers.lock().get(&id)?.connected.clone()?;
         let reached = self.endpoint.net.reach(self.endpoint.identity.id, id)?;
-        std::ptr::eq(there.as_ptr(), Arc::as_ptr(&reached)).then_some(since)
+        std::ptr::eq(remote.as_ptr(), Arc::as_ptr(&reached)).then_some(since)
     }
 
     fn pause(&self) {
@@ -241,7 +241,7 @@ struct Peer {
 #[derive(Default)]
 struct Inbox {
     next: u64,
-    under_way: BinaryHeap<Reverse<Arrival>>,
+    undelivered: BinaryHeap<Reverse<Arrival>>,
     /// For each sender and lane, when the last envelope arrives that later ones must not overtake.
     last: BTreeMap<(u64, Lane), Instant>,
     /// The senders that are admitted, and how many faulty messages each has sent.
@@ -313,10 +313,9 @@ impl Endpoint {
             return self.counters.peer(to, |peer| peer.dropped += 1);
         }
         let bytes = envelope.content_len() as u64;
-        let taken = self
-            .net
-            .reach(from, to)
-            .is_some_and(|there| there.take(self, envelope, &self.net.fate(from, to)));
+        let taken = self.net.reach(from, to).is_some_and(|remote| {
+            remote.enqueue(self, envelope, &self.net.draw_deliveries(from, to))
+        });
         if taken {
             self.counters.peer(to, |peer| {
                 peer.sent_frames += 1;
@@ -328,14 +327,19 @@ impl Endpoint {
         }
     }
 
-    /// Adds an envelope to the inbox, once for each element of `fate`. Returns `false` if there is no room.
-    fn take(&self, from: &Arc<Self>, envelope: Envelope, fate: &[(Duration, bool)]) -> bool {
+    /// Adds an envelope to the inbox, once for each element of `deliveries`. Returns `false` if there is no room.
+    fn enqueue(
+        &self,
+        from: &Arc<Self>,
+        envelope: Envelope,
+        deliveries: &[(Duration, bool)],
+    ) -> bool {
         let now = Instant::now();
         let mut inbox = self.inbox.lock();
-        if inbox.under_way.len() >= MAX_UNDER_WAY || self.threads.is_stopping() {
+        if inbox.undelivered.len() >= MAX_UNDELIVERED || self.threads.is_stopping() {
             return false;
         }
-        for (delay, overtaken) in fate {
+        for (delay, overtaken) in deliveries {
             let mut due = now + *delay;
             if !overtaken {
                 let last = inbox.last.entry((from.identity.id, envelope.lane)).or_insert(due);
@@ -353,7 +357,7 @@ impl Endpoint {
                 head,
                 payloads,
             };
-            inbox.under_way.push(Reverse(arrival));
+            inbox.undelivered.push(Reverse(arrival));
         }
         drop(inbox);
         self.wake.notify_one();
@@ -365,17 +369,18 @@ impl Endpoint {
         let mut redial = Instant::now();
         while !self.threads.is_stopping() {
             if Instant::now() >= redial {
-                let apart = self.dial();
-                redial = Instant::now() + if apart { REDIAL } else { LOOK };
+                let unconnected = self.dial();
+                redial =
+                    Instant::now() + if unconnected { REDIAL_INTERVAL } else { IDLE_POLL_INTERVAL };
             }
             let mut inbox = self.inbox.lock();
             let now = Instant::now();
-            match inbox.under_way.peek() {
+            match inbox.undelivered.peek() {
                 Some(Reverse(first)) if first.due <= now => {
-                    let arrival = inbox.under_way.pop();
+                    let arrival = inbox.undelivered.pop();
                     drop(inbox);
                     if let Some(Reverse(arrival)) = arrival {
-                        self.hand_over(arrival);
+                        self.pass_to_handler(arrival);
                     }
                 }
                 first => {
@@ -390,38 +395,38 @@ impl Endpoint {
 
     /// Connects to unconnected peers, as TCP lanes do. Returns whether there were any.
     fn dial(self: &Arc<Self>) -> bool {
-        let apart: Vec<u64> = {
+        let unconnected: Vec<u64> = {
             let peers = self.peers.lock();
             peers.iter().filter(|(_, peer)| !peer.is_connected()).map(|(id, _)| *id).collect()
         };
-        for id in &apart {
+        for id in &unconnected {
             let id = *id;
-            let Some(there) = self.net.reach(self.identity.id, id) else { continue };
-            if !self.net.is_cut(id, self.identity.id) && self.connect(&there).is_err() {
+            let Some(remote) = self.net.reach(self.identity.id, id) else { continue };
+            if !self.net.is_cut(id, self.identity.id) && self.connect(&remote).is_err() {
                 self.counters.peer(id, |peer| peer.connect_failures += 1);
             }
         }
-        !apart.is_empty()
+        !unconnected.is_empty()
     }
 
     /// Makes the handshake in both directions, as over TCP. Calls this endpoint's handler if it is refused.
-    pub(super) fn connect(self: &Arc<Self>, there: &Arc<Self>) -> Result<(), NotConnected> {
-        let result = self.shake_hands(there);
-        let id = there.identity.id;
+    pub(super) fn connect(self: &Arc<Self>, remote: &Arc<Self>) -> Result<(), NotConnected> {
+        let result = self.handshake(remote);
+        let id = remote.identity.id;
         match &result {
             Ok(()) => {
                 let at = Instant::now();
-                there.counters.add_peer(self.identity.id);
-                there.inbox.lock().admitted.insert(self.identity.id, (Arc::downgrade(self), 0));
+                remote.counters.add_peer(self.identity.id);
+                remote.inbox.lock().admitted.insert(self.identity.id, (Arc::downgrade(self), 0));
                 if let Some(peer) = self.peers.lock().get_mut(&id) {
-                    peer.connected = Some((Arc::downgrade(there), at));
+                    peer.connected = Some((Arc::downgrade(remote), at));
                 }
                 self.counters.peer(id, |peer| peer.connects += 1);
             }
             Err(NotConnected::Refused(refusal)) => {
-                there.counters.refused(refusal);
+                remote.counters.refused(refusal);
                 self.counters.refused_us(id, refusal);
-                if let (Some(handler), Some(_inside)) =
+                if let (Some(handler), Some(_guard)) =
                     (self.handler.get(), self.threads.enter("mem-refused"))
                 {
                     handler.refused(id, refusal);
@@ -437,22 +442,22 @@ impl Endpoint {
         result
     }
 
-    fn shake_hands(&self, there: &Self) -> Result<(), NotConnected> {
+    fn handshake(&self, remote: &Self) -> Result<(), NotConnected> {
         // Both handlers are called below, so neither transport may finish stopping meanwhile.
-        let (Some(_here), Some(_there)) =
-            (self.threads.enter("mem-dial"), there.threads.enter("mem-accept"))
+        let (Some(_local_guard), Some(_remote_guard)) =
+            (self.threads.enter("mem-dial"), remote.threads.enter("mem-accept"))
         else {
             return Err(NotConnected::Unreachable);
         };
-        let (Some(ours), Some(theirs)) = (self.handler.get(), there.handler.get()) else {
+        let (Some(ours), Some(theirs)) = (self.handler.get(), remote.handler.get()) else {
             return Err(NotConnected::Unreachable);
         };
-        let (dials, accepts) = (&self.identity, &there.identity);
+        let (dials, accepts) = (&self.identity, &remote.identity);
         accepts
             .check_dialler(dials.cluster, dials.id, accepts.id)
             .map_err(NotConnected::Refused)?;
         theirs
-            .admit(&PeerInfo::from_identity(dials, ours.hello(there.identity.id)))
+            .admit(&PeerInfo::from_identity(dials, ours.hello(remote.identity.id)))
             .map_err(NotConnected::Refused)?;
         ours.admit(&PeerInfo::from_identity(accepts, theirs.hello(self.identity.id)))
             .map_err(NotConnected::WeRefused)
@@ -471,10 +476,14 @@ impl Endpoint {
     }
 
     pub(super) fn is_admitted(&self, from: &Arc<Self>) -> bool {
-        self.inbox.lock().admitted.get(&from.identity.id).is_some_and(|(known, _)| is(known, from))
+        self.inbox
+            .lock()
+            .admitted
+            .get(&from.identity.id)
+            .is_some_and(|(known, _)| is_same_endpoint(known, from))
     }
 
-    fn hand_over(self: &Arc<Self>, arrival: Arrival) {
+    fn pass_to_handler(self: &Arc<Self>, arrival: Arrival) {
         let Arrival { from, lane, head, payloads, .. } = arrival;
         let id = from.identity.id;
         if self.net.is_cut(id, self.identity.id) {
@@ -493,19 +502,19 @@ impl Endpoint {
             peer.received_bytes += bytes;
         });
         if let Err(fault) = handler.receive(id, lane, head, payloads) {
-            self.strike(&from, &fault);
+            self.record_faulty_message(&from, &fault);
         }
     }
 
-    fn strike(&self, from: &Arc<Self>, fault: &crate::FrameFault) {
+    fn record_faulty_message(&self, from: &Arc<Self>, fault: &crate::FrameFault) {
         let id = from.identity.id;
         log::debug!("ignored a faulty message from member {id:x}: {fault}");
-        self.counters.update(|stats| bump(&mut stats.faults, fault.label()));
+        self.counters.update(|stats| increment(&mut stats.faults, fault.label()));
         self.counters.peer(id, |peer| peer.faults += 1);
         let mut inbox = self.inbox.lock();
-        let Some((_, strikes)) = inbox.admitted.get_mut(&id) else { return };
-        *strikes += 1;
-        if *strikes >= STRIKES {
+        let Some((_, faulty_messages)) = inbox.admitted.get_mut(&id) else { return };
+        *faulty_messages += 1;
+        if *faulty_messages >= MAX_FAULTY_MESSAGES {
             inbox.admitted.remove(&id);
             drop(inbox);
             from.disconnected(self.identity.id);
@@ -513,19 +522,19 @@ impl Endpoint {
     }
 
     /// This endpoint's handler, and a guard that keeps `stop` waiting during the call.
-    pub(super) fn inside(
+    pub(super) fn enter_handler(
         &self,
         what: &str,
     ) -> Option<(&Arc<dyn Handler>, crate::threads::ThreadGuard)> {
         Some((self.handler.get()?, self.threads.enter(what)?))
     }
 
-    pub(super) fn knows(&self, id: u64) -> bool {
+    pub(super) fn has_peer(&self, id: u64) -> bool {
         self.peers.lock().contains_key(&id)
     }
 
     pub(super) fn query(&self, kind: &str, payload: Bytes) -> Option<Bytes> {
-        let (handler, _inside) = self.inside("mem-query")?;
+        let (handler, _guard) = self.enter_handler("mem-query")?;
         let answer = handler.query(kind, payload)?;
         self.counters.update(|stats| stats.queries += 1);
         Some(answer)
@@ -535,7 +544,7 @@ impl Endpoint {
         if self.threads.begin_stop() {
             let mut state = self.net.state.lock();
             let id = self.identity.id;
-            if state.endpoints.get(&id).is_some_and(|there| Arc::ptr_eq(there, self)) {
+            if state.endpoints.get(&id).is_some_and(|remote| Arc::ptr_eq(remote, self)) {
                 state.endpoints.remove(&id);
             }
             drop(state);
@@ -544,24 +553,24 @@ impl Endpoint {
             drop(self.inbox.lock());
             self.wake.notify_all();
         }
-        let left = self.threads.wait(Instant::now() + STOP_BOUND);
+        let left = self.threads.wait(Instant::now() + STOP_TIMEOUT);
         if !left.is_empty() {
             log::warn!(
                 "an in-memory endpoint has stopped while its threads {} are still busy",
                 left.join(", ")
             );
         }
-        self.inbox.lock().under_way.clear();
+        self.inbox.lock().undelivered.clear();
     }
 }
 
 impl Peer {
     fn is_connected(&self) -> bool {
-        let there = self.connected.as_ref().and_then(|(there, _)| there.upgrade());
-        there.is_some_and(|there| !there.threads.is_stopping())
+        let remote = self.connected.as_ref().and_then(|(remote, _)| remote.upgrade());
+        remote.is_some_and(|remote| !remote.threads.is_stopping())
     }
 }
 
-fn is(known: &Weak<Endpoint>, endpoint: &Arc<Endpoint>) -> bool {
+fn is_same_endpoint(known: &Weak<Endpoint>, endpoint: &Arc<Endpoint>) -> bool {
     std::ptr::eq(known.as_ptr(), Arc::as_ptr(endpoint))
 }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::Fate;
+use super::Deliveries;
 
 /// The faults of a link. The default is none.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +60,7 @@ impl Faults {
         self
     }
 
-    pub(super) fn draw(&self, rng: &mut fastrand::Rng) -> Fate {
+    pub(super) fn draw(&self, rng: &mut fastrand::Rng) -> Deliveries {
         if rng.f64() < self.loss {
             return Vec::new();
         }
@@ -69,7 +69,7 @@ impl Faults {
             .map(|_| {
                 let delay = self.draw_delay(rng);
                 if rng.f64() < self.reorder {
-                    (delay + self.draw_detour(rng), true)
+                    (delay + self.draw_reorder_delay(rng), true)
                 } else {
                     (delay, false)
                 }
@@ -82,7 +82,7 @@ impl Faults {
         *self.delay.start() + span.mul_f64(rng.f64())
     }
 
-    fn draw_detour(&self, rng: &mut fastrand::Rng) -> Duration {
+    fn draw_reorder_delay(&self, rng: &mut fastrand::Rng) -> Duration {
         (*self.delay.end() * 3).max(Duration::from_millis(10)).mul_f64(rng.f64())
     }
 }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_draws_the_same_fates() {
+    fn the_same_seed_draws_the_same_faults() {
         let faults = Faults {
             delay: Duration::ZERO..=Duration::from_millis(5),
             loss: 0.3,
@@ -105,7 +105,7 @@ mod tests {
         };
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
-        let lost = draw(1).iter().filter(|fate| fate.is_empty()).count();
+        let lost = draw(1).iter().filter(|deliveries| deliveries.is_empty()).count();
         assert!((20..120).contains(&lost), "{lost} of 200 lost with probability 0.3");
     }
 

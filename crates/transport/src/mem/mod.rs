@@ -52,14 +52,7 @@ use endpoint::Endpoint;
 /// # one.start(Arc::new(Inbox(mpsc::channel().0)));
 /// two.start(Arc::new(Inbox(sender)));
 /// one.add_peer(2, &[])?;
-/// one.send(vec![Envelope {
-///     to: 2,
-///     lane: Lane::Message,
-///     label: "greeting",
-///     shed: Shed::Normal,
-///     head: Bytes::from_static(b"ahoy"),
-///     payloads: Vec::new(),
-/// }]);
+/// one.send(vec![Envelope::new(2, Lane::Message, "ahoy")]);
 /// assert_eq!(inbox.recv()?, "ahoy");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -169,7 +162,7 @@ struct Link {
 }
 
 /// The faults of one envelope: an element for each copy, with its delay, and `true` if it may overtake others.
-type Fate = Vec<(Duration, bool)>;
+type Deliveries = Vec<(Duration, bool)>;
 
 impl NetState {
     fn link(&mut self, seed: u64, from: u64, to: u64) -> &mut Link {
@@ -193,7 +186,7 @@ impl Net {
         self.state.lock().cut.contains(&(from, to))
     }
 
-    fn fate(&self, from: u64, to: u64) -> Fate {
+    fn draw_deliveries(&self, from: u64, to: u64) -> Deliveries {
         let mut state = self.state.lock();
         let common = state.faults.clone();
         let link = state.link(self.seed, from, to);

@@ -25,24 +25,24 @@ pub(super) fn send(
     if from.threads.sleep(from.net.delay(id, to)) {
         return Err(SnapshotSendError::Stopped);
     }
-    let there = from.net.reach(id, to).ok_or_else(unreachable)?;
-    if !there.is_admitted(from) {
-        from.connect(&there).map_err(|why| match why {
+    let remote = from.net.reach(id, to).ok_or_else(unreachable)?;
+    if !remote.is_admitted(from) {
+        from.connect(&remote).map_err(|why| match why {
             NotConnected::Unreachable => unreachable(),
             NotConnected::WeRefused(refusal) | NotConnected::Refused(refusal) => {
                 SnapshotSendError::Refused(refusal)
             }
         })?;
     }
-    if there.is_paused() {
+    if remote.is_paused() {
         return Err(SnapshotSendError::Refused(Refusal::Busy));
     }
-    let (handler, inside) = there.inside("mem-snapshot").ok_or_else(unreachable)?;
+    let (handler, guard) = remote.enter_handler("mem-snapshot").ok_or_else(unreachable)?;
     let mut content =
-        Content { from, there: &there, content, declared: len, read: 0, failure: None };
+        Content { from, remote: &remote, content, declared: len, read: 0, failure: None };
     let result = handler.receive_snapshot(id, head, len, &mut content);
-    drop(inside);
-    there.counters.peer(id, |peer| match result {
+    drop(guard);
+    remote.counters.peer(id, |peer| match result {
         Ok(()) => peer.snapshots_received += 1,
         Err(_) => peer.snapshots_refused += 1,
     });
@@ -55,7 +55,7 @@ pub(super) fn send(
 
 struct Content<'a> {
     from: &'a Arc<Endpoint>,
-    there: &'a Arc<Endpoint>,
+    remote: &'a Arc<Endpoint>,
     content: Box<dyn Read + Send>,
     declared: u64,
     read: u64,
@@ -89,12 +89,12 @@ impl Content<'_> {
 
     /// The reason why a real connection would be broken by now, if there is one.
     fn broken(&self) -> Option<SnapshotSendError> {
-        let (from, to) = (self.from.identity.id, self.there.identity.id);
+        let (from, to) = (self.from.identity.id, self.remote.identity.id);
         if self.from.threads.is_stopping() {
             Some(SnapshotSendError::Stopped)
-        } else if !self.from.knows(to) {
+        } else if !self.from.has_peer(to) {
             Some(SnapshotSendError::PeerRemoved)
-        } else if self.there.threads.is_stopping()
+        } else if self.remote.threads.is_stopping()
             || self.from.net.is_cut(from, to)
             || self.from.net.is_cut(to, from)
         {

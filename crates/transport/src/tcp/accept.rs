@@ -10,14 +10,16 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::dial::Link;
-use super::half_open::Entered;
+use super::half_open::HalfOpenGuard;
 use super::inbound::{self, Connection, ConnectionSlot};
 use super::lane;
 use super::listen::Accepts;
-use super::net::{Reader, ReturnPath, Timed, part, refuse, write_all, write_frame};
+use super::net::{
+    Reader, ReturnPath, TimedReader, close_gracefully, refuse, write_all, write_frame,
+};
 use super::reverse::Accepted;
 use super::secure::{self, Insecure};
-use super::shared::{Counted, Shared};
+use super::shared::{ConnectionPermit, Shared};
 use super::wire::Wire;
 use crate::codec::{
     FrameError, Greeting, Key, Kind, Limits, PREFACE, PREFACE_LEN, PrefaceError, Purpose, Stranger,
@@ -70,7 +72,7 @@ fn begin(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, accepts: Acc
     let stream = Arc::new(Wire::new(stream));
     let max = shared.options.max_half_open;
     let Some(half_open) = shared.half_open.enter(from.ip(), Some(Arc::clone(&stream)), max) else {
-        shared.we_refuse(0, &Refusal::Busy);
+        shared.record_refusal(0, &Refusal::Busy);
         // The socket is new and its buffer empty, so this does not block.
         if accepts != Accepts::Tls && stream.set_nonblocking(true).is_ok() {
             let _ = write_all(&stream, &PREFACE);
@@ -121,7 +123,7 @@ fn serve(
     stream: &Arc<Wire>,
     from: SocketAddr,
     accepts: Accepts,
-    half_open: Entered,
+    half_open: HalfOpenGuard,
 ) {
     let Some(_registered) = shared.sockets.register(stream) else { return };
     let Some(handler) = shared.handler.get() else { return };
@@ -130,7 +132,7 @@ fn serve(
         return; // the other side has closed it
     }
     let deadline = Instant::now() + shared.options.handshake_timeout;
-    let reader = || Timed::reader(Arc::clone(stream), deadline);
+    let reader = || TimedReader::reader(Arc::clone(stream), deadline);
     let greeted = encrypt(shared, stream, accepts, deadline)
         .and_then(|()| greet(shared, handler, stream, reader()));
     match greeted {
@@ -142,14 +144,14 @@ fn serve(
             drop(half_open);
             match accepted {
                 Accepted::Lane(reverse) => lane::run_reverse(shared, &reverse, link),
-                Accepted::Snapshot(peer) => peer.awaited.arrive(link),
+                Accepted::Snapshot(peer) => peer.reverse_snapshot.arrive(link),
             }
         }
         Ok(Incoming::Query { kind, payload }) => {
             drop(half_open);
             answer(shared, handler, stream, &kind, payload);
         }
-        Err(error) => turn_away(shared, stream, from, error),
+        Err(error) => refuse_hello(shared, stream, from, error),
     }
 }
 
@@ -219,13 +221,15 @@ fn greet(
     // An admitted peer replaces its earlier connection. Nothing is received on the new one until the old one has ended.
     let slot = shared.slot(from, purpose);
     let number = slot.take(stream);
-    let patience = shared.options.handshake_timeout;
-    let Some(guard) = ConnectionSlot::wait(&slot, number, patience) else {
+    let timeout = shared.options.handshake_timeout;
+    let Some(guard) = ConnectionSlot::wait(&slot, number, timeout) else {
         return Err(refused(Refusal::Busy));
     };
-    let Some(place) = Counted::admitted(shared) else { return Err(refused(Refusal::Busy)) };
-    // If a peer is removed or listed after this check, its connection is closed or checked. If one was before, check the
-    // peer again.
+    let Some(permit) = ConnectionPermit::admitted(shared) else {
+        return Err(refused(Refusal::Busy));
+    };
+    // If a peer is removed or listed after this check, its connection is closed or checked. If one was before, check
+    // the peer again.
     if shared.removals.load(Ordering::Acquire) != removals {
         admit().map_err(refused)?;
     }
@@ -237,7 +241,7 @@ fn greet(
     if purpose == Purpose::Lane(Lane::Message)
         && let Some(peer) = shared.peer(from)
     {
-        peer.is_there();
+        peer.dialled_in();
     }
     Ok(Incoming::Peer(Connection {
         id: from,
@@ -246,7 +250,7 @@ fn greet(
         reader,
         receive,
         opens_reverse,
-        _place: place,
+        _permit: permit,
         guard,
     }))
 }
@@ -261,22 +265,22 @@ fn accept_reverse(
     theirs: &Greeting,
 ) -> Result<Incoming, HelloError> {
     let busy = || HelloError::Refused(theirs.from, Refusal::Busy);
-    let place = Counted::admitted(shared).ok_or_else(busy)?;
+    let permit = ConnectionPermit::admitted(shared).ok_or_else(busy)?;
     let accepted = Accepted::take(shared, theirs.from, purpose, stream).ok_or_else(busy)?;
     let (back, key) = welcome(shared, handler, stream, purpose, theirs)?;
     let link = Link {
         stream: Arc::clone(stream),
         key,
-        back: ReturnPath::new(reader.buffer().to_vec(), back),
+        replies: ReturnPath::new(reader.buffer().to_vec(), back),
         limits: theirs.limits(),
         resumes_snapshots: theirs.resumes_snapshots,
         _registered: shared.sockets.register(stream),
-        _place: Some(place),
+        _permit: Some(permit),
     };
     Ok(Incoming::Reverse(accepted, link))
 }
 
-/// Sends `Welcome`. Returns the keys of what the dialler sends, and of what this side sends.
+/// Sends `Welcome`. Returns the checksum keys of the dialler's frames and of this side's.
 fn welcome(
     shared: &Arc<Shared>,
     handler: &Arc<dyn Handler>,
@@ -309,12 +313,12 @@ fn read_preface(reader: &mut Reader, preface: &mut [u8; PREFACE_LEN]) -> Result<
     Ok(())
 }
 
-fn turn_away(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloError) {
+fn refuse_hello(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloError) {
     let refusal = match error {
         HelloError::Stranger(stranger) => {
             shared
                 .counters
-                .update(|stats| crate::counters::bump(&mut stats.faults, stranger.label()));
+                .update(|stats| crate::counters::increment(&mut stats.faults, stranger.label()));
             if shared.may_log(stranger.label(), 0) {
                 log::warn!("closed a connection from {from} to the peer port: it {stranger}");
             }
@@ -325,7 +329,7 @@ fn turn_away(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloError
                     "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n";
                 let answer = format!("{head}content-length: {len}\r\n\r\n{text}");
                 if write_all(stream, answer.as_bytes()).is_ok() {
-                    part(stream);
+                    close_gracefully(stream);
                 }
             }
             if stranger != Stranger::PlainText {
@@ -333,23 +337,23 @@ fn turn_away(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloError
             }
             Refusal::Protocol { reason: "this port demands TLS: use its https URL".to_owned() }
         }
-        HelloError::Insecure(Insecure::Io(error)) => return shared.fault(0, &error.into()),
+        HelloError::Insecure(Insecure::Io(error)) => return shared.record_fault(0, &error.into()),
         HelloError::Insecure(Insecure::Refused { label, reason }) => {
-            shared.counters.update(|stats| crate::counters::bump(&mut stats.faults, label));
+            shared.counters.update(|stats| crate::counters::increment(&mut stats.faults, label));
             if shared.may_log(label, 0) {
                 log::warn!("refused a connection from {from}: {reason}");
             }
-            return part(stream); // so that the other side can read why
+            return close_gracefully(stream); // so that the other side can read why
         }
         HelloError::Frame(error) => {
-            shared.fault(0, &error);
+            shared.record_fault(0, &error);
             if error.label().is_none() {
                 return; // the other side has gone
             }
             Refusal::Protocol { reason: error.to_string() }
         }
         HelloError::Refused(id, refusal) => {
-            shared.we_refuse(id, &refusal);
+            shared.record_refusal(id, &refusal);
             refusal
         }
     };
@@ -366,8 +370,9 @@ fn answer(
     kind: &str,
     payload: Bytes,
 ) {
-    let place = Counted::one_of(shared, |shared| &shared.queries, shared.options.max_queries);
-    let answer = match place {
+    let permit =
+        ConnectionPermit::acquire(shared, |shared| &shared.queries, shared.options.max_queries);
+    let answer = match permit {
         Some(_) => handler.query(kind, payload).ok_or(Refusal::NoAnswer),
         None => Err(Refusal::Busy),
     };
@@ -379,7 +384,7 @@ fn answer(
         Ok(answer) => {
             shared.counters.update(|stats| stats.queries += 1);
             if write_frame(stream, &mut key, Kind::Answer, &answer).is_ok() {
-                part(stream);
+                close_gracefully(stream);
             }
         }
         Err(refusal) => {

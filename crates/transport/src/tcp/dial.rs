@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 
-use super::net::{Reader, Registered, ReturnPath, Sockets, Timed, write_all};
+use super::net::{Reader, ReturnPath, SocketGuard, Sockets, TimedReader, write_all};
 use super::secure::{Insecure, Side};
-use super::shared::Counted;
+use super::shared::ConnectionPermit;
 use super::url::PeerUrl;
 use super::wire::Wire;
 use crate::Refusal;
@@ -80,7 +80,7 @@ impl DialError {
 
 /// The time limits of an attempt to connect.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct DialTimeouts {
     pub(super) connect: Duration,
     pub(super) handshake: Duration,
     pub(super) write: Duration,
@@ -94,13 +94,13 @@ pub(super) struct Dialled {
     pub(super) kind: Kind,
     pub(super) head: Bytes,
     reader: Reader,
-    _registered: Option<Registered>,
+    _registered: Option<SocketGuard>,
 }
 
 /// A connection after the greetings of both sides.
 pub(super) struct Established {
     pub(super) dialled: Dialled,
-    /// The key of what this side sends.
+    /// The checksum key of the frames that this side sends.
     pub(super) send: Key,
     pub(super) receive: Key,
     /// The limits of the frames that the other side reads.
@@ -113,40 +113,40 @@ pub(super) struct Established {
 pub(super) struct Link {
     pub(super) stream: Arc<Wire>,
     pub(super) key: Key,
-    pub(super) back: ReturnPath,
+    pub(super) replies: ReturnPath,
     /// The limits of the frames that the other side reads.
     pub(super) limits: Limits,
     /// Whether the other side can resume a snapshot.
     pub(super) resumes_snapshots: bool,
-    pub(super) _registered: Option<Registered>,
-    /// The place of a reverse connection among the accepted ones.
-    pub(super) _place: Option<Counted>,
+    pub(super) _registered: Option<SocketGuard>,
+    /// Counts a reverse connection against the limit of admitted ones.
+    pub(super) _permit: Option<ConnectionPermit>,
 }
 
-/// Connects, encrypts the connection if `side` says how, sends a hello with `payload`, and returns the answer, unless it
-/// is a refusal. Registers the socket in `sockets` before it waits, so that `stop` can interrupt it.
+/// Connects, encrypts the connection if `side` says how, sends a hello with `payload`, and returns the answer, unless
+/// it is a refusal. Registers the socket in `sockets` before it waits, so that `stop` can interrupt it.
 pub(super) fn dial(
     url: &PeerUrl,
     side: Option<Side<'_>>,
     hello: &Greeting,
     payload: Option<Bytes>,
-    patience: Patience,
+    timeouts: DialTimeouts,
     answer_limits: Limits,
     sockets: Option<&Arc<Sockets>>,
 ) -> Result<Dialled, DialError> {
-    let stream = Arc::new(Wire::new(connect(url, patience.connect).map_err(DialError::Io)?));
+    let stream = Arc::new(Wire::new(connect(url, timeouts.connect).map_err(DialError::Io)?));
     let registered = match sockets {
         Some(sockets) => Some(sockets.register(&stream).ok_or(DialError::Stopping)?),
         None => None,
     };
-    let deadline = Instant::now() + patience.handshake;
-    stream.set_nodelay().and(stream.set_write_timeout(patience.write)).map_err(DialError::Io)?;
+    let deadline = Instant::now() + timeouts.handshake;
+    stream.set_nodelay().and(stream.set_write_timeout(timeouts.write)).map_err(DialError::Io)?;
     if let Some(side) = side {
         stream.encrypt(side, deadline).map_err(|error| DialError::Insecure(error.of_dialler()))?;
     }
-    say_hello(&stream, hello, payload).map_err(DialError::Io)?;
+    write_hello(&stream, hello, payload).map_err(DialError::Io)?;
 
-    let mut reader = Timed::reader(Arc::clone(&stream), deadline);
+    let mut reader = TimedReader::reader(Arc::clone(&stream), deadline);
     let mut preface = [0; PREFACE_LEN];
     reader.read_exact(&mut preface).map_err(|error| match Insecure::of_io(&error) {
         Some(refused) => DialError::Insecure(refused),
@@ -171,7 +171,7 @@ pub(super) fn dial(
 
 impl Dialled {
     /// Combines both greetings into the keys and limits of the connection.
-    pub(super) fn meet(self, ours: &Greeting, theirs: &Greeting) -> Established {
+    pub(super) fn establish(self, ours: &Greeting, theirs: &Greeting) -> Established {
         let (send, receive) = Key::pair(ours.nonce, theirs.nonce);
         Established {
             dialled: self,
@@ -182,29 +182,29 @@ impl Dialled {
         }
     }
 
-    /// Turns it into a reader. The connection is registered while the second part is kept.
-    pub(super) fn into_reader(self) -> (Reader, Option<Registered>) {
+    /// Turns the connection into a reader. The socket stays registered while the guard is kept.
+    pub(super) fn into_reader(self) -> (Reader, Option<SocketGuard>) {
         (self.reader, self._registered)
     }
 }
 
 impl Established {
-    /// Turns it into a connection for sending.
+    /// Turns the connection into a link for sending.
     pub(super) fn into_link(self) -> Link {
         let Self { dialled, send, receive, limits, resumes_snapshots } = self;
         Link {
             stream: dialled.stream,
             key: send,
-            back: ReturnPath::new(dialled.reader.buffer().to_vec(), receive),
+            replies: ReturnPath::new(dialled.reader.buffer().to_vec(), receive),
             limits,
             resumes_snapshots,
             _registered: dialled._registered,
-            _place: None,
+            _permit: None,
         }
     }
 }
 
-fn say_hello(stream: &Wire, hello: &Greeting, payload: Option<Bytes>) -> io::Result<()> {
+fn write_hello(stream: &Wire, hello: &Greeting, payload: Option<Bytes>) -> io::Result<()> {
     let (head, payloads) = (hello.encode_to_vec(), payload.as_slice());
     let mut bytes = PREFACE.to_vec();
     if !seal(&mut Key::greeting(), Kind::Hello, &head, payloads, &mut bytes) {
@@ -215,11 +215,11 @@ fn say_hello(stream: &Wire, hello: &Greeting, payload: Option<Bytes>) -> io::Res
     write_all(stream, &bytes)
 }
 
-/// Tries each address of the host, all within `patience`.
-fn connect(url: &PeerUrl, patience: Duration) -> io::Result<TcpStream> {
+/// Tries each address of the host, all within `timeout`.
+fn connect(url: &PeerUrl, timeout: Duration) -> io::Result<TcpStream> {
     let addresses: Vec<_> = url.target().to_socket_addrs()?.take(4).collect();
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    let share = patience / u32::try_from(addresses.len()).unwrap_or(1).max(1);
+    let share = timeout / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     for address in addresses {
         match TcpStream::connect_timeout(&address, share) {
             // An attempt to connect to an unused local port can connect to itself.

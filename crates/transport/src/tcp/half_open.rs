@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 
 use super::wire::Wire;
 
-/// How long a handshake is left alone by other connections from its own address. Also bounds how many threads one
-/// address can have started in a second.
-const UNDISTURBED: Duration = Duration::from_millis(100);
+/// The age from which a connection may be replaced by another one from its own address. Also bounds how many threads
+/// one address can have started in a second.
+const EVICTION_AGE: Duration = Duration::from_millis(100);
 
 /// The connections, in the order of their arrival.
 #[derive(Debug, Default)]
@@ -42,11 +42,11 @@ impl HalfOpen {
         from: IpAddr,
         wire: Option<Arc<Wire>>,
         max: usize,
-    ) -> Option<Entered> {
-        let from = owner(from);
+    ) -> Option<HalfOpenGuard> {
+        let from = address_group(from);
         let mut table = self.0.lock();
-        let loser = table.loser(from, max)?;
-        let evicted = loser.and_then(|number| table.places.remove(&number));
+        let number = table.choose_eviction(from, max)?;
+        let evicted = number.and_then(|number| table.places.remove(&number));
         let number = table.next;
         table.next += 1;
         table.places.insert(number, Place { from, since: Instant::now(), wire });
@@ -54,7 +54,7 @@ impl HalfOpen {
         if let Some(wire) = evicted.and_then(|place| place.wire) {
             let _ = wire.shutdown(Shutdown::Both); // an error means that it has ended already
         }
-        Some(Entered { half_open: Arc::clone(self), number })
+        Some(HalfOpenGuard { half_open: Arc::clone(self), number })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -65,7 +65,7 @@ impl HalfOpen {
 impl Table {
     /// The connection whose place a new one from this address gets. `Some(None)` if a place is free, `None` if none may
     /// be freed.
-    fn loser(&self, from: IpAddr, max: usize) -> Option<Option<u64>> {
+    fn choose_eviction(&self, from: IpAddr, max: usize) -> Option<Option<u64>> {
         let mut counts = BTreeMap::new();
         for place in self.places.values() {
             *counts.entry(place.from).or_insert(0) += 1;
@@ -76,32 +76,33 @@ impl Table {
             Some(most) if self.places.len() >= max => *most,
             _ => return Some(None),
         };
-        let loses = |place: &Place| match own >= share {
+        let is_candidate = |place: &Place| match own >= share {
             true => place.from == from,
             false => counts.get(&place.from) == Some(&most),
         };
-        let (&number, oldest) = self.places.iter().find(|(_, place)| loses(place))?;
-        // An address that has more connections than the new one's will have gives one up at once.
+        let (&number, oldest) = self.places.iter().find(|(_, place)| is_candidate(place))?;
+        // Evict at once if the victim's address has more connections than the new address will have.
         let at_once = own < share && most > own + 1;
-        (at_once || oldest.since.elapsed() >= UNDISTURBED).then_some(Some(number))
+        (at_once || oldest.since.elapsed() >= EVICTION_AGE).then_some(Some(number))
     }
 }
 
-/// A place, until it is dropped.
+/// Holds a connection's place in the table until it is dropped.
 #[derive(Debug)]
-pub(super) struct Entered {
+pub(super) struct HalfOpenGuard {
     half_open: Arc<HalfOpen>,
     number: u64,
 }
 
-impl Drop for Entered {
+impl Drop for HalfOpenGuard {
     fn drop(&mut self) {
         self.half_open.0.lock().places.remove(&self.number);
     }
 }
 
-/// Who has an address: with IPv6, a network of 64 bits, in which a machine can choose any address.
-fn owner(address: IpAddr) -> IpAddr {
+/// The address under which connections are counted. With IPv6 it is the /64 network, because a machine can choose any
+/// address in it.
+fn address_group(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             let network = u128::from(address) & !u128::from(u64::MAX);
@@ -117,11 +118,11 @@ mod tests {
 
     const MAX: usize = 8;
 
-    fn enter(half_open: &Arc<HalfOpen>, from: [u8; 4]) -> Option<Entered> {
+    fn enter(half_open: &Arc<HalfOpen>, from: [u8; 4]) -> Option<HalfOpenGuard> {
         half_open.enter(from.into(), None, MAX)
     }
 
-    fn is_open(half_open: &HalfOpen, entered: &Entered) -> bool {
+    fn is_open(half_open: &HalfOpen, entered: &HalfOpenGuard) -> bool {
         half_open.0.lock().places.contains_key(&entered.number)
     }
 
@@ -130,7 +131,7 @@ mod tests {
         let half_open = Arc::new(HalfOpen::default());
         let idle: Vec<_> = std::iter::from_fn(|| enter(&half_open, [10, 0, 0, 1])).collect();
         assert_eq!(idle.len(), MAX / 2);
-        std::thread::sleep(UNDISTURBED);
+        std::thread::sleep(EVICTION_AGE);
         let newer = enter(&half_open, [10, 0, 0, 1]).expect("it replaces an idle one");
         assert!(!is_open(&half_open, &idle[0]) && is_open(&half_open, &idle[1]));
         assert!(is_open(&half_open, &newer));
@@ -160,13 +161,13 @@ mod tests {
         let all: Vec<_> = (0..MAX as u8).filter_map(|n| enter(&half_open, [10, 0, 0, n])).collect();
         assert_eq!(all.len(), MAX);
         assert!(enter(&half_open, [10, 0, 1, 1]).is_none());
-        std::thread::sleep(UNDISTURBED);
+        std::thread::sleep(EVICTION_AGE);
         assert!(enter(&half_open, [10, 0, 1, 1]).is_some());
     }
 
     #[test]
     fn a_network_of_ipv6_is_one_owner() {
-        let address = |text: &str| owner(text.parse().expect("an address"));
+        let address = |text: &str| address_group(text.parse().expect("an address"));
         assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1"));
         assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));
         assert_eq!(address("::ffff:10.0.0.1"), address("10.0.0.1"));

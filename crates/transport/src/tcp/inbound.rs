@@ -9,19 +9,19 @@ use parking_lot::{Condvar, Mutex};
 use prost::Message;
 
 use super::net::{Reader, refuse, write_frame};
-use super::shared::{Counted, Shared};
+use super::shared::{ConnectionPermit, Shared};
 use super::snapshot;
 use super::wire::Wire;
 use crate::codec::{
     FrameError, HEADER_LEN, Header, Key, Kind, Limits, Purpose, Requests, read_body, read_header,
 };
-use crate::counters::bump;
+use crate::counters::increment;
 use crate::{FrameFault, Handler, Lane, Refusal};
 
 /// The largest number of messages that are passed to the handler together.
-const MOST_TOGETHER: usize = 256;
+const MAX_BATCH: usize = 256;
 /// The number of faulty messages that end a connection.
-const STRIKES: usize = 3;
+const MAX_FAULTY_MESSAGES: usize = 3;
 /// The time in which a frame must arrive, for small frames. Larger ones get more, according to [`MIN_RATE`].
 const FRAME_TIME: Duration = Duration::from_secs(10);
 /// The lowest rate at which a frame may arrive, in bytes per second. It allows slow links, but no frame can occupy a
@@ -29,13 +29,13 @@ const FRAME_TIME: Duration = Duration::from_secs(10);
 const MIN_RATE: u64 = 16 << 10;
 
 /// The pause between two requests for reverse connections to a peer that cannot be dialled.
-const ASK_PACE: Duration = Duration::from_millis(100);
+const REVERSE_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connections of one peer with one purpose. Only one is in use, and a newer one replaces it.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionSlot {
     state: Mutex<SlotState>,
-    left: Condvar,
+    released: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -56,17 +56,17 @@ impl ConnectionSlot {
         if let Some(old) = state.stream.replace(Arc::clone(stream)) {
             let _ = old.shutdown(Shutdown::Both);
         }
-        self.left.notify_all();
+        self.released.notify_all();
         state.newest
     }
 
     /// Waits until the earlier connection has ended, so that nothing is received on it after this. `None` if that takes
     /// too long, or if a newer connection exists.
-    pub(super) fn wait(slot: &Arc<Self>, number: u64, patience: Duration) -> Option<SlotGuard> {
-        let end = Instant::now() + patience;
+    pub(super) fn wait(slot: &Arc<Self>, number: u64, timeout: Duration) -> Option<SlotGuard> {
+        let end = Instant::now() + timeout;
         let mut state = slot.state.lock();
         while state.taken && state.newest == number {
-            if slot.left.wait_until(&mut state, end).timed_out() {
+            if slot.released.wait_until(&mut state, end).timed_out() {
                 break;
             }
         }
@@ -106,7 +106,7 @@ impl ConnectionSlot {
         }
         state.newest += 1;
         let closed = state.stream.take().map(|stream| stream.shutdown(Shutdown::Both));
-        self.left.notify_all();
+        self.released.notify_all();
         closed.is_some()
     }
 }
@@ -125,7 +125,7 @@ impl SlotGuard {
     }
 
     /// Whether this is still the newest connection. Frames of an older one that were read ahead must be ignored.
-    pub(super) fn is_ours(&self) -> bool {
+    pub(super) fn is_current(&self) -> bool {
         self.slot.state.lock().newest == self.number
     }
 }
@@ -138,7 +138,7 @@ impl Drop for SlotGuard {
             state.stream = None;
         }
         drop(state);
-        self.slot.left.notify_all();
+        self.slot.released.notify_all();
     }
 }
 
@@ -151,8 +151,8 @@ pub(super) struct Connection {
     pub(super) receive: Key,
     /// Whether the peer opens reverse connections that are requested on this one.
     pub(super) opens_reverse: bool,
-    /// Dropped before `guard`, because the next connection waits for that, and then needs a place.
-    pub(super) _place: Counted,
+    /// Dropped before `guard`, because the next connection waits for that, and then needs a permit.
+    pub(super) _permit: ConnectionPermit,
     pub(super) guard: SlotGuard,
 }
 
@@ -163,10 +163,10 @@ impl Connection {
         limits: Limits,
         idle: Duration,
     ) -> Result<(Header, Bytes, Vec<Bytes>), FrameError> {
-        self.reader.get_mut().set_patience(idle, idle);
+        self.reader.get_mut().set_timeouts(idle, idle);
         let header = read_header(&mut self.reader, limits)?;
         let time = FRAME_TIME + Duration::from_secs(header.len as u64 / MIN_RATE);
-        self.reader.get_mut().set_patience(time, idle);
+        self.reader.get_mut().set_timeouts(time, idle);
         let (head, payloads) = read_body(&mut self.reader, &header, &mut self.receive)?;
         Ok((header, head, payloads))
     }
@@ -180,17 +180,17 @@ impl Connection {
 
     /// Counts and logs the error, tells the peer, and closes the connection.
     pub(super) fn end(&mut self, shared: &Shared, error: &FrameError) {
-        if !self.guard.is_ours() || shared.threads.is_stopping() {
+        if !self.guard.is_current() || shared.threads.is_stopping() {
             return; // this side has ended the connection
         }
-        shared.fault(self.id, error);
+        shared.record_fault(self.id, error);
         if error.label().is_some() {
             self.refuse(&Refusal::Protocol { reason: error.to_string() });
         }
     }
 
     /// Requests the reverse connections that are needed, if any.
-    fn ask(&mut self, shared: &Shared) -> Result<(), FrameError> {
+    fn request_reverse(&mut self, shared: &Shared) -> Result<(), FrameError> {
         let wanted = shared.peer(self.id).map(|peer| peer.wanted()).unwrap_or_default();
         if wanted.is_empty() {
             return Ok(());
@@ -247,18 +247,18 @@ fn receive(
     let limits = shared.options.limits();
     let idle = shared.options.idle_timeout;
     connection.reader.get_mut().alive().every = Some(shared.options.keepalive() / 2);
-    let mut strikes = 0;
-    let mut asked = Instant::now();
+    let mut faulty_messages = 0;
+    let mut last_request = Instant::now();
     let mut arrived = Vec::new();
     loop {
-        if connection.opens_reverse && asked.elapsed() >= ASK_PACE {
-            asked = Instant::now();
-            if let Err(error) = connection.ask(shared) {
+        if connection.opens_reverse && last_request.elapsed() >= REVERSE_REQUEST_INTERVAL {
+            last_request = Instant::now();
+            if let Err(error) = connection.request_reverse(shared) {
                 return error.into();
             }
         }
         let read = connection.read(limits, idle);
-        if read.is_ok() && (!connection.guard.is_ours() || shared.threads.is_stopping()) {
+        if read.is_ok() && (!connection.guard.is_current() || shared.threads.is_stopping()) {
             return FrameError::Closed.into();
         }
         let end = match read {
@@ -281,11 +281,13 @@ fn receive(
             Err(error) => Some(error.into()),
         };
         let is_last = end.is_some() || !connection.has_next(limits);
-        if !arrived.is_empty() && (is_last || arrived.len() >= MOST_TOGETHER) {
+        if !arrived.is_empty() && (is_last || arrived.len() >= MAX_BATCH) {
             let faults =
                 deliver(shared, handler, connection.id, lane, std::mem::take(&mut arrived));
-            strikes += faults.len();
-            if let Some(fault) = faults.into_iter().last().filter(|_| strikes >= STRIKES) {
+            faulty_messages += faults.len();
+            if let Some(fault) =
+                faults.into_iter().last().filter(|_| faulty_messages >= MAX_FAULTY_MESSAGES)
+            {
                 return ReceiveEnd::FaultyMessages(fault);
             }
         }
@@ -312,12 +314,12 @@ fn deliver(
         stats.received_bytes += bytes;
     });
     let faults = handler.receive_many(id, lane, messages);
-    faults.iter().for_each(|fault| note(shared, id, fault));
+    faults.iter().for_each(|fault| record_faulty_message(shared, id, fault));
     faults
 }
 
-fn note(shared: &Shared, id: u64, fault: &FrameFault) {
-    shared.counters.update(|stats| bump(&mut stats.faults, fault.label()));
+fn record_faulty_message(shared: &Shared, id: u64, fault: &FrameFault) {
+    shared.counters.update(|stats| increment(&mut stats.faults, fault.label()));
     shared.counters.peer(id, |stats| stats.faults += 1);
     if shared.may_log(fault.label(), id) {
         log::warn!("ignored a faulty message from {}: {fault}", shared.name(id));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::backoff::Backoff;
 use super::dial::{DialError, Link};
 use super::mailbox::{Mailbox, Next};
-use super::net::part;
+use super::net::close_gracefully;
 use super::output::Output;
 use super::peer::Peer;
 use super::reverse::{self, ReverseLane};
@@ -19,21 +19,21 @@ use crate::{Envelope, Lane, Refusal};
 
 /// How often an idle lane checks whether the other side has closed the connection. A restart of the peer is noticed
 /// this soon.
-const LOOK: Duration = Duration::from_millis(250);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The shortest pause between two looks for answers, which are few.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The shortest pause between two polls for replies. Replies are rare, and a poll costs system calls.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How many answers are read before the next envelopes are sent, so that a flood of answers cannot block a lane.
-const MOST_HEARD: usize = 64;
+const MAX_REPLIES: usize = 64;
 
 /// While a reverse connection is in use, the longest pause between attempts to dial is multiplied by this, because each
 /// attempt that reaches the receiver makes it leave the reverse connection.
-const REVERSE_PAUSE: u32 = 10;
+const REVERSE_BACKOFF_FACTOR: u32 = 10;
 
 /// How a connection ended.
 #[derive(Debug, thiserror::Error)]
-enum End {
+enum LinkEnd {
     /// Everything is sent, and the lane has ended.
     #[error("the peer was removed, or this member stops")]
     Finished,
@@ -43,7 +43,7 @@ enum End {
     Refused(Refusal),
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for LinkEnd {
     fn from(error: io::Error) -> Self {
         Self::Lost(error.into())
     }
@@ -60,22 +60,22 @@ pub(super) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane) {
             Ok((url, link)) => {
                 mailbox.dialled(url.clone(), &link.stream);
                 // Meanwhile the peer may have got other URLs, or its lanes may have been told to end.
-                let stays = peer.urls.lock().contains(&url);
-                if !stays || mailbox.is_finished() {
-                    mailbox.hung_up();
+                let has_url = peer.urls.lock().contains(&url);
+                if !has_url || mailbox.is_finished() {
+                    mailbox.disconnected();
                     if lane == Lane::Message {
                         *peer.active.lock() = None; // the reverse connection, which this one has ended, had set it
                     }
                     continue;
                 }
                 let end = use_link(shared, peer, lane, link);
-                mailbox.hung_up();
+                mailbox.disconnected();
                 match end {
-                    End::Finished => break,
-                    End::Lost(error) => shared.fault(peer.id, &error),
-                    End::Refused(refusal) => shared.refused_by(peer.id, &refusal),
+                    LinkEnd::Finished => break,
+                    LinkEnd::Lost(error) => shared.record_fault(peer.id, &error),
+                    LinkEnd::Refused(refusal) => shared.refused_by(peer.id, &refusal),
                 }
-                broken(shared, peer, lane);
+                handle_break(shared, peer, lane);
                 // Reset the pause only after a connection that lasted. If each one breaks at once, the pauses must
                 // grow.
                 if started.elapsed() > longest {
@@ -85,13 +85,14 @@ pub(super) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane) {
             Err(DialError::Stopping) => break,
             Err(error) => {
                 // Queued messages would arrive late, and Raft repeats those that still matter.
-                if let Some(dropped) = mailbox.not_dialled(error.is_missing()) {
+                if let Some(dropped) = mailbox.dial_failed(error.is_missing()) {
                     shared.counters.peer(peer.id, |stats| stats.dropped += dropped);
                     shared.reporter.unreachable(peer.id);
                 }
             }
         }
-        let pause = if mailbox.has_reverse() { longest * REVERSE_PAUSE } else { backoff.pause() };
+        let pause =
+            if mailbox.has_reverse() { longest * REVERSE_BACKOFF_FACTOR } else { backoff.pause() };
         if !mailbox.pause(pause) {
             break;
         }
@@ -110,17 +111,17 @@ pub(super) fn run_reverse(shared: &Arc<Shared>, reverse: &ReverseLane, link: Lin
         return;
     }
     match end {
-        End::Finished => return,
-        End::Lost(error) => shared.fault(peer.id, &error),
+        LinkEnd::Finished => return,
+        LinkEnd::Lost(error) => shared.record_fault(peer.id, &error),
         // The handler gets only refusals of connections that this side dialled.
-        End::Refused(refusal) => shared.counters.refused_us(peer.id, &refusal),
+        LinkEnd::Refused(refusal) => shared.counters.refused_us(peer.id, &refusal),
     }
-    broken(shared, peer, *lane);
+    handle_break(shared, peer, *lane);
 }
 
 /// Handles a broken connection, whose last envelopes may be lost. First clears the queue of envelopes that the owner
 /// will send again, and then reports the peer as unreachable.
-fn broken(shared: &Shared, peer: &Peer, lane: Lane) {
+fn handle_break(shared: &Shared, peer: &Peer, lane: Lane) {
     if lane == Lane::Append {
         let dropped = peer.lane(lane).drop_appends();
         shared.counters.peer(peer.id, |stats| stats.dropped += dropped);
@@ -128,7 +129,7 @@ fn broken(shared: &Shared, peer: &Peer, lane: Lane) {
     shared.reporter.unreachable(peer.id);
 }
 
-fn use_link(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, mut link: Link) -> End {
+fn use_link(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, mut link: Link) -> LinkEnd {
     shared.counters.peer(peer.id, |stats| stats.connects += 1);
     log::debug!("the {} lane to {peer} is connected", lane.label());
     if lane == Lane::Message {
@@ -142,8 +143,8 @@ fn use_link(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, mut link: Link) 
     }
     let mut end = send_queue(shared, peer, lane, &mut link);
     // If a write failed, the other side has often refused this member, and the refusal can still be read.
-    if matches!(end, End::Lost(_))
-        && let Err(refused @ End::Refused(_)) = hear(&mut link)
+    if matches!(end, LinkEnd::Lost(_))
+        && let Err(refused @ LinkEnd::Refused(_)) = poll_replies(&mut link)
     {
         end = refused;
     }
@@ -151,22 +152,22 @@ fn use_link(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, mut link: Link) 
         *peer.active.lock() = None;
         log::info!("no longer connected to {peer}: {end}");
     }
-    if matches!(end, End::Finished) {
-        part(&link.stream); // lets a removed peer read everything, including its own removal
+    if matches!(end, LinkEnd::Finished) {
+        close_gracefully(&link.stream); // lets a removed peer read everything, including its own removal
     }
     end
 }
 
 /// Reads the answers that have arrived, up to a limit. Returns the head of the last sign of life.
-fn hear(link: &mut Link) -> Result<Option<Bytes>, End> {
+fn poll_replies(link: &mut Link) -> Result<Option<Bytes>, LinkEnd> {
     let mut alive = None;
-    for _ in 0..MOST_HEARD {
-        match link.back.poll(&link.stream).map_err(End::Lost)? {
+    for _ in 0..MAX_REPLIES {
+        match link.replies.poll(&link.stream).map_err(LinkEnd::Lost)? {
             Some((Kind::Alive, head)) => alive = Some(head),
-            Some((Kind::Refusal, head)) => return Err(End::Refused(decode_refusal(&head))),
+            Some((Kind::Refusal, head)) => return Err(LinkEnd::Refused(decode_refusal(&head))),
             Some(_) => {
                 let what = "neither a sign of life nor a refusal came back";
-                return Err(End::Lost(FrameError::Malformed(what)));
+                return Err(LinkEnd::Lost(FrameError::Malformed(what)));
             }
             None => return Ok(alive),
         }
@@ -175,38 +176,38 @@ fn hear(link: &mut Link) -> Result<Option<Bytes>, End> {
 }
 
 /// Sends until the connection or the lane ends.
-fn send_queue(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, link: &mut Link) -> End {
+fn send_queue(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, link: &mut Link) -> LinkEnd {
     let mailbox: &Mailbox = peer.lane(lane);
     let _open = mailbox.open(Output::new(link));
     let (keepalive, idle) = (shared.options.keepalive(), shared.options.idle_timeout);
-    let mut heard = Instant::now();
-    let mut said = Instant::now();
-    let mut looked = None;
+    let mut last_reply = Instant::now();
+    let mut last_write = Instant::now();
+    let mut last_poll = None;
     loop {
-        if looked.is_none_or(|looked: Instant| looked.elapsed() >= PAUSE) {
-            looked = Some(Instant::now());
-            match hear(link) {
+        if last_poll.is_none_or(|last_poll: Instant| last_poll.elapsed() >= MIN_POLL_INTERVAL) {
+            last_poll = Some(Instant::now());
+            match poll_replies(link) {
                 Ok(Some(requests)) => {
-                    heard = Instant::now();
+                    last_reply = Instant::now();
                     reverse::open(shared, peer, &requests);
                 }
                 Ok(None) => {}
                 Err(end) => return end,
             }
-            if heard.elapsed() > idle {
-                return End::Lost(FrameError::Timeout);
+            if last_reply.elapsed() > idle {
+                return LinkEnd::Lost(FrameError::Timeout);
             }
         }
-        match mailbox.next((Instant::now() + LOOK).min(said + keepalive)) {
-            Next::Finished => return End::Finished,
+        match mailbox.next((Instant::now() + IDLE_POLL_INTERVAL).min(last_write + keepalive)) {
+            Next::Finished => return LinkEnd::Finished,
             Next::Send => {}
-            Next::Idle if said.elapsed() < keepalive => continue,
+            Next::Idle if last_write.elapsed() < keepalive => continue,
             Next::Idle => {}
         }
         if let Err(error) = send(shared, peer, mailbox) {
             return error.into();
         }
-        said = Instant::now();
+        last_write = Instant::now();
     }
 }
 
@@ -225,7 +226,7 @@ fn send(shared: &Shared, peer: &Peer, mailbox: &Mailbox) -> io::Result<()> {
     batch.retain(|envelope| {
         let fits = fits(envelope, limits);
         if !fits {
-            shared.too_large(peer.id, envelope, limits);
+            shared.drop_too_large(peer.id, envelope, limits);
         }
         fits
     });
@@ -233,11 +234,11 @@ fn send(shared: &Shared, peer: &Peer, mailbox: &Mailbox) -> io::Result<()> {
         shared.counters.peer(peer.id, |stats| stats.dropped += batch.len() as u64);
         return Err(error);
     }
-    count(shared, peer.id, &batch);
+    count_sent(shared, peer.id, &batch);
     Ok(())
 }
 
-fn count(shared: &Shared, peer: u64, sent: &[Envelope]) {
+fn count_sent(shared: &Shared, peer: u64, sent: &[Envelope]) {
     let bytes = sent.iter().map(|envelope| envelope.content_len() as u64).sum::<u64>();
     shared.counters.peer(peer, |stats| {
         stats.sent_frames += sent.len() as u64;
@@ -245,11 +246,11 @@ fn count(shared: &Shared, peer: u64, sent: &[Envelope]) {
     });
 }
 
-/// Writes envelopes on the calling thread, if that takes no waiting. Returns whether it has done so.
+/// Writes envelopes on the calling thread, if that does not block. Returns whether it has done so.
 pub(super) fn send_now(shared: &Shared, peer: &Peer, lane: Lane, envelopes: &[Envelope]) -> bool {
     let is_sent = peer.lane(lane).send_now(envelopes);
     if is_sent {
-        count(shared, peer.id, envelopes);
+        count_sent(shared, peer.id, envelopes);
     }
     is_sent
 }
@@ -278,21 +279,21 @@ mod tests {
         let (key, back) = Key::pair(1, 2);
         let mut flood = Vec::new();
         let mut theirs = back.clone();
-        for _ in 0..3 * MOST_HEARD {
+        for _ in 0..3 * MAX_REPLIES {
             assert!(seal::<&[u8]>(&mut theirs, Kind::Alive, b"", &[], &mut flood));
         }
         let mut link = Link {
             stream: Arc::new(Wire::new(stream)),
             key,
-            back: ReturnPath::new(flood, back),
+            replies: ReturnPath::new(flood, back),
             limits: Limits::HANDSHAKE,
             resumes_snapshots: false,
             _registered: None,
-            _place: None,
+            _permit: None,
         };
         for turn in 0..3 {
-            assert!(matches!(hear(&mut link), Ok(Some(_))), "they end in turn {turn}");
+            assert!(matches!(poll_replies(&mut link), Ok(Some(_))), "they end in turn {turn}");
         }
-        assert!(matches!(hear(&mut link), Ok(None)), "all are read");
+        assert!(matches!(poll_replies(&mut link), Ok(None)), "all are read");
     }
 }

@@ -66,9 +66,9 @@ fn on_name(
             Ok(listener) => listeners.push(listener),
             Err(error) => {
                 let kind = error.kind();
-                let elsewhere =
+                let is_taken =
                     matches!(kind, io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied);
-                if elsewhere {
+                if is_taken {
                     return Err(error);
                 }
                 log::info!(
@@ -95,13 +95,13 @@ mod tests {
 
     #[test]
     fn one_address_of_a_name_is_enough_unless_another_is_taken() {
-        let [nobodys, free] =
+        let [unassigned, free] =
             [UNASSIGNED, "127.0.0.1:0"].map(|address| address.parse().expect("an address"));
-        for order in [[nobodys, free], [free, nobodys]] {
+        for order in [[unassigned, free], [free, unassigned]] {
             let found = listen(&order).expect("one works");
             assert!(matches!(&found[..], [one] if one.ip() == free.ip()), "{found:?}");
         }
-        let error = listen(&[nobodys]).expect_err("none works");
+        let error = listen(&[unassigned]).expect_err("none works");
         assert_eq!(error.kind(), io::ErrorKind::AddrNotAvailable);
         assert_eq!(listen(&[]).expect_err("no address").kind(), io::ErrorKind::NotFound);
 

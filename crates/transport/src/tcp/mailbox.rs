@@ -40,11 +40,11 @@ struct State {
     missing: bool,
     /// Whether to dial again without a pause.
     dial_now: bool,
-    /// Whether a caller has written something of which the end is unsent.
+    /// Whether a caller's direct write has left unsent bytes.
     has_unsent: bool,
 }
 
-/// What the sending thread does next.
+/// The next step of the sending thread.
 pub(super) enum Next {
     /// There is something to send: see [`Mailbox::take_batch`].
     Send,
@@ -153,11 +153,11 @@ impl Mailbox {
         self.output.lock()
     }
 
-    /// Writes envelopes on the calling thread, in front of which nothing waits. Returns `false`, and does nothing, if that
-    /// could take waiting.
+    /// Writes envelopes on the calling thread, if the queue is empty. Returns `false`, and does nothing, if that
+    /// could block.
     pub(super) fn send_now(&self, envelopes: &[Envelope]) -> bool {
         let Some(mut output) = self.output.try_lock() else { return false };
-        let Some(output) = output.as_mut().filter(|output| output.takes_at_once(envelopes)) else {
+        let Some(output) = output.as_mut().filter(|output| output.can_send_now(envelopes)) else {
             return false;
         };
         let state = self.state.lock();
@@ -207,14 +207,14 @@ impl Mailbox {
     }
 
     /// The dialled connection has ended.
-    pub(super) fn hung_up(&self) {
+    pub(super) fn disconnected(&self) {
         self.state.lock().dialled = None;
     }
 
     /// Dialling has failed; `missing` says that no process, or another one than the peer, answered. Drops the queued
     /// envelopes and returns their number, unless the lane is ending and sends as much as it can. `None` if a reverse
     /// connection is in use.
-    pub(super) fn not_dialled(&self, missing: bool) -> Option<u64> {
+    pub(super) fn dial_failed(&self, missing: bool) -> Option<u64> {
         let mut state = self.state.lock();
         state.missing = missing;
         if state.reverse.is_some() {
@@ -225,7 +225,7 @@ impl Mailbox {
 
     /// The peer has dialled this member, so it is running. If the last attempt to dial did not find it, dial again now.
     /// Only if that fails too, the peer cannot be dialled.
-    pub(super) fn peer_is_there(&self) {
+    pub(super) fn peer_dialled_in(&self) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.missing) {
             state.dial_now = true;
@@ -267,7 +267,7 @@ impl Mailbox {
         self.state.lock().is_replaced()
     }
 
-    pub(super) fn moved(&self, urls: &Urls) {
+    pub(super) fn urls_changed(&self, urls: &Urls) {
         let mut state = self.state.lock();
         state.dial_now = true;
         match &state.dialled {

@@ -2,7 +2,8 @@
 //!
 //! Each side dials the connections on which it sends, one for each lane, so two members have four connections. `dial`
 //! and `accept` make the handshake; `lane` sends, and `inbound` receives; `peer` and `queue` hold the queued envelopes;
-//! `net` has deadlines, and the register of sockets with which `stop` wakes waiting threads.
+//! `snapshot` sends and receives snapshots; `net` has deadlines, and the register of sockets with which `stop` wakes
+//! waiting threads.
 
 mod accept;
 mod backoff;
@@ -59,7 +60,7 @@ const REMOVE_GRACE: Duration = Duration::from_secs(1);
 /// How long the queued envelopes may take to be sent when the transport stops.
 const STOP_GRACE: Duration = Duration::from_millis(500);
 /// The upper limit for `stop`.
-const STOP_BOUND: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a TCP transport could not be created or started.
 #[derive(Debug, thiserror::Error)]
@@ -128,14 +129,7 @@ pub enum TcpError {
 /// one.add_peer(2, &[format!("http://{}", two.local_addrs()[0])])?;
 /// # one.start(Arc::new(Inbox(mpsc::channel().0)))?;
 /// two.start(Arc::new(Inbox(sender)))?;
-/// one.send(vec![Envelope {
-///     to: 2,
-///     lane: Lane::Message,
-///     label: "greeting",
-///     shed: Shed::Normal,
-///     head: Bytes::from_static(b"ahoy"),
-///     payloads: Vec::new(),
-/// }]);
+/// one.send(vec![Envelope::new(2, Lane::Message, "ahoy")]);
 /// assert_eq!(inbox.recv()?, "ahoy");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -286,7 +280,8 @@ impl TcpTransport {
         }
     }
 
-    /// Adds a peer, or updates its URLs. What a peer says of itself changes nothing about one that is listed.
+    /// Adds a peer, or updates its URLs. The URLs that a peer names itself never replace those that the owner has
+    /// listed.
     fn add(&self, id: u64, urls: &[String], is_listed: bool) -> Result<Arc<Peer>, PeerError> {
         let urls = self.check_peer(id, urls)?;
         let shared = &self.shared;
@@ -297,7 +292,9 @@ impl TcpTransport {
             }
             return Ok(Arc::clone(peer));
         }
-        if let Some(former) = shared.leaving.lock().remove(&id).and_then(|peer| peer.upgrade()) {
+        if let Some(former) =
+            shared.draining_peers.lock().remove(&id).and_then(|peer| peer.upgrade())
+        {
             former.cut();
         }
         let peer = Arc::new(Peer::new(id, urls, &shared.options));
@@ -314,13 +311,13 @@ impl TcpTransport {
         Ok(peer)
     }
 
-    /// Leaves envelopes to the lane's thread.
+    /// Queues envelopes for the lane's thread.
     fn queue(&self, peer: &Peer, lane: Lane, envelopes: Vec<Envelope>) {
         let (shared, to) = (&self.shared, peer.id);
         let limits = shared.options.limits();
         for envelope in envelopes {
             if !lane::fits(&envelope, limits) {
-                shared.too_large(to, &envelope, limits);
+                shared.drop_too_large(to, &envelope, limits);
                 continue;
             }
             let label = envelope.label;
@@ -330,8 +327,8 @@ impl TcpTransport {
                 shared.reporter.unreachable(to);
                 if shared.may_log("queue_full", to) {
                     log::warn!(
-                        "dropped {dropped} messages to {peer}, the last of type {label}: the queue of its {} lane is full, \
-                         because the network or that member is too slow",
+                        "dropped {dropped} messages to {peer}, the last of type {label}: the queue of its {} lane \
+                         is full, because the network or that member is too slow",
                         lane.label()
                     );
                 }
@@ -359,10 +356,10 @@ impl TcpTransport {
 fn by_lane(envelopes: Vec<Envelope>) -> Vec<((u64, Lane), Vec<Envelope>)> {
     let mut lanes: Vec<((u64, Lane), Vec<Envelope>)> = Vec::new();
     for envelope in envelopes {
-        let place = (envelope.to, envelope.lane);
-        match lanes.iter_mut().find(|(known, _)| *known == place) {
+        let key = (envelope.to, envelope.lane);
+        match lanes.iter_mut().find(|(known, _)| *known == key) {
             Some((_, together)) => together.push(envelope),
-            None => lanes.push((place, vec![envelope])),
+            None => lanes.push((key, vec![envelope])),
         }
     }
     lanes
@@ -416,18 +413,18 @@ impl Transport for TcpTransport {
             Ok(peer) => peer,
             Err(error) => return outcome.report(Err(error)),
         };
-        let Some(place) = self.shared.in_flight.begin(peer.id).map(Arc::new) else {
+        let Some(permit) = self.shared.in_flight.begin(peer.id).map(Arc::new) else {
             return outcome.report(Err(SnapshotSendError::Busy));
         };
         let shared = Arc::clone(&self.shared);
         // If no thread can be started, the closure is dropped, and dropping `outcome` reports the failure.
         let _ = self.shared.threads.spawn(format!("oarlock-snap-{:x}", peer.id), move || {
-            let result = snapshot::send(&shared, &peer, &envelope, content, Arc::clone(&place));
+            let result = snapshot::send(&shared, &peer, &envelope, content, Arc::clone(&permit));
             shared.counters.peer(peer.id, |stats| match &result {
                 Ok(()) => stats.snapshots_sent += 1,
                 Err(_) => stats.snapshots_failed += 1,
             });
-            drop(place); // before `report`, so that `done` can send the next one
+            drop(permit); // before `report`, so that `done` can send the next one
             outcome.report(result);
         });
     }
@@ -439,7 +436,7 @@ impl Transport for TcpTransport {
 
     fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
         let peer = self.add(id, urls, true)?;
-        if peer.list() {
+        if peer.mark_listed() {
             self.shared.check_certificates_again(&peer);
         }
         Ok(())
@@ -459,9 +456,9 @@ impl Transport for TcpTransport {
         urls: &[String],
         kind: &str,
         payload: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, QueryError> {
-        query_with(&self.shared.options, urls, kind, payload, patience)
+        query_with(&self.shared.options, urls, kind, payload, timeout)
     }
 
     fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
@@ -474,9 +471,9 @@ impl Transport for TcpTransport {
         let shared = &self.shared;
         let mut peers = shared.peers.lock();
         if let Some(peer) = peers.remove(&id) {
-            let mut leaving = shared.leaving.lock();
-            leaving.retain(|_, peer| peer.strong_count() > 0);
-            leaving.insert(id, Arc::downgrade(&peer));
+            let mut draining_peers = shared.draining_peers.lock();
+            draining_peers.retain(|_, peer| peer.strong_count() > 0);
+            draining_peers.insert(id, Arc::downgrade(&peer));
             peer.remove(REMOVE_GRACE);
         }
         drop(peers);
@@ -501,7 +498,7 @@ impl Transport for TcpTransport {
 
     fn stop(&self) {
         let shared = &self.shared;
-        let end = Instant::now() + STOP_BOUND;
+        let end = Instant::now() + STOP_TIMEOUT;
         // The lanes end first, so that queued messages, such as the last transfer of leadership, can be sent (O14).
         if shared.lanes.begin_stop() {
             shared.peers.lock().values().for_each(|peer| peer.finish(STOP_GRACE));

@@ -18,15 +18,15 @@ use crate::codec::{
 const MAX_SLICES: usize = 1024;
 /// How long incoming bytes are still read after the last frame was sent. Closing a socket with unread bytes resets the
 /// connection, and the other side might lose that frame.
-const LAST_WORD_TIME: Duration = Duration::from_secs(1);
+const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A socket that is read until a deadline, and that sends signs of life while bytes arrive.
 #[derive(Debug)]
-pub(super) struct Timed {
+pub(super) struct TimedReader {
     stream: Arc<Wire>,
     deadline: Instant,
     /// The longest time without any byte.
-    quiet: Duration,
+    idle_timeout: Duration,
     alive: AliveSignal,
 }
 
@@ -36,17 +36,17 @@ pub(super) struct AliveSignal {
     pub(super) key: Key,
     /// How often to send one while bytes arrive; `None` for never.
     pub(super) every: Option<Duration>,
-    pub(super) said: Instant,
+    pub(super) last_sent: Instant,
 }
 
 /// Buffered, so that a small frame takes one system call. Large bodies bypass the buffer.
-pub(super) type Reader = BufReader<Timed>;
+pub(super) type Reader = BufReader<TimedReader>;
 
-impl Timed {
+impl TimedReader {
     pub(super) fn reader(stream: Arc<Wire>, deadline: Instant) -> Reader {
-        let alive = AliveSignal { key: Key::greeting(), every: None, said: Instant::now() };
-        let quiet = Duration::MAX;
-        BufReader::with_capacity(32 << 10, Self { stream, deadline, quiet, alive })
+        let alive = AliveSignal { key: Key::greeting(), every: None, last_sent: Instant::now() };
+        let idle_timeout = Duration::MAX;
+        BufReader::with_capacity(32 << 10, Self { stream, deadline, idle_timeout, alive })
     }
 
     pub(super) const fn stream(&self) -> &Arc<Wire> {
@@ -57,18 +57,22 @@ impl Timed {
         &mut self.alive
     }
 
-    /// Sets the deadline for reads to `time` from now. They fail earlier if nothing arrives for `quiet`.
-    pub(super) fn set_patience(&mut self, time: Duration, quiet: Duration) {
-        (self.deadline, self.quiet) = (Instant::now() + time, quiet);
+    /// Sets the deadline for reads to `time` from now. They fail earlier if nothing arrives for `idle_timeout`.
+    pub(super) fn set_timeouts(&mut self, time: Duration, idle_timeout: Duration) {
+        (self.deadline, self.idle_timeout) = (Instant::now() + time, idle_timeout);
     }
 }
 
-impl Read for Timed {
+impl Read for TimedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.stream.read_until(self.deadline, self.quiet, buffer)?;
+        let count = self.stream.read_until(self.deadline, self.idle_timeout, buffer)?;
         // Also within a large frame: on a slow link, one can take longer than the other side waits for a sign of life.
-        if self.alive.every.is_some_and(|every| count > 0 && self.alive.said.elapsed() >= every) {
-            self.alive.said = Instant::now();
+        if self
+            .alive
+            .every
+            .is_some_and(|every| count > 0 && self.alive.last_sent.elapsed() >= every)
+        {
+            self.alive.last_sent = Instant::now();
             write_frame(&self.stream, &mut self.alive.key, Kind::Alive, b"")?;
         }
         Ok(count)
@@ -77,7 +81,7 @@ impl Read for Timed {
 
 /// Writes all slices. The socket's write timeout limits the time without progress.
 pub(super) fn write_all_vectored(stream: &Wire, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-    write_patiently(stream, slices, |_| Err(io::ErrorKind::TimedOut.into()))
+    write_with_stall_check(stream, slices, |_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// As [`write_all_vectored`], for one slice.
@@ -87,7 +91,7 @@ pub(super) fn write_all(stream: &Wire, bytes: &[u8]) -> io::Result<()> {
 
 /// As [`write_all_vectored`], but after each timeout it calls `stalled` with the time without progress, which decides
 /// whether to continue.
-pub(super) fn write_patiently(
+pub(super) fn write_with_stall_check(
     stream: &Wire,
     mut slices: &mut [IoSlice<'_>],
     mut stalled: impl FnMut(Duration) -> io::Result<()>,
@@ -95,8 +99,8 @@ pub(super) fn write_patiently(
     let mut progress = Instant::now();
     let mut is_unsent = false;
     while is_unsent || !slices.is_empty() {
-        let few = slices.len().min(MAX_SLICES);
-        match stream.send(&slices[..few]) {
+        let slice_count = slices.len().min(MAX_SLICES);
+        match stream.send(&slices[..slice_count]) {
             Ok(Sent { taken, unsent }) => {
                 progress = Instant::now();
                 is_unsent = unsent;
@@ -122,18 +126,18 @@ pub(super) fn write_frame(stream: &Wire, key: &mut Key, kind: Kind, head: &[u8])
 
 /// Sends a refusal, and closes the connection so that the other side can read it.
 pub(super) fn refuse(stream: &Wire, key: &mut Key, refusal: &Refusal) {
-    let _ = stream.set_write_timeout(LAST_WORD_TIME);
+    let _ = stream.set_write_timeout(LINGER_TIME);
     if write_frame(stream, key, Kind::Refusal, &encode_refusal(refusal)).is_ok() {
-        part(stream);
+        close_gracefully(stream);
     }
 }
 
-/// Ends the sending direction, and reads until the other side ends its own, for at most [`LAST_WORD_TIME`].
-pub(super) fn part(stream: &Wire) {
+/// Ends the sending direction, and reads until the other side ends its own, for at most [`LINGER_TIME`].
+pub(super) fn close_gracefully(stream: &Wire) {
     if stream.finish().is_err() {
         return;
     }
-    let end = Instant::now() + LAST_WORD_TIME;
+    let end = Instant::now() + LINGER_TIME;
     let mut discarded = [0; 16 << 10];
     loop {
         let left = end.saturating_duration_since(Instant::now());
@@ -242,7 +246,7 @@ struct Open {
 
 impl Sockets {
     /// Registers a socket until the guard is dropped. `None` if the transport has stopped.
-    pub(super) fn register(self: &Arc<Self>, stream: &Arc<Wire>) -> Option<Registered> {
+    pub(super) fn register(self: &Arc<Self>, stream: &Arc<Wire>) -> Option<SocketGuard> {
         let mut open = self.0.lock();
         if open.closed {
             return None;
@@ -250,7 +254,7 @@ impl Sockets {
         let number = open.next;
         open.next += 1;
         open.streams.insert(number, Arc::clone(stream));
-        Some(Registered { sockets: Arc::clone(self), number })
+        Some(SocketGuard { sockets: Arc::clone(self), number })
     }
 
     /// Closes all connections, and refuses new ones.
@@ -265,12 +269,12 @@ impl Sockets {
 
 /// Keeps a socket registered until it is dropped.
 #[derive(Debug)]
-pub(super) struct Registered {
+pub(super) struct SocketGuard {
     sockets: Arc<Sockets>,
     number: u64,
 }
 
-impl Drop for Registered {
+impl Drop for SocketGuard {
     fn drop(&mut self) {
         self.sockets.0.lock().streams.remove(&self.number);
     }

@@ -1,8 +1,8 @@
 //! The sending half of a lane's connection.
 //!
-//! The lane's thread sends what is queued. While nothing is, whoever has a few small messages writes them to the socket
-//! itself, which saves waking that thread. It never waits for the socket: what the system does not take at once is left to
-//! the lane's thread.
+//! The lane's thread sends the queued envelopes. While the queue is empty, a caller with a few small messages writes
+//! them to the socket itself, which saves waking that thread. The caller never waits for the socket: bytes that the
+//! system does not take at once are left to the lane's thread.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -15,53 +15,53 @@ use crate::Envelope;
 use crate::codec::{Key, Kind, Limits, seal};
 
 /// The most bytes that a caller writes itself. Copying more would keep it from its work for longer than a wake takes.
-const SMALL: usize = 32 << 10;
+const MAX_DIRECT_BYTES: usize = 32 << 10;
 
-/// Notices a caller that sends message after message. It would make a system call for each, where the lane's thread makes
-/// one for all that have queued up.
+/// Notices a caller that sends message after message. It would make a system call for each, where the lane's thread
+/// makes one for all that have queued up.
 #[derive(Debug)]
-struct Flood {
+struct BurstDetector {
     /// When the last write of a caller ended, and how many before it followed one another closely.
     ended: Instant,
     in_a_row: u32,
 }
 
-impl Flood {
+impl BurstDetector {
     /// A write follows the last one closely if it begins within this time, which is about what a write takes.
-    const CLOSE: Duration = Duration::from_micros(10);
-    /// So many close writes are a flood. A Raft loop makes two or three in one pass.
+    const MAX_GAP: Duration = Duration::from_micros(10);
+    /// So many close writes are a burst. A Raft loop makes two or three in one pass.
     const WRITES: u32 = 4;
     /// How long callers then leave the writing to the lane's thread.
-    const LASTS: Duration = Duration::from_millis(2);
+    const DURATION: Duration = Duration::from_millis(2);
 
     fn wrote(&mut self, begun: Instant, ended: Instant) {
-        let is_close = begun.saturating_duration_since(self.ended) < Self::CLOSE;
+        let is_close = begun.saturating_duration_since(self.ended) < Self::MAX_GAP;
         *self = Self { ended, in_a_row: if is_close { self.in_a_row + 1 } else { 0 } };
     }
 
-    fn is_on(&self, now: Instant) -> bool {
-        self.in_a_row >= Self::WRITES && now < self.ended + Self::LASTS
+    fn is_active(&self, now: Instant) -> bool {
+        self.in_a_row >= Self::WRITES && now < self.ended + Self::DURATION
     }
 }
 
-/// The sending half of a connection. The key continues with each frame, so frames are written in the order in which they
-/// are sealed.
+/// The sending half of a connection. The key continues with each frame, so frames are written in the order in which
+/// they are sealed.
 #[derive(Debug)]
 pub(super) struct Output {
     stream: Arc<Wire>,
     key: Key,
     limits: Limits,
-    /// The end of what a caller wrote, which the system did not take.
+    /// The last bytes of a caller's write, which the system did not take.
     unsent: Vec<u8>,
     scratch: Vec<u8>,
-    flood: Flood,
+    burst: BurstDetector,
 }
 
 impl Output {
     pub(super) fn new(link: &Link) -> Self {
         let (stream, key, limits) = (Arc::clone(&link.stream), link.key.clone(), link.limits);
-        let flood = Flood { ended: Instant::now(), in_a_row: 0 };
-        Self { stream, key, limits, unsent: Vec::new(), scratch: Vec::new(), flood }
+        let burst = BurstDetector { ended: Instant::now(), in_a_row: 0 };
+        Self { stream, key, limits, unsent: Vec::new(), scratch: Vec::new(), burst }
     }
 
     /// The limits of the frames that the other side reads.
@@ -74,16 +74,16 @@ impl Output {
     }
 
     /// Whether a caller can write these envelopes itself.
-    pub(super) fn takes_at_once(&self, envelopes: &[Envelope]) -> bool {
+    pub(super) fn can_send_now(&self, envelopes: &[Envelope]) -> bool {
         !self.has_unsent()
             && self.stream.can_send_now()
-            && !self.flood.is_on(Instant::now())
-            && envelopes.iter().map(Envelope::content_len).sum::<usize>() <= SMALL
+            && !self.burst.is_active(Instant::now())
+            && envelopes.iter().map(Envelope::content_len).sum::<usize>() <= MAX_DIRECT_BYTES
             && envelopes.iter().all(|envelope| super::lane::fits(envelope, self.limits))
     }
 
-    /// Writes envelopes without waiting. Afterwards some bytes may be [unsent](Self::has_unsent). An error shows when the
-    /// lane's thread writes those.
+    /// Writes envelopes without waiting. Afterwards some bytes may be [unsent](Self::has_unsent). An error shows when
+    /// the lane's thread writes those.
     pub(super) fn send_now(&mut self, envelopes: &[Envelope]) {
         let begun = Instant::now();
         let mut frames = std::mem::take(&mut self.scratch);
@@ -96,10 +96,10 @@ impl Output {
         let sent = self.stream.send_now(&frames).unwrap_or(0);
         self.unsent.extend_from_slice(&frames[sent..]);
         self.scratch = frames;
-        self.flood.wrote(begun, Instant::now());
+        self.burst.wrote(begun, Instant::now());
     }
 
-    /// Writes what is unsent. Waits as long as the socket's timeout allows.
+    /// Writes the unsent bytes. Waits as long as the socket's timeout allows.
     pub(super) fn finish(&mut self) -> io::Result<()> {
         let unsent = std::mem::take(&mut self.unsent);
         if unsent.is_empty() { Ok(()) } else { write_all(&self.stream, &unsent) }
@@ -138,12 +138,12 @@ mod tests {
         // How many of 1,000 messages, each `pause` after the last call, the caller writes itself.
         let written = |pause: Duration| {
             let mut now = Instant::now();
-            let mut flood = Flood { ended: now, in_a_row: 0 };
+            let mut burst = BurstDetector { ended: now, in_a_row: 0 };
             let writes_itself = |_: &u32| {
                 now += pause;
-                let writes = !flood.is_on(now);
+                let writes = !burst.is_active(now);
                 if writes {
-                    flood.wrote(now, now);
+                    burst.wrote(now, now);
                 }
                 writes
             };

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::mailbox::Mailbox;
 use super::net::Sockets;
 use super::options::TcpOptions;
-use super::reverse::{Awaited, Openings};
+use super::reverse::{ReverseDialLimiter, ReverseSnapshotSlot};
 use super::url::{PeerUrl, Urls};
 use crate::Lane;
 use crate::codec::Purpose;
@@ -24,11 +24,11 @@ pub(super) struct Peer {
     /// The connection of the snapshot that is being sent, from the start of its handshake on.
     pub(super) snapshot_sockets: Arc<Sockets>,
     /// A snapshot waits here for the reverse connection that was requested from the peer.
-    pub(super) awaited: Awaited,
+    pub(super) reverse_snapshot: ReverseSnapshotSlot,
     /// The reverse connections that this side opens for the peer.
-    pub(super) openings: Openings,
+    pub(super) reverse_dials: ReverseDialLimiter,
     removed: AtomicBool,
-    /// Whether the owner has added it, and not only the peer itself.
+    /// Whether the URLs come from the owner (`add_peer`), and not from the peer's own greeting.
     listed: AtomicBool,
     lanes: [Mailbox; 2],
 }
@@ -43,8 +43,8 @@ impl Peer {
             urls: Mutex::new(Urls::new(urls)),
             active: Mutex::default(),
             snapshot_sockets: Arc::default(),
-            awaited: Awaited::default(),
-            openings: Openings::default(),
+            reverse_snapshot: ReverseSnapshotSlot::default(),
+            reverse_dials: ReverseDialLimiter::default(),
             removed: AtomicBool::new(false),
             listed: AtomicBool::new(false),
             lanes: [mailbox(), mailbox()],
@@ -59,7 +59,7 @@ impl Peer {
         let mut current = self.urls.lock();
         *current = Urls::new(urls);
         for lane in &self.lanes {
-            lane.moved(&current);
+            lane.urls_changed(&current);
         }
     }
 
@@ -86,8 +86,8 @@ impl Peer {
         self.finish(grace);
     }
 
-    /// The owner has added the peer. Returns whether this is new.
-    pub(super) fn list(&self) -> bool {
+    /// Records that the owner has added the peer. Returns whether this is new.
+    pub(super) fn mark_listed(&self) -> bool {
         !self.listed.swap(true, Ordering::AcqRel)
     }
 
@@ -100,15 +100,15 @@ impl Peer {
     }
 
     /// The peer has dialled this member, so it is running.
-    pub(super) fn is_there(&self) {
-        self.lanes.iter().for_each(Mailbox::peer_is_there);
+    pub(super) fn dialled_in(&self) {
+        self.lanes.iter().for_each(Mailbox::peer_dialled_in);
     }
 
     /// The reverse connections to request from the peer, because it cannot be dialled.
     pub(super) fn wanted(&self) -> Vec<Purpose> {
         let wants = |purpose: &Purpose| match purpose {
             Purpose::ReverseLane(lane) => self.lane(*lane).wants_reverse(),
-            Purpose::ReverseSnapshot => self.awaited.is_wanted(),
+            Purpose::ReverseSnapshot => self.reverse_snapshot.is_wanted(),
             _ => false,
         };
         Purpose::REVERSE.into_iter().filter(wants).collect()

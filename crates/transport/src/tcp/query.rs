@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::dial::{DialError, Patience, dial};
+use super::dial::{DialError, DialTimeouts, dial};
 use super::options::TcpOptions;
 use super::secure;
 use super::url::PeerUrl;
@@ -144,13 +144,13 @@ fn ask(
     payload: Bytes,
     time: Duration,
 ) -> Result<Bytes, QueryError> {
-    let patience = Patience { connect: time, handshake: time, write: time };
+    let timeouts = DialTimeouts { connect: time, handshake: time, write: time };
     let limits = Limits { body: MAX_ANSWER, payloads: 0 };
     let name = || url.as_str().to_owned();
     let hello = Greeting::query(kind);
     let dialled = secure::dialling(options, url)
         .map_err(DialError::Insecure)
-        .and_then(|side| dial(url, side, &hello, Some(payload), patience, limits, None))
+        .and_then(|side| dial(url, side, &hello, Some(payload), timeouts, limits, None))
         .map_err(|error| match error {
             DialError::Insecure(error) => {
                 QueryError::Insecure { url: name(), reason: error.to_string() }

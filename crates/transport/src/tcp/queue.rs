@@ -17,14 +17,14 @@ pub(super) struct Queue {
     waiting: VecDeque<Envelope>,
     bytes: usize,
     /// The number of queued envelopes of each [`Shed`] class.
-    of: [usize; 3],
+    count_by_shed: [usize; 3],
     max_envelopes: usize,
     max_bytes: usize,
 }
 
 impl Queue {
     pub(super) fn new(max_envelopes: usize, max_bytes: usize) -> Self {
-        Self { waiting: VecDeque::new(), bytes: 0, of: [0; 3], max_envelopes, max_bytes }
+        Self { waiting: VecDeque::new(), bytes: 0, count_by_shed: [0; 3], max_envelopes, max_bytes }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -40,9 +40,9 @@ impl Queue {
         {
             // Drops the oldest heartbeat, which is the least useful, but the newest append, so that the others have no
             // gap.
-            let victim = if self.of[Shed::First as usize] > 0 {
+            let victim = if self.count_by_shed[Shed::First as usize] > 0 {
                 self.waiting.iter().position(|waiting| waiting.shed == Shed::First)
-            } else if envelope.shed == Shed::Last && self.of[Shed::Normal as usize] > 0 {
+            } else if envelope.shed == Shed::Last && self.count_by_shed[Shed::Normal as usize] > 0 {
                 self.waiting.iter().rposition(|waiting| waiting.shed == Shed::Normal)
             } else {
                 None
@@ -51,10 +51,10 @@ impl Queue {
             let Some(victim) = victim.and_then(|at| self.waiting.remove(at)) else {
                 return dropped;
             };
-            self.forget(&victim);
+            self.subtract(&victim);
         }
         self.bytes += cost;
-        self.of[envelope.shed as usize] += 1;
+        self.count_by_shed[envelope.shed as usize] += 1;
         self.waiting.push_back(envelope);
         dropped
     }
@@ -65,7 +65,7 @@ impl Queue {
         let mut bytes = 0;
         while batch.len() < BATCH_ENVELOPES && bytes < BATCH_BYTES {
             let Some(envelope) = self.waiting.pop_front() else { break };
-            self.forget(&envelope);
+            self.subtract(&envelope);
             bytes += envelope.content_len();
             batch.push(envelope);
         }
@@ -79,7 +79,7 @@ impl Queue {
             .drain(..)
             .partition::<VecDeque<_>, _>(|waiting| waiting.shed == Shed::Normal);
         self.waiting = rest;
-        appends.iter().for_each(|append| self.forget(append));
+        appends.iter().for_each(|append| self.subtract(append));
         appends.len() as u64
     }
 
@@ -90,9 +90,9 @@ impl Queue {
         dropped
     }
 
-    fn forget(&mut self, envelope: &Envelope) {
+    fn subtract(&mut self, envelope: &Envelope) {
         self.bytes -= cost(envelope);
-        self.of[envelope.shed as usize] -= 1;
+        self.count_by_shed[envelope.shed as usize] -= 1;
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
             while !queue.is_empty() {
                 popped.extend(names(&mut queue));
             }
-            prop_assert_eq!((queue.bytes, queue.of), (0, [0; 3]));
+            prop_assert_eq!((queue.bytes, queue.count_by_shed), (0, [0; 3]));
             prop_assert_eq!(popped.len() as u64 + dropped, pushed);
             prop_assert!(popped.is_sorted_by(|a, b| a[..4] < b[..4]));
         }

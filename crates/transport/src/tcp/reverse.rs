@@ -14,19 +14,19 @@ use parking_lot::{Condvar, Mutex};
 use super::dial::{DialError, Link};
 use super::inbound::{self, Connection, ConnectionSlot};
 use super::peer::Peer;
-use super::shared::{Counted, Shared};
+use super::shared::{ConnectionPermit, Shared};
 use super::wire::Wire;
 use crate::Lane;
 use crate::codec::{Purpose, Requests};
 
 /// How often a snapshot that waits for its connection checks whether it is still needed.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// On the receiver's side: when a reverse connection of each purpose was last opened to one peer.
 #[derive(Debug, Default)]
-pub(super) struct Openings(Mutex<[Option<Instant>; Purpose::REVERSE.len()]>);
+pub(super) struct ReverseDialLimiter(Mutex<[Option<Instant>; Purpose::REVERSE.len()]>);
 
-impl Openings {
+impl ReverseDialLimiter {
     /// Whether to open a connection now: at most one in each `pause`. An existing connection does not matter, because
     /// the peer requests one only if it has none.
     fn begin(&self, purpose: Purpose, pause: Duration) -> bool {
@@ -46,7 +46,7 @@ impl Openings {
 pub(super) fn open(shared: &Arc<Shared>, peer: &Arc<Peer>, requests: &Bytes) {
     let (_, pause) = shared.options.backoff;
     for purpose in Requests::read(requests) {
-        if peer.openings.begin(purpose, pause) {
+        if peer.reverse_dials.begin(purpose, pause) {
             let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
             let name = format!("oarlock-rev-{:x}", peer.id);
             let threads = Arc::clone(&shared.threads);
@@ -61,12 +61,12 @@ fn receive(shared: &Arc<Shared>, peer: &Arc<Peer>, purpose: Purpose) {
     let Some(handler) = shared.handler.get() else { return };
     let slot = shared.slot(peer.id, purpose.received());
     let before = slot.newest();
-    let Ok((_, established)) = shared.reach(peer, purpose) else { return };
+    let Ok((_, established)) = shared.establish(peer, purpose) else { return };
     // If the peer has dialled this member meanwhile, the reverse connection is not needed.
     let Some(number) = slot.take_after(&established.dialled.stream, before) else { return };
-    let patience = shared.options.handshake_timeout;
-    let Some(guard) = ConnectionSlot::wait(&slot, number, patience) else { return };
-    let Some(place) = Counted::admitted(shared) else { return };
+    let timeout = shared.options.handshake_timeout;
+    let Some(guard) = ConnectionSlot::wait(&slot, number, timeout) else { return };
+    let Some(permit) = ConnectionPermit::admitted(shared) else { return };
     // If the peer is removed after this check, the connection is closed.
     if peer.is_removed() {
         return;
@@ -88,7 +88,7 @@ fn receive(shared: &Arc<Shared>, peer: &Arc<Peer>, purpose: Purpose) {
             reader,
             receive: established.receive,
             opens_reverse: false,
-            _place: place,
+            _permit: permit,
             guard,
         },
     );
@@ -96,29 +96,29 @@ fn receive(shared: &Arc<Shared>, peer: &Arc<Peer>, purpose: Purpose) {
 
 /// On the sender's side: a snapshot waits here for the connection that was requested from the peer.
 #[derive(Default)]
-pub(super) struct Awaited {
-    state: Mutex<Waiting>,
+pub(super) struct ReverseSnapshotSlot {
+    state: Mutex<SlotState>,
     arrived: Condvar,
 }
 
 #[derive(Default)]
-enum Waiting {
+enum SlotState {
     #[default]
-    Nobody,
-    Sender,
+    Idle,
+    Requested,
     Arrived(Box<Link>),
 }
 
-impl Awaited {
+impl ReverseSnapshotSlot {
     pub(super) fn is_wanted(&self) -> bool {
-        matches!(*self.state.lock(), Waiting::Sender)
+        matches!(*self.state.lock(), SlotState::Requested)
     }
 
     /// Passes a connection to the waiting snapshot. Without one, the connection is closed.
     pub(super) fn arrive(&self, link: Link) {
         let mut state = self.state.lock();
-        if matches!(*state, Waiting::Sender) {
-            *state = Waiting::Arrived(Box::new(link));
+        if matches!(*state, SlotState::Requested) {
+            *state = SlotState::Arrived(Box::new(link));
             self.arrived.notify_one();
         }
     }
@@ -126,13 +126,13 @@ impl Awaited {
     /// Waits until `end`, but only while `wanted` returns true.
     fn wait(&self, end: Instant, wanted: impl Fn() -> bool) -> Option<Link> {
         let mut state = self.state.lock();
-        *state = Waiting::Sender;
-        while matches!(*state, Waiting::Sender) && Instant::now() < end && wanted() {
-            let _ = self.arrived.wait_for(&mut state, LOOK);
+        *state = SlotState::Requested;
+        while matches!(*state, SlotState::Requested) && Instant::now() < end && wanted() {
+            let _ = self.arrived.wait_for(&mut state, POLL_INTERVAL);
         }
         match std::mem::take(&mut *state) {
-            Waiting::Arrived(link) => Some(*link),
-            Waiting::Nobody | Waiting::Sender => None,
+            SlotState::Arrived(link) => Some(*link),
+            SlotState::Idle | SlotState::Requested => None,
         }
     }
 }
@@ -148,7 +148,7 @@ pub(super) fn snapshot_link(
     let end = Instant::now() + shared.options.handshake_timeout;
     let wanted =
         || message_lane.opens_reverse() && !shared.threads.is_stopping() && !peer.is_removed();
-    error.is_missing().then(|| peer.awaited.wait(end, wanted)).flatten().ok_or(error)
+    error.is_missing().then(|| peer.reverse_snapshot.wait(end, wanted)).flatten().ok_or(error)
 }
 
 /// A reverse connection that this side has requested and accepted.
@@ -183,7 +183,9 @@ impl Accepted {
                 .lane(lane)
                 .begin_reverse(stream)
                 .then(|| Self::Lane(ReverseLane { peer, lane })),
-            Purpose::ReverseSnapshot => peer.awaited.is_wanted().then_some(Self::Snapshot(peer)),
+            Purpose::ReverseSnapshot => {
+                peer.reverse_snapshot.is_wanted().then_some(Self::Snapshot(peer))
+            }
             _ => None,
         }
     }
@@ -195,12 +197,12 @@ mod tests {
 
     #[test]
     fn each_kind_is_opened_at_most_once_in_a_pause() {
-        let openings = Openings::default();
+        let reverse_dials = ReverseDialLimiter::default();
         let [message, append, _] = Purpose::REVERSE;
         let long = Duration::from_secs(3600);
-        assert!(openings.begin(message, long) && openings.begin(append, long));
-        assert!(!openings.begin(message, long), "it was opened a moment ago");
-        assert!(openings.begin(message, Duration::ZERO), "the pause is over");
-        assert!(!openings.begin(Purpose::Snapshot, long), "the sender dials these");
+        assert!(reverse_dials.begin(message, long) && reverse_dials.begin(append, long));
+        assert!(!reverse_dials.begin(message, long), "it was opened a moment ago");
+        assert!(reverse_dials.begin(message, Duration::ZERO), "the pause is over");
+        assert!(!reverse_dials.begin(Purpose::Snapshot, long), "the sender dials these");
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 
-use super::dial::{DialError, Established, Link, Patience, dial};
+use super::dial::{DialError, DialTimeouts, Established, Link, dial};
 use super::half_open::HalfOpen;
 use super::inbound::ConnectionSlot;
 use super::log_limiter::LogLimiter;
@@ -19,7 +19,7 @@ use super::url::PeerUrl;
 use super::wire::Wire;
 use crate::bandwidth::Bandwidth;
 use crate::codec::{FrameError, Greeting, Kind, Limits, Purpose, encode_refusal};
-use crate::counters::{Counters, bump};
+use crate::counters::{Counters, increment};
 use crate::outcome::InFlight;
 use crate::reporter::Reporter;
 use crate::threads::Threads;
@@ -40,7 +40,7 @@ pub(super) struct Shared {
     pub(super) incoming_snapshots: IncomingSnapshots,
     pub(super) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
     /// Removed peers whose lanes may still be sending.
-    pub(super) leaving: Mutex<BTreeMap<u64, Weak<Peer>>>,
+    pub(super) draining_peers: Mutex<BTreeMap<u64, Weak<Peer>>>,
     /// How often peers were removed or listed. A changed number tells a handshake to check its peer again.
     pub(super) removals: AtomicU64,
     /// The received connections, by peer and purpose.
@@ -67,7 +67,7 @@ impl Shared {
             counters: Counters::default(),
             in_flight: Arc::default(),
             peers: Mutex::default(),
-            leaving: Mutex::default(),
+            draining_peers: Mutex::default(),
             removals: AtomicU64::new(0),
             slots: Mutex::default(),
             half_open: Arc::default(),
@@ -129,25 +129,25 @@ impl Shared {
         }
     }
 
-    /// As [`reach`](Self::reach), for a connection for sending.
+    /// As [`establish`](Self::establish), for a connection for sending.
     pub(super) fn connect(
         &self,
         peer: &Peer,
         purpose: Purpose,
     ) -> Result<(PeerUrl, Link), DialError> {
-        self.reach(peer, purpose).map(|(url, established)| (url, established.into_link()))
+        self.establish(peer, purpose).map(|(url, established)| (url, established.into_link()))
     }
 
     /// Dials a peer at the URL in use, and checks who answers. Counts failures, logs them at most once a minute, and
     /// passes a refusal to the handler.
-    pub(super) fn reach(
+    pub(super) fn establish(
         &self,
         peer: &Peer,
         purpose: Purpose,
     ) -> Result<(PeerUrl, Established), DialError> {
         let Some(handler) = self.handler.get() else { return Err(DialError::Stopping) };
         let Some(url) = peer.urls.lock().pick() else { return Err(DialError::Stopping) };
-        let result = self.shake_hands(handler, peer, &url, purpose);
+        let result = self.handshake(handler, peer, &url, purpose);
         let Err(error) = result else { return result.map(|established| (url, established)) };
         if matches!(error, DialError::Stopping) || self.threads.is_stopping() {
             return Err(DialError::Stopping);
@@ -175,25 +175,25 @@ impl Shared {
             DialError::Refused(refusal) => self.refused_by(peer.id, refusal),
             DialError::WeRefused(refusal) => self.counters.refused(refusal),
             DialError::Stranger(stranger) => {
-                self.counters.update(|stats| bump(&mut stats.faults, stranger.label()));
+                self.counters.update(|stats| increment(&mut stats.faults, stranger.label()));
             }
             DialError::Frame(error) => self.count_fault(error),
             DialError::Insecure(Insecure::Refused { label, .. }) => {
-                self.counters.update(|stats| bump(&mut stats.faults, label));
+                self.counters.update(|stats| increment(&mut stats.faults, label));
             }
             DialError::Insecure(Insecure::Io(_)) | DialError::Io(_) | DialError::Stopping => {}
         }
         Err(error)
     }
 
-    fn shake_hands(
+    fn handshake(
         &self,
         handler: &Arc<dyn Handler>,
         peer: &Peer,
         url: &PeerUrl,
         purpose: Purpose,
     ) -> Result<Established, DialError> {
-        let patience = Patience {
+        let timeouts = DialTimeouts {
             connect: self.options.dial_timeout,
             handshake: self.options.handshake_timeout,
             write: self.options.write_timeout,
@@ -202,13 +202,13 @@ impl Shared {
         let ours = self.greeting(handler, purpose, peer.id);
         let sockets =
             Some(if purpose == Purpose::Snapshot { &peer.snapshot_sockets } else { &self.sockets });
-        let dialled = dial(url, side, &ours, None, patience, Limits::HANDSHAKE, sockets)?;
+        let dialled = dial(url, side, &ours, None, timeouts, Limits::HANDSHAKE, sockets)?;
         if dialled.kind != Kind::Welcome {
             return Err(DialError::Frame(FrameError::Malformed("expected a welcome")));
         }
         let (_, theirs) = Greeting::read(&dialled.head).map_err(DialError::WeRefused)?;
-        let mut established = dialled.meet(&ours, &theirs);
-        self.judge(handler, peer.id, theirs).map_err(|refusal| {
+        let mut established = dialled.establish(&ours, &theirs);
+        self.check_welcome(handler, peer.id, theirs).map_err(|refusal| {
             let head = encode_refusal(&refusal);
             let _ = write_frame(
                 &established.dialled.stream,
@@ -222,14 +222,19 @@ impl Shared {
     }
 
     /// Checks the member that has welcomed this one.
-    fn judge(&self, handler: &Arc<dyn Handler>, id: u64, theirs: Greeting) -> Result<(), Refusal> {
+    fn check_welcome(
+        &self,
+        handler: &Arc<dyn Handler>,
+        id: u64,
+        theirs: Greeting,
+    ) -> Result<(), Refusal> {
         self.identity.check_acceptor(theirs.cluster, theirs.from, id)?;
         theirs.check_group()?;
         handler.admit(&theirs.into_info())
     }
 
-    /// Checks whether a process that claims to be member `id` has a certificate for it (C1): for a host in the URLs with which
-    /// the member was added, or in those that it names itself, until it is added.
+    /// Checks whether a process that claims to be member `id` has a certificate for it (C1): for a host in the URLs
+    /// with which the member was added, or in those that it names itself, until it is added.
     pub(super) fn check_certificate(
         &self,
         secure: &Secure,
@@ -247,15 +252,15 @@ impl Shared {
         secure.is_for_any(&hosts).map_err(|certificate| {
             let hosts = if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") };
             let reason = format!(
-                "it is {certificate}; the peer URLs of member {id:x} that are known here name {hosts}. A member that has moved \
-                 needs a certificate for both hosts until all others know of it"
+                "it is {certificate}; the peer URLs of member {id:x} that are known here name {hosts}. A member \
+                 that has moved needs a certificate for both hosts until all others know of it"
             );
             Refusal::WrongCertificate { reason }
         })
     }
 
-    /// Called when a peer has been listed. Closes the connections of a process that was let in as this peer before, and has
-    /// no certificate for it.
+    /// Called when a peer has been listed. Closes the connections of a process that was let in as this peer before, and
+    /// has no certificate for it.
     pub(super) fn check_certificates_again(&self, peer: &Peer) {
         // Before the connections are closed, as when a peer is removed.
         self.removals.fetch_add(1, Ordering::AcqRel);
@@ -280,7 +285,7 @@ impl Shared {
     }
 
     /// Counts and logs the refusal of a process that dialled this member.
-    pub(super) fn we_refuse(&self, id: u64, refusal: &Refusal) {
+    pub(super) fn record_refusal(&self, id: u64, refusal: &Refusal) {
         self.counters.refused(refusal);
         if self.log_limiter.may_log(refusal.label(), id) {
             log::warn!("refused a connection from {}: {refusal}", self.name(id));
@@ -288,7 +293,7 @@ impl Shared {
     }
 
     /// Counts and logs bytes that are not valid in this protocol. `id` is 0 if the sender is unknown.
-    pub(super) fn fault(&self, id: u64, error: &FrameError) {
+    pub(super) fn record_fault(&self, id: u64, error: &FrameError) {
         self.count_fault(error);
         match error.label() {
             Some(label) if self.log_limiter.may_log(label, id) => {
@@ -300,16 +305,16 @@ impl Shared {
 
     fn count_fault(&self, error: &FrameError) {
         if let Some(label) = error.label() {
-            self.counters.update(|stats| bump(&mut stats.faults, label));
+            self.counters.update(|stats| increment(&mut stats.faults, label));
         }
     }
 
-    pub(super) fn may_log(&self, what: &'static str, id: u64) -> bool {
-        self.log_limiter.may_log(what, id)
+    pub(super) fn may_log(&self, label: &'static str, id: u64) -> bool {
+        self.log_limiter.may_log(label, id)
     }
 
     /// Drops an envelope that is larger than a frame may be on either side, and can never be sent.
-    pub(super) fn too_large(&self, id: u64, envelope: &Envelope, limits: Limits) {
+    pub(super) fn drop_too_large(&self, id: u64, envelope: &Envelope, limits: Limits) {
         self.counters.peer(id, |stats| {
             stats.dropped += 1;
             stats.too_large += 1;
@@ -319,8 +324,8 @@ impl Shared {
             let (bytes, payloads) = (envelope.content_len(), envelope.payloads.len());
             let Limits { body: max_bytes, payloads: max_payloads } = limits;
             log::error!(
-                "dropped a message of type {} with {bytes} bytes in {payloads} payloads to {}: a frame to it has at most \
-                 {max_bytes} bytes and {max_payloads} payloads; give both members frames that hold it",
+                "dropped a message of type {} with {bytes} bytes in {payloads} payloads to {}: a frame to it \
+                 has at most {max_bytes} bytes and {max_payloads} payloads; give both members frames that hold it",
                 envelope.label,
                 self.name(id)
             );
@@ -328,35 +333,33 @@ impl Shared {
     }
 }
 
-/// One of a limited number of places, until it is dropped.
-pub(super) struct Counted {
+/// Counts a connection against a limit, until it is dropped.
+pub(super) struct ConnectionPermit {
     shared: Arc<Shared>,
-    which: fn(&Shared) -> &AtomicUsize,
+    counter_of: fn(&Shared) -> &AtomicUsize,
 }
 
-impl Counted {
-    pub(super) fn one_of(
+impl ConnectionPermit {
+    pub(super) fn acquire(
         shared: &Arc<Shared>,
-        which: fn(&Shared) -> &AtomicUsize,
+        counter_of: fn(&Shared) -> &AtomicUsize,
         limit: usize,
     ) -> Option<Self> {
-        let counter = which(shared);
+        let counter = counter_of(shared);
         let taken = counter.fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
             (count < limit).then(|| count + 1)
         });
-        taken.ok().map(|_| Self { shared: Arc::clone(shared), which })
+        taken.ok().map(|_| Self { shared: Arc::clone(shared), counter_of })
     }
-}
 
-impl Counted {
-    /// A place among the admitted connections. Their number is limited, because ids are not proven.
+    /// A permit for one of the admitted connections. Their number is limited, because ids are not proven.
     pub(super) fn admitted(shared: &Arc<Shared>) -> Option<Self> {
-        Self::one_of(shared, |shared| &shared.admitted, shared.options.max_admitted)
+        Self::acquire(shared, |shared| &shared.admitted, shared.options.max_admitted)
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        (self.which)(&self.shared).fetch_sub(1, Ordering::AcqRel);
+        (self.counter_of)(&self.shared).fetch_sub(1, Ordering::AcqRel);
     }
 }

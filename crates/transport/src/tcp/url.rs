@@ -38,11 +38,11 @@ impl PartialEq for PeerUrl {
 
 impl PeerUrl {
     pub(super) fn parse(url: &str) -> Result<Self, PeerError> {
-        Self::take_apart(url)
+        Self::parse_parts(url)
             .map_err(|reason| PeerError::BadUrl { url: url.chars().take(200).collect(), reason })
     }
 
-    fn take_apart(url: &str) -> Result<Self, &'static str> {
+    fn parse_parts(url: &str) -> Result<Self, &'static str> {
         let (scheme, rest) = url.split_once("://").ok_or("no scheme, expected http://host:port")?;
         let is_secure = scheme.eq_ignore_ascii_case("https");
         if is_secure && cfg!(not(feature = "tls")) {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn one_place_has_many_spellings() {
+    fn spellings_of_one_address_are_equal() {
         let url = |url| PeerUrl::parse(url).expect(url);
         assert_eq!(url("http://[::1]:2380"), url("http://[0:0:0:0:0:0:0:1]:2380/"));
         assert_eq!(url("http://[::ffff:10.0.0.1]:2380"), url("HTTP://10.0.0.1:2380"));

@@ -19,7 +19,7 @@ pub(super) struct Wire {
     read_timeout: AtomicU64,
 }
 
-/// What one call of [`Wire::send`] has achieved.
+/// The result of one call of [`Wire::send`].
 pub(super) struct Sent {
     /// How many of the given bytes were taken.
     pub(super) taken: usize,
@@ -35,19 +35,19 @@ impl Wire {
     /// Makes a handshake, and encrypts what follows.
     pub(super) fn encrypt(&self, side: Side<'_>, deadline: Instant) -> Result<(), Insecure> {
         let secure = Secure::new(side)?;
-        secure.shake_hands(&self.socket, deadline)?;
+        secure.handshake(&self.socket, deadline)?;
         self.read_timeout.store(0, Ordering::Relaxed); // the handshake has set its own
-        // Set before anybody else reads or writes.
+        // Set before another thread reads or writes.
         let _ = self.secure.set(secure);
         Ok(())
     }
 
-    /// What proves the identity of the other side, if something does.
+    /// The TLS session, which proves the identity of the other side. `None` in plain text.
     pub(super) fn secure(&self) -> Option<&Secure> {
         self.secure.get()
     }
 
-    /// Reads what has arrived, as [`Read::read`] does.
+    /// Reads the bytes that have arrived, as [`Read::read`] does.
     pub(super) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.secure.get() {
             Some(secure) => secure.read(&self.socket, buffer),
@@ -55,17 +55,17 @@ impl Wire {
         }
     }
 
-    /// As [`read`](Self::read), but fails at `deadline`, or earlier if nothing arrives for `quiet`.
+    /// As [`read`](Self::read), but fails at `deadline`, or earlier if nothing arrives for `idle_timeout`.
     pub(super) fn read_until(
         &self,
         deadline: Instant,
-        quiet: Duration,
+        idle_timeout: Duration,
         buffer: &mut [u8],
     ) -> io::Result<usize> {
         // A record of TLS may arrive in many parts, each after a wait of its own.
         let limit_wait = || match deadline.saturating_duration_since(Instant::now()) {
             Duration::ZERO => Err(io::ErrorKind::TimedOut.into()),
-            left => self.set_read_timeout(left.min(quiet)),
+            left => self.set_read_timeout(left.min(idle_timeout)),
         };
         match self.secure.get() {
             Some(secure) => secure.read_when(&self.socket, limit_wait, buffer),
@@ -73,7 +73,8 @@ impl Wire {
         }
     }
 
-    /// Takes bytes, and gives some to the system. Waits at most for the write timeout without any progress.
+    /// Writes some of the bytes; with TLS, a part may stay buffered. Waits at most for the write timeout without any
+    /// progress.
     pub(super) fn send(&self, slices: &[IoSlice<'_>]) -> io::Result<Sent> {
         match self.secure.get() {
             Some(secure) => secure.send(&self.socket, slices),
@@ -102,8 +103,8 @@ impl Wire {
         Ok(0)
     }
 
-    /// The first byte that arrives until the deadline, which remains to be read. `None` if the other side has closed the
-    /// connection.
+    /// The first byte that arrives until the deadline, which remains to be read. `None` if the other side has closed
+    /// the connection.
     pub(super) fn first_byte(&self, deadline: Instant) -> io::Result<Option<u8>> {
         let left = deadline.saturating_duration_since(Instant::now());
         self.set_read_timeout(left.max(Duration::from_millis(1)))?;
@@ -111,7 +112,7 @@ impl Wire {
         Ok((self.socket.peek(&mut first)? == 1).then_some(first[0]))
     }
 
-    /// Says that nothing more will be sent.
+    /// Closes the sending direction.
     pub(super) fn finish(&self) -> io::Result<()> {
         if let Some(secure) = self.secure.get() {
             secure.finish(&self.socket);
@@ -136,8 +137,8 @@ impl Wire {
         self.socket.set_nonblocking(nonblocking)
     }
 
-    /// Sets how long a read waits. The time is rounded up, by an eighth at most, so that nearly equal ones in a row take one
-    /// system call.
+    /// Sets how long a read waits. The time is rounded up, by an eighth at most, so that nearly equal ones in a row
+    /// take one system call.
     pub(super) fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
         let nanos = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
         let step = (nanos / 16).next_power_of_two();

@@ -8,7 +8,7 @@ use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::files::{certificates, read};
-use super::rules::Anybody;
+use super::rules::AcceptAnyServer;
 use super::{TlsError, TlsOptions, suites};
 
 /// rustls's configuration for a client that has no certificate. The server needs one from a CA in the file
@@ -19,7 +19,7 @@ use super::{TlsError, TlsOptions, suites};
 pub fn anonymous_dialler(trusted_ca: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
     let provider = Arc::new(suites::provider(&TlsOptions::new("", ""))?);
     let verifier: Arc<dyn ServerCertVerifier> = match trusted_ca {
-        None => Arc::new(Anybody(provider.signature_verification_algorithms)),
+        None => Arc::new(AcceptAnyServer(provider.signature_verification_algorithms)),
         Some(path) => {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(certificates(path, &read(path)?)?);

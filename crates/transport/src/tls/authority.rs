@@ -19,12 +19,12 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 #[error("cannot make a certificate: {0}")]
 pub struct IssueError(#[from] rcgen::Error);
 
-/// What a certificate is for.
+/// The hosts, name, validity and purposes of a certificate to be issued.
 #[derive(Clone, Debug)]
 pub struct Request {
     hosts: Vec<String>,
     name: Option<String>,
-    /// From when and until when it is valid, compared with now.
+    /// The start and the end of the certificate's validity.
     valid: (SystemTime, SystemTime),
     purposes: Vec<ExtendedKeyUsagePurpose>,
 }
@@ -52,28 +52,28 @@ impl Request {
         self
     }
 
-    /// Sets the time in which it is valid.
+    /// Sets the time in which the certificate is valid.
     #[must_use]
     pub const fn valid(mut self, from: SystemTime, until: SystemTime) -> Self {
         self.valid = (from, until);
         self
     }
 
-    /// Only for the side that accepts connections.
+    /// Restricts the certificate to accepting connections (`serverAuth`).
     #[must_use]
     pub fn only_accepts(mut self) -> Self {
         self.purposes = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self
     }
 
-    /// Only for the side that dials.
+    /// Restricts the certificate to dialling (`clientAuth`).
     #[must_use]
     pub fn only_dials(mut self) -> Self {
         self.purposes = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self
     }
 
-    /// Issues it without a CA.
+    /// Issues the certificate without a CA.
     ///
     /// # Errors
     /// See [`IssueError`].

@@ -15,10 +15,10 @@ use rustls::{
 
 use super::files::{Contents, certificates, private_key, revocation_lists};
 use super::options::{TlsOptions, TlsVersion, Trust};
-use super::rules::{Accepting, Allowed, Anybody, Dialling};
+use super::rules::{AcceptAnyServer, AllowList, ClientVerifier, ServerVerifier};
 use super::{Certificate, TlsError, suites};
 
-/// What is used for new connections.
+/// The configurations for new connections.
 #[derive(Clone, Debug)]
 pub(super) struct Loaded {
     pub(super) acceptor: Arc<ServerConfig>,
@@ -29,7 +29,7 @@ pub(super) struct Loaded {
 
 type Chain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// Checks what does not depend on any file.
+/// Checks the options that do not depend on any file.
 pub(super) fn check(options: &TlsOptions) -> Result<(), TlsError> {
     let (oldest, newest) = options.versions;
     if oldest > newest {
@@ -89,7 +89,7 @@ impl Trusted {
         let (path, bytes) = match (&options.trust, &contents.trusted) {
             (Trust::Authorities(path), Some(bytes)) => (path, bytes),
             (Trust::Anybody, _) => {
-                let anybody = Anybody(provider.signature_verification_algorithms);
+                let anybody = AcceptAnyServer(provider.signature_verification_algorithms);
                 return Ok(Self { accepting: None, dialling: Some(Arc::new(anybody)) });
             }
             _ => return Ok(Self { accepting: None, dialling: None }),
@@ -106,19 +106,21 @@ impl Trusted {
         };
         let failed = |error| unverifiable(options, path, &error);
         let (accepting, dialling) = verifiers(&roots, lists, provider).map_err(failed)?;
-        let allowed =
-            Allowed { hosts: options.allowed_hosts.clone(), names: options.allowed_names.clone() };
+        let allowed = AllowList {
+            hosts: options.allowed_hosts.clone(),
+            names: options.allowed_names.clone(),
+        };
         Ok(Self {
-            accepting: Some(Accepting::restrict(accepting, allowed.clone())),
-            dialling: Some(Dialling::restrict(dialling, allowed)),
+            accepting: Some(ClientVerifier::restrict(accepting, allowed.clone())),
+            dialling: Some(ServerVerifier::restrict(dialling, allowed)),
         })
     }
 }
 
 type Verifiers = (Arc<dyn ClientCertVerifier>, Arc<dyn ServerCertVerifier>);
 
-/// As in etcd, a certificate is only refused if a list names it, and not because no list is responsible, or because a
-/// list has ended.
+/// As in etcd, a certificate is only refused if a list names it, and not because no list covers its CA, or because a
+/// list has expired.
 fn verifiers(
     roots: &Arc<RootCertStore>,
     lists: Vec<CertificateRevocationListDer<'static>>,
@@ -151,7 +153,8 @@ fn unverifiable(options: &TlsOptions, trusted: &Path, error: &VerifierBuilderErr
     TlsError::Unusable { path: path.into(), reason }
 }
 
-/// Sessions are never resumed: whoever resumes one is not checked again, and may have been revoked meanwhile.
+/// Sessions are never resumed: the certificate of a resuming peer is not checked again, and may have been revoked
+/// meanwhile.
 fn acceptor(
     options: &TlsOptions,
     provider: &Arc<CryptoProvider>,

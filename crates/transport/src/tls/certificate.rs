@@ -17,7 +17,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 pub struct Certificate(CertificateDer<'static>);
 
 impl Certificate {
-    /// The certificate of its owner: the first of those that rustls's `peer_certificates` returns.
+    /// The peer's own certificate: the first of those that rustls's `peer_certificates` returns.
     #[must_use]
     pub fn of_peer(chain: Option<&[CertificateDer<'_>]>) -> Option<Self> {
         chain?.first().map(|leaf| Self(leaf.clone().into_owned()))
@@ -33,8 +33,8 @@ impl Certificate {
         &self.0
     }
 
-    /// Whether it is valid for a host: a name, or an address without brackets. As everywhere in TLS, only the subject's
-    /// alternative names count.
+    /// Whether the certificate is valid for a host: a name, or an address without brackets. As everywhere in TLS, only
+    /// the subject's alternative names count.
     #[must_use]
     pub fn is_for_host(&self, host: &str) -> bool {
         let Ok(name) = ServerName::try_from(host) else { return false };
@@ -42,7 +42,7 @@ impl Certificate {
             .is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
     }
 
-    /// The hosts for which it is valid, with wildcards as they are written.
+    /// The hosts for which the certificate is valid, with wildcards as they are written.
     #[must_use]
     pub fn hosts(&self) -> Vec<String> {
         let Some(certificate) = self.parse() else { return Vec::new() };

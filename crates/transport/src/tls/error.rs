@@ -15,7 +15,7 @@ pub enum TlsError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// A file does not hold what it is given for. Perhaps two files were exchanged.
+    /// A file lacks the expected certificate, key or list. Perhaps two files were exchanged.
     #[error("{} holds no {wanted}, but {found}", path.display())]
     Lacks {
         /// The file.

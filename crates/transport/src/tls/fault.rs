@@ -67,7 +67,7 @@ pub enum HandshakeFault {
         /// The certificate's names.
         certificate: String,
     },
-    /// The other side has refused this one, and said why in one word. Its log says more.
+    /// The other side has refused this one, with a TLS alert. Its log says more.
     #[error("it refused this side: {reason}; see its log")]
     Refused {
         /// The reason.

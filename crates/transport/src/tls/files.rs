@@ -1,4 +1,4 @@
-//! Reads the files with certificates and keys, and names what they hold instead.
+//! Reads the files with certificates and keys, and describes a file that holds something else.
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,7 +14,7 @@ use super::options::{TlsOptions, Trust};
 /// The largest file that is read. The revocation lists of large public CAs have about 10 MiB.
 const MAX_FILE: u64 = 32 << 20;
 
-/// What the files of [`TlsOptions`] contain.
+/// The contents of the files in [`TlsOptions`].
 #[derive(Hash)]
 pub(super) struct Contents {
     pub(super) cert: Vec<u8>,
@@ -32,13 +32,13 @@ impl Contents {
         };
         let trusted = match &options.trust {
             Trust::Authorities(file) => Some(read(file)?),
-            Trust::Accepted | Trust::Anybody => None,
+            Trust::AcceptOnly | Trust::Anybody => None,
         };
         let revoked = options.revoked.as_deref().map(read).transpose()?;
         Ok(Self { cert: read(&options.cert)?, key: read(&options.key)?, dialler, trusted, revoked })
     }
 
-    /// Differs after a change. No part of a key is kept for the comparison.
+    /// A hash that differs after a change. No part of a key is kept for the comparison.
     pub(super) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
@@ -60,7 +60,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     if bytes.len() as u64 > MAX_FILE {
         return Err(unusable("this file is larger than 32 MiB"));
     }
-    // Some editors begin a file with the mark of UTF-8.
+    // Some editors begin a file with a UTF-8 byte order mark.
     Ok(bytes.strip_prefix(b"\xef\xbb\xbf").map(<[u8]>::to_vec).unwrap_or(bytes))
 }
 
@@ -79,8 +79,8 @@ pub(super) fn certificates(
 
 pub(super) fn private_key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     if contains(bytes, b"ENCRYPTED") {
-        let reason = "the key is protected by a password, which nobody can enter here: remove it (openssl pkey -in FILE -out \
-                      NEW), and let only this user read the new file";
+        let reason = "the key is protected by a password, which nobody can enter here: remove it (openssl pkey \
+                      -in FILE -out NEW), and let only this user read the new file";
         return Err(TlsError::Unusable { path: path.into(), reason: reason.into() });
     }
     PrivateKeyDer::from_pem_slice(bytes).map_err(|error| match error {
@@ -109,7 +109,7 @@ fn lacks(path: &Path, wanted: &'static str, bytes: &[u8]) -> TlsError {
     TlsError::Lacks { path: path.into(), wanted, found: content(bytes) }
 }
 
-/// The parser's own message may quote the file, and so a key.
+/// Describes a PEM error without the parser's own message, which may quote a key.
 fn damaged(path: &Path, what: &str, error: &pem::Error) -> TlsError {
     let reason = match error {
         pem::Error::MissingSectionEnd { .. } => "ends before its END line",
@@ -119,7 +119,7 @@ fn damaged(path: &Path, what: &str, error: &pem::Error) -> TlsError {
     TlsError::Unusable { path: path.into(), reason: format!("the {what} {reason}") }
 }
 
-/// What a file holds, for a message.
+/// Describes the content of a file for an error message.
 fn content(bytes: &[u8]) -> &'static str {
     const SECTIONS: [(&[u8], &str); 7] = [
         (b"PRIVATE KEY-----", "a private key"),

@@ -30,7 +30,7 @@ impl FromStr for TlsVersion {
 #[derive(Clone, Debug)]
 pub(super) enum Trust {
     /// Accepted connections need no certificate, and none can be dialled.
-    Accepted,
+    AcceptOnly,
     /// Both sides need a certificate from one of the CAs in this file.
     Authorities(PathBuf),
     /// Neither side is checked.
@@ -65,7 +65,7 @@ impl TlsOptions {
             cert: cert.into(),
             key: key.into(),
             dialler: None,
-            trust: Trust::Accepted,
+            trust: Trust::AcceptOnly,
             revoked: None,
             allowed_hosts: Vec::new(),
             allowed_names: Vec::new(),
@@ -83,15 +83,15 @@ impl TlsOptions {
         self
     }
 
-    /// Demands a certificate from one of the CAs in this file: of those who connect, and of those who are dialled.
+    /// Demands a certificate from one of the CAs in this file: on accepted and on dialled connections.
     #[must_use]
     pub fn trusted_ca(mut self, file: impl Into<PathBuf>) -> Self {
         self.trust = Trust::Authorities(file.into());
         self
     }
 
-    /// Encrypts without checking the other side, in both directions. This protects from nobody who can change what the
-    /// network carries.
+    /// Encrypts without checking the other side, in both directions. This does not protect against an attacker who can
+    /// change the bytes that the network carries.
     #[must_use]
     pub fn trust_anybody(mut self) -> Self {
         self.trust = Trust::Anybody;
@@ -99,7 +99,7 @@ impl TlsOptions {
     }
 
     /// Refuses the certificates in these revocation lists. A list counts for the certificates of the CA that has signed
-    /// it, and continues to count after its end. Needs [`trusted_ca`](Self::trusted_ca).
+    /// it, and continues to count after it has expired. Needs [`trusted_ca`](Self::trusted_ca).
     #[must_use]
     pub fn revoked(mut self, file: impl Into<PathBuf>) -> Self {
         self.revoked = Some(file.into());

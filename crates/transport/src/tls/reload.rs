@@ -12,32 +12,32 @@ use super::files::Contents;
 use super::{TlsError, TlsOptions};
 
 /// How often the files are read while there are new connections.
-const LOOK: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection waits for another one that reads the files. A disk that hangs must not hold up all of them.
-const READING: Duration = Duration::from_millis(500);
-/// How often files that cannot be used are complained about.
-const COMPLAINT: Duration = Duration::from_secs(60);
+const RELOAD_WAIT: Duration = Duration::from_millis(500);
+/// How often a warning about unusable files is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Certificates in use. Clones share them.
 ///
-/// New connections use the files as they are now (C3): [`refresh`](Self::refresh) reads them again. If they cannot be used,
-/// for instance because only one of two has been replaced so far, the last good ones stay in use, and the log says so.
-/// Connections that exist are not affected.
+/// New connections use the files as they are now (C3): [`refresh`](Self::refresh) reads them again. If they cannot be
+/// used, for instance because only one of two has been replaced so far, the last good ones stay in use, and the log
+/// says so. Connections that exist are not affected.
 #[derive(Clone)]
 pub struct Tls(Arc<Inner>);
 
 struct Inner {
     options: TlsOptions,
     loaded: RwLock<Loaded>,
-    look: Mutex<Look>,
+    last_read: Mutex<LastRead>,
 }
 
-/// The last look at the files.
-struct Look {
+/// The last time that the files were read.
+struct LastRead {
     at: Instant,
-    /// Of the contents in use.
+    /// The fingerprint of the contents in use.
     fingerprint: u64,
-    complained: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
 impl Tls {
@@ -49,29 +49,30 @@ impl Tls {
         build::check(&options)?;
         let contents = Contents::read(&options)?;
         let loaded = RwLock::new(build::load(&options, &contents)?);
-        let look =
-            Look { at: Instant::now(), fingerprint: contents.fingerprint(), complained: None };
-        Ok(Self(Arc::new(Inner { options, loaded, look: Mutex::new(look) })))
+        let last_read =
+            LastRead { at: Instant::now(), fingerprint: contents.fingerprint(), warned_at: None };
+        Ok(Self(Arc::new(Inner { options, loaded, last_read: Mutex::new(last_read) })))
     }
 
     /// Reads the files again, if the last time was more than a second ago. Call it before each handshake, on a thread
-    /// that may wait for a disk. Only one caller reads at a time; the others wait for it, but not longer than half a second.
+    /// that may wait for a disk. Only one caller reads at a time; the others wait for it, but not longer than half a
+    /// second.
     pub fn refresh(&self) {
-        let Inner { options, loaded, look } = &*self.0;
-        let Some(mut look) = look.try_lock_for(READING) else { return };
-        if look.at.elapsed() < LOOK {
+        let Inner { options, loaded, last_read } = &*self.0;
+        let Some(mut last_read) = last_read.try_lock_for(RELOAD_WAIT) else { return };
+        if last_read.at.elapsed() < RELOAD_INTERVAL {
             return;
         }
-        look.at = Instant::now();
+        last_read.at = Instant::now();
         let read = Contents::read(options).and_then(|contents| {
             let fingerprint = contents.fingerprint();
-            if fingerprint == look.fingerprint {
+            if fingerprint == last_read.fingerprint {
                 return Ok(None);
             }
             build::load(options, &contents).map(|new| Some((new, fingerprint)))
         });
         match read {
-            Ok(None) => look.complained = None,
+            Ok(None) => last_read.warned_at = None,
             Ok(Some((new, fingerprint))) => {
                 let until = new.own.expiry().unwrap_or_else(|| "an unknown time".to_owned());
                 log::info!(
@@ -80,11 +81,11 @@ impl Tls {
                     new.own
                 );
                 *loaded.write() = new;
-                (look.fingerprint, look.complained) = (fingerprint, None);
+                (last_read.fingerprint, last_read.warned_at) = (fingerprint, None);
             }
-            Err(error) if look.complained.is_none_or(|at| at.elapsed() >= COMPLAINT) => {
+            Err(error) if last_read.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
                 log::warn!("new connections still use the earlier certificates: {error}");
-                look.complained = Some(Instant::now());
+                last_read.warned_at = Some(Instant::now());
             }
             Err(_) => {}
         }
@@ -103,14 +104,14 @@ impl Tls {
         self.0.loaded.read().dialler.clone()
     }
 
-    /// The files and demands.
+    /// The options from which the certificates were loaded.
     #[must_use]
     pub fn options(&self) -> &TlsOptions {
         &self.0.options
     }
 }
 
-/// Shows the files and demands, and no key.
+/// Shows the options, and no key.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Tls").field(&self.0.options).finish()

@@ -13,9 +13,9 @@ use rustls::{
 
 use super::Certificate;
 
-/// The owners who are let in, beside holding a valid certificate. Empty lists let in everybody.
+/// The hosts and common names of which a valid certificate must have one. Empty lists allow all.
 #[derive(Clone, Debug)]
-pub(super) struct Allowed {
+pub(super) struct AllowList {
     pub(super) hosts: Vec<String>,
     pub(super) names: Vec<String>,
 }
@@ -34,8 +34,8 @@ impl fmt::Display for NotAllowed {
 
 impl std::error::Error for NotAllowed {}
 
-impl Allowed {
-    fn is_everybody(&self) -> bool {
+impl AllowList {
+    fn allows_all(&self) -> bool {
         self.hosts.is_empty() && self.names.is_empty()
     }
 
@@ -50,23 +50,23 @@ impl Allowed {
     }
 }
 
-/// Checks the certificates of those who connect.
+/// Checks the certificates on accepted connections.
 #[derive(Debug)]
-pub(super) struct Accepting {
+pub(super) struct ClientVerifier {
     inner: Arc<dyn ClientCertVerifier>,
-    allowed: Allowed,
+    allowed: AllowList,
 }
 
-impl Accepting {
+impl ClientVerifier {
     pub(super) fn restrict(
         inner: Arc<dyn ClientCertVerifier>,
-        allowed: Allowed,
+        allowed: AllowList,
     ) -> Arc<dyn ClientCertVerifier> {
-        if allowed.is_everybody() { inner } else { Arc::new(Self { inner, allowed }) }
+        if allowed.allows_all() { inner } else { Arc::new(Self { inner, allowed }) }
     }
 }
 
-impl ClientCertVerifier for Accepting {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }
@@ -104,23 +104,23 @@ impl ClientCertVerifier for Accepting {
     }
 }
 
-/// Checks the certificates of those who are dialled.
+/// Checks the certificates on dialled connections.
 #[derive(Debug)]
-pub(super) struct Dialling {
+pub(super) struct ServerVerifier {
     inner: Arc<dyn ServerCertVerifier>,
-    allowed: Allowed,
+    allowed: AllowList,
 }
 
-impl Dialling {
+impl ServerVerifier {
     pub(super) fn restrict(
         inner: Arc<dyn ServerCertVerifier>,
-        allowed: Allowed,
+        allowed: AllowList,
     ) -> Arc<dyn ServerCertVerifier> {
-        if allowed.is_everybody() { inner } else { Arc::new(Self { inner, allowed }) }
+        if allowed.allows_all() { inner } else { Arc::new(Self { inner, allowed }) }
     }
 }
 
-impl ServerCertVerifier for Dialling {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -164,9 +164,9 @@ impl ServerCertVerifier for Dialling {
 
 /// Accepts every certificate, and still checks that the other side has its key.
 #[derive(Debug)]
-pub(super) struct Anybody(pub(super) WebPkiSupportedAlgorithms);
+pub(super) struct AcceptAnyServer(pub(super) WebPkiSupportedAlgorithms);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

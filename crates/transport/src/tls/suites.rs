@@ -7,7 +7,7 @@ use super::{TlsError, TlsOptions, TlsVersion};
 
 /// The suites that Go knows and rustls does not have (`CipherSuites` and `InsecureCipherSuites` in Go's `crypto/tls`):
 /// all with CBC or RC4, or without forward secrecy.
-const NOT_HERE: &[&str] = &[
+const UNSUPPORTED_SUITES: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -45,7 +45,7 @@ pub(super) fn provider(options: &TlsOptions) -> Result<CryptoProvider, TlsError>
         if provider.cipher_suites.iter().any(|suite| go_name(suite) == full_name(name)) {
             continue;
         }
-        if !NOT_HERE.contains(&name.as_str()) {
+        if !UNSUPPORTED_SUITES.contains(&name.as_str()) {
             return Err(TlsError::options(format!("unexpected TLS cipher suite {name:?}")));
         }
         log::warn!("the cipher suite {name} is left out, because it is outdated and not supported");

@@ -197,7 +197,7 @@ impl Transport for FlawedTransport {
         match self.flaw {
             Flaw::ZeroesContent => content = Box::new(io::repeat(0).take(envelope.len)),
             Flaw::NeedsTheLength => {
-                envelope.len = envelope.len.min(SnapshotEnvelope::UNKNOWN_LEN - 1)
+                envelope.len = envelope.len.min(SnapshotEnvelope::UNKNOWN_LEN - 1);
             }
             Flaw::AlwaysReportsSuccess => done = Box::new(|_| done(Ok(()))),
             Flaw::ForgetsFailures => {
@@ -205,7 +205,7 @@ impl Transport for FlawedTransport {
                     if result.is_ok() {
                         done(result);
                     }
-                })
+                });
             }
             _ => {}
         }

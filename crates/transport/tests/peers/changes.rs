@@ -129,7 +129,7 @@ fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
 
 /// Nothing that was queued for a removed peer arrives after it was added again.
 #[test]
-fn a_peer_that_is_added_again_hears_nothing_of_its_former_life() {
+fn a_peer_that_is_added_again_gets_nothing_from_its_old_queue() {
     let (one, _) = member(1);
     let (two, inbox) = member(2);
     let proxy = Proxy::to(two.local_addrs()[0]);

@@ -211,20 +211,22 @@ fn a_slow_link_is_not_a_dead_one() {
 /// A receiver that reads nothing but keeps the connection: memory and the duration of `send` stay bounded.
 #[test]
 fn a_receiver_that_reads_no_more_costs_no_more_than_a_queue() {
+    const SENT: u64 = 1000;
+    const BATCH: usize = 10;
     let options = options().queue(64, 1 << 20).max_frame(64 << 10).write_timeout(IDLE / 5);
     let pair = Pair::new(&options);
     pair.proxy.stall(Way::There);
     let payload = Bytes::from(vec![1; 60 << 10]);
     let start = Instant::now();
-    for _ in 0..100 {
+    for _ in 0..SENT / BATCH as u64 {
         let payloads = vec![payload.clone()];
-        pair.one.send(vec![Envelope { payloads, ..envelope(2, Lane::Append, "bulk") }; 10]);
+        pair.one.send(vec![Envelope { payloads, ..envelope(2, Lane::Append, "bulk") }; BATCH]);
         std::thread::sleep(Duration::from_millis(2)); // lets the socket take as much as it can
     }
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
     pair.first.wait_unreachable(2);
-    assert!(pair.one.stats().peers[&2].dropped > 500);
-    all_are_accounted_for(&pair, 1000);
+    assert!(pair.one.stats().peers[&2].dropped > SENT / 2);
+    all_are_accounted_for(&pair, SENT);
     pair.proxy.heal();
     pair.gets_through("after it");
 }
@@ -357,16 +359,16 @@ fn a_receiver_that_stores_slowly_is_waited_for() {
     pair.begin_snapshot(len, io::repeat(3).take(len)).get().expect("it was only slow");
 }
 
-/// The same for a slow disk of the sender.
+/// A slow disk of the sender is allowed too, because the sender pings meanwhile.
 #[test]
 fn a_sender_that_reads_its_content_slowly_is_waited_for() {
     let pair = Pair::new(&options());
     pair.begin_snapshot(3 << 20, SlowSecondRead(0).take(3 << 20)).get().expect("it was only slow");
 }
 
-/// But not for ever, because a snapshot without progress keeps others from being sent.
+/// A slow sender is not awaited for ever, because a snapshot without progress keeps others from being sent.
 #[test]
-fn a_sender_that_says_only_that_it_is_there_is_given_up() {
+fn a_sender_that_only_pings_is_given_up() {
     let pair = Pair::new(&options().snapshot_timeout(IDLE));
     let result = pair.begin_snapshot(3 << 20, SlowSecondRead(0).take(3 << 20)).get();
     assert!(result.is_err(), "it took four times as long as it may");
@@ -388,16 +390,18 @@ impl Read for SlowSecondRead {
 /// Each connection has one megabyte per second, and sixteen megabytes are queued.
 #[test]
 fn heartbeats_pass_a_full_append_lane_over_a_slow_network() {
+    const APPENDS: usize = 16;
+    const HEARTBEATS: usize = 20;
     let pair = Pair::new(&options());
     pair.proxy.rate(1 << 20);
     let bulk = Bytes::from(vec![7; 1 << 20]);
     let payloads = vec![bulk];
     let append = Envelope { payloads, ..envelope(2, Lane::Append, "bulk") };
-    pair.one.send(vec![append; 16]);
-    for number in 0..20u8 {
+    pair.one.send(vec![append; APPENDS]);
+    for number in 0..HEARTBEATS as u8 {
         let heartbeat = envelope(2, Lane::Message, vec![number]);
         pair.one.send(vec![Envelope { shed: Shed::First, ..heartbeat }]);
     }
-    eventually("all heartbeats", || pair.second.heads(Lane::Message).len() == 20);
-    assert!(pair.second.heads(Lane::Append).len() < 16, "the bulk took its time");
+    eventually("all heartbeats", || pair.second.heads(Lane::Message).len() == HEARTBEATS);
+    assert!(pair.second.heads(Lane::Append).len() < APPENDS, "the bulk took its time");
 }

@@ -283,7 +283,7 @@ fn a_peer_that_falls_silent_is_let_go() {
 }
 
 #[test]
-fn snapshots_that_lie_are_not_accepted() {
+fn malformed_snapshots_are_not_accepted() {
     let (one, handler, address) = listening_member(TcpOptions::new());
     let lying = |write: &dyn Fn(&mut Raw)| {
         let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
@@ -379,7 +379,7 @@ fn few_of_many_ids_that_say_hello_are_remembered() {
 
 /// An acceptor sends only signs of life and refusals on a lane. Any other frame is a fault, and no sign of life.
 #[test]
-fn an_acceptor_that_says_what_it_may_not_is_left() {
+fn an_unexpected_frame_from_the_acceptor_ends_the_lane() {
     let (one, handler, _) = listening_member(TcpOptions::new());
     let acceptor = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", acceptor.local_addr().expect("bound"));

@@ -23,16 +23,17 @@ fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
 /// message would be sent again.
 #[test]
 fn the_receivers_limits_hold_for_the_sender() {
+    const MAX_FRAME: usize = 64 << 10;
     let (one, first) = tcp_member(1, TcpOptions::new());
-    let (two, second) = tcp_member(2, TcpOptions::new().max_frame(64 << 10).max_payloads(3));
+    let (two, second) = tcp_member(2, TcpOptions::new().max_frame(MAX_FRAME).max_payloads(3));
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     let sized = |len: usize| envelope(2, Lane::Append, vec![1; len]);
     let parts = |count| Envelope { payloads: vec![Bytes::new(); count], ..sized(1) };
-    one.send(vec![sized(64 << 10), sized((64 << 10) + 1), parts(3), parts(4), sized(2)]);
+    one.send(vec![sized(MAX_FRAME), sized(MAX_FRAME + 1), parts(3), parts(4), sized(2)]);
     second.wait_received(3);
     first.wait_unreachable(2);
     let lens: Vec<usize> = second.heads(Lane::Append).iter().map(Bytes::len).collect();
-    assert_eq!(lens, [64 << 10, 1, 2]);
+    assert_eq!(lens, [MAX_FRAME, 1, 2]);
     eventually("both lanes are connected", || one.stats().peers[&2].connects == 2);
     let stats = one.stats().peers[&2].clone();
     assert_eq!((stats.dropped, stats.sent_frames), (2, 3), "{stats:?}");
@@ -91,7 +92,8 @@ fn connections_that_end_at_once_are_not_made_in_a_storm() {
     // This test needs real time: two seconds of attempts, whose pauses are at least half of the doubling value.
     std::thread::sleep(Duration::from_secs(2));
     let made = count.load(Ordering::Relaxed);
-    assert!((4..=28).contains(&made), "{made} connections in two seconds");
+    let (lanes, fewest, most) = (2, 2, 14);
+    assert!((lanes * fewest..=lanes * most).contains(&made), "{made} connections in two seconds");
     one.stop();
 }
 

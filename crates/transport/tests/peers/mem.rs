@@ -35,6 +35,8 @@ fn numbers(heads: &[Bytes]) -> Vec<u64> {
 
 #[test]
 fn order_is_kept_per_lane_under_random_delay() {
+    const PER_LANE: u64 = 200;
+    const HEAD_LEN: u64 = 8;
     let network = MemNetwork::new(SEED);
     network.set_faults(Faults {
         delay: Duration::ZERO..=Duration::from_millis(3),
@@ -42,29 +44,33 @@ fn order_is_kept_per_lane_under_random_delay() {
     });
     let (one, _) = member(&network, 1, &[2]);
     let (_two, inbox) = member(&network, 2, &[1]);
-    one.send(numbered(2, Lane::Message, 200));
-    one.send(numbered(2, Lane::Append, 200));
-    inbox.wait_received(400);
+    one.send(numbered(2, Lane::Message, PER_LANE));
+    one.send(numbered(2, Lane::Append, PER_LANE));
+    inbox.wait_received(2 * PER_LANE as usize);
     for lane in Lane::ALL {
         assert_eq!(
             numbers(&inbox.heads(lane)),
-            (0..200).collect::<Vec<_>>(),
+            (0..PER_LANE).collect::<Vec<_>>(),
             "seed {SEED}, {lane:?}"
         );
     }
     let stats = one.stats().peers[&2].clone();
-    assert_eq!((stats.sent_frames, stats.sent_bytes, stats.dropped), (400, 3200, 0));
+    assert_eq!(
+        (stats.sent_frames, stats.sent_bytes, stats.dropped),
+        (2 * PER_LANE, 2 * PER_LANE * HEAD_LEN, 0)
+    );
 }
 
 #[test]
 fn loss_duplication_and_reordering_happen_and_repeat_with_the_seed() {
+    const SENT: usize = 300;
     let run = |seed| {
         let network = MemNetwork::new(seed);
         let (one, _) = member(&network, 1, &[2]);
         let (_two, inbox) = member(&network, 2, &[1]);
         let delay = Duration::ZERO..=Duration::from_millis(1);
         network.set_faults(Faults { delay, loss: 0.2, duplicate: 0.2, reorder: 0.2 });
-        one.send(numbered(2, Lane::Message, 300));
+        one.send(numbered(2, Lane::Message, SENT as u64));
         network.set_faults(Faults::default());
         one.send(numbered(2, Lane::Append, 1));
         // Waits long enough for delayed envelopes. The last one of the message lane is among the drawn ones.
@@ -84,7 +90,7 @@ fn loss_duplication_and_reordering_happen_and_repeat_with_the_seed() {
     second.sort_unstable();
     assert_eq!(sorted, second, "seed {SEED}: the same fates");
     sorted.dedup();
-    assert!(sorted.len() < 300, "seed {SEED}: something was lost");
+    assert!(sorted.len() < SENT, "seed {SEED}: something was lost");
     assert!(all > sorted.len(), "seed {SEED}: something arrived twice");
 }
 
@@ -223,33 +229,33 @@ fn snapshot(to: u64, len: u64) -> SnapshotEnvelope {
 
 #[test]
 fn snapshots_arrive_whole_or_say_why_not() {
+    const LEN: u64 = 100_000;
+    const MORE: u64 = LEN + 1;
+    const LESS: u64 = LEN - 1;
     let network = MemNetwork::new(SEED);
     let (one, _) = member(&network, 1, &[2]);
     let (_two, second) = member(&network, 2, &[]);
-    let content: Vec<u8> = (0..100_000u32).map(|i| i as u8).collect();
+    let content: Vec<u8> = (0..LEN).map(|i| i as u8).collect();
     let send = |len: u64, content: Box<dyn Read + Send>| {
         let (done, outcome) = outcome();
         one.send_snapshot(snapshot(2, len), content, done);
         outcome.get()
     };
 
-    send(100_000, Box::new(io::Cursor::new(content.clone()))).expect("accepted");
+    send(LEN, Box::new(io::Cursor::new(content.clone()))).expect("accepted");
     assert!(second.events().contains(&Event::Snapshot {
         from: 1,
         head: Bytes::from_static(b"meta"),
         content: content.clone()
     }));
 
-    let short = send(100_001, Box::new(io::Cursor::new(content.clone())));
+    let short = send(MORE, Box::new(io::Cursor::new(content.clone())));
     assert!(
-        matches!(short, Err(SnapshotSendError::WrongLength { declared: 100_001, read: 100_000 })),
+        matches!(short, Err(SnapshotSendError::WrongLength { declared: MORE, read: LEN })),
         "{short:?}"
     );
-    let long = send(99_999, Box::new(io::Cursor::new(content.clone())));
-    assert!(
-        matches!(long, Err(SnapshotSendError::WrongLength { declared: 99_999, .. })),
-        "{long:?}"
-    );
+    let long = send(LESS, Box::new(io::Cursor::new(content.clone())));
+    assert!(matches!(long, Err(SnapshotSendError::WrongLength { declared: LESS, .. })), "{long:?}");
     struct Broken;
     impl Read for Broken {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {

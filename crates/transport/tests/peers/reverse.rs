@@ -99,6 +99,8 @@ fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
 /// Queue, order and limits of a lane are the same on both kinds of connections, and when it changes between them.
 #[test]
 fn once_it_can_be_dialled_the_peer_returns_to_ordinary_connections() {
+    const BEFORE_THE_MOVE: u32 = 500;
+    const WELL_AFTER_THE_MOVE: u32 = 600;
     let [(one, _), (two, second)] = one_way();
     deliver_on_both_lanes(&one, 2, &second, "reverse");
     assert_eq!(two.stats().accepted, 0, "nobody can dial it");
@@ -108,10 +110,10 @@ fn once_it_can_be_dialled_the_peer_returns_to_ordinary_connections() {
         Ok(())
     });
     let number = |number: u32| envelope(2, Lane::Append, number.to_be_bytes().to_vec());
-    one.send((0..500).map(number).collect());
+    one.send((0..BEFORE_THE_MOVE).map(number).collect());
     eventually("the first", || second.heads(Lane::Append).contains(&Bytes::from_static(&[0; 4])));
     one.update_peer(2, &[url(&two)]).expect("known");
-    let mut next = 500;
+    let mut next = BEFORE_THE_MOVE;
     eventually("the last over an ordinary connection", || {
         one.send(vec![number(next)]);
         next += 1;
@@ -119,7 +121,7 @@ fn once_it_can_be_dialled_the_peer_returns_to_ordinary_connections() {
         over && second
             .heads(Lane::Append)
             .last()
-            .is_some_and(|head| head[..] >= 600u32.to_be_bytes()[..])
+            .is_some_and(|head| head[..] >= WELL_AFTER_THE_MOVE.to_be_bytes()[..])
     });
     let heads = second.heads(Lane::Append);
     let numbers: Vec<_> = heads.iter().filter(|head| head.len() == 4).collect();
@@ -177,12 +179,14 @@ fn reverse_connections_come_again() {
 
 #[test]
 fn a_removed_member_hears_the_last_word_over_a_reverse_connection_and_is_heard_no_more() {
+    const QUEUED: usize = 500;
     let [(one, first), (two, second)] = one_way();
     deliver_on_both_lanes(&one, 2, &second, "connected");
-    one.send((0..500).map(|_| envelope(2, Lane::Append, "last words")).collect());
+    one.send((0..QUEUED).map(|_| envelope(2, Lane::Append, "last words")).collect());
     one.remove_peer(2);
     eventually("the last word", || {
-        second.heads(Lane::Append).iter().filter(|head| head[..] == *b"last words").count() == 500
+        second.heads(Lane::Append).iter().filter(|head| head[..] == *b"last words").count()
+            == QUEUED
     });
     // In the other direction: after a member has removed its peer, it receives nothing over the connections that it had
     // opened.

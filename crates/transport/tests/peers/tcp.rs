@@ -36,7 +36,7 @@ fn connected(one: &TcpTransport, id: u64) {
 }
 
 #[test]
-fn it_listens_where_peer_urls_say_or_names_the_one_that_cannot_be() {
+fn bind_urls_listens_or_names_the_unusable_url() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = taken.local_addr().expect("bound").port();
     for (url, word) in [
@@ -67,18 +67,19 @@ fn it_listens_where_peer_urls_say_or_names_the_one_that_cannot_be() {
 
 #[test]
 fn envelopes_arrive_whole_and_in_order_on_each_lane() {
+    const SENT: u64 = 1000;
     let (one, _) = member(1, options());
     let (two, inbox) = member(2, options());
     introduce(&one, 2, &two);
     let payload = |i: u32| {
         vec![Bytes::from(vec![i as u8; i as usize % 700]), Bytes::new(), Bytes::from_static(b"x")]
     };
-    for i in 0..1000u32 {
+    for i in 0..SENT as u32 {
         let head = i.to_be_bytes().to_vec();
         let lane = Lane::ALL[i as usize % 2];
         one.send(vec![Envelope { payloads: payload(i), ..envelope(2, lane, head) }]);
     }
-    let events = inbox.wait_received(1000);
+    let events = inbox.wait_received(SENT as usize);
     let mut next = [0, 1];
     for event in events {
         let Event::Received { from: 1, lane, head, payloads } = event else { continue };
@@ -87,10 +88,10 @@ fn envelopes_arrive_whole_and_in_order_on_each_lane() {
         assert_eq!(payloads, payload(i));
         next[lane as usize] += 2;
     }
-    eventually("the sender counts", || one.stats().peers[&2].sent_frames == 1000);
+    eventually("the sender counts", || one.stats().peers[&2].sent_frames == SENT);
     let (sent, received) = (one.stats().peers[&2].clone(), two.stats().peers[&1].clone());
     assert_eq!((sent.sent_bytes, sent.dropped), (received.received_bytes, 0));
-    assert_eq!(received.received_frames, 1000);
+    assert_eq!(received.received_frames, SENT);
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn both_directions_have_connections_of_their_own() {
         (info.urls.as_slice(), &info.hello[..]),
         (&["http://me:1".to_owned()][..], &b"hello 2"[..])
     );
-    assert_eq!(two.active_since(1), None, "who was dialled has not dialled");
+    assert_eq!(two.active_since(1), None, "member 2 has not dialled yet");
     introduce(&two, 1, &one);
     two.send(vec![envelope(1, Lane::Message, "pong")]);
     first.wait_received(1);
@@ -361,19 +362,20 @@ fn three_faulty_messages_end_a_connection() {
 
 #[test]
 fn a_removed_peer_gets_what_was_queued_and_is_heard_no_more() {
+    const QUEUED: usize = 500;
     let (one, first) = member(1, options());
     let (two, second) = member(2, options());
     introduce(&one, 2, &two);
     introduce(&two, 1, &one);
     eventually("both lanes", || one.stats().peers[&2].connects == 2);
     connected(&two, 1);
-    let farewells: Vec<_> = (0..500).map(|_| envelope(2, Lane::Append, vec![1; 5000])).collect();
+    let farewells: Vec<_> = (0..QUEUED).map(|_| envelope(2, Lane::Append, vec![1; 5000])).collect();
     one.send(farewells);
     one.send(vec![envelope(2, Lane::Message, "you are removed")]);
     *first.admit.lock() = Box::new(|_| Err(Refusal::Removed));
     one.remove_peer(2);
     one.remove_peer(2);
-    second.wait_received(501);
+    second.wait_received(QUEUED + 1);
     assert_eq!(second.wait_refused(1), Refusal::Removed);
     two.send(vec![envelope(1, Lane::Message, "zombie")]);
     second.wait_unreachable(1);
@@ -450,6 +452,7 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
 
 #[test]
 fn stop_is_idempotent_and_bounded_whatever_is_queued() {
+    const QUEUED: usize = 200;
     let (one, _) = member(1, options());
     // A peer that accepts and never reads, one that does not exist, and one that works.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -460,7 +463,7 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     introduce(&one, 4, &four);
     connected(&one, 4);
     for to in [2, 3, 4] {
-        one.send((0..200).map(|_| envelope(to, Lane::Append, vec![0; 10_000])).collect());
+        one.send((0..QUEUED).map(|_| envelope(to, Lane::Append, vec![0; 10_000])).collect());
     }
     let start = Instant::now();
     one.stop();
@@ -468,7 +471,7 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     let start = Instant::now();
     one.stop();
     assert!(start.elapsed() < Duration::from_millis(100), "the second took {:?}", start.elapsed());
-    inbox.wait_received(200);
+    inbox.wait_received(QUEUED);
     assert_eq!(one.add_peer(5, &[NOWHERE.into()]), Err(PeerError::Stopped));
     assert!(matches!(one.start(Recorder::new()), Err(TcpError::Stopped)));
     one.send(vec![envelope(4, Lane::Message, "too late")]);

@@ -146,7 +146,7 @@ fn another_members_certificate_is_refused_by_name() {
     });
 }
 
-/// Whoever was not added yet must have a certificate for the URLs that it names, which the owner then adds.
+/// A peer that was not added yet must have a certificate for the URLs that it names, which the owner then adds.
 #[test]
 fn a_member_that_is_not_known_yet_proves_the_urls_that_it_names() {
     let ca = TestCa::new();
@@ -175,7 +175,7 @@ fn a_member_that_is_added_takes_its_place_from_whoever_claimed_it() {
     claims.start(Recorder::new()).expect("started");
     claims.add_peer(1, &[url(&one)]).expect("a good url");
     deliver_on_both_lanes(&claims, 1, &first, "admitted");
-    // What it says of itself binds nobody else.
+    // The URLs that the impostor names do not keep the real member out.
     one.add_unlisted_peer(2, &[format!("https://{}:1", host(3))]).expect("a good url");
     let (two, _) = member(2, ca.options(host(2)));
     two.add_peer(1, &[url(&one)]).expect("a good url");
@@ -204,7 +204,7 @@ fn without_a_good_certificate_there_is_no_connection() {
         ("certificate_expired", ca.issue("expired", &expired)),
         ("certificate_wrong_purpose", ca.issue("server", &Request::new([host(2)]).only_accepts())),
     ] {
-        // It trusts everybody, so that it is the other side that refuses.
+        // Member 2 trusts any certificate, so that member 1 is the side that refuses.
         let (two, _) = member(2, options().tls(load(tls.trust_anybody())));
         two.add_peer(1, &[url(&one)]).expect("a good url");
         eventually(label, || one.stats().faults.contains_key(label));

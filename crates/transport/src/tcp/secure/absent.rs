@@ -19,7 +19,7 @@ impl Secure {
         match side.0 {}
     }
 
-    pub(in super::super) const fn shake_hands(
+    pub(in super::super) const fn handshake(
         &self,
         _: &TcpStream,
         _: Instant,

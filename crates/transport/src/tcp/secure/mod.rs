@@ -34,7 +34,7 @@ pub(super) enum Insecure {
 }
 
 impl Insecure {
-    /// As the side that has dialled sees it: a process that does not speak TLS mostly closes the connection.
+    /// Explains the error for the dialler: a process that does not speak TLS mostly closes the connection.
     pub(super) fn of_dialler(self) -> Self {
         match self {
             Self::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => Self::Refused {
@@ -60,7 +60,7 @@ impl Insecure {
     }
 }
 
-/// What is needed to dial this URL; `None` for plain text.
+/// The TLS configuration for dialling this URL; `None` for plain text.
 pub(super) fn dialling<'a>(
     options: &TcpOptions,
     url: &'a PeerUrl,
@@ -80,7 +80,7 @@ pub(super) fn dialling<'a>(
     Err(Insecure::Refused { label: "no_certificates_here", reason })
 }
 
-/// What is needed to accept a connection with TLS.
+/// The TLS configuration for accepting a connection.
 pub(super) fn accepting(options: &TcpOptions) -> Option<Side<'static>> {
     #[cfg(feature = "tls")]
     if let Some(tls) = &options.tls {

@@ -19,11 +19,11 @@ use super::Insecure;
 use crate::tls::{Certificate, HandshakeFault};
 
 /// How many bytes are encrypted before the system gets them. Large appends then take few system calls.
-const ENCRYPTED: usize = 64 << 10;
+const SEND_BUFFER: usize = 64 << 10;
 /// How many bytes are taken from the system at once: some records, each of at most 16 KiB.
-const ARRIVING: usize = 64 << 10;
+const RECEIVE_BUFFER: usize = 64 << 10;
 
-/// The part of a handshake that this process plays.
+/// This process's role in a TLS handshake.
 pub(in super::super) enum Side<'a> {
     Accepts(Arc<ServerConfig>),
     /// The host must be named in the other side's certificate.
@@ -33,13 +33,13 @@ pub(in super::super) enum Side<'a> {
 /// The state of TLS on one connection.
 pub(in super::super) struct Secure {
     connection: Mutex<Connection>,
-    arriving: Mutex<Arriving>,
-    leaving: Mutex<Leaving>,
+    incoming: Mutex<ReceiveBuffer>,
+    outgoing: Mutex<SendBuffer>,
 }
 
 /// Encrypted bytes that have arrived and are not decrypted yet.
 #[derive(Default)]
-struct Arriving {
+struct ReceiveBuffer {
     /// Allocated for the first bytes, and used again for the next ones.
     buffer: Vec<u8>,
     used: usize,
@@ -48,7 +48,7 @@ struct Arriving {
 
 /// Encrypted bytes that the system has not taken yet.
 #[derive(Default)]
-struct Leaving {
+struct SendBuffer {
     bytes: Vec<u8>,
     sent: usize,
 }
@@ -69,16 +69,16 @@ impl Secure {
             },
         }
         .map_err(|error| refused(&error))?;
-        connection.set_buffer_limit(Some(ENCRYPTED));
+        connection.set_buffer_limit(Some(SEND_BUFFER));
         Ok(Self {
             connection: Mutex::new(connection),
-            arriving: Mutex::default(),
-            leaving: Mutex::default(),
+            incoming: Mutex::default(),
+            outgoing: Mutex::default(),
         })
     }
 
     /// Makes the handshake, until the deadline.
-    pub(in super::super) fn shake_hands(
+    pub(in super::super) fn handshake(
         &self,
         socket: &TcpStream,
         deadline: Instant,
@@ -93,19 +93,19 @@ impl Secure {
                 return Err(Insecure::Io(io::ErrorKind::TimedOut.into()));
             }
             socket.set_read_timeout(Some(left)).map_err(Insecure::Io)?;
-            let mut arriving = self.arriving.lock();
-            match arriving.receive(socket) {
+            let mut incoming = self.incoming.lock();
+            match incoming.receive(socket) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) if is_temporary(&error) => {
                     return Err(Insecure::Io(io::ErrorKind::TimedOut.into()));
                 }
                 received => received.map_err(Insecure::Io)?,
             }
-            if arriving.is_empty() {
+            if incoming.is_empty() {
                 return Err(Insecure::Io(io::ErrorKind::UnexpectedEof.into()));
             }
-            let decrypted = self.decrypt(&mut arriving, &mut []);
-            drop(arriving);
+            let decrypted = self.decrypt(&mut incoming, &mut []);
+            drop(incoming);
             let error = match decrypted {
                 Ok(Decrypted::Bytes(_)) => continue,
                 // rustls takes nothing more, and has no whole message.
@@ -117,7 +117,7 @@ impl Secure {
         }
     }
 
-    /// Reads as [`Read::read`] does. An end without TLS's own notice counts as an end: frames have lengths.
+    /// Reads as [`Read::read`] does. An end without TLS's `close_notify` counts as an end: frames have lengths.
     pub(in super::super) fn read(
         &self,
         socket: &TcpStream,
@@ -126,22 +126,22 @@ impl Secure {
         self.read_when(socket, || Ok(()), buffer)
     }
 
-    /// As [`read`](Self::read), but calls `before` whenever it has to wait for the socket. Most calls need not wait, since a
-    /// record holds more than they take.
+    /// As [`read`](Self::read), but calls `before` whenever it has to wait for the socket. Most calls need not wait,
+    /// since a record holds more than they take.
     pub(in super::super) fn read_when(
         &self,
         socket: &TcpStream,
         before: impl Fn() -> io::Result<()>,
         buffer: &mut [u8],
     ) -> io::Result<usize> {
-        let mut arriving = self.arriving.lock();
+        let mut incoming = self.incoming.lock();
         loop {
-            let end = match self.decrypt(&mut arriving, buffer) {
+            let end = match self.decrypt(&mut incoming, buffer) {
                 Ok(Decrypted::Bytes(0)) => false,
                 Ok(Decrypted::Bytes(count)) => return Ok(count),
                 Ok(Decrypted::End) => true,
                 Err(error) => {
-                    drop(arriving);
+                    drop(incoming);
                     let _ = self.send(socket, &[]); // tells the other side why
                     return Err(io::Error::new(io::ErrorKind::InvalidData, error));
                 }
@@ -150,17 +150,17 @@ impl Secure {
                 return Ok(0);
             }
             before()?;
-            arriving.receive(socket)?;
-            if arriving.is_empty() {
+            incoming.receive(socket)?;
+            if incoming.is_empty() {
                 return Ok(0);
             }
         }
     }
 
-    /// Decrypts what has arrived, as far as `buffer` has room. During a handshake, stops at its end.
+    /// Decrypts the received bytes, as far as `buffer` has room. During a handshake, stops at its end.
     fn decrypt(
         &self,
-        arriving: &mut Arriving,
+        incoming: &mut ReceiveBuffer,
         buffer: &mut [u8],
     ) -> Result<Decrypted, rustls::Error> {
         let mut connection = self.connection.lock();
@@ -179,55 +179,55 @@ impl Secure {
             }
             let is_full =
                 if buffer.is_empty() { !connection.is_handshaking() } else { have == buffer.len() };
-            if arriving.is_empty() || is_full {
+            if incoming.is_empty() || is_full {
                 return Ok(Decrypted::Bytes(have));
             }
-            let mut rest = &arriving.buffer[arriving.used..arriving.end];
+            let mut rest = &incoming.buffer[incoming.used..incoming.end];
             // Fails only if decrypted bytes were not read, which are read above.
             let taken = connection.read_tls(&mut rest).unwrap_or(0);
-            arriving.used += taken;
+            incoming.used += taken;
             connection.process_new_packets()?;
             if taken == 0 {
-                return Ok(Decrypted::End); // nothing counts after the notice of the end
+                return Ok(Decrypted::End); // bytes after `close_notify` are ignored
             }
         }
     }
 
-    /// Encrypts as much as there is room for, once the system has taken what was encrypted before.
+    /// Encrypts as much as there is room for, once the system has taken all earlier encrypted bytes.
     pub(in super::super) fn send(
         &self,
         socket: &TcpStream,
         slices: &[IoSlice<'_>],
     ) -> io::Result<Sent> {
-        let mut leaving = self.leaving.lock();
+        let mut outgoing = self.outgoing.lock();
         let mut taken = 0;
-        if leaving.bytes.is_empty() {
+        if outgoing.bytes.is_empty() {
             let mut connection = self.connection.lock();
             if !slices.is_empty() {
                 taken = connection.writer().write_vectored(slices)?;
             }
             while connection.wants_write() {
-                connection.write_tls(&mut leaving.bytes)?;
+                connection.write_tls(&mut outgoing.bytes)?;
             }
         }
-        if leaving.bytes.is_empty() {
+        if outgoing.bytes.is_empty() {
             return Ok(Sent { taken, unsent: false });
         }
-        match { socket }.write(&leaving.bytes[leaving.sent..]) {
+        match { socket }.write(&outgoing.bytes[outgoing.sent..]) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(count) => leaving.sent += count,
-            // What was taken counts as progress; the next call tells of a socket that remains full.
+            Ok(count) => outgoing.sent += count,
+            // Encrypted bytes count as progress; the next call reports a socket that remains full.
             Err(error) if taken > 0 && is_temporary(&error) => {}
             Err(error) => return Err(error),
         }
-        if leaving.sent == leaving.bytes.len() {
-            leaving.bytes.clear();
-            leaving.sent = 0;
+        if outgoing.sent == outgoing.bytes.len() {
+            outgoing.bytes.clear();
+            outgoing.sent = 0;
         }
-        Ok(Sent { taken, unsent: !leaving.bytes.is_empty() })
+        Ok(Sent { taken, unsent: !outgoing.bytes.is_empty() })
     }
 
-    /// Sends TLS's notice of the end, if there is room for it.
+    /// Sends TLS's `close_notify`, if there is room for it.
     pub(in super::super) fn finish(&self, socket: &TcpStream) {
         self.connection.lock().send_close_notify();
         let _ = self.send(socket, &[]);
@@ -248,14 +248,14 @@ impl Secure {
     }
 }
 
-/// What [`Secure::decrypt`] has found.
+/// The result of [`Secure::decrypt`].
 enum Decrypted {
     Bytes(usize),
     /// The other side sends nothing more.
     End,
 }
 
-impl Arriving {
+impl ReceiveBuffer {
     const fn is_empty(&self) -> bool {
         self.used == self.end
     }
@@ -264,7 +264,7 @@ impl Arriving {
     fn receive(&mut self, mut socket: &TcpStream) -> io::Result<()> {
         if self.is_empty() {
             (self.used, self.end) = (0, 0);
-            self.buffer.resize(ARRIVING, 0);
+            self.buffer.resize(RECEIVE_BUFFER, 0);
             self.end = socket.read(&mut self.buffer)?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use super::POLL_INTERVAL;
 use crate::codec::Purpose;
 use crate::tcp::backoff::Backoff;
 use crate::tcp::dial::{DialError, Link};
-use crate::tcp::net::Registered;
+use crate::tcp::net::SocketGuard;
 use crate::tcp::peer::Peer;
 use crate::tcp::reverse;
 use crate::tcp::shared::Shared;
@@ -17,7 +17,7 @@ use crate::{Refusal, SnapshotSendError};
 /// A snapshot's connection. It is closed when it is dropped, when the peer is removed, and when the transport stops.
 pub(super) struct SnapshotLink {
     pub(super) link: Link,
-    _registered: Registered,
+    _registered: SocketGuard,
 }
 
 impl Drop for SnapshotLink {

@@ -15,7 +15,7 @@ use crate::codec::{
     FrameError, Key, Kind, Limits, SnapshotStart, decode_refusal, decode_u64, encode_refusal,
 };
 use crate::tcp::inbound::Connection;
-use crate::tcp::net::{part, write_frame};
+use crate::tcp::net::{close_gracefully, write_frame};
 use crate::tcp::shared::Shared;
 use crate::tcp::wire::Wire;
 use crate::{Handler, Refusal};
@@ -87,7 +87,7 @@ fn begin(
     let earlier = shared.incoming_snapshots.begin(&transfer, shared.options.max_admitted)?;
     let call = HandlerCall { transfer: Arc::clone(&transfer), answer: None };
     // Checked after the registration: if the peer is removed later, the transfer is cancelled.
-    if !connection.guard.is_ours() {
+    if !connection.guard.is_current() {
         return None;
     }
     let (for_thread, handler) = (Arc::clone(shared), Arc::clone(handler));
@@ -128,7 +128,7 @@ impl HandlerCall {
             Err(_) => stats.snapshots_refused += 1,
         });
         if let (Err(refusal), None) = (&answer, transfer.abort_reason()) {
-            shared.we_refuse(from, refusal);
+            shared.record_refusal(from, refusal);
         }
         self.answer = Some(answer);
     }
@@ -156,13 +156,13 @@ fn serve(shared: &Shared, connection: &mut Connection, transfer: &Transfer) {
     });
     connection.reader.get_mut().alive().key = key;
     match result {
-        _ if transfer.is_finished() => part(&stream),
+        _ if transfer.is_finished() => close_gracefully(&stream),
         Ok(()) => {}
         Err(ReadError::SenderFailed(refusal)) => transfer.abort(Abort::SenderFailed(refusal)),
         // No refusal is sent, because the sender would take it for the answer.
         Err(ReadError::Broken(error)) if transfer.is_resumable() => {
-            if connection.guard.is_ours() && !shared.threads.is_stopping() {
-                shared.fault(connection.id, &error);
+            if connection.guard.is_current() && !shared.threads.is_stopping() {
+                shared.record_fault(connection.id, &error);
             }
         }
         Err(ReadError::Broken(error) | ReadError::Violation(error)) => {
@@ -186,7 +186,7 @@ fn read_content(
     transfer: &Transfer,
 ) -> Result<(), ReadError> {
     let options = &shared.options;
-    while transfer.wait_for_room(|| connection.guard.is_ours()) {
+    while transfer.wait_for_room(|| connection.guard.is_current()) {
         let (header, head, mut payloads) =
             connection.read(LIMITS, options.idle_timeout).map_err(ReadError::Broken)?;
         let handled = match (header.kind, payloads.pop()) {

@@ -15,9 +15,9 @@ use crate::bandwidth::Reservation;
 use crate::codec::{
     ContentDigest, FrameError, Kind, SnapshotStart, decode_refusal, decode_u64, seal,
 };
-use crate::outcome::Place;
+use crate::outcome::SnapshotPermit;
 use crate::tcp::dial::Link;
-use crate::tcp::net::{refuse, write_patiently};
+use crate::tcp::net::{refuse, write_with_stall_check};
 use crate::tcp::peer::Peer;
 use crate::tcp::shared::Shared;
 use crate::{Refusal, SnapshotEnvelope, SnapshotSendError};
@@ -31,7 +31,7 @@ pub(in crate::tcp) fn send(
     peer: &Peer,
     envelope: &SnapshotEnvelope,
     content: Box<dyn Read + Send>,
-    place: Arc<Place>,
+    permit: Arc<SnapshotPermit>,
 ) -> Result<(), SnapshotSendError> {
     let mut connector = Connector::new(shared, peer);
     let result = connector.connect().and_then(|connection| {
@@ -44,7 +44,7 @@ pub(in crate::tcp) fn send(
             shared,
             peer,
             transfer_id,
-            source: Source::spawn(&shared.threads, envelope, content, place),
+            source: Source::spawn(&shared.threads, envelope, content, permit),
             window: Window::default(),
             digest: None,
             reservation: None,
@@ -156,7 +156,7 @@ impl Sender<'_> {
         self.last_reply = Instant::now();
         self.write(link, Kind::SnapshotResume, &transfer_id.to_be_bytes(), &[])?;
         let deadline = Instant::now() + self.shared.options.idle_timeout;
-        match link.back.wait(&link.stream, deadline)? {
+        match link.replies.wait(&link.stream, deadline)? {
             (Kind::SnapshotReceived, head) => self.handle_reply(Kind::SnapshotReceived, &head)?,
             (Kind::Refusal, head) => {
                 return Err(match decode_refusal(&head) {
@@ -258,7 +258,7 @@ impl Sender<'_> {
         }
         self.ping_if_due(link)?;
         let until_ping = options.keepalive().saturating_sub(self.last_write.elapsed());
-        match link.back.wait(&link.stream, Instant::now() + left.min(until_ping)) {
+        match link.replies.wait(&link.stream, Instant::now() + left.min(until_ping)) {
             Ok((kind, head)) => self.handle_reply(kind, &head),
             Err(FrameError::Timeout) => Ok(()),
             Err(error) => Err(error.into()),
@@ -275,7 +275,7 @@ impl Sender<'_> {
     /// Handles the replies that have arrived. The receiver may answer before the end of the content.
     fn poll_replies(&mut self, link: &mut Link) -> Result<(), LinkEnd> {
         for _ in 0..MAX_REPLIES {
-            let Some((kind, head)) = link.back.poll(&link.stream)? else { break };
+            let Some((kind, head)) = link.replies.poll(&link.stream)? else { break };
             self.handle_reply(kind, &head)?;
         }
         if self.last_reply.elapsed() > self.shared.options.idle_timeout {
@@ -317,7 +317,7 @@ impl Sender<'_> {
         slices.extend(payloads.iter().map(|payload| IoSlice::new(payload)));
         let stream = Arc::clone(&link.stream);
         let mut end = None;
-        let written = write_patiently(&stream, &mut slices, |stalled| {
+        let written = write_with_stall_check(&stream, &mut slices, |stalled| {
             end = self.poll_replies(link).err();
             if end.is_none() && stalled >= self.shared.options.snapshot_timeout {
                 end = Some(LinkEnd::give_up(FrameError::Timeout));

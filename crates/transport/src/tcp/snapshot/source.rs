@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::codec::ContentDigest;
-use crate::outcome::Place;
+use crate::outcome::SnapshotPermit;
 use crate::threads::Threads;
 use crate::{SnapshotEnvelope, SnapshotSendError};
 
@@ -33,17 +33,17 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Starts to read. The thread keeps `place`, so that reads that hang cannot pile up.
+    /// Starts to read. The thread keeps `permit`, so that reads that hang cannot pile up.
     pub(super) fn spawn(
         threads: &Arc<Threads>,
         envelope: &SnapshotEnvelope,
         content: Box<dyn Read + Send>,
-        place: Arc<Place>,
+        permit: Arc<SnapshotPermit>,
     ) -> Self {
         let ((sender, pieces), (_closed, closed)) = (sync_channel(1), sync_channel(0));
         let (declared, digest) = (envelope.len, ContentDigest::default());
         let reader =
-            ContentReader { content, declared, digest, at_end: false, _place: place, _closed };
+            ContentReader { content, declared, digest, at_end: false, _permit: permit, _closed };
         // If no thread can be started, `sender` is dropped, and `next` reports that.
         let _ =
             threads.spawn(format!("oarlock-read-{:x}", envelope.to), move || reader.run(&sender));
@@ -71,7 +71,7 @@ struct ContentReader {
     declared: u64,
     digest: ContentDigest,
     at_end: bool,
-    _place: Arc<Place>,
+    _permit: Arc<SnapshotPermit>,
     /// The last field, so that it is dropped last.
     _closed: SyncSender<()>,
 }

@@ -239,7 +239,7 @@ impl Transfer {
                 None => self.changed.wait(&mut state), // the timeouts of the connection bound this wait
                 Some(_) if state.is_superseded => state.abort = Some(Abort::Superseded),
                 Some(deadline) if Instant::now() >= deadline => {
-                    state.abort = Some(Abort::NotResumed)
+                    state.abort = Some(Abort::NotResumed);
                 }
                 Some(deadline) => _ = self.changed.wait_until(&mut state, deadline),
             }
