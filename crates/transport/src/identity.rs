@@ -11,7 +11,7 @@ pub struct Identity {
     /// The member id, never 0.
     pub id: u64,
     /// The id of the cluster. Peers of another cluster are refused with
-    /// [`Refusal::WrongCluster`](crate::Refusal::WrongCluster).
+    /// [`Refusal::WrongCluster`].
     pub cluster: u64,
     /// The number of this run of the member. Opaque to the transport; [`Handler::admit`](crate::Handler::admit) can
     /// check it.

@@ -17,6 +17,8 @@ use crate::common::proxy::{Proxy, Way};
 use crate::common::{BOUND, Event, Outcome, Recorder, envelope, eventually, tcp_member};
 
 const IDLE: Duration = Duration::from_millis(500);
+/// For tests in which a connection must survive large frames, whose checksums are slow in a debug build.
+const LONG_IDLE: Duration = Duration::from_millis(1500);
 
 /// How many envelopes `send_while` sends: so many bursts of this length.
 const BURSTS: u32 = 60;
@@ -191,19 +193,18 @@ fn silence_one_way_is_noticed_by_the_dialler_either_way() {
 /// A frame that takes longer than the idle timeout does not count as silence, on either side.
 #[test]
 fn a_slow_link_is_not_a_dead_one() {
-    // On a busy machine, the proxy may take longer than `IDLE` to make room for the next write.
-    let pair = Pair::new(&options().write_timeout(BOUND));
+    let pair = Pair::new(&options().idle_timeout(LONG_IDLE).write_timeout(BOUND));
     eventually("both lanes", || pair.one.stats().peers[&2].connects == 2);
-    pair.proxy.rate(4 << 20);
+    pair.proxy.rate(256 << 10);
     pair.proxy.delay(Duration::from_millis(1));
     let start = Instant::now();
-    let bulk = Bytes::from(vec![7; 8 << 20]);
+    let bulk = Bytes::from(vec![7; 1 << 20]);
     pair.one.send(vec![Envelope { payloads: vec![bulk], ..envelope(2, Lane::Append, "bulk") }]);
     pair.one.send(vec![envelope(2, Lane::Message, "heartbeat")]);
     pair.second.wait_received(1);
     assert_eq!(pair.second.heads(Lane::Message), ["heartbeat"], "it does not wait for the bulk");
     pair.second.wait_received(2);
-    assert!(start.elapsed() > 3 * IDLE, "too fast to mean anything: {:?}", start.elapsed());
+    assert!(start.elapsed() > 2 * LONG_IDLE, "too fast to mean anything: {:?}", start.elapsed());
     let stats = pair.one.stats().peers[&2].clone();
     assert_eq!((stats.connects, stats.dropped), (2, 0), "without a break");
 }
@@ -260,8 +261,11 @@ fn appends_behind_a_gap_are_not_sent() {
 struct Endless(Arc<AtomicU64>);
 
 impl Endless {
-    fn wait_until_partly_read(&self) {
-        eventually("sending some of it", || self.0.load(Ordering::Relaxed) > 64);
+    fn wait_until_partly_read(&self, running: &Outcome) {
+        eventually("sending some of it", || {
+            running.assert_pending();
+            self.0.load(Ordering::Relaxed) > 64
+        });
     }
 }
 
@@ -280,10 +284,10 @@ fn broken_snapshots(pair: &Pair) -> usize {
 
 #[test]
 fn a_snapshot_torn_or_damaged_on_its_way_is_not_accepted_and_the_next_one_is() {
-    let pair = Pair::new(&options());
+    let pair = Pair::new(&options().idle_timeout(LONG_IDLE));
     let content = Endless::default();
     let running = pair.begin_snapshot(UNKNOWN_LEN, content.clone());
-    content.wait_until_partly_read();
+    content.wait_until_partly_read(&running);
     pair.proxy.cut();
     let result = running.get();
     let (lost, refused) = (
@@ -313,15 +317,15 @@ fn a_snapshot_torn_or_damaged_on_its_way_is_not_accepted_and_the_next_one_is() {
 /// Raft sends nothing to a follower while a snapshot is being sent to it.
 #[test]
 fn a_receiver_that_vanishes_under_a_snapshot_is_noticed_soon() {
-    let pair = Pair::new(&options());
+    let pair = Pair::new(&options().idle_timeout(LONG_IDLE));
     let content = Endless::default();
     let running = pair.begin_snapshot(UNKNOWN_LEN, content.clone());
-    content.wait_until_partly_read();
+    content.wait_until_partly_read(&running);
     pair.proxy.swallow(&[Way::There, Way::Back]);
     let start = Instant::now();
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Lost(_))), "{result:?}");
-    assert!(start.elapsed() < Duration::from_secs(5), "took {:?} to notice", start.elapsed());
+    assert!(start.elapsed() < 5 * LONG_IDLE, "took {:?} to notice", start.elapsed());
     eventually("the receiver notices", || broken_snapshots(&pair) == 1);
     pair.proxy.heal();
 
@@ -340,7 +344,7 @@ fn a_receiver_that_vanishes_under_a_snapshot_is_noticed_soon() {
     let start = Instant::now();
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Lost(_))), "{result:?}");
-    assert!(start.elapsed() < Duration::from_secs(5), "took {:?} to notice", start.elapsed());
+    assert!(start.elapsed() < 5 * LONG_IDLE, "took {:?} to notice", start.elapsed());
     drop(release);
 }
 

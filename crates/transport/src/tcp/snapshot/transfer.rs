@@ -111,14 +111,16 @@ impl Transfer {
 
     /// Adds a chunk. Call [`wait_for_room`](Self::wait_for_room) first.
     pub(super) fn push(&self, chunk: Bytes) -> Result<(), FrameError> {
+        let mut digest = self.state.lock().digest.clone();
+        if chunk.len() as u64 > self.start.len - digest.len() {
+            return Err(FrameError::Malformed("the snapshot is longer than declared"));
+        }
+        digest.update(&chunk); // without the lock, which signs of life need
         self.update(|state| {
-            if chunk.len() as u64 > self.start.len - state.digest.len() {
-                return Err(FrameError::Malformed("the snapshot is longer than declared"));
-            }
-            state.digest.update(&chunk);
+            state.digest = digest;
             state.chunk = (!state.is_finished).then_some(chunk);
-            Ok(())
-        })
+        });
+        Ok(())
     }
 
     /// Checks the content against the head of `SnapshotEnd`, and lets the handler read the end.

@@ -228,6 +228,12 @@ pub(crate) fn outcome() -> (oarlock_transport::SnapshotDone, Outcome) {
 }
 
 impl Outcome {
+    #[track_caller]
+    pub(crate) fn assert_pending(&self) {
+        let result = self.0.try_recv().ok();
+        assert!(result.is_none(), "the snapshot has ended early: {result:?}");
+    }
+
     /// The result with which `done` was called. Its type makes a second call impossible.
     #[track_caller]
     pub(crate) fn get(&self) -> Result<(), SnapshotSendError> {
