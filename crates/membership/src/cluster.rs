@@ -186,6 +186,9 @@ impl Cluster {
     ///
     /// The limit decides which changes are refused when they are applied, so it must be the same on every member. Set
     /// it when the cluster is founded, and never change it.
+    ///
+    /// No entry of the log records the limit, so `oarlock-raftnode` does not take it from the founding cluster. There,
+    /// set it on `Recovered::cluster` before every start of every member.
     #[must_use]
     pub fn with_max_learners(self, max_learners: u64) -> Self {
         Self { max_learners, ..self }

@@ -129,7 +129,9 @@ pub enum ConfigError {
     },
     /// A request of the allowed size would be too large for the log, and end every member that has to write it. Lower
     /// `max_request_bytes`, or use larger segments.
-    #[error("max_request_bytes is {request}, the log takes at most {log} at once")]
+    #[error(
+        "max_request_bytes is {request}, the log takes at most {log} at once: lower it, or use larger segments"
+    )]
     RequestBeyondLog {
         /// The configured value.
         request: usize,
@@ -366,6 +368,9 @@ impl Config {
     /// Bytes of entries that a leader keeps for a member to which it has sent a snapshot, so that the member can go on
     /// from the log however long its restore takes (O39). A member that falls further behind, or can no longer be
     /// reached, needs another snapshot. Defaults to 1 GiB: 100 seconds of writes at 10 MB/s.
+    ///
+    /// The member itself first fills its log with 16 times [`max_apply_backlog`](Self::max_apply_backlog). If the state
+    /// machine keeps its own data, this budget also serves every follower that answers and lags.
     pub const fn restore_log_bytes(mut self, bytes: u64) -> Self {
         self.restore_log_bytes = bytes;
         self

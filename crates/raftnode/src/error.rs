@@ -135,6 +135,13 @@ fn at_most(max: usize) -> String {
 }
 
 impl ProposeError {
+    /// Whether another attempt may succeed, later or through another member. Whether it is *safe* is another question:
+    /// see [`is_definite`](Self::is_definite).
+    #[must_use]
+    pub const fn may_retry(&self) -> bool {
+        !matches!(self, Self::TooLarge { .. } | Self::NotLeaderInTerm { .. })
+    }
+
     /// Whether it is certain that the proposal has no effect, now or later.
     #[must_use]
     pub const fn is_definite(&self) -> bool {
@@ -275,6 +282,12 @@ pub enum ChangeMembersError {
 }
 
 impl ChangeMembersError {
+    /// Whether the same request may succeed later, as [`ProposeError::may_retry`].
+    #[must_use]
+    pub const fn may_retry(&self) -> bool {
+        matches!(self, Self::Propose(error) if error.may_retry())
+    }
+
     /// Whether it is certain that this request does not change the members, now or later, as
     /// [`ProposeError::is_definite`].
     #[must_use]
@@ -471,7 +484,8 @@ pub enum StartError {
     /// The recovered state does not belong to this log: it is from another log, or the log was booted or written since.
     /// For each start, boot the log that the node is given.
     #[error(
-        "the log is not the one that was booted, or a node was started with it since: boot the log again"
+        "the log is not the one that was booted, a node was started with it since, or a field of Recovered was \
+         changed: boot the log again"
     )]
     NotRecovered,
     /// The snapshot with which the log begins is missing in the store that the node was given, or differs there. Give

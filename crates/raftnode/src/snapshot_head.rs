@@ -115,6 +115,17 @@ struct Birth {
 }
 
 impl SnapshotHead {
+    /// The head of the snapshot at `mark`. All other arguments are as of that entry.
+    #[must_use]
+    pub const fn new(
+        mark: SnapshotMark,
+        cluster: Cluster,
+        window: Window,
+        births: BTreeMap<u64, u64>,
+    ) -> Self {
+        Self { mark, cluster, window, births }
+    }
+
     /// The limit for an encoded head in bytes, so that it fits into the head of a message.
     pub const MAX: usize = wire::MAX_HEAD - 4096;
 

@@ -19,6 +19,14 @@ pub struct Committed<'a> {
     pub data: &'a Bytes,
 }
 
+impl<'a> Committed<'a> {
+    /// The command in the entry at `index`, of `term`; for tests of a state machine.
+    #[must_use]
+    pub const fn new(index: u64, term: u64, data: &'a Bytes) -> Self {
+        Self { index, term, data }
+    }
+}
+
 /// The result of an applied proposal, and its place in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied<R> {
@@ -28,6 +36,14 @@ pub struct Applied<R> {
     pub term: u64,
     /// What [`StateMachine::apply`] returned for it on this node.
     pub output: R,
+}
+
+impl<R> Applied<R> {
+    /// The result of the entry at `index`, of `term`.
+    #[must_use]
+    pub const fn new(index: u64, term: u64, output: R) -> Self {
+        Self { index, term, output }
+    }
 }
 
 /// An error of a state machine. It ends the node, because a member that skips an entry would diverge from the others.

@@ -2,6 +2,7 @@
 //! and the events are the differences between two situations.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
@@ -62,6 +63,27 @@ pub enum NodeEvent {
     /// The subscriber was more than [`Subscription::CAPACITY`] events behind, and these were dropped. The next events
     /// lead from what the subscriber has read to the present.
     Lagged,
+}
+
+/// One line for a log, with ids in hexadecimal.
+impl fmt::Display for NodeEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::LeadershipGained { term } => write!(f, "gained the leadership of term {term}"),
+            Self::LeadershipLost { term } => write!(f, "lost the leadership of term {term}"),
+            Self::LeaderChanged { leader: 0 } => f.write_str("no leader is known"),
+            Self::LeaderChanged { leader } => write!(f, "member {leader:x} leads"),
+            Self::PeerSeen { id } => write!(f, "member {id:x} is connected"),
+            Self::PeerLost { id } => write!(f, "member {id:x} is no longer connected"),
+            Self::MembersChanged(cluster) => {
+                let (voters, learners) = (cluster.voters().count(), cluster.learners().count());
+                write!(f, "the members changed: {voters} voters, {learners} learners")
+            }
+            Self::SnapshotTaken { index } => write!(f, "took a snapshot of entry {index}"),
+            Self::SnapshotInstalled { index } => write!(f, "installed a snapshot of entry {index}"),
+            Self::Lagged => f.write_str("events were dropped"),
+        }
+    }
 }
 
 /// Everything that events tell about.
@@ -276,7 +298,7 @@ mod tests {
             for event in std::iter::from_fn(|| subscription.try_recv()).take(count) {
                 match event {
                     NodeEvent::LeadershipGained { term } => {
-                        assert_eq!(leads_in.replace(term), None)
+                        assert_eq!(leads_in.replace(term), None);
                     }
                     NodeEvent::LeadershipLost { term } => assert_eq!(leads_in.take(), Some(term)),
                     _ => lags += 1,

@@ -658,6 +658,8 @@ fn a_node_that_has_ended_says_how_it_was_then() {
     let handle = cluster.handle(id).clone();
     let before = handle.status();
     let applied = handle.propose("later").wait().expect("applied").index;
+    assert!(handle.wait_applied(applied, support::PATIENCE)); // the answer leaves before the index is reported
+
     cluster.stop(id);
     let after = handle.status();
     assert!(before.last_index < applied, "{before:?}");

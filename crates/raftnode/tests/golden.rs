@@ -72,7 +72,7 @@ fn a_hello_names_abilities_in_fields_that_earlier_versions_skip() {
     let hello = Hello { birth: 9, last_index: 300, term: 7, peer_urls: vec!["http://a:1".into()] };
     let levels = Levels { library: 1, machine: 2 };
     let with_levels = Readable::add_to(&hello, levels);
-    let abilities = Abilities { questions: true };
+    let abilities = Abilities::all();
     let stored = golden("hello-3.hex", &abilities.add_to(&with_levels));
     assert_eq!(Abilities::of(stored.clone().into()).expect("readable for ever"), abilities);
     assert_eq!(Readable::of(stored.clone().into()).expect("readable for ever"), levels);
@@ -82,8 +82,8 @@ fn a_hello_names_abilities_in_fields_that_earlier_versions_skip() {
 
 #[test]
 fn questions_and_answers_are_read_as_they_were_written() {
-    let id = QuestionId { life: 0x0102, sequence: 300 };
-    let question = QuestionFrame { id, data: "who?".into() };
+    let id = QuestionId::new(0x0102, 300);
+    let question = QuestionFrame::new(id, "who?".into());
     let envelope = wire::encode_question(2, &question).expect("small");
     let head = golden("question-1.hex", &envelope.head).into();
     assert_eq!(wire::decode(head, envelope.payloads), Ok(Inbound::Question(question)));
@@ -96,7 +96,7 @@ fn questions_and_answers_are_read_as_they_were_written() {
         Err(Unanswered::TooLarge),
     ];
     for (number, answer) in answers.into_iter().enumerate() {
-        let answer = AnswerFrame { id, answer };
+        let answer = AnswerFrame::new(id, answer);
         let envelope = wire::encode_answer(2, &answer).expect("small");
         let head = golden(&format!("answer-{number}.hex"), &envelope.head).into();
         assert_eq!(wire::decode(head, envelope.payloads), Ok(Inbound::Answer(answer)));

@@ -1,4 +1,4 @@
-//! Divides one bandwidth among the snapshots that a transport sends (T8). Never sleeps: the time is an argument.
+//! Divides one bandwidth among the snapshots that a transport sends (C6). Never sleeps: the time is an argument.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};

@@ -97,7 +97,7 @@ pub trait Transport: Send + Sync + 'static {
     );
 
     /// Limits the bytes of content that all snapshots from this member take together; `None` lifts the limit. It also
-    /// applies to snapshots that are being sent. Envelopes are never slowed, and no timeout expires because of it (T8).
+    /// applies to snapshots that are being sent. Envelopes are never slowed, and no timeout expires because of it (C6).
     ///
     /// Returns `false` if the transport cannot limit snapshots, which is the default.
     fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {

@@ -202,6 +202,23 @@ impl Options {
         }))
     }
 
+    /// Opens the log in `dir`, or creates one with `metadata` if there is none. A log that was lost looks like none, so
+    /// call [`open`](Self::open) if you know that one must exist.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// let options = oarlock_wal::Options::new();
+    /// options.open_or_create(dir.path(), b"first")?.close()?;
+    /// assert_eq!(options.open_or_create(dir.path(), b"second")?.metadata(), "first");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`open`](Self::open) and [`create`](Self::create).
+    pub fn open_or_create(&self, dir: impl AsRef<Path>, metadata: &[u8]) -> Result<Wal, Error> {
+        if self.exists(&dir)? { self.open(dir) } else { self.create(dir, metadata) }
+    }
+
     /// Opens the log in `dir`. It checks the log, as thoroughly as [`verify`](Self::verify) says, sets a torn tail
     /// aside, and makes the rest durable before it returns.
     ///

@@ -61,7 +61,7 @@ pub enum Boot {
         /// The founding members and the cluster's id. [`Cluster::founded_at`] adds the levels at which they start.
         cluster: Cluster,
     },
-    /// Join a cluster that has added this member before (`NodeHandle::change_members`).
+    /// Join a cluster that has added this member before (`NodeHandle::add_voter` or `change_members`).
     ///
     /// Every member answers `query_members`, also to callers outside the cluster. A member that has published a name
     /// has run before. Do not start it with an empty log, because it would vote again where it has voted before.

@@ -30,6 +30,19 @@ pub struct Effects {
     pub apply: ApplyStage,
 }
 
+impl Effects {
+    /// The four stages of one Ready.
+    #[must_use]
+    pub const fn new(
+        now: Now,
+        persist: Persist,
+        after_persist: AfterPersist,
+        apply: ApplyStage,
+    ) -> Self {
+        Self { now, persist, after_persist, apply }
+    }
+}
+
 /// The work that waits for nothing. The role comes first (O1), the rest in any order.
 #[derive(Debug, Default)]
 pub struct Now {
@@ -42,6 +55,14 @@ pub struct Now {
     pub reads: Option<ReadsConfirmed>,
     /// Messages of a leader whose own term is durable. They can be sent while it writes to disk (O4, O15).
     pub messages: Vec<Message>,
+}
+
+impl Now {
+    /// A stage that only sends these messages.
+    #[must_use]
+    pub fn new(messages: Vec<Message>) -> Self {
+        Self { messages, ..Self::default() }
+    }
 }
 
 /// The data to write as one atomic unit: install, entries, hard state, in this order (O5).
@@ -67,6 +88,12 @@ pub struct Persist {
 }
 
 impl Persist {
+    /// The stage `number`, which appends `entries` and must be synced.
+    #[must_use]
+    pub const fn new(number: u64, entries: Arc<Vec<Entry>>) -> Self {
+        Self { number, entries, install: None, hard_state: None, must_sync: true }
+    }
+
     /// Whether the stage has nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -99,6 +126,14 @@ pub struct AfterPersist {
     pub restore: Option<Restore>,
 }
 
+impl AfterPersist {
+    /// Messages that wait only for the persist stage `number`.
+    #[must_use]
+    pub const fn new(number: u64, messages: Vec<Message>) -> Self {
+        Self { number, messages, await_change: None, restore: None }
+    }
+}
+
 /// A snapshot for the state machine.
 #[derive(Debug)]
 pub struct Restore {
@@ -106,6 +141,14 @@ pub struct Restore {
     pub mark: SnapshotMark,
     /// The head of the snapshot, as received.
     pub head: bytes::Bytes,
+}
+
+impl Restore {
+    /// The snapshot at `mark`, with its head as received.
+    #[must_use]
+    pub const fn new(mark: SnapshotMark, head: bytes::Bytes) -> Self {
+        Self { mark, head }
+    }
 }
 
 /// Entries that can be applied: they are committed, and durable on this member (O3). Apply them in order, after all
@@ -117,6 +160,14 @@ pub struct ApplyStage {
     pub entries: Vec<Entry>,
 }
 
+impl ApplyStage {
+    /// A stage that applies these committed entries.
+    #[must_use]
+    pub const fn new(entries: Vec<Entry>) -> Self {
+        Self { entries }
+    }
+}
+
 /// A change of term, role or leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoleChange {
@@ -126,6 +177,14 @@ pub struct RoleChange {
     pub new_leader: bool,
 }
 
+impl RoleChange {
+    /// A change to these values.
+    #[must_use]
+    pub const fn new(vitals: Vitals, new_leader: bool) -> Self {
+        Self { vitals, new_leader }
+    }
+}
+
 /// The reads of one round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadsConfirmed {
@@ -133,6 +192,14 @@ pub struct ReadsConfirmed {
     pub tokens: Vec<u64>,
     /// The index that must be applied before the reads are served.
     pub index: u64,
+}
+
+impl ReadsConfirmed {
+    /// Reads that can be served when `index` is applied.
+    #[must_use]
+    pub const fn new(tokens: Vec<u64>, index: u64) -> Self {
+        Self { tokens, index }
+    }
 }
 
 /// The result of a committed change of the members, for the apply thread.
@@ -149,6 +216,16 @@ pub struct MembersApplied {
 }
 
 impl MembersApplied {
+    /// The members with which an apply loop begins. `changed` is false.
+    #[must_use]
+    pub const fn new(
+        cluster: Arc<Cluster>,
+        conf_state: ConfState,
+        births: BTreeMap<u64, u64>,
+    ) -> Self {
+        Self { cluster, conf_state, births, changed: false }
+    }
+
     /// The members that were removed and are in no half of the configuration. The result after the same entry is the
     /// same on every member.
     pub fn gone(&self) -> impl Iterator<Item = u64> {

@@ -211,7 +211,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Transfers leadership to the voter with the highest [priority](crate::membership::Profile) that could take over
     /// now, if that is higher than this member's. Otherwise resolves at once. Call it on the leader, for example after
-    /// a preferred member has come back: a leader never gives way unasked.
+    /// a preferred member has come back: a leader never gives way unasked. [`leader`](Self::leader) then names the
+    /// result.
     pub fn transfer_to_preferred(&self) -> Pending<(), TransferError> {
         self.transfer(None)
     }
@@ -356,7 +357,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// As [`shutdown`](Self::shutdown), but a leader first transfers leadership to its best
     /// [successor](crate::core::Core::successor), and waits for that for at most `patience`. If that voter does not
-    /// take over within an election timeout, the leader tries again.
+    /// take over within an election timeout, the leader tries again. It stops as soon as the successor has deposed it,
+    /// which can be just before that has won.
     pub fn shutdown_gracefully(&self, patience: Duration) -> NodeEnd {
         self.node.shutdown(Some(after(patience)))
     }

@@ -49,6 +49,23 @@ impl fmt::Display for ClientId {
     }
 }
 
+/// The text is not a [`ClientId`] as `Display` writes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a client's id is INDEX.TOKEN, with a hexadecimal token")]
+#[non_exhaustive]
+pub struct ParseClientIdError;
+
+impl std::str::FromStr for ClientId {
+    type Err = ParseClientIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseClientIdError> {
+        let parse = |(index, token): (&str, &str)| {
+            Some(Self::new(index.parse().ok()?, u64::from_str_radix(token, 16).ok()?))
+        };
+        text.split_once('.').and_then(parse).ok_or(ParseClientIdError)
+    }
+}
+
 /// A command that takes effect once, however often it is proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -37,7 +37,7 @@ mod client;
 pub use client::{Session, SessionError, SessionPending};
 
 mod command;
-pub use command::{ClientId, Limits, Request, SessionCommand};
+pub use command::{ClientId, Limits, ParseClientIdError, Request, SessionCommand};
 
 mod machine;
 pub use machine::{Outcome, SessionMachine, Sessions, SessionsError};

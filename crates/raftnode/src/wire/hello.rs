@@ -44,6 +44,7 @@ pub struct Hello {
 /// # Ok::<(), oarlock_raftnode::wire::WireError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[non_exhaustive]
 pub struct Abilities {
     /// The member reads questions and answers ([`QuestionFrame`](super::QuestionFrame)).
     #[prost(bool, tag = "19")]

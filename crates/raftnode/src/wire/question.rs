@@ -10,6 +10,7 @@ use super::message::expect_payloads;
 
 /// A question to the owner of the leader's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct QuestionFrame {
     /// The question, among those of its member.
     pub id: QuestionId,
@@ -19,6 +20,7 @@ pub struct QuestionFrame {
 
 /// The id of a question among those of its member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct QuestionId {
     /// A random number for each start of the asking node.
     pub life: u64,
@@ -36,6 +38,7 @@ impl QuestionId {
 
 /// The outcome of a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct AnswerFrame {
     /// The question.
     pub id: QuestionId,

@@ -109,7 +109,7 @@ fn data_older_than_its_head_is_refused_with_both_indexes() {
         *host.disk.flushed.lock() = rows;
         match service.start(&mut host, &Boot::Restart) {
             Err(StartError::StateMachineBehind { applied, snapshot }) => {
-                assert_eq!((applied, snapshot), expected)
+                assert_eq!((applied, snapshot), expected);
             }
             other => panic!("old data was not refused as such: {other:?}"),
         }

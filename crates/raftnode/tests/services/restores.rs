@@ -105,3 +105,16 @@ fn with_own_data_the_log_is_kept_for_a_follower_that_lags() {
     pass(&mut sim, 30);
     assert_eq!(sim.core(1).kept_for_restores(|_| true), Some(held + 1), "the follower is gone");
 }
+
+#[test]
+fn the_bandwidth_for_snapshots_changes_while_one_is_sent() {
+    let service = Service::in_memory(config());
+    let founder = service.found();
+    founder.node().compact_log(founder.write(3), PATIENCE).wait().expect("compacted");
+    assert!(founder.node().set_snapshot_bandwidth(std::num::NonZeroU64::new(1)));
+    let joiner = service.join(&founder, &Arc::default());
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    assert_eq!(joiner.disk.restores.calls(), 0);
+    founder.node().set_snapshot_bandwidth(None);
+    joiner.wait_for_count(3);
+}

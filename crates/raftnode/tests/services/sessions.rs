@@ -200,6 +200,8 @@ fn below_their_level_sessions_change_no_command_and_no_snapshot() {
 #[test]
 fn commands_and_records_of_sessions_keep_their_bytes() {
     let client = ClientId::new(2, 7);
+    assert_eq!(ClientId::new(10, 255).to_string().parse(), Ok(ClientId::new(10, 255)));
+    assert!("10".parse::<ClientId>().is_err());
     let commands = [
         SessionCommand::Limits(Limits::new(3, 4, 500)),
         SessionCommand::Open(client.token),

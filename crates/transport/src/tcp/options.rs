@@ -102,7 +102,7 @@ impl TcpOptions {
         self
     }
 
-    /// How long the sender of a snapshot dials again after its connection broke, to continue where it stopped (T7). The
+    /// How long the sender of a snapshot dials again after its connection broke, to continue where it stopped (C5). The
     /// receiver waits one [`idle_timeout`](Self::idle_timeout) longer, because the sender may notice the break later.
     ///
     /// Defaults to 10 s, and is at most an hour. A longer time bridges longer outages, but delays the report of a

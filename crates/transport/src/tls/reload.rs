@@ -26,6 +26,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub struct Tls(Arc<Inner>);
 
+// A reload replaces the certificates as a whole, so a panic leaves the old ones. Without these, the feature `tls` would
+// take both traits from `TcpOptions`.
+impl std::panic::UnwindSafe for Tls {}
+impl std::panic::RefUnwindSafe for Tls {}
+
 struct Inner {
     options: TlsOptions,
     loaded: RwLock<Loaded>,

@@ -1,4 +1,4 @@
-//! T8: snapshots share a bandwidth, which slows nothing else.
+//! C6: snapshots share a bandwidth, which slows nothing else.
 
 use std::io::{self, Read};
 use std::num::NonZeroU64;

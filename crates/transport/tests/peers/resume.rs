@@ -1,4 +1,4 @@
-//! T7: a snapshot whose connection breaks continues where it stopped.
+//! C5: a snapshot whose connection breaks continues where it stopped.
 
 use std::io::{self, Cursor, Read};
 use std::num::NonZeroU64;

@@ -1,5 +1,6 @@
 //! Snapshots and compaction on request, and settings that change while the node runs.
 
+use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -22,6 +23,15 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// snapshot. It waits for members that are receiving or restoring one (O26, O39).
     pub fn compact_log(&self, index: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Goal::Compacted(index), timeout)
+    }
+
+    /// Limits the bytes a second of all snapshots that this member sends, including those under way; `None` lifts the
+    /// limit. Returns whether the transport can do that. The transports of this crate can.
+    pub fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
+        self.shared()
+            .transport
+            .get()
+            .is_some_and(|transport| transport.set_snapshot_bandwidth(bytes_per_second))
     }
 
     /// The present configuration.

@@ -22,15 +22,20 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// hold the cluster's one place for a learner until it is promoted or removed, so before you add the next member,
     /// call [`until_voter`](Self::until_voter).
     ///
-    /// Needs library level 3: see [`Config::max_levels`](crate::Config::max_levels).
+    /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
+    /// [`Levels::ALL`](crate::Levels::ALL).
     pub fn add_voter(&self, member: Member) -> Pending<Arc<Cluster>, ChangeMembersError> {
         self.request_change(ChangeRequest::add_future_voter(member))
     }
 
-    /// Makes a voter a learner. If that voter leads, it hands leadership over first (M6). As with a removal, the
-    /// remaining voters must make a majority: [`Cluster::ready_to_remove`] checks that.
+    /// Makes a voter a learner. If that voter leads, it hands leadership over first (M6).
     ///
-    /// Needs library level 3: see [`Config::max_levels`](crate::Config::max_levels).
+    /// This does not check that a majority of the remaining voters runs: ask [`Cluster::ready_to_remove`] first. While
+    /// the cluster has a learner, it is refused with
+    /// [`TooManyLearners`](crate::membership::ChangeError::TooManyLearners).
+    ///
+    /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
+    /// [`Levels::ALL`](crate::Levels::ALL).
     pub fn demote(&self, id: u64) -> Pending<Arc<Cluster>, ChangeMembersError> {
         self.request_change(ChangeRequest::demote(id))
     }
@@ -38,7 +43,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Publishes this member's priority as a leader (M7) and its labels, which every member then finds in
     /// [`Cluster::profile`]. The node repeats that until the cluster has them, whatever this call returns.
     ///
-    /// Needs library level 3: see [`Config::max_levels`](crate::Config::max_levels).
+    /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
+    /// [`Levels::ALL`](crate::Levels::ALL).
     pub fn publish_profile(&self, profile: Profile) -> Pending<Arc<Cluster>, ChangeMembersError> {
         *self.shared().profile.lock() = Some(profile.clone());
         self.propose_update(AttributeUpdate::Profile { member: self.id(), profile })

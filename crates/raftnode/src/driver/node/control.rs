@@ -49,7 +49,7 @@ impl Node {
                 apply::reply(&reply, members);
             }
             Control::SnapshotTaken { mark, announcement } => {
-                self.snapshot_taken(mark, announcement)?
+                self.snapshot_taken(mark, announcement)?;
             }
             Control::SnapshotFailed => self.snapshot_failed(),
             Control::Marked { mark, announcement } => {

@@ -12,7 +12,7 @@ pub(in crate::tcp) struct IncomingSnapshots(Mutex<Vec<Arc<Transfer>>>);
 
 impl IncomingSnapshots {
     /// Adds a transfer, and ends the grace time of all others: a handler that stores one snapshot at a time must not
-    /// keep a new leader waiting for the former one (T7).
+    /// keep a new leader waiting for the former one (C5).
     ///
     /// Returns the unfinished transfers of the same sender, or `None` if `limit` handlers are running.
     pub(super) fn begin(&self, new: &Arc<Transfer>, limit: usize) -> Option<Vec<Arc<Transfer>>> {

@@ -1,6 +1,6 @@
 //! Snapshots over TCP. A *transfer* carries one snapshot, in chunks, and ends with the receiver's answer.
 //!
-//! A transfer outlives a broken connection if both sides name the ability in their greetings (T7). The owner's code
+//! A transfer outlives a broken connection if both sides name the ability in their greetings (C5). The owner's code
 //! runs on threads that touch no socket, so a connection can be replaced while either side waits for its disk.
 //!
 //! ```text

@@ -212,7 +212,7 @@ impl Sender<'_> {
         let mut allowed = reservation.bytes;
         if now < reservation.due {
             self.reservation = Some(reservation);
-            // T8: the sign of life is one byte of content, because pings alone would end in `snapshot_timeout`.
+            // C6: the sign of life is one byte of content, because pings alone would end in `snapshot_timeout`.
             let interval = options.keepalive().min(options.snapshot_timeout / 3);
             if self.last_write.elapsed() < interval {
                 self.shared.threads.sleep((reservation.due - now).min(interval).min(POLL_INTERVAL));

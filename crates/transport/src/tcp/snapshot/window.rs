@@ -1,4 +1,4 @@
-//! The bytes of a snapshot that the sender keeps until the receiver acknowledges them (T7).
+//! The bytes of a snapshot that the sender keeps until the receiver acknowledges them (C5).
 
 use std::collections::VecDeque;
 
