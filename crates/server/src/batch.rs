@@ -30,9 +30,9 @@ use tokio::{runtime::Handle, sync::Notify};
 use tonic::Status;
 
 use crate::{
-    api::{Api, Begun, Confirmed, Error, Method, Moment},
+    api::{Api, Begun, Error, Method, Moment},
     backend::Backend,
-    http2,
+    connections, http2,
     replica::Outcome,
     room::{Client, Held, Piece},
 };
@@ -206,7 +206,7 @@ impl<B: Backend> Batches<B> {
                     self.read_bytes += READ_OVERHEAD + call.body.len();
                     self.reads.push(WaitingRead { request, call, since });
                 }
-                Ok(Begun::Read(_) | Begun::Elsewhere) => self.pass_on(call, None),
+                Ok(Begun::Read(_) | Begun::Elsewhere) => self.pass_on(call),
                 Err(error) => self.answers.error(&mut call.respond, error),
             }
         }
@@ -240,20 +240,21 @@ impl<B: Backend> Batches<B> {
     fn read(&mut self, request: &RangeRequest, mut call: Call, moment: &Moment) {
         match self.api.read_few(request, &call.client, moment) {
             Ok(Some((response, held))) => self.answers.send(&mut call.respond, &response, held),
-            Ok(None) => self.pass_on(call, Some(Confirmed)),
+            Ok(None) => {
+                let response = self.api.clone().read_many(request.clone(), call.client);
+                let response = async { Ok(connections::hold_until_sent(response.await)) };
+                self.workers.spawn(http2::respond_with(response, call.respond));
+            }
             Err(error) => self.answers.error(&mut call.respond, error),
         }
     }
 
     /// Lets the service answer a call.
-    fn pass_on(&self, call: Call, confirmed: Option<Confirmed>) {
+    fn pass_on(&self, call: Call) {
         let mut request = Request::post(call.method.path()).version(Version::HTTP_2);
         request = request.header(header::CONTENT_TYPE, "application/grpc");
         if call.requires_leader {
             request = request.header("hasleader", "true");
-        }
-        if let Some(confirmed) = confirmed {
-            request = request.extension(confirmed);
         }
         match request.body(Body::from(call.body)) {
             Ok(request) => {

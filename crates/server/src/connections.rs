@@ -190,14 +190,14 @@ pub(crate) fn answer(
     mut request: Request,
 ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
     request.extensions_mut().insert(client.clone());
-    async move {
-        let mut response: Response = app.call(request).await?;
-        Ok(match response.extensions_mut().remove::<Arc<Held>>() {
-            Some(held) => {
-                response.map(|inner| Body::new(Answer { inner, rest: Bytes::new(), held }))
-            }
-            None => response,
-        })
+    async move { app.call(request).await.map(hold_until_sent) }
+}
+
+/// Moves the [`Arc<Held>`] in the extensions of `response`, if there is one, into its body.
+pub(crate) fn hold_until_sent(mut response: Response) -> Response {
+    match response.extensions_mut().remove::<Arc<Held>>() {
+        Some(held) => response.map(|inner| Body::new(Answer { inner, rest: Bytes::new(), held })),
+        None => response,
     }
 }
 

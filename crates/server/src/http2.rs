@@ -25,7 +25,7 @@ use crate::{
 };
 
 mod exchange;
-pub(crate) use exchange::exchange;
+pub(crate) use exchange::{exchange, respond_with};
 
 mod upload;
 use upload::Upload;

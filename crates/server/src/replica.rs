@@ -16,7 +16,7 @@ use crate::{leases::Leases, quota};
 const KEPT_FOR_READERS: u64 = 64 << 20;
 
 /// How many changes are freed while commands wait: a fraction of a millisecond.
-const FREED_AT_ONCE: usize = 1000;
+const FREED_AT_ONCE: usize = 500;
 /// The pause after them. Without one, a batch of commands would wait for a piece each time that it takes the lock.
 const FREEING_PAUSE: Duration = Duration::from_millis(1);
 
@@ -180,7 +180,10 @@ pub(crate) async fn free_all(store: &Shared) {
 
 /// As [`free_all`], for as long as `is_needed` returns true. Returns whether it still does when nothing is left to free.
 pub(crate) async fn free_while(store: &Shared, is_needed: impl Fn() -> bool) -> bool {
+    /// Held for a piece and its pause. Several tasks free memory, and would otherwise fill each other's pauses.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     while is_needed() {
+        let _turn = TURN.lock().await;
         if store.purge(FREED_AT_ONCE) {
             return is_needed();
         }

@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use axum::response::Response;
 use bytes::{Buf, Bytes};
 use oarlock_kv::{
     Level, Reply, Store, check_delete_range, check_put, check_range, check_txn, is_read_only,
@@ -14,8 +15,9 @@ use oarlock_kv::{
     },
 };
 use prost::Message;
+use tonic::Status;
 
-use super::{Api, Error, kv, level_0, size};
+use super::{Api, Error, kv, level_0, range_body, size};
 use crate::{
     backend::{Backend, Vitals},
     batch::{Call, MESSAGE_HEADER, Queue},
@@ -90,10 +92,6 @@ impl Moment {
         }
     }
 }
-
-/// In the extensions of a request: the state already shows everything that was acknowledged before the request (O24).
-#[derive(Clone, Copy)]
-pub(crate) struct Confirmed;
 
 /// How a call goes on.
 pub(crate) enum Begun {
@@ -214,6 +212,12 @@ impl<B: Backend> Api<B> {
         let mut response = reading.finish();
         response.header = response.header.map(|header| moment.header(header.revision));
         Ok(Some((response, held)))
+    }
+
+    /// Answers a read for which [`Api::read_few`] returned `None`. This may take long, so it belongs on a worker.
+    pub(crate) async fn read_many(self, request: RangeRequest, client: Client) -> Response {
+        let answer = self.read_range(&request, Some(client)).await;
+        answer.and_then(range_body::response).unwrap_or_else(Status::into_http)
     }
 }
 

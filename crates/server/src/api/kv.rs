@@ -13,7 +13,7 @@ use oarlock_kv::{
 };
 use tonic::{Request, Response, async_trait};
 
-use super::{Answer, Api, Confirmed, Error, level_0, size};
+use super::{Answer, Api, Error, level_0, pace::Pace, size};
 use crate::{
     backend::Backend,
     pb::etcdserverpb::{CompactionRequest, CompactionResponse, kv_server::Kv},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The largest answer that etcd's clients accept, in bytes (`defaultMaxCallRecvMsgSize` in their `options.go`).
-const MAX_ANSWER: usize = i32::MAX as usize;
+pub(super) const MAX_ANSWER: usize = i32::MAX as usize;
 
 #[async_trait]
 impl<B: Backend> Kv for Api<B> {
@@ -32,16 +32,12 @@ impl<B: Backend> Kv for Api<B> {
         }
         self.require_leader(&request)?;
         let client = client(&request);
-        let is_confirmed = request.extensions().get::<Confirmed>().is_some();
         let request = request.into_inner();
         check_range(&request).map_err(Error::from)?;
-        if !request.serializable && !is_confirmed {
+        if !request.serializable {
             self.backend.read_index().await?; // O24
         }
-        let room = self.room(client, |store| size::range(store, &request)).await?;
-        let mut response = range_in_pieces(self.backend.kv(), &request).await?;
-        response.header = response.header.map(|header| self.header_at(header.revision));
-        Ok(room.answer(response))
+        self.read_range(&request, client).await
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Answer<PutResponse> {
@@ -139,6 +135,20 @@ impl AnswerRoom {
 }
 
 impl<B: Backend> Api<B> {
+    /// Answers a checked request from the present state, which must be new enough for it (O24).
+    pub(super) async fn read_range(
+        &self,
+        request: &RangeRequest,
+        client: Option<Client>,
+    ) -> Answer<RangeResponse> {
+        let (store, mut pace) = (self.backend.kv(), Pace::default());
+        let bytes = size::paced_range(store, request, &mut pace).await;
+        let room = self.room(client, |_| bytes).await?;
+        let mut response = range_in_pieces(store, request, &mut pace).await?;
+        response.header = response.header.map(|header| self.header_at(header.revision));
+        Ok(room.answer(response))
+    }
+
     /// Waits until there is memory for an answer of the given size.
     pub(super) async fn room(
         &self,
@@ -177,12 +187,13 @@ impl<B: Backend> Api<B> {
 pub(super) async fn range_in_pieces(
     store: &Shared,
     request: &RangeRequest,
+    pace: &mut Pace,
 ) -> Result<RangeResponse, Error> {
     let mut reading = store.read(request)?;
     loop {
         match reading.step() {
             Ok(true) => return Ok(reading.finish()),
-            Ok(false) => tokio::task::yield_now().await,
+            Ok(false) => pace.after_piece(store).await,
             // Once more, without pauses.
             Err(ReadError::TooSlow | ReadError::Replaced) => return Ok(store.range(request)?),
             Err(error) => return Err(error.into()),

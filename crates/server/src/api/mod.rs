@@ -12,6 +12,8 @@ mod lease;
 mod level_0;
 mod lock;
 mod maintenance;
+mod pace;
+mod range_body;
 mod size;
 mod snapshot;
 mod stream_ends;
@@ -26,7 +28,7 @@ use std::{sync::Arc, time::Duration};
 use oarlock_kv::Store;
 use tonic::{Request, Status, service::Routes};
 
-pub(crate) use calls::{Begun, Confirmed, Method, Moment};
+pub(crate) use calls::{Begun, Method, Moment};
 pub(crate) use error::Error;
 pub(crate) use kv::mismatch;
 use lease::LeaseIds;

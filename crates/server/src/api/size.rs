@@ -7,6 +7,8 @@ use oarlock_kv::{
     },
 };
 
+use super::pace::Pace;
+
 /// The memory that a key takes in an answer while it is built, beside key and value, in bytes.
 const KEY_OVERHEAD: usize = 96;
 /// How many keys are looked at under one lock.
@@ -16,23 +18,49 @@ const FEW: usize = 100;
 
 /// The approximate size of the answer to `request` in bytes. It is never much too low.
 pub(super) fn range(store: &Shared, request: &RangeRequest) -> usize {
-    if request.count_only {
-        return 0;
+    let mut estimate = Estimate::new(request);
+    while !estimate.step(store) {}
+    estimate.bytes
+}
+
+/// As [`range`], with pauses between the pieces.
+pub(super) async fn paced_range(store: &Shared, request: &RangeRequest, pace: &mut Pace) -> usize {
+    let mut estimate = Estimate::new(request);
+    while !estimate.step(store) {
+        pace.after_piece(store).await;
     }
-    // A sorted answer is built completely before the limit is applied.
-    let limit = if request.sort_order == 0 { request.limit.max(0) } else { 0 };
-    let mut rest = RangeRequest { limit, ..request.clone() };
-    let mut bytes = 0;
-    loop {
+    estimate.bytes
+}
+
+/// An estimate of a range in progress.
+struct Estimate {
+    /// The request for the keys that are not measured yet.
+    rest: RangeRequest,
+    bytes: usize,
+}
+
+impl Estimate {
+    fn new(request: &RangeRequest) -> Self {
+        // A sorted answer is built completely before the limit is applied.
+        let limit = if request.sort_order == 0 { request.limit.max(0) } else { 0 };
+        Self { rest: RangeRequest { limit, ..request.clone() }, bytes: 0 }
+    }
+
+    /// Measures the next piece. Returns whether the estimate is complete.
+    fn step(&mut self, store: &Shared) -> bool {
+        if self.rest.count_only {
+            return true;
+        }
         // A revision that is not there is refused, which takes no memory.
-        let Ok(part) = store.with(|store| store.measure(&rest, PIECE)) else { break };
-        bytes += part.keys * KEY_OVERHEAD + part.bytes;
-        rest.limit -= if limit > 0 { part.keys as i64 } else { 0 };
-        let is_full = limit > 0 && rest.limit == 0;
-        let Some(next) = part.next.filter(|_| !is_full) else { break };
-        rest.key = next;
+        let Ok(part) = store.with(|store| store.measure(&self.rest, PIECE)) else { return true };
+        self.bytes += part.keys * KEY_OVERHEAD + part.bytes;
+        let has_limit = self.rest.limit > 0;
+        self.rest.limit -= if has_limit { part.keys as i64 } else { 0 };
+        let is_full = has_limit && self.rest.limit == 0;
+        let Some(next) = part.next.filter(|_| !is_full) else { return true };
+        self.rest.key = next;
+        false
     }
-    bytes
 }
 
 /// The approximate size of the answer to `request` in bytes, if it takes a look at few keys to know it.

@@ -31,6 +31,10 @@ use crate::{
     room::{Client, Held},
 };
 
+/// How long a stream gathers new events after a response with events. Otherwise a watch of busy keys would wake three
+/// threads, and compete for the store's lock, for nearly every write.
+const GATHER: Duration = Duration::from_millis(1);
+
 #[async_trait]
 impl<B: Backend> Watch for Api<B> {
     type WatchStream = Responses;
@@ -65,6 +69,7 @@ impl<B: Backend> Api<B> {
             requests: None,
             begun: Instant::now(),
             held: None,
+            last_events: None,
         }
     }
 }
@@ -92,6 +97,8 @@ pub(super) struct Session<B> {
     begun: Instant,
     /// The memory of the last response.
     held: Option<Held>,
+    /// When the last response with events was made.
+    last_events: Option<Instant>,
 }
 
 impl<B: Backend> Session<B> {
@@ -129,9 +136,17 @@ impl<B: Backend> Session<B> {
                     self.receive(&request?);
                 }
                 // A long history is read in pieces, and others have their turn between them.
-                () = self.woken.notified() => tokio::task::yield_now().await,
+                () = self.woken.notified() => self.gather().await,
                 () = wait_until(due) => {}
             }
+        }
+    }
+
+    /// Lets other tasks run. A stream that has just sent events waits for more, to send them in one response.
+    async fn gather(&mut self) {
+        match self.last_events.take().filter(|last| last.elapsed() < GATHER) {
+            Some(last) => tokio::time::sleep_until((last + GATHER).into()).await,
+            None => tokio::task::yield_now().await,
         }
     }
 
@@ -149,6 +164,7 @@ impl<B: Backend> Session<B> {
     /// Fills in the header, and waits until there is memory for the response.
     async fn complete(&mut self, mut response: WatchResponse) -> Result<WatchResponse, Status> {
         response.header = response.header.map(|header| self.api.header_at(header.revision));
+        self.last_events = (!response.events.is_empty()).then(Instant::now);
         if let Some(client) = &self.client {
             self.held = Some(tokio::select! {
                 biased;

@@ -1,6 +1,7 @@
 //! Lets the services answer a request of an HTTP/2 connection.
 
 use std::{
+    convert::Infallible,
     fmt,
     future::poll_fn,
     pin::{Pin, pin},
@@ -29,10 +30,18 @@ pub(crate) async fn exchange(
     app: Router,
     client: Client,
     request: Request,
+    respond: SendResponse<Bytes>,
+) {
+    respond_with(answer(app, &client, request), respond).await;
+}
+
+/// Sends `response` when it is ready. Drops it if the client cancels the request.
+pub(crate) async fn respond_with(
+    response: impl Future<Output = Result<Response, Infallible>>,
     mut respond: SendResponse<Bytes>,
 ) {
     let answered = tokio::select! {
-        answered = answer(app, &client, request) => answered,
+        answered = response => answered,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
     };
     let Ok(response) = answered;
