@@ -1,6 +1,7 @@
-//! A store inside a program, without any log: settings that are changed only by those who have seen the latest.
+//! A store inside a program, without a log. A setting is changed only by a caller that has seen its latest value.
 //!
-//! `cargo run -p oarlock-kv --example embedded`. The example `key_value` of `oarlock-raftnode` replicates the same store.
+//! `cargo run -p oarlock-kv --example embedded`. The example `key_value` of `oarlock-raftnode` replicates the same
+//! store.
 #![expect(clippy::print_stdout, reason = "an example shows what came of it")]
 
 use std::error::Error;
@@ -15,7 +16,11 @@ use oarlock_kv::{
     },
 };
 
-/// Sets `key`, if nobody has changed it since the revision `seen`; 0 means that it is not there yet. Whether it was set.
+/// etcd's default limit of operations in a transaction.
+const MAX_TXN_OPS: usize = 128;
+
+/// Sets `key` if its last change was at the revision `seen`; 0 means that the key must not exist. Returns whether the
+/// key was set.
 fn set(store: &mut Store, key: &str, value: &str, seen: i64) -> Result<bool, Refusal> {
     let key = key.to_owned();
     let unchanged = Compare {
@@ -30,7 +35,7 @@ fn set(store: &mut Store, key: &str, value: &str, seen: i64) -> Result<bool, Ref
         success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
         ..Default::default()
     };
-    check_txn(&txn, 128)?; // before a command enters a log, if there is one
+    check_txn(&txn, MAX_TXN_OPS)?; // before a command enters a log, if there is one
     match store.apply(&Op::Txn(txn), Answer::Wanted)? {
         Reply::Txn(answer) => Ok(answer.succeeded),
         _ => unreachable!("a transaction is answered as one"),
@@ -44,7 +49,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     assert!(set(&mut store, "colour", "green", seen)?);
     assert!(!set(&mut store, "colour", "blue", seen)?, "somebody was faster");
 
-    // What it was, what has happened since, and a copy that goes on from here.
+    // Reads the former value, lists the changes since, and copies the store through an image.
     let colour = RangeRequest { key: "colour".into(), ..Default::default() };
     let before = store.range(&RangeRequest { revision: seen, ..colour.clone() })?;
     assert_eq!(before.kvs[0].value, "red");

@@ -1,4 +1,4 @@
-//! How much memory the store takes for so many keys, and how long its work takes: `footprint [KEYS [KEY_BYTES [VALUE_BYTES]]]`.
+//! Measures the store's memory and the time of its operations: `footprint [KEYS [KEY_BYTES [VALUE_BYTES]]]`.
 
 #![expect(clippy::print_stdout, reason = "an example prints what it measured")]
 
@@ -9,13 +9,13 @@ use oarlock_kv::{
     pb::{Compaction, PutRequest, RangeRequest, command::Op},
 };
 
-/// Nanoseconds that this process has had the processor, as Linux says: other work beside it does not count.
+/// The CPU time of this process in nanoseconds, from Linux's `/proc`. Other processes do not affect it.
 fn processor() -> Result<u64, Box<dyn Error>> {
     let times = fs::read_to_string("/proc/self/schedstat")?;
     Ok(times.split(' ').next().ok_or("no times")?.parse()?)
 }
 
-/// MiB of memory that the process holds, as Linux says.
+/// The resident memory of this process in MiB, from Linux's `/proc`.
 fn resident() -> Result<u64, Box<dyn Error>> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
@@ -30,7 +30,7 @@ fn main() -> Outcome {
     let argument = |at: usize, default| arguments.get(at).copied().unwrap_or(default);
     let (keys, key_bytes, value_bytes) =
         (argument(0, 1_000_000), argument(1, 100), argument(2, 256));
-    // A common beginning, then scattered over the order of keys, as names usually are.
+    // Keys have a common prefix, and arrive in no order, as real ones usually do.
     let key = |number: usize| {
         let mut key = vec![b'/'; key_bytes];
         let digits = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();

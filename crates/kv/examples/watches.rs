@@ -1,4 +1,4 @@
-//! What watches cost: memory, and time for each put beside them: `watches [WATCHES]`.
+//! Measures the memory of watches, and the time that they add to a put: `watches [WATCHES]`.
 
 #![expect(clippy::print_stdout, reason = "an example prints what it measured")]
 
@@ -14,13 +14,13 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 
 const PUTS: usize = 200_000;
 
-/// Nanoseconds that this process has had the processor, as Linux says: other work beside it does not count.
+/// The CPU time of this process in nanoseconds, from Linux's `/proc`. Other processes do not affect it.
 fn processor() -> Outcome<u64> {
     let times = fs::read_to_string("/proc/self/schedstat")?;
     Ok(times.split(' ').next().ok_or("no times")?.parse()?)
 }
 
-/// KiB of memory that the process holds, as Linux says.
+/// The resident memory of this process in KiB, from Linux's `/proc`.
 fn resident() -> Outcome<u64> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
@@ -57,7 +57,7 @@ fn main() -> Outcome<()> {
     let watches = std::env::args().nth(1).map_or(Ok(10_000), |count| count.parse())?;
     let shared = Shared::new(Store::default(), 1 << 30);
     let open = || shared.watch(Settings::default(), || {});
-    // Memory first: later much of what was freed is used again.
+    // Memory is measured first, because later allocations would reuse freed memory.
     let fill = |streams: usize| {
         let before = resident()?;
         let mut all: Vec<Stream> = (0..streams).map(|_| open()).collect();

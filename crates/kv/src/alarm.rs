@@ -1,4 +1,4 @@
-//! Alarms, and what is refused while one is raised.
+//! Alarms, and the commands that they refuse. The store's owner decides when to raise one: no quota is known here.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +23,8 @@ impl Alarms {
         self.0.iter().map(|(member_id, alarm)| AlarmMember { member_id: *member_id, alarm: *alarm })
     }
 
-    /// Raises or clears an alarm, and says which one is raised or was cleared. Kinds that are not known, and none, are passed
-    /// over.
+    /// Raises or clears an alarm, and returns the alarm that is raised or was cleared. Ignores `NONE` and unknown
+    /// kinds.
     pub(crate) fn change(&mut self, change: &AlarmChange) -> Option<AlarmMember> {
         let alarm = change.alarm?;
         if matches!(AlarmType::try_from(alarm.alarm), Err(_) | Ok(AlarmType::None)) {
@@ -59,7 +59,7 @@ impl Alarms {
     }
 }
 
-/// Whether there is a put in either branch of `txn`, or in one of those within it.
+/// Whether either branch of `txn`, or of a nested transaction, has a put.
 fn puts(txn: &TxnRequest) -> bool {
     let put = |op: &RequestOp| match &op.request {
         Some(Request::RequestPut(_)) => true,

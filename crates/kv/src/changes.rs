@@ -1,4 +1,4 @@
-//! The changes of keys in the order in which they were made: what a watch, a backup or a mirror follows.
+//! The changes of keys in the order in which they were made, for watches, backups and mirrors.
 
 use std::fmt;
 
@@ -69,18 +69,18 @@ impl fmt::Debug for Change<'_> {
 }
 
 impl Store {
-    /// The first revision whose changes can be read: all of them are there, and what they replaced. -1 if that is so since the
-    /// store began.
+    /// The first revision whose changes can all be read, with the versions that they replaced. -1 if all changes since
+    /// the store began can be read.
     ///
-    /// It is [`compacted`](Self::compacted); or one more, where the revisions up to that one were never kept, or its changes replaced
-    /// more than 64 KiB.
+    /// This is [`compacted`](Self::compacted), or the revision after it in two cases: no history was kept up to the
+    /// compacted revision, or its changes replaced more than 64 KiB.
     #[must_use]
     pub fn first_change(&self) -> i64 {
         self.first_change
     }
 
-    /// The changes made at `revision` and later, the oldest first; within a revision in the order of its operations. None, if
-    /// the revision has not been made yet.
+    /// The changes made at `revision` and later, the oldest first; within a revision in the order of its operations.
+    /// None, if the revision has not been made yet.
     ///
     /// # Errors
     /// [`Refusal::Compacted`] if `revision` is before [`first_change`](Self::first_change).

@@ -1,4 +1,4 @@
-//! Checks that need no state: made before a request is proposed, so that a senseless one never reaches the log.
+//! Checks that need no state. They run before a request is proposed, so that an invalid request never reaches the log.
 //!
 //! They are those of etcd's `server/etcdserver/api/v3rpc/key.go`.
 
@@ -40,8 +40,8 @@ pub fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
     if request.key.is_empty() { Err(Refusal::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a transaction and everything in it: at most `max_ops` in any list, nested transactions sharing what their
-/// parents leave, and no key written twice on any path through it.
+/// Checks a transaction and its operations. No list may have more than `max_ops` elements; for a nested transaction,
+/// the limit is reduced by its parent's longest list. No path through the transaction may write a key twice.
 pub fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     check_shape(request, max_ops)?;
     writes(&request.success)?;
@@ -67,7 +67,7 @@ fn check_shape(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What one list of operations may write, on any path through its nested transactions.
+/// The keys that one list of operations may write, on any path through its nested transactions.
 #[derive(Default)]
 struct Writes {
     puts: BTreeSet<Bytes>,
@@ -75,7 +75,7 @@ struct Writes {
 }
 
 impl Writes {
-    /// Adds a put that happens beside everything gathered so far.
+    /// Adds a put. Refuses it if the key is already put or deleted.
     fn put(&mut self, key: Bytes) -> Result<(), Refusal> {
         if self.deletes.contains(&key) || !self.puts.insert(key) {
             Err(Refusal::DuplicateKey)
@@ -85,16 +85,16 @@ impl Writes {
     }
 }
 
-/// A set of keys, as ranges (start and end) that neither overlap nor touch: a request can hold tens of thousands of them in
-/// nested transactions, and checking it must not take their square.
+/// A set of keys, as ranges (start and end) that neither overlap nor touch. Nested transactions can hold tens of
+/// thousands of ranges, so the check must not take quadratic time.
 #[derive(Default)]
 struct Ranges(BTreeMap<Bytes, Bytes>);
 
 impl Ranges {
     /// Adds the keys of a request's `key` and `range_end`.
     ///
-    /// An end of one zero byte means "every key from `key` on", but not to this check of etcd's, which compares it as a key and
-    /// finds an empty range. So a transaction may put a key and delete everything from a key on.
+    /// An end of one zero byte normally means "every key from `key` on". etcd's check compares that end as a key, and
+    /// finds an empty range. So a transaction may put a key and delete all keys from some key on.
     fn add(&mut self, key: &Bytes, range_end: &Bytes) {
         let end = match range_end.as_ref() {
             [] => [key, &[0][..]].concat().into(), // the next key there can be
@@ -106,7 +106,8 @@ impl Ranges {
     }
 
     fn insert(&mut self, mut from: Bytes, mut end: Bytes) {
-        // A range that begins at or before the new end, and does not end before the new start, becomes part of the new one.
+        // A range that begins at or before the new end, and does not end before the new start, becomes part of the new
+        // one.
         while let Some((other_from, other_end)) = self.0.range::<Bytes, _>(..=&end).next_back() {
             if *other_end < from {
                 break;
@@ -163,7 +164,8 @@ mod tests {
 
     type Range = (Bytes, Bytes);
 
-    /// `checkIntervals` of etcd's `server/etcdserver/api/v3rpc/key.go` in its plainest form: every put beside every range.
+    /// `checkIntervals` of etcd's `server/etcdserver/api/v3rpc/key.go` in its simplest form: compares every put with
+    /// every range.
     fn model(ops: &[RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<Range>)> {
         let requests = || ops.iter().filter_map(|op| op.request.as_ref());
         let is_in =

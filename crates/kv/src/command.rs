@@ -1,4 +1,5 @@
-//! Commands as the entries of a log.
+//! Encodes commands as the entries of a log, and decodes them. How the log stores or replicates entries is unknown
+//! here.
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,12 +10,12 @@ use crate::{
     pb::{Command, Envelope, command::Op},
 };
 
-/// Why the bytes of an entry are no command that this version knows. Going on without it would part this copy of the store from
-/// the others, so its owner has to stop.
+/// Why an entry is no command that this version knows. The store's owner has to stop: skipping the entry would make
+/// this copy differ from the others.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// Not the message it should be: the log is damaged, or not one of a store.
+    /// The entry cannot be decoded: the log is damaged, or belongs to another program.
     #[error("the entry does not hold a command: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// A kind from a newer version: run that version.
@@ -22,16 +23,16 @@ pub enum CommandError {
     UnknownKind,
 }
 
-/// The entry for `op`, read back as [`decode`] will read it: what is in the log and cannot be read ends every member, at each
-/// start again.
+/// Encodes `op`, and checks that [`decode`] can read the entry. An unreadable entry in the log would end every member,
+/// and again at each start.
 ///
 /// # Errors
-/// [`Refusal::TooDeep`], for transactions within transactions within more than 47 others.
+/// [`Refusal::TooDeep`], for transactions that are nested more than 48 levels below the outermost one.
 pub fn encode(op: Op) -> Result<Bytes, Refusal> {
     encode_in(op, &Envelope::default())
 }
 
-/// As [`encode`], with an envelope. Only a log whose store is at [`Level::History`] may hold one that is not empty.
+/// As [`encode`], with an envelope. The envelope must be empty unless the store is at [`Level::History`].
 ///
 /// # Errors
 /// As for [`encode`].
@@ -43,17 +44,17 @@ pub fn encode_in(op: Op, envelope: &Envelope) -> Result<Bytes, Refusal> {
     }
 }
 
-/// The entry for `op` with its envelope, not read back.
+/// Encodes `op` with its envelope, without checking that the entry can be decoded.
 pub(crate) fn join(op: Op, envelope: &Envelope) -> Bytes {
     let mut entry = Command { op: Some(op) }.encode_to_vec();
     entry.extend(envelope.encode_to_vec()); // protobuf reads messages in a row as one
     entry.into()
 }
 
-/// The command in `entry`, which was appended in `term` to the log of a store at `level`. It may be a refusal, which is then the
-/// entry's outcome on every copy of the store: [`Refusal::OtherTerm`] for one that only counts in another term
-/// ([`Lessor::revocation`](crate::Lessor::revocation)), or [`Refusal::TooDeep`] for one that the first release could neither read nor
-/// avoid.
+/// Decodes `entry`, which was appended in `term` to the log of a store at `level`. A refusal is the entry's outcome on
+/// every copy of the store: [`Refusal::OtherTerm`] for a command that is bound to another term
+/// ([`Lessor::revocation`](crate::Lessor::revocation)), or [`Refusal::TooDeep`] for a command that the first release
+/// accepted but could not decode.
 ///
 /// # Errors
 /// [`CommandError`], for bytes that no version up to this one wrote.

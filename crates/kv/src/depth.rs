@@ -1,15 +1,23 @@
 //! How deep the messages of a command are nested, counted on its bytes.
 //!
-//! A decoder that calls itself has to stop somewhere, and a member that cannot decode an entry ends. So the limit is a rule
-//! of the state machine and not the decoder's: what is deeper is refused, by every member alike and for ever, and this
-//! decides it without decoding (S1).
+//! A recursive decoder has a depth limit, and a member that cannot decode an entry ends. So the state machine has a
+//! limit of its own: every member of every version refuses a deeper command. This module measures the depth without
+//! decoding (S1).
 
-/// Messages within one another in a command, the command itself not counted. The first version decoded no more (`prost`
-/// 0.14 stops there), and what it applied has to mean the same for ever; so the number never changes.
+/// The limit of nested messages in a command, without the command itself. It is the limit of the first release's
+/// decoder (`prost` 0.14). Entries must keep their meaning, so the number never changes.
 pub(crate) const MAX_DEPTH: usize = 100;
 
-/// The messages that the first version knew in a command, each with the fields that it knew (see `proto`). Never extended:
-/// a field that was added later counts as that version counted it, as one level more.
+// Protobuf's wire types.
+const VARINT: u64 = 0;
+const FIXED_64: u64 = 1;
+const DELIMITED: u64 = 2;
+const START_GROUP: u64 = 3;
+const END_GROUP: u64 = 4;
+const FIXED_32: u64 = 5;
+
+/// The messages that the first version knew in a command, each with the fields that it knew (see `proto`). Never
+/// extended: a field that was added later counts as that version counted it, as one level more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Command,
@@ -19,7 +27,7 @@ enum Kind {
     Txn,
     Compare,
     RequestOp,
-    /// A field of an unknown number that uses protobuf's old form of nesting: it has this number, and ends with a mark.
+    /// An unknown field with this number that is a group: protobuf's old form of nesting, closed by an end tag.
     Group(u64),
 }
 
@@ -48,8 +56,8 @@ impl Kind {
     }
 }
 
-/// Whether the command in `data` is nested deeper than [`MAX_DEPTH`]. Bytes that are no protobuf message are not: the
-/// decoder says what is wrong with them.
+/// Whether the command in `data` is nested deeper than [`MAX_DEPTH`]. False for malformed bytes, which the decoder
+/// reports.
 pub(crate) fn is_too_deep(data: &[u8]) -> bool {
     Walk { data, at: 0, open: vec![(Kind::Command, data.len())] }.finds_too_deep().unwrap_or(false)
 }
@@ -58,24 +66,24 @@ pub(crate) fn is_too_deep(data: &[u8]) -> bool {
 struct Walk<'a> {
     data: &'a [u8],
     at: usize,
-    /// The messages around `at`, the outermost first, and where each ends. At most [`MAX_DEPTH`] and one.
+    /// The messages around `at`, the outermost first, each with its end. At most [`MAX_DEPTH`] + 1.
     open: Vec<(Kind, usize)>,
 }
 
 impl Walk<'_> {
-    /// `None` where the bytes stop making sense.
+    /// Returns `None` for malformed bytes.
     fn finds_too_deep(&mut self) -> Option<bool> {
         while let Some(&(kind, end)) = self.open.last() {
             if self.at == end {
                 if matches!(kind, Kind::Group(_)) {
-                    return None; // without its mark
+                    return None; // without its end tag
                 }
                 self.open.pop();
                 continue;
             }
             let key = self.varint(end)?;
-            let (number, form) = (key >> 3, key & 7);
-            if form == 4 {
+            let (number, wire_type) = (key >> 3, key & 7);
+            if wire_type == END_GROUP {
                 if kind != Kind::Group(number) {
                     return None;
                 }
@@ -86,19 +94,19 @@ impl Walk<'_> {
             if !matches!(field, Field::Value) && self.open.len() > MAX_DEPTH {
                 return Some(true);
             }
-            let len = match form {
-                0 => self.varint(end).map(|_| 0)?,
-                1 => 8,
-                2 => usize::try_from(self.varint(end)?).ok()?,
-                3 => 0,
-                5 => 4,
+            let len = match wire_type {
+                VARINT => self.varint(end).map(|_| 0)?,
+                FIXED_64 => 8,
+                DELIMITED => usize::try_from(self.varint(end)?).ok()?,
+                START_GROUP => 0,
+                FIXED_32 => 4,
                 _ => return None,
             };
             let past = self.at.checked_add(len).filter(|past| *past <= end)?;
-            match (field, form) {
-                (Field::Message(inner), 2) => self.open.push((inner, past)),
-                (Field::Unknown, 3) => self.open.push((Kind::Group(number), end)),
-                (_, 3) => return None,
+            match (field, wire_type) {
+                (Field::Message(inner), DELIMITED) => self.open.push((inner, past)),
+                (Field::Unknown, START_GROUP) => self.open.push((Kind::Group(number), end)),
+                (_, START_GROUP) => return None,
                 _ => self.at = past,
             }
         }
@@ -149,7 +157,7 @@ mod tests {
         assert!(is_too_deep(&more) && Command::decode(&more[..]).is_err());
         // An empty operation is two levels less.
         assert!(!is_too_deep(&nested(49, &[])) && is_too_deep(&nested(50, &[])));
-        // No stack is needed, however deep it is.
+        // The walk is not recursive, so no depth overflows the stack.
         assert!(is_too_deep(&nested(20_000, &put)));
     }
 
@@ -164,7 +172,7 @@ mod tests {
         }
     }
 
-    /// What may stand in the innermost message: nothing, values that are known there or not, groups.
+    /// The content of the innermost message: nothing, a known or an unknown field, or groups.
     fn end() -> impl Strategy<Value = Vec<u8>> {
         let group = (0..4_usize).prop_map(|levels| {
             let opened = vec![15 << 3 | 3; levels];
@@ -175,15 +183,15 @@ mod tests {
     }
 
     proptest! {
-        /// The count agrees with the decoder of the first version: what it refuses as nested too deep is too deep, and
-        /// nothing else. If this fails after an update of `prost`, the decoder has changed: the rule must not.
+        /// A command is too deep exactly if the first release's decoder refuses it for its depth. If this fails after
+        /// an update of `prost`, the decoder has changed: keep the rule as it is.
         #[test]
         fn the_count_agrees_with_the_decoder(
             levels in 44..52_usize,
             numbers in proptest::collection::vec(1..5_u8, 3),
             end in end(),
         ) {
-            // Through the innermost operation into whatever messages the numbers lead to.
+            // The field numbers choose further nested messages in the innermost operation.
             let inner = numbers.iter().fold(end, |inner, number| field(*number, &inner));
             let command = nested(levels, &inner);
             match Command::decode(&command[..]) {

@@ -1,9 +1,10 @@
-//! Hashes that are the same for ever: of one key's version, of one lease, of one alarm. The digest of a store is their sum.
+//! Stable hashes of a key's version, a lease and an alarm. The digest of a store is their sum.
 //!
 //! Members of different versions compare such sums, so what is hashed, and how, stays as it is:
 //!
 //! ```text
-//! version  XXH3-64 over XXH3-64 of the key | XXH3-64 of the value | created i64 | modified i64 | version i64 | lease i64
+//! version  XXH3-64 over XXH3-64 of the key | XXH3-64 of the value | created i64 | modified i64
+//!          | version i64 | lease i64
 //! lease    XXH3-64 over "lease" | id i64 | ttl i64
 //! alarm    XXH3-64 over "alarm" | member u64 | kind i32
 //! change   XXH3-64 over XXH3-64 of the key | hash of the version, 0 for a deletion | modified i64 | place u64
@@ -15,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::version::Version;
 
-/// The hash of `version` of `key`; nothing for a deletion.
+/// The hash of `version` of `key`; 0 for a deletion.
 pub(crate) fn version(key: &[u8], version: &Version) -> u64 {
     if !version.is_live() {
         return 0;

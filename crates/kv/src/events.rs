@@ -7,21 +7,22 @@ use crate::{slab::Id, version::Versions};
 /// Events in a chunk.
 const CHUNK: u64 = 1024;
 
-/// The versions that changes made, by (revision, place within it). An event is known by its number, which never changes.
+/// The versions that changes made, by (revision, place within it). An event is known by its number, which never
+/// changes.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     chunks: VecDeque<Chunk>,
     first: u64,
     next: u64,
-    /// The sum of the hashes of all events up to now, those that are gone included.
+    /// The sum of the hashes of all events so far, including freed ones.
     sum: u64,
 }
 
 #[derive(Debug)]
 struct Chunk {
-    /// The revision of its first event, also if that is gone.
+    /// The revision of the chunk's first event, even if that event was freed.
     revision: i64,
-    /// The sum of the hashes of the events before it.
+    /// The sum of the hashes of all events before the chunk.
     sum: u64,
     versions: Vec<Id>,
 }
@@ -39,7 +40,7 @@ impl Events {
         self.next += 1;
     }
 
-    /// Removes the first event, and says which version it made.
+    /// Removes the first event, and returns the version that it made.
     pub(crate) fn pop(&mut self) -> Option<Id> {
         let version = self.get(self.first)?;
         self.first += 1;
@@ -49,16 +50,16 @@ impl Events {
         Some(version)
     }
 
-    /// The sum of the hashes of all events before the end of the returned range, which begins at the event `number` and is shorter
-    /// than a chunk. Without the hashes of the range, it is the sum of those before `number`.
+    /// Returns a sum, and the range of events from `number` to the end of its chunk. The sum covers the hashes of all
+    /// events before the range's end. Subtract the hashes of the range to get the sum before `number`.
     pub(crate) fn sum_near(&self, number: u64) -> (u64, Range<u64>) {
-        // From the end of its chunk back, since the events before it may be gone.
+        // Uses the end of the chunk, because the events before `number` may be freed.
         let after = number / CHUNK + 1;
         let chunk = self.chunks.get((after - self.first / CHUNK) as usize);
         (chunk.map_or(self.sum, |chunk| chunk.sum), number..self.next.min(after * CHUNK))
     }
 
-    /// The number of the first event that is there.
+    /// The number of the first event that is not freed.
     pub(crate) fn first(&self) -> u64 {
         self.first
     }

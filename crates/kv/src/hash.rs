@@ -5,19 +5,19 @@ use std::ops::Range;
 use crate::{Level, Refusal, Store, digest, table::Table, version::Version};
 
 /// Bytes of values that take about as long to hash as it takes to look at an event.
-const BYTES_A_LOOK: usize = 1 << 10;
+const BYTES_PER_EVENT: usize = 1 << 10;
 
-/// A hash on its way back from the latest revision to an earlier one.
+/// Computes the digest at an earlier revision, by undoing events from the latest revision backwards.
 #[derive(Debug)]
-pub(crate) struct Hash {
+pub(crate) struct PartialHash {
     revision: i64,
     /// The events from this number on are undone in `sum`.
     undone: u64,
     sum: u64,
 }
 
-impl Hash {
-    /// Goes on for about as long as it takes to look at `looks` events. Whether the hash is complete.
+impl PartialHash {
+    /// Does about as much work as for `looks` small events. Returns whether the hash is complete.
     pub(crate) fn step(&mut self, table: &Table, looks: usize) -> bool {
         let mut looked = 0;
         while looked < looks {
@@ -47,28 +47,28 @@ impl Hash {
 }
 
 fn cost(version: &Version) -> usize {
-    1 + version.value.len() / BYTES_A_LOOK
+    1 + version.value.len() / BYTES_PER_EVENT
 }
 
 /// A fingerprint that is being computed.
 #[derive(Debug)]
-pub(crate) struct Print {
+pub(crate) struct PartialFingerprint {
     level: Level,
     compacted: i64,
-    state: Hash,
-    /// The hash of the changes, but for these events: those of `missing` are to be added, those of `surplus` to be taken off.
+    state: PartialHash,
+    /// The hash of the changes. The events in `missing` still have to be added, and those in `surplus` subtracted.
     changes: u64,
     missing: Range<u64>,
     surplus: Range<u64>,
 }
 
-impl Print {
+impl PartialFingerprint {
     /// The first revision whose changes have to be kept until the fingerprint is complete.
     pub(crate) fn needs(&self) -> i64 {
         self.compacted + 1
     }
 
-    /// Goes on for about as long as it takes to look at `looks` events. Whether the fingerprint is complete.
+    /// Does about as much work as for `looks` small events. Returns whether the fingerprint is complete.
     pub(crate) fn step(&mut self, table: &Table, looks: usize) -> bool {
         let mut looked = 0;
         while looked < looks {
@@ -100,13 +100,13 @@ impl Print {
     }
 }
 
-/// What copies of a store compare: a hash of all that can be read of its keys up to a revision.
+/// A hash of all readable versions of the keys up to a revision, by which copies of a store are compared.
 ///
 /// Where `level`, `revision` and `compacted` are equal and `hash` is not, one of the copies is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fingerprint {
-    /// What commands mean to the store.
+    /// The store's level, which decides the meaning of commands.
     pub level: Level,
     /// The last revision that is hashed.
     pub revision: i64,
@@ -122,23 +122,23 @@ impl Store {
     /// # Errors
     /// [`Refusal::Compacted`] or [`Refusal::FutureRevision`] if the revision cannot be read.
     pub fn fingerprint(&self, revision: i64) -> Result<Fingerprint, Refusal> {
-        let mut print = self.begin_fingerprint(revision)?;
-        while !print.step(&self.table, usize::MAX) {}
-        Ok(print.finish())
+        let mut partial = self.begin_fingerprint(revision)?;
+        while !partial.step(&self.table, usize::MAX) {}
+        Ok(partial.finish())
     }
 
-    pub(crate) fn begin_fingerprint(&self, revision: i64) -> Result<Print, Refusal> {
+    pub(crate) fn begin_fingerprint(&self, revision: i64) -> Result<PartialFingerprint, Refusal> {
         let state = self.begin_hash(revision)?;
         let event = |revision: i64| self.table.events.seek(revision, &self.table.versions);
         let (until, surplus) = self.table.events.sum_near(event(state.revision() + 1));
         let (before, missing) = self.table.events.sum_near(event(self.compacted + 1));
         let changes = until.wrapping_sub(before);
         let (level, compacted) = (self.level, self.compacted);
-        Ok(Print { level, compacted, state, changes, missing, surplus })
+        Ok(PartialFingerprint { level, compacted, state, changes, missing, surplus })
     }
 
-    /// The digest of the keys that were live at `revision`; 0 or less means the latest. Copies of a store agree on it wherever
-    /// both can read the revision, however much either has compacted.
+    /// The digest of the keys that were live at `revision`; 0 or less means the latest. Copies of a store agree on it
+    /// wherever both can read the revision, however much either has compacted.
     ///
     /// # Errors
     /// [`Refusal::Compacted`] or [`Refusal::FutureRevision`] if the revision cannot be read.
@@ -148,9 +148,9 @@ impl Store {
         Ok(hash.sum())
     }
 
-    pub(crate) fn begin_hash(&self, revision: i64) -> Result<Hash, Refusal> {
+    pub(crate) fn begin_hash(&self, revision: i64) -> Result<PartialHash, Refusal> {
         let revision = if revision > 0 { revision } else { self.revision };
         self.check_revision(revision)?;
-        Ok(Hash { revision, undone: self.table.events.next(), sum: self.table.digest })
+        Ok(PartialHash { revision, undone: self.table.events.next(), sum: self.table.digest })
     }
 }

@@ -1,11 +1,12 @@
-//! A store as bytes, written in pieces while the store changes.
+//! A store as bytes, written in pieces while the store changes. Files and syncs are left to the caller.
 //!
-//! Equal states give equal bytes, whatever led to them and however much of the past has been freed (K2). Integers are little-endian.
-//! At [`Level::Latest`] the format is that of the first release of `oarlock`:
+//! Equal states give equal bytes, whatever led to them and however much of the past has been freed (K2). Integers are
+//! little-endian. At [`Level::Latest`] the format is that of the first release of `oarlock`:
 //!
 //! ```text
 //! header    magic "OARLKV" | format u16 = 1 | revision i64 | note u64 | keys u64
-//! key       key length u32 | value length u32 | created i64 | modified i64 | version i64 | key | value     ascending by key
+//! key       key length u32 | value length u32 | created i64 | modified i64 | version i64 | key | value
+//!           ascending by key
 //! footer    CRC-32 u32 of everything before
 //! ```
 //!
@@ -13,10 +14,14 @@
 //!
 //! ```text
 //! header    magic "OARLKV" | format u16 = 2 | revision i64 | note u64 | compacted i64 | first change i64
-//! lease     1 u8 | id i64 | ttl i64                                                                       ascending by id
-//! alarm     2 u8 | member u64 | kind i32                                                       ascending by member and kind
-//! key       3 u8 | length u32 | key                                            ascending by key, followed by its versions
-//! put       4 u8 | value length u32 | created i64 | modified i64 | place u32 | version i64 | lease i64 | value    oldest first
+//! lease     1 u8 | id i64 | ttl i64
+//!           ascending by id
+//! alarm     2 u8 | member u64 | kind i32
+//!           ascending by member and kind
+//! key       3 u8 | length u32 | key
+//!           ascending by key, followed by its versions
+//! put       4 u8 | value length u32 | created i64 | modified i64 | place u32 | version i64 | lease i64 | value
+//!           oldest first
 //! deletion  5 u8 | modified i64 | place u32
 //! footer    0 u8 | digest u64 | CRC-32 u32 of everything before
 //! ```
@@ -37,7 +42,7 @@ pub(crate) const MAX_LEN: u32 = 1 << 30;
 /// The last revision that an image can have: enough for a million changes a second in 140,000 years.
 pub(crate) const MAX_REVISION: i64 = i64::MAX / 2;
 
-/// What a record of the second format begins with.
+/// The first byte of each record in format 2.
 mod tag {
     pub(super) const END: u8 = 0;
     pub(super) const LEASE: u8 = 1;

@@ -10,12 +10,13 @@ use rpds::RedBlackTreeMapSync;
 use crate::{Refusal, Store, digest, slab::Id};
 
 /// Leases that a list looks up at once.
-const TOGETHER: usize = 256;
+const LIST_BATCH: usize = 256;
 
 /// The leases that were granted and have not ended.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// Seconds by id. A clone costs nothing, which an image needs: leases change without a revision.
+    /// The length of each lease in seconds, by id. The map is cheap to clone. An image needs a clone, because leases
+    /// change without a revision.
     ttls: RedBlackTreeMapSync<i64, i64>,
     /// Which keys are attached to which lease.
     attached: BTreeSet<(i64, Id)>,
@@ -27,7 +28,7 @@ impl Leases {
         self.digest
     }
 
-    pub(crate) fn is_there(&self, id: i64) -> bool {
+    pub(crate) fn contains(&self, id: i64) -> bool {
         self.ttls.contains_key(&id)
     }
 
@@ -35,7 +36,7 @@ impl Leases {
         if id == 0 {
             return Err(Refusal::LeaseNotFound); // 0 means none, everywhere
         }
-        if self.is_there(id) {
+        if self.contains(id) {
             return Err(Refusal::LeaseExists);
         }
         self.ttls.insert_mut(id, ttl);
@@ -43,7 +44,7 @@ impl Leases {
         Ok(())
     }
 
-    /// The seconds of each lease, as they are now; later changes leave them alone.
+    /// A copy of the leases' lengths in seconds, which later changes do not affect.
     pub(crate) fn ttls(&self) -> RedBlackTreeMapSync<i64, i64> {
         self.ttls.clone()
     }
@@ -69,7 +70,7 @@ impl Leases {
         }
     }
 
-    /// The keys that are attached to the lease, in no order that means anything.
+    /// The keys that are attached to the lease, in an unspecified order.
     pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = Id> {
         self.attached.range((id, Id::MIN)..=(id, Id::MAX)).map(|(_, key)| *key)
     }
@@ -79,18 +80,26 @@ impl Leases {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lease {
-    /// Its id.
+    /// The lease's id.
     pub id: i64,
-    /// Seconds that it lasts without a renewal.
+    /// The lease's length without a renewal, in seconds.
     pub ttl: i64,
 }
 
+impl Lease {
+    /// The lease `id` of `ttl` seconds, for a [`Lessor`](crate::Lessor) whose leases do not come from a store.
+    #[must_use]
+    pub fn new(id: i64, ttl: i64) -> Self {
+        Self { id, ttl }
+    }
+}
+
 impl Store {
-    /// Attaches every key to its lease, after the keys were added without. Whether all those leases are there.
+    /// Attaches every key to its lease, after the keys were loaded. Returns whether all these leases exist.
     pub(crate) fn attach_all(&mut self) -> bool {
         for (id, key) in self.table.keys.iter() {
             let lease = self.table.versions[key.newest].lease;
-            if lease != 0 && !self.leases.is_there(lease) {
+            if lease != 0 && !self.leases.contains(lease) {
                 return false;
             }
             self.leases.attach(id, 0, lease);
@@ -100,13 +109,13 @@ impl Store {
 
     /// Every lease that has not ended, ascending by id. Later changes of the store leave the list alone.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + use<> {
-        let ttls = self.leases.ttls(); // costs nothing
+        let ttls = self.leases.ttls(); // a cheap clone
         let (mut last, mut next) = (None, VecDeque::new());
         std::iter::from_fn(move || {
             if next.is_empty() {
-                // Many at once, since each search takes longer than many steps.
+                // Fetches a batch, because one search in the tree takes longer than many steps.
                 let after = last.map_or(Unbounded, Excluded);
-                let found = ttls.range((after, Unbounded)).take(TOGETHER);
+                let found = ttls.range((after, Unbounded)).take(LIST_BATCH);
                 next.extend(found.map(|(id, ttl)| Lease { id: *id, ttl: *ttl }));
                 last = next.back().map(|lease: &Lease| lease.id);
             }

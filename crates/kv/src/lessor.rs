@@ -14,9 +14,9 @@ use crate::{
 
 /// The deadlines of all leases, as the leader of one term of the log holds them.
 ///
-/// Leases are state, and every copy of the store has them. Their ends are not: only the leader's clock counts, and a lease ends
-/// by a command in the log like any other change. A `Lessor` knows no clock; times are given to it, as durations since any fixed
-/// moment.
+/// Every copy of the store has the leases, but only the leader has their deadlines, by its own clock. A lease ends by a
+/// command in the log, like any other change. A `Lessor` reads no clock: the caller passes times, as durations since
+/// any fixed moment.
 ///
 /// ```
 /// use std::time::Duration;
@@ -42,39 +42,39 @@ use crate::{
 /// ```
 ///
 /// # Rules for the owner of the log
-/// A lease that is renewed in time is then never lost, whichever members fail:
+/// With these rules, a lease that is renewed in time is never lost, whichever members fail:
 ///
-/// 1. Begin with each term anew, once the first entry of the term is applied: every lease gets its full length.
+/// 1. Create a new lessor in each term, once the term's first entry is applied. Every lease then gets its full length.
 /// 2. Tell the lessor of each grant and each revocation that is applied: [`grant`](Self::grant), [`end`](Self::end).
-/// 3. Before a renewal, make sure that this process still leads in the lessor's term, by a round of messages that begins after the
-///    renewal was asked for. One round serves all renewals that wait.
-/// 4. Revoke only by [`revocation`](Self::revocation), whose entry has no effect in another term. Wait for its outcome as long as the
-///    term lasts. Only if it certainly had no effect, because the log did not take it or the store refused it
-///    ([`Refusal::Corrupt`](crate::Refusal::Corrupt)), [put it off](Self::put_off).
+/// 3. Before a renewal, make sure that this process still leads in the lessor's term, by a round of messages that
+///    begins after the renewal was asked for. One round serves all renewals that wait.
+/// 4. Revoke only by [`revocation`](Self::revocation), whose entry has no effect in another term. Wait for its outcome
+///    as long as the term lasts. Only if it certainly had no effect, because the log did not take it or the store
+///    refused it ([`Refusal::Corrupt`](crate::Refusal::Corrupt)), [put it off](Self::put_off).
 ///
 /// The example `key_value` of `oarlock-raftnode` does all of this.
 ///
-/// Where clients choose the ids of their leases, grant an id again only when no revocation of a former lease with that id is on its way:
-/// ask the leader once it has applied all that was acknowledged.
+/// If clients choose the ids of their leases, grant an id again only when no revocation of a former lease with that id
+/// is in flight. Ask the leader about that, once it has applied all acknowledged entries.
 #[derive(Debug)]
 pub struct Lessor {
     term: u64,
-    leases: BTreeMap<i64, Running>,
-    /// The ends of the leases whose revocation has not begun.
+    leases: BTreeMap<i64, Deadline>,
+    /// The deadline and id of each lease whose revocation has not begun.
     ends: BTreeSet<(Duration, i64)>,
 }
 
 /// A lease that the store has.
 #[derive(Debug)]
-struct Running {
-    /// Its full length in seconds.
+struct Deadline {
+    /// The lease's full length in seconds.
     ttl: i64,
     end: Duration,
-    /// Its revocation has begun.
+    /// Whether the lease's revocation has begun.
     is_ending: bool,
 }
 
-/// What became of a renewal.
+/// The outcome of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Renewal {
@@ -87,11 +87,11 @@ pub enum Renewal {
 }
 
 impl Lessor {
-    /// Holds the ends of `leases` for the leader of `term`. Each has its full length from `now` on.
+    /// Tracks the deadlines of `leases` for the leader of `term`. Each lease has its full length from `now` on.
     pub fn new(term: u64, leases: impl IntoIterator<Item = Lease>, now: Duration) -> Self {
         let running = |lease: Lease| {
             let end = end(lease.ttl, now);
-            (lease.id, Running { ttl: lease.ttl, end, is_ending: false })
+            (lease.id, Deadline { ttl: lease.ttl, end, is_ending: false })
         };
         let leases: BTreeMap<_, _> = leases.into_iter().map(running).collect();
         let ends = leases.iter().map(|(id, lease)| (lease.end, *id)).collect();
@@ -109,7 +109,7 @@ impl Lessor {
         let Grant { id, ttl } = *grant;
         self.end(id);
         let end = end(ttl, now);
-        self.leases.insert(id, Running { ttl, end, is_ending: false });
+        self.leases.insert(id, Deadline { ttl, end, is_ending: false });
         self.ends.insert((end, id));
     }
 
@@ -132,8 +132,8 @@ impl Lessor {
         }
     }
 
-    /// The lease whose time has been over for longest, if there is one whose revocation has not begun. It begins now: the lease
-    /// cannot be renewed any more. Takes the same time however many leases there are.
+    /// Returns the lease that expired first, among those whose revocation has not begun. Its revocation begins with
+    /// this call, so the lease can no longer be renewed. The call does not scan the leases.
     pub fn next_due(&mut self, now: Duration) -> Option<i64> {
         let (end, id) = *self.ends.first()?;
         if end > now {
@@ -153,8 +153,8 @@ impl Lessor {
         command::join(Op::Revoke(Revoke { id }), &envelope)
     }
 
-    /// Lets the lease `id` go on until `until`, since its revocation had no effect: [`next_due`](Self::next_due) returns it again
-    /// then, unless it is renewed. Leases that are not ending stay as they are.
+    /// Lets the lease `id` go on until `until`, since its revocation had no effect: [`next_due`](Self::next_due)
+    /// returns it again then, unless it is renewed. Leases that are not ending stay as they are.
     pub fn put_off(&mut self, id: i64, until: Duration) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.is_ending) {
             (lease.end, lease.is_ending) = (until, false);
@@ -162,7 +162,8 @@ impl Lessor {
         }
     }
 
-    /// How much longer the lease `id` lasts if nobody renews it: nothing once its time is over. `None` if there is no such lease.
+    /// The remaining time of the lease `id` without a renewal; zero once it has expired. `None` if there is no such
+    /// lease.
     #[must_use]
     pub fn left(&self, id: i64, now: Duration) -> Option<Duration> {
         self.leases.get(&id).map(|lease| lease.end.saturating_sub(now))
@@ -175,7 +176,7 @@ impl Lessor {
     }
 }
 
-/// When a lease of `ttl` seconds ends that begins `now`.
+/// The deadline of a lease of `ttl` seconds that begins `now`.
 fn end(ttl: i64, now: Duration) -> Duration {
     now.saturating_add(Duration::from_secs(ttl.max(0).unsigned_abs()))
 }

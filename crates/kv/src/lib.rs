@@ -1,7 +1,8 @@
 //! etcd's data model as a deterministic state machine: keys with revisions and history, transactions, leases, alarms.
 //!
-//! A [`Store`] is a value. The same commands in the same order give the same state, the same answers and the same refusals
-//! everywhere, so it can stand behind any replicated log, or behind none. Requests and answers are etcd's messages ([`pb`]).
+//! A [`Store`] is a value. The same commands in the same order give the same state, the same answers and the same
+//! refusals everywhere, so it can stand behind any replicated log, or behind none. Requests and answers are etcd's
+//! messages ([`pb`]).
 //!
 //! ```
 //! use oarlock_kv::{Answer, Store, pb::{PutRequest, RangeRequest, command::Op}};
@@ -19,9 +20,11 @@
 //! ```
 //!
 //! # What this crate does not do
-//! It has no log, no files, no sockets, no threads and no clock. The owner of the log keeps the commands, and says what time it is:
-//! a [`Lessor`] then knows which leases have to end.
+//! It has no log, no files, no sockets, no threads and no clock. The owner of the log keeps the commands, and says what
+//! time it is: a [`Lessor`] then knows which leases have to end.
+#![warn(missing_debug_implementations)]
 
+mod abbreviations;
 mod alarm;
 pub mod backup;
 mod changes;
@@ -30,7 +33,6 @@ pub mod command;
 mod depth;
 mod digest;
 mod events;
-mod guide;
 mod hash;
 mod image;
 mod lease;

@@ -1,32 +1,33 @@
-//! The keys in their order.
+//! The sorted index of keys. It knows only their names and whether they are live, not their versions.
 
 use bytes::Bytes;
 
 use crate::{
-    guide::Guide,
+    abbreviations::Abbreviations,
     slab::{Id, Slab},
     table::Key,
 };
 
-/// Keys in a block. An insertion moves at most so many numbers of four bytes, and a count looks at as many keys.
+/// The limit of keys in a block. It bounds the ids that an insertion moves, and the keys that a count visits in a
+/// block.
 const BLOCK: usize = 512;
 
-/// The ids of all keys, ascending by key, in blocks that know how many of their keys are live: a range is counted without a
-/// visit to each key.
+/// The ids of all keys, ascending by key, in blocks that know how many of their keys are live: a range is counted
+/// without a visit to each key.
 #[derive(Debug, Default)]
 pub(crate) struct Order {
-    /// None is empty.
+    /// No block is empty.
     blocks: Vec<Block>,
-    /// To the first names of the blocks.
-    guide: Guide,
+    /// The abbreviations of the blocks' `first` names.
+    abbreviations: Abbreviations,
 }
 
 #[derive(Debug)]
 struct Block {
-    /// No key of the block is before it, and every key of the block before is.
+    /// A lower bound for this block's keys that is greater than all keys of the previous block.
     first: Bytes,
     ids: Vec<Id>,
-    guide: Guide,
+    abbreviations: Abbreviations,
     live: usize,
 }
 
@@ -40,13 +41,13 @@ pub(crate) struct Place {
 impl Order {
     /// The place of the first key that is not before `key`.
     pub(crate) fn seek(&self, key: &[u8], keys: &Slab<Key>) -> Place {
-        let after = self.guide.seek(key, |block| &self.blocks[block].first);
+        let after = self.abbreviations.seek(key, |block| &self.blocks[block].first);
         if self.blocks.get(after).is_some_and(|block| block.first == key) {
             return Place { block: after, at: 0 };
         }
         let Some(block) = after.checked_sub(1) else { return Place { block: 0, at: 0 } };
-        let Block { ids, guide, .. } = &self.blocks[block];
-        self.settled(Place { block, at: guide.seek(key, |at| &keys[ids[at]].name) })
+        let Block { ids, abbreviations, .. } = &self.blocks[block];
+        self.normalized(Place { block, at: abbreviations.seek(key, |at| &keys[ids[at]].name) })
     }
 
     /// The place after all keys.
@@ -67,10 +68,10 @@ impl Order {
 
     /// The place after `place`.
     pub(crate) fn after(&self, place: Place) -> Place {
-        self.settled(Place { at: place.at + 1, ..place })
+        self.normalized(Place { at: place.at + 1, ..place })
     }
 
-    fn settled(&self, place: Place) -> Place {
+    fn normalized(&self, place: Place) -> Place {
         match self.blocks.get(place.block) {
             Some(block) if place.at >= block.ids.len() => Place { block: place.block + 1, at: 0 },
             _ => place,
@@ -89,7 +90,8 @@ impl Order {
             && place.block > 0
             && self.blocks.get(place.block).is_none_or(|block| *name < block.first)
         {
-            // Between two blocks: at the end of the former, since the latter has no key before its first name.
+            // A key between two blocks goes to the end of the earlier block, because it is below the later block's
+            // lower bound.
             place = Place { block: place.block - 1, at: self.blocks[place.block - 1].ids.len() };
         }
         if self.blocks[place.block].ids.len() == BLOCK {
@@ -110,25 +112,25 @@ impl Order {
         let block = &mut self.blocks[place.block];
         block.ids.insert(place.at, id);
         block.live += usize::from(keys[id].live);
-        if !block.guide.insert(place.at, name) {
-            block.guide = Guide::new(block.ids.iter().map(|id| &keys[*id].name));
+        if !block.abbreviations.insert(place.at, name) {
+            block.abbreviations = Abbreviations::new(block.ids.iter().map(|id| &keys[*id].name));
         }
         if *name < block.first {
             block.first = name.clone();
-            self.guide.remove(place.block);
-            self.guide_to(place.block);
+            self.abbreviations.remove(place.block);
+            self.abbreviate_block(place.block);
         }
     }
 
     fn add_block(&mut self, at: usize, block: Block) {
         self.blocks.insert(at, block);
-        self.guide_to(at);
+        self.abbreviate_block(at);
     }
 
-    /// Adds the first name of the block `at`, which is new, to the guide.
-    fn guide_to(&mut self, at: usize) {
-        if !self.guide.insert(at, &self.blocks[at].first) {
-            self.guide = Guide::new(self.blocks.iter().map(|block| &block.first));
+    /// Adds the new `first` name of the block `at` to the abbreviations.
+    fn abbreviate_block(&mut self, at: usize) {
+        if !self.abbreviations.insert(at, &self.blocks[at].first) {
+            self.abbreviations = Abbreviations::new(self.blocks.iter().map(|block| &block.first));
         }
     }
 
@@ -136,14 +138,14 @@ impl Order {
     pub(crate) fn remove(&mut self, place: Place) {
         let block = &mut self.blocks[place.block];
         block.ids.remove(place.at);
-        block.guide.remove(place.at);
+        block.abbreviations.remove(place.at);
         if block.ids.is_empty() {
             self.blocks.remove(place.block);
-            self.guide.remove(place.block);
+            self.abbreviations.remove(place.block);
         }
     }
 
-    /// Says that the key at `place` has become live, or has been deleted.
+    /// Records that the key at `place` has become live, or was deleted.
     pub(crate) fn set_live(&mut self, place: Place, live: bool) {
         let count = &mut self.blocks[place.block].live;
         *count = if live { *count + 1 } else { *count - 1 };
@@ -175,7 +177,12 @@ impl Block {
     fn new(ids: Vec<Id>, keys: &Slab<Key>) -> Self {
         let live = ids.iter().filter(|id| keys[**id].live).count();
         let names = ids.iter().map(|id| &keys[*id].name);
-        Self { first: keys[ids[0]].name.clone(), guide: Guide::new(names), ids, live }
+        Self {
+            first: keys[ids[0]].name.clone(),
+            abbreviations: Abbreviations::new(names),
+            ids,
+            live,
+        }
     }
 }
 
@@ -190,7 +197,7 @@ mod tests {
         table::{Change, Table},
     };
 
-    /// Many keys, with and without common beginnings, in several blocks: found, counted and gone as in a plain map.
+    /// Keys with and without common prefixes, in several blocks, are found, counted and removed as in a plain map.
     #[test]
     fn many_keys_are_found_and_counted_as_in_a_plain_map() {
         for seed in 0..3 {

@@ -1,10 +1,10 @@
-//! What readers still need of the past.
+//! Tracks the history that readers still need. This module knows only revisions and sizes, and frees nothing itself.
 
 use std::collections::BTreeMap;
 
 /// The pins of one store. A pin keeps changes, and what they replaced, while its reader works in pieces.
 ///
-/// A reader that is too slow loses its pin: once more is kept for the oldest one than its allowance, it is removed.
+/// A reader that is too slow loses its pin: the oldest pin is removed once it keeps more bytes than its allowance.
 #[derive(Debug, Default)]
 pub(crate) struct Pins {
     /// Allowances in bytes, by the first revision that is kept and the number of the pin.
@@ -22,7 +22,7 @@ pub(crate) struct Pin {
     generation: u64,
 }
 
-/// What became of a pin.
+/// Whether a pin still holds, exceeded its allowance, or belongs to a replaced store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Held,
@@ -59,13 +59,13 @@ impl Pins {
         self.pins.first_key_value().map_or(i64::MAX, |(pin, _)| pin.revision)
     }
 
-    /// Removes the oldest pin if `kept` bytes, which are kept for it, are more than its allowance. Whether it did.
-    pub(crate) fn limit_first(&mut self, kept: u64) -> bool {
+    /// Removes the oldest pin if the `kept` bytes exceed its allowance. Returns whether the pin was removed.
+    pub(crate) fn evict_oldest_if_over(&mut self, kept: u64) -> bool {
         let oldest = self.pins.first_entry().filter(|oldest| kept > *oldest.get());
         oldest.map(|oldest| oldest.remove()).is_some()
     }
 
-    /// Ends all pins, since another store takes the place of theirs.
+    /// Ends all pins, because their store is being replaced.
     pub(crate) fn replace(&mut self) {
         self.pins.clear();
         self.generation += 1;

@@ -1,4 +1,5 @@
-//! Reads: at one revision, in pieces, so that a change never waits for a whole list.
+//! Reads at one revision, in pieces, so that a change never waits for a whole list. Locks and pins are left to
+//! `shared`.
 
 use std::cmp::Ordering;
 
@@ -16,13 +17,13 @@ use crate::{
 };
 
 /// Keys beyond its limit that a sorted read gathers before it sorts and drops some.
-const SPARE: usize = 1024;
+const SORT_SLACK: usize = 1024;
 
 /// A read under way.
 #[derive(Debug)]
 pub(crate) struct Read {
     request: RangeRequest,
-    /// The whole range, and what is left of it to read.
+    /// The whole range. `span` is the part that is not read yet.
     whole: Span,
     span: Span,
     revision: i64,
@@ -34,18 +35,18 @@ pub(crate) struct Read {
     passed: u64,
     /// Keys of the whole range, as far as they are counted.
     count: i64,
-    /// Whether that is all of them.
+    /// Whether `count` is final.
     is_counted: bool,
     /// Keys and changes that were looked at.
     looked: usize,
-    /// While `count` is that of a later revision: the first event that it no longer includes. Those before are undone one by one,
-    /// back to the revision that is read.
+    /// Set while `count` belongs to a later revision: the first event that `count` no longer includes. Earlier events
+    /// are undone one by one, back to the revision of the read.
     undone: Option<u64>,
 }
 
 impl Read {
-    /// Begins to answer `request` at `revision`, which is between the store's compacted and latest ones. `header` is the revision
-    /// that the answer names.
+    /// Begins to answer `request` at `revision`, which is between the store's compacted and latest ones. `header` is
+    /// the revision that the answer names.
     pub(crate) fn new(table: &Table, request: &RangeRequest, revision: i64, header: i64) -> Self {
         let span = Span::new(&request.key, &request.range_end);
         let mut read = Self {
@@ -69,8 +70,8 @@ impl Read {
         read
     }
 
-    /// Begins to count the range by its size now and by the changes since the revision of the read, unless a visit to each key
-    /// takes less.
+    /// Begins to count the range from its present size, by undoing the changes since the revision of the read. Does
+    /// nothing if visiting each key is cheaper.
     fn count_back(&mut self, table: &Table) {
         let (from, to) = table.places(&self.span);
         let now = table.order.live(from, to, &table.keys);
@@ -81,7 +82,7 @@ impl Read {
         }
     }
 
-    /// Undoes `most` changes at most in the count. Whether that was all.
+    /// Undoes at most `most` changes in the count. Returns whether the count is final.
     fn undo(&mut self, table: &Table, most: usize) -> bool {
         for _ in 0..most {
             self.looked += 1;
@@ -101,7 +102,7 @@ impl Read {
         false
     }
 
-    /// Goes on over `keys` keys or changes at most. Whether the read is complete.
+    /// Visits at most `keys` keys or changes. Returns whether the read is complete.
     pub(crate) fn step(&mut self, table: &Table, keys: usize) -> bool {
         if self.undone.is_some() && !self.undo(table, keys) {
             return false;
@@ -157,7 +158,7 @@ impl Read {
         self.bytes += size(&kv);
         self.found.push(kv);
         if let Some(limit) = self.limit()
-            && self.found.len() >= limit.saturating_mul(2).saturating_add(SPARE)
+            && self.found.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
         {
             self.sort();
             self.bytes -= self.found.drain(limit..).map(|kv| size(&kv)).sum::<u64>();
@@ -183,8 +184,8 @@ impl Read {
         usize::try_from(self.request.limit).ok().filter(|limit| *limit > 0)
     }
 
-    /// How many of the first keys are enough to answer with, one beyond the limit included. As in etcd, a read with a target but
-    /// no order sorts what the limit let through.
+    /// The number of leading keys that suffice for the answer: the limit plus one. As in etcd, a read with a sort
+    /// target but no order sorts only these keys.
     fn first_keys(&self) -> Option<usize> {
         let request = &self.request;
         let filters = [
@@ -202,7 +203,7 @@ impl Read {
         self.limit().filter(|_| !all).map(|limit| limit.saturating_add(1))
     }
 
-    /// Sorts by what was asked for; equals stay in key order.
+    /// Sorts by the request's target and order. Equal elements stay in key order.
     fn sort(&mut self) {
         let by: fn(&KeyValue, &KeyValue) -> Ordering = match self.request.sort_target() {
             SortTarget::Key => |a, b| a.key.cmp(&b.key),
@@ -227,11 +228,11 @@ fn passes(request: &RangeRequest, version: &Version) -> bool {
         && within(version.created, request.min_create_revision, request.max_create_revision)
 }
 
-/// What a part of an answer holds: see [`Store::measure`].
+/// The size of a part of an answer: see [`Store::measure`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Part {
-    /// How many keys.
+    /// The number of keys.
     pub keys: usize,
     /// The bytes of these keys, and of their values if those are asked for.
     pub bytes: usize,
@@ -260,8 +261,8 @@ impl Store {
         Ok(Read::new(&self.table, request, revision, self.revision))
     }
 
-    /// Measures the first part of the answer to `request` without building or counting it, up to its limit. Looks at `keys` keys at
-    /// most, those included that are not in the answer.
+    /// Measures the first part of the answer to `request`, up to its limit, without building the answer or its count.
+    /// Visits at most `keys` keys, including those that are not in the answer.
     ///
     /// # Errors
     /// A revision that cannot be read.

@@ -34,14 +34,14 @@ impl ReadTxn {
         Ok(Self { response, reads, complete: 0 })
     }
 
-    /// Goes on over `keys` keys, and at most one read more. Whether all reads are complete.
+    /// Visits `keys` keys, and at most one read more. Returns whether all reads are complete.
     pub(crate) fn step(&mut self, table: &Table, mut keys: usize) -> bool {
         while let Some(read) = self.reads.get_mut(self.complete).filter(|_| keys > 0) {
             let before = read.looked();
             if !read.step(table, keys) {
                 return false;
             }
-            keys = keys.saturating_sub((read.looked() - before).max(1)); // to find nothing costs, too
+            keys = keys.saturating_sub((read.looked() - before).max(1)); // an empty read counts too
             self.complete += 1;
         }
         self.complete == self.reads.len()

@@ -27,7 +27,7 @@ pub enum Refusal {
     /// More operations in one list than the caller allows: send several transactions.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
-    /// Transactions within transactions, more than can be applied.
+    /// The transactions are nested too deep to be applied: flatten them.
     #[error("oarlock: transactions are nested too deep")]
     TooDeep,
     /// A transaction that writes one key twice.
@@ -42,13 +42,14 @@ pub enum Refusal {
     /// The revision has not been made yet: this copy of the store may be behind.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// The store is at [`Level::Latest`](crate::Level::Latest), whose members do not know this command: raise the level first.
+    /// The store is at [`Level::Latest`](crate::Level::Latest), whose members do not know this command: raise the level
+    /// first.
     #[error("oarlock: a member of an earlier version does not know this request yet")]
     LevelTooLow,
-    /// The command was meant for another term of the log, whose leader has been replaced: the present one decides anew.
+    /// The command is bound to another term of the log, whose leader was replaced. The present leader decides again.
     #[error("etcdserver: leader changed")]
     OtherTerm,
-    /// A transaction that writes was given to be read: apply it instead.
+    /// A transaction that writes was passed to `read_txn`: apply it instead.
     #[error("oarlock: the transaction is not read-only")]
     Writes,
     /// A member ran out of space: delete keys or compact, then clear the alarm.

@@ -1,4 +1,4 @@
-//! A store for one writer and many readers.
+//! A store for one writer and many readers. This module has the locks, but starts no thread and knows no async runtime.
 
 use std::{fmt, io, sync::Arc};
 
@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     Answer, Fingerprint, Level, Refusal, Reply, Store,
-    hash::{Hash, Print},
+    hash::{PartialFingerprint, PartialHash},
     image::Image,
     pb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse, command::Op},
     pins::{Pin, Pins, State},
@@ -20,8 +20,8 @@ use crate::{
 /// Keys or changes that a reader looks at before it lets a writer pass: a fraction of a millisecond.
 const PIECE: usize = 1000;
 
-/// A store that one thread changes and others read, also while they read long lists: a read takes the lock for a piece at a
-/// time, and each piece shows the same revision.
+/// A store that one thread changes and others read, also while they read long lists: a read takes the lock for a piece
+/// at a time, and each piece shows the same revision.
 ///
 /// Clones share the store.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub struct Shared(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
     pub(crate) store: RwLock<Store>,
-    /// Locked while `store` is, or alone.
+    /// Lock order: `store` first, if both are needed.
     pub(crate) pins: Mutex<Pins>,
     /// Bytes that may be kept for a slow reader.
     pub(crate) allowance: u64,
@@ -39,14 +39,15 @@ pub(crate) struct Inner {
 
 type Watcher = Box<dyn Fn(&Store) + Send + Sync>;
 
-/// Why a read that takes several pieces did not end.
+/// Why a read that takes several pieces was not completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// The request cannot be answered.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The reader was so slow that more than its allowance was kept for it: read again, at the latest revision.
+    /// The reader was so slow that the history pinned for it exceeded its allowance: read again, at the latest
+    /// revision.
     #[error("oarlock: the read took too long, and what it still needed has been freed")]
     TooSlow,
     /// A snapshot took the place of the store: read again.
@@ -76,7 +77,7 @@ impl Shared {
         let before = (store.revision(), store.compacted());
         let reply = store.apply(op, answer);
         if before != (store.revision(), store.compacted()) {
-            self.tell(store);
+            self.notify(store);
         }
         reply
     }
@@ -87,14 +88,14 @@ impl Shared {
         let before = store.first_change();
         store.raise(level);
         if before != store.first_change() {
-            self.tell(store); // E5: it compacts, like a command
+            self.notify(store); // E5: it compacts, like a command
         }
     }
 
     /// Frees what was compacted away, as [`Store::purge`] does.
     pub fn purge(&self, events: usize) -> bool {
         let mut store = self.writable();
-        store.purge(events) && !self.limit(&mut store)
+        store.purge(events) && !self.enforce_allowance(&mut store)
     }
 
     /// Puts `store` in the place of the present one. Reads that are not done end with [`ReadError::Replaced`].
@@ -102,17 +103,18 @@ impl Shared {
         let mut present = self.0.store.write();
         self.0.pins.lock().replace();
         let former = std::mem::replace(&mut *present, store);
-        self.tell(present);
+        self.notify(present);
         drop(former); // takes long, and needs no lock
     }
 
-    /// Shows the store to `look`, which should not take long: changes wait for it.
+    /// Calls `look` with the store. Keep it short, because changes wait for it.
     pub fn with<R>(&self, look: impl FnOnce(&Store) -> R) -> R {
         look(&self.0.store.read())
     }
 
-    /// Calls `watcher` whenever the latest or the compacted revision has changed, on the thread that changed it and before the
-    /// change is answered. Others can read meanwhile; the next change waits, so `watcher` should do no more than wake somebody.
+    /// Calls `watcher` whenever the latest or the compacted revision has changed, on the thread that changed it and
+    /// before the change is answered. Readers can run meanwhile, but the next change waits, so `watcher` should only
+    /// wake a task.
     pub fn on_change(&self, watcher: impl Fn(&Store) + Send + Sync + 'static) {
         self.0.watchers.write().push(Box::new(watcher));
     }
@@ -139,8 +141,8 @@ impl Shared {
         Ok(Reading { read, pinned })
     }
 
-    /// Answers a transaction that only reads, as [`Store::read_txn`] does, in pieces that all show one moment. Its comparisons
-    /// are one piece.
+    /// Answers a transaction that only reads, as [`Store::read_txn`] does, in pieces that all show one moment. Its
+    /// comparisons are one piece.
     ///
     /// # Errors
     /// [`ReadError`]
@@ -162,34 +164,35 @@ impl Shared {
     /// [`ReadError`]
     pub fn hash(&self, revision: i64) -> Result<u64, ReadError> {
         let store = self.0.store.read();
-        let mut hash: Hash = store.begin_hash(revision)?;
+        let mut hash: PartialHash = store.begin_hash(revision)?;
         let pinned = self.pin(hash.revision() + 1);
         drop(store);
         while !pinned.look(|table| hash.step(table, PIECE))? {}
         Ok(hash.sum())
     }
 
-    /// The fingerprint of the keys up to `revision`, as [`Store::fingerprint`] gives it, computed in pieces. All of it is of the
-    /// moment of the call.
+    /// The fingerprint of the keys up to `revision`, as [`Store::fingerprint`] gives it, computed in pieces. All pieces
+    /// show the state at the time of the call.
     ///
     /// # Errors
     /// [`ReadError`]
     pub fn fingerprint(&self, revision: i64) -> Result<Fingerprint, ReadError> {
-        let (mut print, pinned) = self.begin_fingerprint(revision)?;
-        while !pinned.look(|table| print.step(table, PIECE))? {}
-        Ok(print.finish())
+        let (mut partial, pinned) = self.begin_fingerprint(revision)?;
+        while !pinned.look(|table| partial.step(table, PIECE))? {}
+        Ok(partial.finish())
     }
 
-    fn begin_fingerprint(&self, revision: i64) -> Result<(Print, Pinned), Refusal> {
+    fn begin_fingerprint(&self, revision: i64) -> Result<(PartialFingerprint, Pinned), Refusal> {
         let store = self.0.store.read();
-        let print = store.begin_fingerprint(revision)?;
-        let pinned = self.pin(print.needs());
-        Ok((print, pinned))
+        let partial = store.begin_fingerprint(revision)?;
+        let pinned = self.pin(partial.needs());
+        Ok((partial, pinned))
     }
 
     /// The store as it is now, to be written out while it changes. For `note` see [`Store::write_image`].
     ///
-    /// As much may be kept for the image as the store takes at this moment; beyond that, writing it fails.
+    /// The image may pin as many bytes of compacted history as the store holds now, or a reader's allowance if that is
+    /// more. Beyond that, writing the image fails.
     #[must_use]
     pub fn image(&self, note: u64) -> SharedImage {
         let (image, pinned) = self.pin_store(|store| {
@@ -200,8 +203,8 @@ impl Shared {
         SharedImage { image, pinned }
     }
 
-    /// Shows the store to `look`, and keeps the changes from the revision on that it returns, for as long as that takes no more than
-    /// the whole store does now.
+    /// Calls `look` with the store, and pins the changes from the revision on that `look` returns. The pin's allowance
+    /// is at least the store's present size.
     pub(crate) fn pin_store<R>(&self, look: impl FnOnce(&Store) -> (R, i64)) -> (R, Pinned) {
         let store = self.0.store.read();
         let (result, needs) = look(&store);
@@ -211,25 +214,25 @@ impl Shared {
         (result, Pinned { shared: self.clone(), pin })
     }
 
-    /// The store to change, with word of what readers still need.
+    /// Locks the store for writing, and passes it the oldest pin.
     fn writable(&self) -> RwLockWriteGuard<'_, Store> {
         let mut store = self.0.store.write();
-        self.limit(&mut store);
+        self.enforce_allowance(&mut store);
         store
     }
 
-    /// Tells `store` what readers still need. Whether the slowest one has lost its pin, since it takes more than its allowance.
-    fn limit(&self, store: &mut Store) -> bool {
+    /// Passes the oldest pin to `store`. Returns whether that pin exceeded its allowance, and was removed.
+    fn enforce_allowance(&self, store: &mut Store) -> bool {
         let mut pins = self.0.pins.lock();
         let kept = store.pin(pins.first());
-        let is_over = pins.limit_first(kept);
+        let is_over = pins.evict_oldest_if_over(kept);
         if is_over {
             store.pin(pins.first());
         }
         is_over
     }
 
-    fn tell(&self, store: RwLockWriteGuard<'_, Store>) {
+    fn notify(&self, store: RwLockWriteGuard<'_, Store>) {
         let streams = self.0.hub.changed(&store, &self.0.pins, self.0.allowance);
         let store = RwLockWriteGuard::downgrade(store);
         streams.iter().for_each(|stream| (stream.wake)());
@@ -259,7 +262,7 @@ pub(crate) struct Pinned {
 }
 
 impl Pinned {
-    /// Shows the table to `look`, if what the pin stands for is still there.
+    /// Calls `look` with the table, if the pin still holds.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&Table) -> R) -> Result<R, ReadError> {
         let store = self.shared.0.store.read();
         match self.shared.0.pins.lock().state(self.pin) {
@@ -277,7 +280,8 @@ impl Drop for Pinned {
     }
 }
 
-/// A read under way. What it needs is kept until it is complete or dropped.
+/// A read in progress, from [`Shared::read`]. Call [`step`](Self::step) until it returns true, and then
+/// [`finish`](Self::finish). The read pins its history until it is complete or dropped.
 #[derive(Debug)]
 pub struct Reading {
     read: Read,
@@ -286,7 +290,7 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Reads the next piece. Whether the answer is complete.
+    /// Reads the next piece. Returns whether the answer is complete.
     ///
     /// # Errors
     /// [`ReadError::TooSlow`] and [`ReadError::Replaced`]
@@ -305,7 +309,7 @@ impl Reading {
         self.pinned.is_none()
     }
 
-    /// Bytes of the keys and values found so far, about.
+    /// The approximate size of the keys and values found so far, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.read.bytes()
@@ -326,10 +330,10 @@ pub struct SharedImage {
 }
 
 impl SharedImage {
-    /// Writes all of it to `to`, as [`Store::write_image`] does, a piece at a time.
+    /// Writes the image to `to`, as [`Store::write_image`] does, a piece at a time.
     ///
     /// # Errors
-    /// Those of `to`; and one that holds a [`ReadError`], if writing took too long or the store was replaced.
+    /// The errors of `to`, or an error that wraps a [`ReadError`] if writing took too long or the store was replaced.
     pub fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         self.image.rewind();
         let mut piece = Vec::new();
@@ -345,10 +349,11 @@ impl SharedImage {
         Ok(())
     }
 
-    /// A hash of what [`write_to`](Self::write_to) writes: equal for equal stores with equal notes, whatever led to them.
+    /// A hash of what [`write_to`](Self::write_to) writes: equal for equal stores with equal notes, whatever led to
+    /// them.
     ///
     /// # Errors
-    /// One that holds a [`ReadError`], if it took too long or the store was replaced.
+    /// An error that wraps a [`ReadError`], if hashing took too long or the store was replaced.
     pub fn hash(&mut self) -> io::Result<u64> {
         struct Hashed(Xxh3);
         impl io::Write for Hashed {
@@ -386,9 +391,10 @@ mod tests {
         for revision in [1, 900, 2500, 0] {
             let expected =
                 shared.with(|store| store.fingerprint(revision)).expect("it can be read");
-            let (mut print, pinned) = shared.begin_fingerprint(revision).expect("it can be read");
+            let (mut partial, pinned) = shared.begin_fingerprint(revision).expect("it can be read");
             let mut pieces = 1;
-            while !pinned.look(|table| print.step(table, 100)).expect("its allowance has no end") {
+            while !pinned.look(|table| partial.step(table, 100)).expect("its allowance has no end")
+            {
                 (0..20).for_each(|number| put(&shared, number));
                 if revision == 0 {
                     let revision = shared.with(Store::revision);
@@ -398,7 +404,7 @@ mod tests {
                 }
                 pieces += 1;
             }
-            assert_eq!(print.finish(), expected, "revision {revision}: not of one moment");
+            assert_eq!(partial.finish(), expected, "revision {revision}: not of one moment");
             assert!(pieces > 3, "revision {revision}: nothing changed meanwhile");
         }
     }

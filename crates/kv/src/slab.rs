@@ -1,4 +1,4 @@
-//! Values under small numbers.
+//! A slab: values of any type, addressed by small ids.
 
 /// The number of a value in a [`Slab`].
 pub(crate) type Id = u32;
@@ -20,7 +20,7 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// Adds `value`, and says where.
+    /// Adds `value`, and returns its id.
     pub(crate) fn insert(&mut self, value: T) -> Id {
         if let Some(id) = self.free.pop() {
             self.chunks[id as usize / CHUNK][id as usize % CHUNK] = Some(value);
@@ -47,13 +47,13 @@ impl<T> Slab<T> {
         self.chunks.get(id as usize / CHUNK)?.get(id as usize % CHUNK)?.as_ref()
     }
 
-    /// The number after that of every value.
+    /// An id that is greater than all ids in use.
     pub(crate) fn end(&self) -> Id {
         let last = self.chunks.last().map_or(0, Vec::len);
         (self.chunks.len().saturating_sub(1) * CHUNK + last) as Id
     }
 
-    /// Removes the value at `id`, which must be one.
+    /// Removes the value at `id`, which must exist.
     pub(crate) fn remove(&mut self, id: Id) -> T {
         let value = self.chunks[id as usize / CHUNK][id as usize % CHUNK].take();
         self.free.push(id);

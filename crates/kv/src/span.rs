@@ -1,4 +1,4 @@
-//! Which keys a request means.
+//! The range of keys in a request.
 
 use bytes::Bytes;
 
@@ -33,17 +33,17 @@ pub(crate) struct Span {
 /// Where a span ends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum End {
-    /// After its first key.
+    /// The span has only its first key.
     Here,
     /// Before this key.
     Before(Bytes),
-    /// Nowhere.
+    /// The span has no upper bound.
     Never,
 }
 
 impl Span {
-    /// What `key` and `range_end` mean in etcd's API: no end is the one key, an end of one zero byte is everything from `key`
-    /// on, and an end that is not after `key` is nothing.
+    /// Interprets `key` and `range_end` as etcd does. An empty end means only `key`. An end of one zero byte means all
+    /// keys from `key` on. Any other end that is not after `key` means no keys.
     pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> Self {
         let end = match range_end.as_ref() {
             [] => End::Here,

@@ -9,14 +9,16 @@ use crate::{
     txn::Write,
 };
 
-/// Events whose leftovers each change frees, if there are any: more than the change itself adds, so that they run out.
+/// How many compacted events each command frees. It is more than a change adds, so that the backlog shrinks.
 const PURGED_BY_CHANGE: usize = 16;
 
-/// Bytes that the changes of the compacted revision may have replaced for them to be kept. What a command deletes is then free once its
-/// revision is compacted, also if nothing can be written after it: a full store could not be emptied otherwise.
+/// The changes of the compacted revision stay readable only if they replaced at most this many bytes. So a large
+/// deletion is freed when its own revision is compacted. Otherwise a full store, which takes no later write, could not
+/// be emptied.
 const KEPT_BY_COMPACTED: u64 = 64 << 10;
 
-/// What commands mean, and what an image holds. A cluster of different versions stays at the level that all of them know.
+/// Decides the meaning of commands, and the format of images. A cluster of different versions stays at the level that
+/// all of them know.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Level {
@@ -27,16 +29,17 @@ pub enum Level {
     History = 1,
 }
 
-/// Whether anybody waits for an answer. What a command changes, and whether it is refused, does not depend on it.
+/// Whether a caller waits for the answer. A command's effect, and whether it is refused, do not depend on this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Answer {
     /// The whole answer is built.
     Wanted,
-    /// What the answer would show of keys and values is left out: gathering that can take longer than the change.
+    /// The answer omits keys and values, because gathering them can take longer than the change.
     Unwanted,
 }
 
-/// What a command that took effect answers. Headers hold the revision alone.
+/// The answer to a command that took effect. Headers hold only the revision.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Reply {
@@ -66,7 +69,8 @@ impl Reply {
     }
 }
 
-/// etcd's data model as a value: the same commands in the same order give the same state, answers and refusals everywhere.
+/// etcd's data model as a value: the same commands in the same order give the same state, answers and refusals
+/// everywhere.
 ///
 /// It knows no clock, draws no random numbers, and starts nothing.
 #[derive(Debug)]
@@ -78,7 +82,7 @@ pub struct Store {
     pub(crate) revision: i64,
     /// The first revision that can be read; -1 if nothing was ever compacted, as in etcd.
     pub(crate) compacted: i64,
-    /// The first revision whose changes can be read. All of them are there, and the state before it.
+    /// The first revision whose changes can be read. The store has all of these changes, and the state before them.
     pub(crate) first_change: i64,
     /// The first revision whose changes a reader still needs; `i64::MAX` if there is none.
     pinned: i64,
@@ -106,16 +110,16 @@ impl Store {
         }
     }
 
-    /// What commands mean to this store.
+    /// The store's level, which decides the meaning of commands.
     #[must_use]
     pub fn level(&self) -> Level {
         self.level
     }
 
-    /// Raises the level. Lower levels than the present one are left alone: what was written at a level stays.
+    /// Raises the level. A lower level than the present one is ignored, because data of the present level may exist.
     pub fn raise(&mut self, level: Level) {
         if self.level == Level::Latest && level > self.level {
-            self.forget_history(); // a member that was restored from an image does not have it
+            self.forget_history(); // a member that was restored from an image has no history
         }
         self.level = self.level.max(level);
     }
@@ -138,8 +142,8 @@ impl Store {
         self.table.size
     }
 
-    /// A number that is equal for equal live keys, leases and alarms, whatever led to them, and differs for others as far as 64
-    /// bits can tell. Copies at the same level and revision compare it.
+    /// A 64-bit hash of the live keys, leases and alarms, independent of their history. Copies of a store at the same
+    /// level and revision can be compared by it.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let (leases, alarms) = (self.leases.digest(), self.alarms.digest());
@@ -148,8 +152,8 @@ impl Store {
 
     /// Carries out the command `op`.
     ///
-    /// Checks that need no state, [`check_put`](crate::check_put) and its siblings, are the caller's, before a command enters the
-    /// log.
+    /// The caller makes the checks that need no state, such as [`check_put`](crate::check_put), before a command enters
+    /// the log.
     ///
     /// # Errors
     /// The refusal of a command that has no effect.
@@ -185,7 +189,8 @@ impl Store {
         Ok(reply)
     }
 
-    /// Makes `revision` the first that can be read. Its changes stay too, unless they replaced much.
+    /// Makes `revision` the first that can be read. Its changes stay readable, unless they exceed
+    /// [`KEPT_BY_COMPACTED`].
     fn compact(&mut self, revision: i64) -> Result<(), Refusal> {
         if revision <= self.compacted {
             return Err(Refusal::Compacted);
@@ -199,8 +204,8 @@ impl Store {
         Ok(())
     }
 
-    /// Leaves nothing but the latest revision, after a command that replaced and deleted `replaced` bytes. Unless that is much, the
-    /// revision's changes stay too, so that a watch can begin with them.
+    /// Compacts up to the latest revision, after a command that replaced or deleted `replaced` bytes. Up to
+    /// [`KEPT_BY_COMPACTED`], the revision's changes stay readable, so that a watch can begin with them.
     fn keep_latest(&mut self, replaced: u64) {
         let first_change = self.first_change.max(self.revision);
         self.forget_history();
@@ -209,17 +214,17 @@ impl Store {
         }
     }
 
-    /// Leaves nothing but the latest revision, and not the changes that made it.
+    /// Compacts up to the latest revision, including the changes of that revision.
     pub(crate) fn forget_history(&mut self) {
         if self.revision > 1 {
             (self.compacted, self.first_change) = (self.revision, self.revision + 1);
         }
     }
 
-    /// Frees what was compacted away, for at most `events` changes. Whether nothing is left to do.
+    /// Frees the memory of at most `events` compacted changes. Returns whether nothing is left to free.
     ///
-    /// Each command frees a little, so that nobody has to call this; call it when there is nothing else to do. What can be read
-    /// does not depend on it.
+    /// Calling this is optional, because each command frees a little. Call it while the store is idle. It affects no
+    /// read.
     pub fn purge(&mut self, events: usize) -> bool {
         let is_purged = self.table.purge(self.first_change.min(self.pinned), events);
         let is_counted =
@@ -227,8 +232,8 @@ impl Store {
         is_purged && is_counted
     }
 
-    /// Keeps the changes from `revision` on, and what they replaced, also if they are compacted; `i64::MAX` keeps nothing.
-    /// Says how many bytes that takes, once everything older is freed; 0 before.
+    /// Keeps the changes from `revision` on, and the versions that they replaced, even if they are compacted;
+    /// `i64::MAX` keeps nothing. Returns the bytes that the pin keeps, or 0 while older changes are not freed yet.
     pub(crate) fn pin(&mut self, revision: i64) -> u64 {
         self.pinned = revision;
         let is_purged = self.table.is_purged(revision.min(self.first_change));

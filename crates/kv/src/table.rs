@@ -1,4 +1,5 @@
-//! Keys and their versions, in two orders: by key for ranges, by revision for everything that follows the changes.
+//! Keys and their versions, in two orders: by key for ranges, and by revision for readers of changes. The table knows
+//! nothing of requests, levels or locks.
 
 use std::collections::VecDeque;
 
@@ -38,11 +39,11 @@ struct Older(VecDeque<Id>);
 pub struct Size {
     /// Keys that are there at the latest revision.
     pub keys: u64,
-    /// Bytes of those keys, about.
+    /// The approximate size of these keys and their values, in bytes.
     pub live_bytes: u64,
-    /// Bytes of old versions and deletions that are still in memory, about.
+    /// The approximate size of the old versions and deletions that are still in memory, in bytes.
     pub history_bytes: u64,
-    /// Those of them that nobody can ask for any more, and that are kept for readers that began earlier.
+    /// The part of `history_bytes` that is compacted, and kept only for readers that began earlier.
     pub pinned_bytes: u64,
 }
 
@@ -62,29 +63,29 @@ pub(crate) struct Table {
 
 /// Where a key is, or would be. Valid until the next change.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Spot {
+pub(crate) struct KeyLookup {
     place: Place,
     key: Option<Id>,
 }
 
-/// What a change makes of a key.
+/// A change of a key.
 #[derive(Debug)]
 pub(crate) enum Change {
     /// A new value, and the lease that the key is attached to.
     Put(Value, i64),
-    /// Nothing.
+    /// A deletion.
     Delete,
 }
 
 impl Table {
     /// Where `name` is.
-    pub(crate) fn find(&self, name: &[u8]) -> Spot {
+    pub(crate) fn find(&self, name: &[u8]) -> KeyLookup {
         let place = self.order.seek(name, &self.keys);
-        Spot { place, key: self.order.get(place).filter(|id| self.keys[*id].name == name) }
+        KeyLookup { place, key: self.order.get(place).filter(|id| self.keys[*id].name == name) }
     }
 
     /// The latest version of the key at `spot`, if that is live.
-    pub(crate) fn live(&self, spot: Spot) -> Option<&Version> {
+    pub(crate) fn live(&self, spot: KeyLookup) -> Option<&Version> {
         let key = spot.key.map(|id| &self.keys[id]).filter(|key| key.live)?;
         Some(&self.versions[key.newest])
     }
@@ -111,8 +112,8 @@ impl Table {
         Some(&self.versions[older[before]]).filter(|version| version.is_live())
     }
 
-    /// The versions of the key `id` that were made at `revision` or later, and the one that was there before, if it was. The
-    /// oldest comes first; those up to the revision and place `after` are left out.
+    /// The versions of the key `id` from `revision` on, the oldest first, preceded by the version that was live before,
+    /// if any. Skips the versions up to the revision and place `after`.
     pub(crate) fn history(
         &self,
         id: Id,
@@ -122,7 +123,7 @@ impl Table {
         let key = &self.keys[id];
         let older = key.older.as_ref().map(|older| &older.0);
         let len = older.map_or(0, VecDeque::len);
-        // How many versions, of all that there are, are `past`.
+        // Counts the key's versions for which `past` holds.
         let count = |past: &dyn Fn(&Version) -> bool| match older {
             _ if past(&self.versions[key.newest]) => len + 1,
             Some(older) => older.partition_point(|id| past(&self.versions[*id])),
@@ -139,7 +140,7 @@ impl Table {
         versions.filter(move |version| version.modified >= revision || version.is_live())
     }
 
-    /// What the changes at `revision` and later made, the oldest first, without the first `skipped`.
+    /// The versions of all keys from `revision` on, the oldest first, without the first `skipped`.
     pub(crate) fn changes_since(
         &self,
         revision: i64,
@@ -150,7 +151,7 @@ impl Table {
         events.filter_map(|event| self.events.get(event)).map(|id| &self.versions[id])
     }
 
-    /// What the changes at `revision` and later made of the key `name`, the oldest first.
+    /// The versions of the key `name` from `revision` on, the oldest first.
     pub(crate) fn changes_of<'a>(
         &'a self,
         name: &[u8],
@@ -174,11 +175,11 @@ impl Table {
         (from, to)
     }
 
-    /// Changes `name`, which is at `spot`, at `revision`, as the change number `place` there. Says which key that is: none, if a
-    /// key that is not there was to be deleted.
+    /// Changes the key `name`, which is at `spot`, as change number `place` of `revision`. Returns the key's id, or
+    /// `None` for the deletion of a key that does not exist.
     pub(crate) fn change(
         &mut self,
-        spot: Spot,
+        spot: KeyLookup,
         name: &[u8],
         revision: i64,
         place: u32,
@@ -207,10 +208,10 @@ impl Table {
         Some(id)
     }
 
-    /// Gives `name`, which is at `spot`, a new version, and says which key that is. The event is the caller's.
+    /// Adds a version to the key `name`, which is at `spot`, and returns the key's id. The caller records the event.
     pub(crate) fn enter(
         &mut self,
-        spot: Spot,
+        spot: KeyLookup,
         name: &[u8],
         version: impl FnOnce(Id) -> Version,
     ) -> Id {
@@ -219,7 +220,7 @@ impl Table {
                 self.replace(spot.place, id, version(id));
                 id
             }
-            // The name may be a slice of a whole message: copied, so that it does not hold that alive.
+            // Copies the name, which may be a slice that would keep a whole message in memory.
             None => self.add(spot.place, Bytes::copy_from_slice(name), version),
         }
     }
@@ -269,7 +270,7 @@ impl Table {
         }
     }
 
-    /// Counts a version of `key` in or out of what is live.
+    /// Adds a version of `key` to the size and the digest of the live keys, or subtracts it if `live` is false.
     fn count(&mut self, key: Id, version: Id, live: bool) {
         let (name, version) = (&self.keys[key].name, &self.versions[version]);
         if !version.is_live() {
@@ -288,8 +289,8 @@ impl Table {
         }
     }
 
-    /// Frees what only events before `revision` and states before `revision - 1` need (K1), for at most `most` events. Whether
-    /// that was all.
+    /// Frees the versions that only events before `revision`, and states before `revision - 1`, need (K1). Handles at
+    /// most `most` events. Returns whether none is left.
     pub(crate) fn purge(&mut self, revision: i64, most: usize) -> bool {
         for _ in 0..most {
             let Some(event) = self.first_before(self.events.first(), revision) else { return true };
@@ -307,8 +308,7 @@ impl Table {
         self.first_before(self.events.first(), revision).is_none()
     }
 
-    /// Counts what is kept of the events before `revision`, for at most `most` events more than were counted before. Whether that
-    /// was all.
+    /// Adds at most `most` further events before `revision` to `size.pinned_bytes`. Returns whether all are counted.
     pub(crate) fn count_pinned(&mut self, revision: i64, most: usize) -> bool {
         self.first_unpinned = self.first_unpinned.max(self.events.first());
         for _ in 0..most {
@@ -324,7 +324,7 @@ impl Table {
         self.events.get(number).filter(|event| self.versions[*event].modified < revision)
     }
 
-    /// Bytes that are free once `event` is: those of the version that it replaced, and its own if it is a deletion.
+    /// The bytes that purging `event` frees: those of the version that it replaced, and its own if it is a deletion.
     fn replaced_bytes(&self, event: Id) -> u64 {
         let event = &self.versions[event];
         let replaced = self.replaced_by(event).map(|replaced| replaced.value.len() as u64);
@@ -332,7 +332,7 @@ impl Table {
         deletion + replaced.map_or(0, |value| VERSION_OVERHEAD + value)
     }
 
-    /// Whether more than so many bytes are free once the changes at `revision` are. They must still be there.
+    /// Whether purging the changes at `revision` would free more than `bytes`. These changes must not be purged yet.
     pub(crate) fn replaces_more(&self, revision: i64, mut bytes: u64) -> bool {
         let first = self.events.seek(revision, &self.versions);
         let events = (first..self.events.next()).filter_map(|event| self.events.get(event));
@@ -346,7 +346,7 @@ impl Table {
         })
     }
 
-    /// Frees the versions that `event` replaced, and itself if it is a deletion.
+    /// Frees the versions that `event` replaced, and the event's own version if it is a deletion.
     pub(crate) fn forget_before(&mut self, event: Id) {
         let id = self.versions[event].key;
         let deleted = !self.versions[event].is_live();

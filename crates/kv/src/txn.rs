@@ -13,13 +13,14 @@ use crate::{
     },
     read::Read,
     span::Span,
-    table::{Change, Spot, Table},
+    table::{Change, KeyLookup, Table},
     version::{Value, Version},
 };
 
-/// One command on its way through the store: every change of it is made at the revision after the store's.
+/// One command that is being applied. All its changes get the store's next revision.
 ///
-/// A method refuses before it changes anything. What it changes is seen by nobody until it returns, since it has the store.
+/// Each method refuses before it changes anything. No reader sees a partial command, because the store is borrowed
+/// mutably.
 pub(crate) struct Write<'a> {
     store: &'a mut Store,
     answer: Answer,
@@ -43,22 +44,22 @@ impl<'a> Write<'a> {
         let table = &self.store.table;
         let shown = self.answer == Answer::Wanted && request.prev_kv;
         let (mut at, end) = table.places(&Span::new(&request.key, &request.range_end));
-        let (mut doomed, mut prev_kvs) = (Vec::new(), Vec::new());
+        let (mut to_delete, mut prev_kvs) = (Vec::new(), Vec::new());
         while let Some(id) = table.order.get(at).filter(|_| at < end) {
             if let Some(version) = table.at(id, i64::MAX) {
                 let name = table.keys[id].name.clone();
                 prev_kvs.extend(shown.then(|| version.to_key_value(&name)));
-                doomed.push(name);
+                to_delete.push(name);
             }
             at = table.order.after(at);
         }
-        doomed.iter().for_each(|name| self.delete(name));
-        DeleteRangeResponse { header: self.header(), deleted: doomed.len() as i64, prev_kvs }
+        to_delete.iter().for_each(|name| self.delete(name));
+        DeleteRangeResponse { header: self.header(), deleted: to_delete.len() as i64, prev_kvs }
     }
 
     /// Ends a lease, and deletes its keys in their order.
     pub(crate) fn revoke(&mut self, id: i64) -> Result<i64, Refusal> {
-        if !self.store.leases.is_there(id) {
+        if !self.store.leases.contains(id) {
             return Err(Refusal::LeaseNotFound);
         }
         self.store.lease_keys(id).iter().for_each(|name| self.delete(name));
@@ -66,8 +67,9 @@ impl<'a> Write<'a> {
         Ok(self.store.revision)
     }
 
-    /// Compares first, in nested transactions too, all against the state before the command; then checks the operations on the
-    /// path taken; then does them in order. As in etcd, an operation that cannot be done refuses the whole transaction.
+    /// Compares first, in nested transactions too, all against the state before the command; then checks the operations
+    /// on the path taken; then does them in order. As in etcd, an operation that cannot be done refuses the whole
+    /// transaction.
     pub(crate) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Refusal> {
         let path = Path::choose(self.store, request);
         path.check(self.store, request)?;
@@ -83,7 +85,7 @@ impl<'a> Write<'a> {
         let held = self.store.table.live(spot);
         let shown = held.filter(|_| self.answer == Answer::Wanted && request.prev_kv);
         let prev_kv = shown.map(|held| held.to_key_value(&request.key));
-        // The request's buffers may be slices of a whole entry or segment: copied, so that a small value does not hold that alive.
+        // Copies the value, which may be a slice that would keep a whole entry or segment in memory.
         let value = match held {
             Some(held) if request.ignore_value => Value::clone(&held.value),
             _ => Value::from(&request.value[..]),
@@ -100,7 +102,7 @@ impl<'a> Write<'a> {
         self.change(spot, name, Change::Delete, from, 0);
     }
 
-    fn change(&mut self, spot: Spot, name: &[u8], change: Change, from: i64, to: i64) {
+    fn change(&mut self, spot: KeyLookup, name: &[u8], change: Change, from: i64, to: i64) {
         let revision = self.base + 1;
         let key = self.store.table.change(spot, name, revision, self.changes, change);
         if let Some(key) = key {
@@ -133,7 +135,7 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Reads as a part of a transaction: with what it has written so far, unless it names a revision.
+/// A read within a transaction. It sees the transaction's earlier writes, unless it names a revision.
 fn read_within(store: &Store, request: &RangeRequest) -> Response {
     let revision = if request.revision > 0 { request.revision } else { store.revision };
     let mut read = Read::new(&store.table, request, revision, store.revision);
@@ -167,8 +169,8 @@ impl Path {
         if self.succeeded { &request.success } else { &request.failure }
     }
 
-    /// Whether everything on the path can be done. The first operation that cannot says why; to the first release those of
-    /// nested transactions came last.
+    /// Checks every operation on the path, and returns the first refusal. At the first release's level, nested
+    /// transactions are checked last.
     pub(crate) fn check(&self, store: &Store, request: &TxnRequest) -> Result<(), Refusal> {
         let nested_last = store.level == Level::Latest;
         let mut paths = self.nested.iter();
@@ -176,7 +178,7 @@ impl Path {
             match &op.request {
                 Some(Request::RequestRange(range)) => match range.revision {
                     0 => {}
-                    ..0 if store.level == Level::Latest => {} // the latest, to the first release
+                    ..0 if store.level == Level::Latest => {} // the first release read the latest
                     revision => store.check_revision(revision)?,
                 },
                 Some(Request::RequestPut(put)) => check_put(store, put)?,
@@ -198,10 +200,10 @@ fn nested(op: &RequestOp) -> Option<&TxnRequest> {
     }
 }
 
-/// Whether `request` can be done.
+/// Checks that the lease exists, and that the key exists if its value or lease is to be kept.
 fn check_put(store: &Store, request: &PutRequest) -> Result<(), Refusal> {
     let keeps = request.ignore_value || request.ignore_lease;
-    if request.lease != 0 && !store.leases.is_there(request.lease) {
+    if request.lease != 0 && !store.leases.contains(request.lease) {
         Err(Refusal::LeaseNotFound)
     } else if keeps && store.table.live(store.table.find(&request.key)).is_none() {
         Err(Refusal::KeyNotFound)
@@ -210,8 +212,8 @@ fn check_put(store: &Store, request: &PutRequest) -> Result<(), Refusal> {
     }
 }
 
-/// Whether `compare` holds for every key of its range. A range without keys is compared as one key with nothing but zeros; on
-/// values it never holds, since an absent value is not an empty one.
+/// Whether `compare` holds for every key of its range. A range without keys is compared as one key with nothing but
+/// zeros; on values it never holds, since an absent value is not an empty one.
 fn holds(store: &Store, compare: &Compare) -> bool {
     let table: &Table = &store.table;
     let (mut at, end) = table.places(&Span::new(&compare.key, &compare.range_end));
@@ -256,7 +258,7 @@ fn version_holds(version: &Version, compare: &Compare, level: Level) -> bool {
             TargetUnion::Lease(lease) => Some(*lease),
             _ => None,
         })),
-        // To etcd an unknown target is equal to everything; to the first release it was the version.
+        // In etcd an unknown target compares as equal. The first release compared the version.
         Err(_) if level == Level::Latest => {
             let known = Compare { target: CompareTarget::Version.into(), ..compare.clone() };
             return version_holds(version, &known, level);
@@ -268,7 +270,7 @@ fn version_holds(version: &Version, compare: &Compare, level: Level) -> bool {
         Ok(CompareResult::Greater) => order == Ordering::Greater,
         Ok(CompareResult::Less) => order == Ordering::Less,
         Ok(CompareResult::NotEqual) => order != Ordering::Equal,
-        // Unknown results hold in etcd; to the first release they meant equal.
+        // In etcd an unknown operator always holds. The first release treated it as "equal".
         Err(_) => level != Level::Latest || order == Ordering::Equal,
     }
 }

@@ -1,4 +1,4 @@
-//! What a key was from one change to the next.
+//! The state of a key from one change to the next.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::{
 /// All versions, of all keys.
 pub(crate) type Versions = Slab<Version>;
 
-/// The value of a version. Most of a store's memory is values, and `Bytes` would take 16 bytes more in each version, and another
-/// allocation once a reader has shared it.
+/// The value of a version. Most of a store's memory is values, and `Bytes` would take 16 bytes more in each version,
+/// and another allocation once a reader has shared it.
 pub(crate) type Value = Arc<[u8]>;
 
 /// A key from one change to the next: with a value, or deleted.
@@ -29,14 +29,14 @@ pub(crate) struct Version {
     pub(crate) version: i64,
     /// The lease that the key is attached to, or 0.
     pub(crate) lease: i64,
-    /// Which key.
+    /// The key's id.
     pub(crate) key: Id,
-    /// Its place among the changes of its revision.
+    /// The position of the change within its revision.
     pub(crate) place: u32,
 }
 
 impl Version {
-    /// The end of `key`, made at the revision `modified`.
+    /// The deletion of `key` at the revision `modified`.
     pub(crate) fn deletion(key: Id, modified: i64, place: u32) -> Self {
         Self { value: Value::default(), created: 0, modified, version: 0, lease: 0, key, place }
     }

@@ -12,6 +12,11 @@ use oarlock_kv::{
     pb::{KeyValue, PutRequest, RangeRequest, command::Op},
 };
 
+/// The size of a database's pages, in bytes.
+const PAGE: usize = 4096;
+/// The size of the SHA-256 at the end of a backup, in bytes.
+const CHECKSUM: usize = 32;
+
 const SEEDS: u64 = 100;
 
 /// Backups that etcd 3.4.23 and 3.5.1 saved after the same commands, the latter after a compaction of revision 5.
@@ -42,7 +47,7 @@ fn keys(store: &Store, revision: i64) -> Vec<KeyValue> {
     store.range(&everything).expect("a revision that can be read").kvs
 }
 
-/// All that can be asked of a store, but for the changes that made the compacted revision: a backup may lack them.
+/// The observable state of a store, without the changes of the compacted revision, which a backup may lack.
 fn content(store: &Store) -> String {
     let first = store.compacted().max(1);
     let states: Vec<_> = (first..=store.revision()).map(|revision| keys(store, revision)).collect();
@@ -103,7 +108,7 @@ fn a_backup_of_etcd_reads_as_what_etcd_had() {
         assert!(leases.contains(&(3600, vec!["leased".into()])), "{leases:?}");
         assert!(leases.contains(&(60, vec![])), "{leases:?}");
         let alarms: Vec<_> = store.alarms().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
-        assert_eq!(alarms, [(42, 1)]);
+        assert_eq!(alarms, [(42, oarlock_kv::pb::AlarmType::Nospace.into())]);
     }
 }
 
@@ -143,7 +148,7 @@ fn a_store_reads_back_as_it_was_and_goes_on_alike() {
         let status = backup::status(&&bytes[..]).expect("whole");
         assert_eq!(status.total_keys, original.size().keys, "seed {seed}");
 
-        // What was read can be written as an image, and read from that: a member restarts so.
+        // A restored store survives being written and read as an image, as at a member's restart.
         let mut image = Vec::new();
         again.write_image(0, &mut image).expect("memory");
         let (image, _) = Store::read_image(&mut &image[..]).expect("of a valid store");
@@ -171,7 +176,7 @@ fn a_store_without_a_past_is_saved_as_compacted() {
     assert_eq!(keys(&again, 0), keys(&store, 0));
 }
 
-/// Only `check_put` refuses an empty key, and who owns a store may have left it out.
+/// Only the stateless checks, such as `check_put`, refuse an empty key, and a store's owner may skip them.
 #[test]
 fn a_store_with_an_empty_key_reads_back() {
     let mut store = Store::default();
@@ -183,13 +188,13 @@ fn a_store_with_an_empty_key_reads_back() {
 }
 
 /// A file that changes the store whenever something is written to it.
-struct Meddler<'a> {
+struct MutatingWriter<'a> {
     shared: &'a Shared,
     rng: Rng,
     file: Cursor<Vec<u8>>,
 }
 
-impl std::io::Write for Meddler<'_> {
+impl std::io::Write for MutatingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         for _ in 0..self.rng.usize(..300) {
             let latest = self.shared.with(Store::revision);
@@ -203,13 +208,13 @@ impl std::io::Write for Meddler<'_> {
     }
 }
 
-impl std::io::Read for Meddler<'_> {
+impl std::io::Read for MutatingWriter<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         self.file.read(buffer)
     }
 }
 
-impl std::io::Seek for Meddler<'_> {
+impl std::io::Seek for MutatingWriter<'_> {
     fn seek(&mut self, to: std::io::SeekFrom) -> std::io::Result<u64> {
         self.file.seek(to)
     }
@@ -232,7 +237,7 @@ fn a_backup_shows_one_moment_whatever_changes_meanwhile() {
         let (expected, print) = (write(&store), store.fingerprint(0));
         let shared = Shared::new(store, u64::MAX);
         let saved = shared.backup(Origin::default());
-        let mut to = Meddler { shared: &shared, rng, file: Cursor::default() };
+        let mut to = MutatingWriter { shared: &shared, rng, file: Cursor::default() };
         saved.write_to(&mut to).expect("its allowance has no end");
         let saved = to.file.into_inner();
         assert!(saved == expected, "seed {seed}: changed on the way");
@@ -249,8 +254,8 @@ fn a_backup_of_a_store_that_was_replaced_ends() {
     assert!(matches!(error, SaveError::Read(_)), "{error:?}");
 }
 
-/// With its checksum every damage is found. Without it damage is found by what it contradicts, or makes another valid store: never
-/// a panic, and never one that cannot go on.
+/// The checksum detects all damage. Without it, a damaged backup is refused as inconsistent, or gives another valid
+/// store. It never causes a panic or an unusable store.
 #[test]
 fn a_damaged_backup_is_refused_or_the_backup_of_another_store() {
     let mut accepted = 0;
@@ -263,10 +268,10 @@ fn a_damaged_backup_is_refused_or_the_backup_of_another_store() {
         };
         let mut bytes = whole.clone();
         for _ in 0..=rng.u8(..3) {
-            let at = rng.usize(..bytes.len() - 32);
-            let (page, other) = (at / 4096 * 4096, 4096 * rng.usize(..bytes.len() / 4096));
+            let at = rng.usize(..bytes.len() - CHECKSUM);
+            let (page, other) = (at / PAGE * PAGE, PAGE * rng.usize(..bytes.len() / PAGE));
             match rng.u8(..16) {
-                0 => bytes.copy_within(page..page + 4096, other),
+                0 => bytes.copy_within(page..page + PAGE, other),
                 _ => bytes[at] ^= 1 << rng.u8(..8),
             }
         }

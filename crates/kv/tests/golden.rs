@@ -1,4 +1,4 @@
-//! What earlier versions wrote is read as they meant it, and written as they did.
+//! Entries and images of earlier versions keep their meaning, and are written with the same bytes.
 
 use bytes::Bytes;
 use oarlock_kv::{
@@ -28,7 +28,7 @@ fn image(store: &Store, note: u64) -> Vec<u8> {
 /// The term in which the entries of the examples were appended.
 const TERM: u64 = 7;
 
-/// What was answered to a command, as the examples spell it.
+/// The outcome of a command, in the notation of the golden files.
 fn answer(outcome: Result<Reply, Refusal>) -> String {
     match outcome {
         Ok(Reply::Put(answer)) => format!("put {}", hex(&answer.encode_to_vec())),
@@ -44,8 +44,8 @@ fn answer(outcome: Result<Reply, Refusal>) -> String {
     }
 }
 
-/// Applies stored entries, each with what was answered to it, and now and then the digest and the image of the state. Returns how
-/// many entries and images there were.
+/// Applies the entries of a golden file, and compares each answer, digest and image with the file's. Returns the
+/// numbers of entries and images.
 fn replay(mut store: Store, examples: &str) -> (usize, usize) {
     let (mut entries, mut images) = (0, 0);
     for example in examples.trim().split("\n\n") {
@@ -63,7 +63,7 @@ fn replay(mut store: Store, examples: &str) -> (usize, usize) {
         assert_eq!(digests, format!("digest {:016x} note {note:016x}", store.digest()), "{name}");
         let expected = lines.next().and_then(|line| line.strip_prefix("image ")).expect("an image");
         assert_eq!(hex(&image(&store, note)), expected, "{name}");
-        // Going on from the image is the same as going on.
+        // The remaining entries are applied to the store read from the image.
         let (again, read) = Store::read_image(&mut &unhex(expected)[..]).expect("whole");
         assert_eq!(
             (again.digest(), again.revision(), read),
@@ -75,15 +75,16 @@ fn replay(mut store: Store, examples: &str) -> (usize, usize) {
     (entries, images)
 }
 
-/// `golden/level-0.txt` was written by the state machine of the first release of `oarlock`. The first entries are named, the others
-/// random.
+/// `golden/level-0.txt` was written by the state machine of the first release of `oarlock`. The first entries are
+/// named, the others random.
 #[test]
 fn commands_of_the_first_release_mean_what_they_meant() {
     let examples = include_str!("golden/level-0.txt");
     assert_eq!(replay(Store::new(Level::Latest), examples), (500, 6));
 }
 
-/// `golden/level-1.txt` holds random entries with what they meant when the servers of `oarlock` could first reach that level.
+/// `golden/level-1.txt` holds random entries with what they meant when the servers of `oarlock` could first reach that
+/// level.
 #[test]
 fn commands_of_level_1_mean_what_they_meant() {
     let examples = include_str!("golden/level-1.txt");

@@ -6,6 +6,9 @@ mod random;
 use fastrand::Rng;
 use oarlock_kv::{Answer, Change, ImageError, Level, Shared, Store, pb::command::Op};
 
+/// An arbitrary number that is stored with each image.
+const NOTE: u64 = 7;
+
 const SEEDS: u64 = 100;
 
 /// A random command that a store at `level` knows.
@@ -33,17 +36,17 @@ fn store(rng: &mut Rng, level: Level) -> Store {
 
 fn image(store: &Store) -> Vec<u8> {
     let mut bytes = Vec::new();
-    store.write_image(7, &mut bytes).expect("memory");
+    store.write_image(NOTE, &mut bytes).expect("memory");
     bytes
 }
 
 fn read(mut bytes: &[u8]) -> Result<Store, ImageError> {
     let (store, note) = Store::read_image(&mut bytes)?;
-    assert_eq!(note, 7);
+    assert_eq!(note, NOTE);
     Ok(store)
 }
 
-/// Everything that can be asked of a store.
+/// The observable state of a store.
 fn content(store: &Store) -> String {
     let changes = |from| {
         store.changes(from).map(|changes| {
@@ -95,7 +98,7 @@ fn a_store_reads_back_as_it_was_and_goes_on_alike() {
     }
 }
 
-/// Only `check_put` and its siblings refuse an empty key, and who owns a store may have left them out.
+/// Only the stateless checks, such as `check_put`, refuse an empty key, and a store's owner may skip them.
 #[test]
 fn a_store_with_an_empty_key_reads_back() {
     for level in [Level::Latest, Level::History] {
@@ -109,14 +112,14 @@ fn a_store_with_an_empty_key_reads_back() {
     }
 }
 
-/// A place to write to that changes the store whenever a piece arrives.
-struct Meddler<'a> {
+/// A writer that changes the store whenever a piece arrives.
+struct MutatingWriter<'a> {
     shared: &'a Shared,
     rng: Rng,
     bytes: Vec<u8>,
 }
 
-impl std::io::Write for Meddler<'_> {
+impl std::io::Write for MutatingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let level = self.shared.with(Store::level);
         for _ in 0..self.rng.usize(..200) {
@@ -149,14 +152,14 @@ fn an_image_shows_one_moment_whatever_changes_meanwhile() {
         }
         let expected = image(&store);
         let shared = Shared::new(store, u64::MAX);
-        let mut to = Meddler { shared: &shared, rng, bytes: Vec::new() };
-        shared.image(7).write_to(&mut to).expect("its allowance has no end");
+        let mut to = MutatingWriter { shared: &shared, rng, bytes: Vec::new() };
+        shared.image(NOTE).write_to(&mut to).expect("its allowance has no end");
         assert!(to.bytes == expected, "seed {seed}");
     }
 }
 
-/// Damage with a matching checksum is found by what it contradicts, or makes another valid store: never a panic, and never
-/// two forms of one state.
+/// A damaged image with a matching checksum is refused as inconsistent, or gives another valid store. It never causes a
+/// panic, and no state has two encodings.
 #[test]
 fn a_damaged_image_is_refused_or_the_image_of_another_store() {
     let mut accepted = 0;

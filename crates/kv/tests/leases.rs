@@ -1,5 +1,5 @@
-//! Random schedules of leaders that follow one another, of which former ones go on as if nothing had happened. Whatever they do, no
-//! lease ends before its length is over, counted from the moment at which its owner sent the last request that succeeded.
+//! Random schedules in which leaders change, and deposed leaders keep acting. No lease may end before its length is
+//! over, counted from the time at which its owner sent the last successful request.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,7 +17,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A process that takes itself for the leader.
 struct Leader {
     lessor: Lessor,
-    /// Renewals of leases that a round has confirmed while it did lead, with the times at which they were sent.
+    /// The renewals that a quorum confirmed while this process led: each lease, and when its request was sent.
     confirmed: VecDeque<(i64, Duration)>,
 }
 
@@ -56,7 +56,8 @@ impl World {
         self.leaders.len() as u64
     }
 
-    /// The next leader has some of the former one's entries. It begins when it has applied them, and the first entry of its term.
+    /// The next leader has some of the former one's entries. It begins when it has applied them, and the first entry of
+    /// its term.
     fn elect(&mut self) {
         let kept = self.rng.usize(0..=self.log.len());
         let lost = self.log.split_off(kept);
@@ -65,7 +66,7 @@ impl World {
         }
         let lessor = Lessor::new(self.term() + 1, self.store.leases(), self.now);
         self.leaders.push(Leader { lessor, confirmed: VecDeque::new() });
-        // What the others lack is proposed again by those who wait for it.
+        // Callers propose some of the lost entries again.
         self.log = lost.into_iter().filter(|_| self.rng.bool()).collect();
     }
 
@@ -97,7 +98,7 @@ impl World {
 
     fn step(&mut self) {
         let at = self.rng.usize(0..self.leaders.len());
-        // Most of what happens, happens to the leader or the one before it.
+        // Steps go to the most recent leaders.
         let at = at.max(self.leaders.len().saturating_sub(2 + self.rng.usize(0..2)));
         match self.rng.u8(0..16) {
             0 if self.rng.u8(0..4) == 0 => self.elect(),

@@ -15,6 +15,9 @@ use oarlock_kv::{
     },
 };
 
+/// etcd's default limit of operations in a transaction.
+const MAX_TXN_OPS: usize = 128;
+
 /// A store that is given its commands as log entries.
 struct Keys(Store);
 
@@ -36,7 +39,7 @@ impl Keys {
     }
 
     fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Refusal> {
-        check_txn(&request, 128)?;
+        check_txn(&request, MAX_TXN_OPS)?;
         match self.apply(Op::Txn(request))? {
             Reply::Txn(response) => Ok(response),
             other => panic!("{other:?}"),
@@ -117,7 +120,7 @@ fn keys(response: &RangeResponse) -> Vec<&str> {
 }
 
 /// The keys a, b, c, d, written in the order b, d, a, c and then a again: b has revision 2, d 3, a 4 and 6, c 5.
-fn four() -> Keys {
+fn four_keys() -> Keys {
     let mut store = Keys::new();
     for (key, value) in [("b", "2"), ("d", "1"), ("a", "x"), ("c", "3"), ("a", "4")] {
         store.put(key, value);
@@ -147,7 +150,7 @@ fn revisions_begin_at_one_and_each_write_makes_one() {
 
 #[test]
 fn deleting_nothing_makes_no_revision() {
-    let mut store = four();
+    let mut store = four_keys();
     let before = store.revision();
     let reply = store
         .apply(Op::DeleteRange(DeleteRangeRequest { key: bytes("zzz"), ..Default::default() }));
@@ -158,7 +161,7 @@ fn deleting_nothing_makes_no_revision() {
 
 #[test]
 fn ranges_are_what_etcd_says() {
-    let store = four();
+    let store = four_keys();
     let cases: [(&str, &str, &[&str]); 8] = [
         ("a", "", &["a"]),
         ("a", "c", &["a", "b"]),
@@ -182,7 +185,7 @@ fn ranges_are_what_etcd_says() {
 
 #[test]
 fn limit_counts_on_and_says_that_there_is_more() {
-    let store = four();
+    let store = four_keys();
     for (limit, expected, more) in
         [(0, 4, false), (1, 1, true), (3, 3, true), (4, 4, false), (9, 4, false), (-1, 4, false)]
     {
@@ -197,7 +200,7 @@ fn limit_counts_on_and_says_that_there_is_more() {
 
 #[test]
 fn answers_are_sorted_before_they_are_cut() {
-    let store = four();
+    let store = four_keys();
     let cases: [(SortTarget, SortOrder, i64, &[&str]); 7] = [
         (SortTarget::Key, SortOrder::Descend, 0, &["d", "c", "b", "a"]),
         (SortTarget::Key, SortOrder::Descend, 1, &["d"]),
@@ -224,7 +227,7 @@ fn answers_are_sorted_before_they_are_cut() {
 
 #[test]
 fn revision_filters_prune_the_keys_and_not_the_count() {
-    let store = four();
+    let store = four_keys();
     let all = || between("a", "\0");
     let cases: [(RangeRequest, &[&str]); 5] = [
         (RangeRequest { min_mod_revision: 5, ..all() }, &["a", "c"]),
@@ -241,7 +244,7 @@ fn revision_filters_prune_the_keys_and_not_the_count() {
 
 #[test]
 fn keys_only_and_count_only_leave_out_what_they_say() {
-    let store = four();
+    let store = four_keys();
     let response =
         store.range(&RangeRequest { keys_only: true, ..between("a", "\0") }).expect("latest");
     assert!(
@@ -256,7 +259,7 @@ fn keys_only_and_count_only_leave_out_what_they_say() {
 
 #[test]
 fn past_is_compacted_and_future_is_future() {
-    let store = four();
+    let store = four_keys();
     let at = |revision| {
         store.range(&RangeRequest { revision, ..get("a") }).map(|response| response.count)
     };
@@ -268,7 +271,7 @@ fn past_is_compacted_and_future_is_future() {
 
 #[test]
 fn put_options_do_what_etcd_says() {
-    let mut store = four();
+    let mut store = four_keys();
     let missing = PutRequest { ignore_value: true, ..put("new", "") };
     assert_eq!(store.apply(Op::Put(missing)), Err(Refusal::KeyNotFound));
     assert_eq!(
@@ -309,16 +312,16 @@ fn requests_without_sense_never_reach_the_log() {
         success: (0..count).map(|number| op_put(&number.to_string(), "")).collect(),
         ..Default::default()
     };
-    assert_eq!(check_txn(&many(128), 128), Ok(()));
-    assert_eq!(check_txn(&many(129), 128), Err(Refusal::TooManyOps));
-    let nested = TxnRequest { success: vec![op_txn(many(128))], ..Default::default() };
+    assert_eq!(check_txn(&many(MAX_TXN_OPS), MAX_TXN_OPS), Ok(()));
+    assert_eq!(check_txn(&many(MAX_TXN_OPS + 1), MAX_TXN_OPS), Err(Refusal::TooManyOps));
+    let nested = TxnRequest { success: vec![op_txn(many(MAX_TXN_OPS))], ..Default::default() };
     assert_eq!(
-        check_txn(&nested, 128),
+        check_txn(&nested, MAX_TXN_OPS),
         Err(Refusal::TooManyOps),
         "children share what the parent leaves"
     );
     let empty = TxnRequest { failure: vec![RequestOp::default()], ..Default::default() };
-    assert_eq!(check_txn(&empty, 128), Err(Refusal::KeyNotFound));
+    assert_eq!(check_txn(&empty, MAX_TXN_OPS), Err(Refusal::KeyNotFound));
 }
 
 #[test]
@@ -353,14 +356,14 @@ fn no_key_is_written_twice_on_any_path() {
         (txn(vec![op_txn(txn(vec![op_delete("a", "")], vec![])), op_put("a", "1")], vec![]), twice),
     ];
     for (request, expected) in cases {
-        assert_eq!(check_txn(&request, 128), expected, "{request:?}");
+        assert_eq!(check_txn(&request, MAX_TXN_OPS), expected, "{request:?}");
     }
 }
 
 #[test]
 fn comparisons_hold_as_etcd_says() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
-    let store = four(); // a: create 4, mod 6, version 2, value "4"
+    let store = four_keys(); // a: create 4, mod 6, version 2, value "4"
     let cases = [
         (compare("a", Equal, TargetUnion::Version(2)), true),
         (compare("a", Greater, TargetUnion::CreateRevision(3)), true),
@@ -389,7 +392,7 @@ fn comparisons_hold_as_etcd_says() {
 
 #[test]
 fn a_transaction_is_one_revision_and_sees_its_own_writes() {
-    let mut store = four();
+    let mut store = four_keys();
     let request = TxnRequest {
         compare: vec![compare("a", CompareResult::Equal, TargetUnion::Version(2))],
         success: vec![
@@ -410,6 +413,10 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
     let response = store.txn(request).expect("valid");
     assert!(response.succeeded);
     assert_eq!((response.header.expect("always").revision, store.revision()), (7, 7));
+    // Answers other than reads have no count, so a marker stands in its place.
+    const PUT: i64 = -1;
+    const DELETE: i64 = -2;
+    const TXN: i64 = -3;
     let counts: Vec<_> = response
         .responses
         .iter()
@@ -417,16 +424,23 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
             Response::ResponseRange(range) => {
                 (range.count, range.header.map(|header| header.revision))
             }
-            Response::ResponsePut(put) => (-1, put.header.map(|header| header.revision)),
+            Response::ResponsePut(put) => (PUT, put.header.map(|header| header.revision)),
             Response::ResponseDeleteRange(delete) => {
-                (-2, delete.header.map(|header| header.revision))
+                (DELETE, delete.header.map(|header| header.revision))
             }
-            Response::ResponseTxn(txn) => (-3, txn.header.map(|header| header.revision)),
+            Response::ResponseTxn(txn) => (TXN, txn.header.map(|header| header.revision)),
         })
         .collect();
     assert_eq!(
         counts,
-        [(0, Some(6)), (-1, Some(7)), (1, Some(7)), (0, Some(7)), (-2, Some(7)), (-3, Some(7))]
+        [
+            (0, Some(6)),
+            (PUT, Some(7)),
+            (1, Some(7)),
+            (0, Some(7)),
+            (DELETE, Some(7)),
+            (TXN, Some(7))
+        ]
     );
     assert_eq!(store.get("f"), Some((7, 7, 1, "6".into())));
     assert_eq!((store.get("b"), store.get("g"), store.get("never")), (None, None, None));
@@ -434,7 +448,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
 
 #[test]
 fn a_transaction_that_cannot_be_done_has_no_effect() {
-    let mut store = four();
+    let mut store = four_keys();
     for bad in [
         op(Request::RequestRange(RangeRequest { revision: 99, ..get("a") })),
         op(Request::RequestPut(PutRequest { ignore_value: true, ..put("none", "") })),

@@ -13,11 +13,11 @@ use oarlock_kv::{
     Answer, Level, ReadError, Shared, Store,
     pb::{
         Compaction, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-        command::Op, request_op::Request, response_op::Response,
+        command::Op, range_request::SortOrder, request_op::Request, response_op::Response,
     },
 };
 
-/// Keys of a store: several pieces of a read.
+/// The number of keys in a store: enough for a read to take several pieces.
 const KEYS: usize = 3500;
 
 fn put(number: usize, value: Vec<u8>) -> Op {
@@ -58,7 +58,8 @@ fn a_long_read_shows_one_revision_whatever_changes_meanwhile() {
         let mut rng = Rng::with_seed(seed);
         let shared = filled(level, u64::MAX);
         (0..rng.usize(..300)).for_each(|_| change(&mut rng, &shared));
-        let descending = RangeRequest { sort_order: 2, limit: 10, ..everything() };
+        let descending =
+            RangeRequest { sort_order: SortOrder::Descend.into(), limit: 10, ..everything() };
         for request in [everything(), RangeRequest { count_only: true, ..everything() }, descending]
         {
             let expected = shared.with(|store| store.range(&request)).expect("the latest");
@@ -149,7 +150,7 @@ fn a_reader_that_is_too_slow_ends_and_frees_what_it_kept() {
     );
 }
 
-/// Whoever frees memory until nothing is left to do has freed it, whatever a slow reader still wants.
+/// Once `purge` reports that it is done, the memory is free, even if a slow reader had pinned it.
 #[test]
 fn a_compaction_frees_at_once_what_is_beyond_the_allowance_of_a_reader() {
     let shared = filled(Level::History, 100_000);
@@ -231,7 +232,7 @@ fn a_transaction_of_long_reads_shows_one_moment() {
     assert!(revisions.len() > 10, "nothing was changed between the reads");
 }
 
-/// Also far in the past, where the store has changed more often than it has keys.
+/// This also holds at an old revision, since which the store has changed more often than it has keys.
 #[test]
 fn parts_of_an_answer_are_measured_with_a_bounded_look_at_the_keys() {
     let store = filled(Level::History, 0);

@@ -1,5 +1,5 @@
-//! Who may use the HTTP side of the client port from a browser: the origins of `--cors`, and the host names of
-//! `--host-whitelist`. gRPC is not concerned: browsers do not speak it.
+//! Restricts browsers' access to HTTP on the client port: by the origins of `--cors`, and the host names of
+//! `--host-whitelist`. gRPC is not restricted, because browsers do not speak it.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use axum::{
 
 use crate::api::speaks_grpc;
 
-/// The names of a flag. None means all, and so does `*`.
+/// The names that a flag allows. An empty list allows all names, and so does `*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Names(Arc<[String]>);
 
@@ -44,7 +44,7 @@ impl Names {
     }
 }
 
-/// The rules.
+/// The allowed origins and host names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Access {
     /// The origins whose pages may read answers.
@@ -86,7 +86,7 @@ pub(crate) async fn control(
 }
 
 impl Access {
-    /// What the flags have by default.
+    /// The flags' defaults, which allow all origins and hosts.
     #[cfg(test)]
     pub(crate) fn to_all() -> Self {
         Self { origins: Names::new("*"), hosts: Names::new("*") }
@@ -156,7 +156,7 @@ mod tests {
         }
     }
 
-    /// Also for a page that names gRPC's content type, which it may do where it believes to be at home.
+    /// This also holds with gRPC's content type, which a page may send to its own origin.
     #[tokio::test]
     async fn other_host_names_are_refused() {
         let served = served("*", "db.example, 127.0.0.1,::1").await;

@@ -43,7 +43,7 @@ impl<T> Corrected<T> {
 }
 
 impl<T: AsyncRead + Unpin> Corrected<T> {
-    /// Waits for the first bytes, and returns whether they begin HTTP/2. They are not lost.
+    /// Waits for the first bytes, and returns whether they begin HTTP/2. Later reads still return these bytes.
     pub(crate) async fn speaks_http2(&mut self) -> io::Result<bool> {
         while self.filter == Filter::Preface {
             if self.inner.read_buf(&mut self.pending).await? == 0 {

@@ -34,19 +34,20 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// Replicates a command. Resolves when this member has applied it.
     fn propose(&self, command: Bytes) -> impl Future<Output = Result<Reply, Error>> + Send;
 
-    /// Replicates commands, each with a number, under which `queue` gets its reply when this member has applied it.
+    /// Replicates numbered commands. When this member has applied a command, `queue` gets the reply with that number.
     fn propose_many(&self, commands: Vec<(u64, Bytes)>, queue: &Arc<Queue>);
 
-    /// Replicates a command that has an effect only in `term`: see [`Lessor::revocation`](oarlock_kv::Lessor::revocation). It is proposed
-    /// at the call. Waits for the outcome as long as it takes, so after an error the command has no effect, unless the term is over.
+    /// Replicates a command that has an effect only in `term`: see
+    /// [`Lessor::revocation`](oarlock_kv::Lessor::revocation). It is proposed at the call. Waits for the outcome as
+    /// long as it takes, so after an error the command has no effect, unless the term is over.
     fn propose_in_term(
         &self,
         term: u64,
         command: Bytes,
     ) -> impl Future<Output = Result<Reply, Error>> + Send;
 
-    /// Makes sure that this member leads, by a round of messages that begins after the call. Resolves with the term, when
-    /// [`kv`](Self::kv) contains everything that was acknowledged before the call.
+    /// Makes sure that this member leads, by a round of messages that begins after the call. Resolves with the term,
+    /// when [`kv`](Self::kv) contains everything that was acknowledged before the call.
     fn confirm_leadership(&self) -> impl Future<Output = Result<u64, Error>> + Send;
 
     /// Asks the leader, which is another member: see [`leases`](crate::leases).
@@ -55,8 +56,7 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// Resolves when [`kv`](Self::kv) contains everything that was acknowledged before the call (O24).
     fn read_index(&self) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Waits until the state machine's level is in force, which a request needs. If a member does not read it, the error says
-    /// so at once.
+    /// Waits until the state machine has reached `level`. Fails at once if a member does not support that level.
     fn need_machine_level(&self, level: u32) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Changes the membership. Resolves with the members after the change (O8).
@@ -82,7 +82,7 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     fn vitals(&self) -> Vitals;
 
     /// Texts about problems of the node, except a missing leader.
-    fn complaints(&self) -> impl Future<Output = Vec<String>> + Send;
+    fn problems(&self) -> impl Future<Output = Vec<String>> + Send;
 
     /// The applied membership.
     fn cluster(&self) -> Arc<Cluster>;
@@ -90,6 +90,6 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// The applied keys.
     fn kv(&self) -> &Shared;
 
-    /// When leases end, if this member leads.
+    /// The deadlines of leases, while this member leads.
     fn leases(&self) -> &Leases;
 }

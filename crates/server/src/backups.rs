@@ -1,7 +1,8 @@
 //! Backups that are being sent to clients.
 //!
-//! A backup is written to a file in the data directory at the disk's speed, and sent from there, so that a slow client keeps nothing
-//! of the store. The file has no name from its first byte on: the system frees it when the member has closed it, or has crashed.
+//! A backup is written to a file in the data directory at the disk's speed, and sent from there, so that a slow client
+//! pins no history. The file is unlinked before the first write, so the system frees it when the member closes it or
+//! crashes.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -22,18 +23,19 @@ use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 /// How many backups are written or sent at once.
-const MOST: usize = 4;
+const MAX_BACKUPS: usize = 4;
 
 /// How long a client may read nothing while others want a backup.
-const PATIENCE: Duration = Duration::from_secs(30);
+const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-/// Bytes of the disk that a backup leaves to the log, which ends the member when it finds none: two of its segments.
+/// The disk space in bytes that a backup leaves free: two segments of the log. A log without space ends the member.
 const LEFT_FREE: u64 = 128 << 20;
 
-/// How often that is checked, in bytes.
+/// The free space is checked whenever this many bytes were written.
 const CHECKED_EVERY: u64 = 16 << 20;
 
-/// The name that a file has until it is open. A crash at that moment leaves it empty, and the next backup takes it.
+/// The file's name between its creation and its unlinking. A crash in between leaves an empty file, which the next
+/// backup removes.
 const NAME: &str = "backup.tmp";
 
 /// The backups that are being sent. Clones share them.
@@ -43,12 +45,12 @@ pub(crate) struct Backups(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
-    places: Mutex<Vec<Weak<Place>>>,
+    slots: Mutex<Vec<Weak<BackupSlot>>>,
 }
 
-/// The place of one backup among those that are sent at once.
+/// One of the limited slots for backups that are sent at once.
 #[derive(Debug)]
-pub(crate) struct Place(Mutex<State>);
+pub(crate) struct BackupSlot(Mutex<State>);
 
 #[derive(Debug)]
 enum State {
@@ -64,8 +66,8 @@ enum State {
 /// Why a client gets no backup, or only a part of it.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupFailure {
-    /// Others are being sent.
-    #[error("oarlock: {MOST} backups are being sent already: try again later")]
+    /// All slots are taken.
+    #[error("oarlock: {MAX_BACKUPS} backups are being sent already: try again later")]
     Busy,
     /// There is no room for the file.
     #[error(
@@ -76,59 +78,59 @@ pub(crate) enum BackupFailure {
     /// The file cannot be written or read.
     #[error("oarlock: cannot keep a backup in the data directory: {0}")]
     Io(io::Error),
-    /// The store did not keep what was missing.
+    /// The store has freed versions that the backup needed, or was replaced.
     #[error(transparent)]
     Again(#[from] ReadError),
     /// The client was too slow.
-    #[error("oarlock: the backup gave way to another one, because its client had read nothing for {} s", PATIENCE.as_secs())]
+    #[error("oarlock: the backup gave way to another one, because its client had read nothing \
+        for {} s", IDLE_LIMIT.as_secs())]
     GivenUp,
 }
 
 impl Backups {
     /// Keeps the files in `dir`, which has to exist when the first backup is made.
     pub(crate) fn new(dir: PathBuf) -> Self {
-        Self(Arc::new(Inner { dir, places: Mutex::default() }))
+        Self(Arc::new(Inner { dir, slots: Mutex::default() }))
     }
 
-    /// A place for a backup, until it is dropped.
-    pub(crate) fn place(&self) -> Result<Arc<Place>, BackupFailure> {
-        let mut places = self.0.places.lock();
-        places.retain(|place| place.strong_count() > 0);
-        if places.len() >= MOST {
-            let held: Vec<_> = places.iter().filter_map(Weak::upgrade).collect();
-            let silent =
-                held.iter().max_by_key(|place| place.silent()).ok_or(BackupFailure::Busy)?;
-            if silent.silent() < PATIENCE {
+    /// Takes a slot for a backup. Dropping the slot frees it.
+    pub(crate) fn slot(&self) -> Result<Arc<BackupSlot>, BackupFailure> {
+        let mut slots = self.0.slots.lock();
+        slots.retain(|slot| slot.strong_count() > 0);
+        if slots.len() >= MAX_BACKUPS {
+            let held: Vec<_> = slots.iter().filter_map(Weak::upgrade).collect();
+            let silent = held.iter().max_by_key(|slot| slot.silent()).ok_or(BackupFailure::Busy)?;
+            if silent.silent() < IDLE_LIMIT {
                 return Err(BackupFailure::Busy);
             }
             *silent.0.lock() = State::GivenUp;
-            places.retain(|place| !std::ptr::eq(place.as_ptr(), &raw const **silent));
+            slots.retain(|slot| !std::ptr::eq(slot.as_ptr(), &raw const **silent));
         }
-        let place = Arc::new(Place(Mutex::new(State::Writing)));
-        places.push(Arc::downgrade(&place));
-        Ok(place)
+        let slot = Arc::new(BackupSlot(Mutex::new(State::Writing)));
+        slots.push(Arc::downgrade(&slot));
+        Ok(slot)
     }
 
-    /// Writes `store` as it is now to a file, and says how long that is. Takes as long as the disk needs; ends early once
-    /// `is_wanted` says no.
+    /// Writes the present state of `store` to a file, and returns the file's length. Blocks on the disk. Fails early
+    /// once `is_wanted` returns false.
     pub(crate) fn write(
         &self,
-        place: &Place,
+        slot: &BackupSlot,
         store: &Shared,
         origin: Origin,
         is_wanted: impl Fn() -> bool,
     ) -> Result<u64, BackupFailure> {
         let file = self.file().map_err(BackupFailure::from)?;
-        let mut file = Watched { file, unchecked: CHECKED_EVERY, is_wanted };
+        let mut file = GuardedFile { file, unchecked: CHECKED_EVERY, is_wanted };
         let len = store.backup(origin).write_to(&mut file)?;
-        *place.0.lock() = State::Sending { file: Arc::new(file.file), since: Instant::now() };
+        *slot.0.lock() = State::Sending { file: Arc::new(file.file), since: Instant::now() };
         Ok(len)
     }
 
     /// A new file without a name.
     fn file(&self) -> io::Result<File> {
         let path = self.0.dir.join(NAME);
-        let _one_at_a_time = self.0.places.lock();
+        let _one_at_a_time = self.0.slots.lock();
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -140,7 +142,7 @@ impl Backups {
     }
 }
 
-impl Place {
+impl BackupSlot {
     /// How long the client has read nothing.
     fn silent(&self) -> Duration {
         match &*self.0.lock() {
@@ -164,15 +166,15 @@ impl Place {
     }
 }
 
-/// A file that leaves room on its disk, and is given up when nobody wants it any more.
-struct Watched<W> {
+/// A file whose writes fail when the disk is nearly full, or the client has gone.
+struct GuardedFile<W> {
     file: File,
-    /// Bytes that were written since the disk was looked at.
+    /// The bytes written since the last check of the free space.
     unchecked: u64,
     is_wanted: W,
 }
 
-impl<W: Fn() -> bool> Write for Watched<W> {
+impl<W: Fn() -> bool> Write for GuardedFile<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !(self.is_wanted)() {
             return Err(io::Error::other("nobody waits for the backup any more"));
@@ -194,13 +196,13 @@ impl<W: Fn() -> bool> Write for Watched<W> {
     }
 }
 
-impl<W> Read for Watched<W> {
+impl<W> Read for GuardedFile<W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.file.read(buffer)
     }
 }
 
-impl<W> Seek for Watched<W> {
+impl<W> Seek for GuardedFile<W> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.file.seek(to)
     }

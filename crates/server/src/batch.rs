@@ -1,11 +1,11 @@
 //! Carries out the calls of many connections together (S2).
 //!
-//! The connections of one thread put their calls into a [`Queue`]. One task takes all that have arrived, proposes the writes among them
-//! with one wake of the node's thread, and lets the linearizable reads share one round of messages. The replies to what was applied
-//! together arrive together, too, and each connection sends its answers in one write.
+//! The connections of one thread put their calls into a [`Queue`]. One task takes all that have arrived, proposes the
+//! writes among them with one wake of the node's thread, and lets the linearizable reads share one round of messages.
+//! The replies to what was applied together arrive together, too, and each connection sends its answers in one write.
 //!
-//! Nobody waits for company: a call that arrives alone is carried out alone, at once. Only a read waits while the round of earlier reads
-//! is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
+//! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
+//! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
 
 use std::{
     collections::HashMap,
@@ -30,7 +30,7 @@ use tokio::{runtime::Handle, sync::Notify};
 use tonic::Status;
 
 use crate::{
-    api::{Api, Begun, Error, Method, Moment},
+    api::{Api, Dispatch, Error, MemberState, Method},
     backend::Backend,
     connections, http2,
     replica::Outcome,
@@ -38,11 +38,12 @@ use crate::{
 };
 
 /// How often the task looks for calls whose reply is overdue.
-const LOOK: Duration = Duration::from_millis(500);
-/// The size of the buffers that answers share, in bytes. An answer that its client does not read keeps its whole buffer.
+const OVERDUE_CHECK: Duration = Duration::from_millis(500);
+/// The size of the buffers that answers share, in bytes. An answer that its client does not read keeps its whole
+/// buffer.
 const BUFFER: usize = 1 << 10;
-/// The limit for the reads that wait for one round, in bytes. A read that is cancelled stays until its round ends, while its client
-/// can send the next. The service, which drops cancelled reads, gets those beyond the limit.
+/// The limit for the reads that wait for one round, in bytes. A read that is cancelled stays until its round ends,
+/// while its client can send the next. The service, which drops cancelled reads, gets those beyond the limit.
 const MAX_ROUND_BYTES: usize = 16 << 20;
 /// The memory of a waiting read beside its message, in bytes.
 const READ_OVERHEAD: usize = 1 << 10;
@@ -62,7 +63,7 @@ pub(crate) struct Call {
 
 type Replies = Vec<(u64, Result<Reply, Error>)>;
 
-/// The calls and replies for which the task has to do something.
+/// The calls and replies that wait for the task.
 #[derive(Default)]
 pub(crate) struct Queue {
     calls: Mutex<Vec<Call>>,
@@ -95,7 +96,8 @@ impl Results<Outcome> for Queue {
     }
 }
 
-/// Serves the calls in `queue` until the runtime ends. Calls that have to wait for something else are passed to `app`, on `workers`.
+/// Serves the calls in `queue` until the runtime ends. Calls that have to wait for something else are passed to `app`,
+/// on `workers`.
 pub(crate) async fn serve<B: Backend>(
     api: Api<B>,
     queue: Arc<Queue>,
@@ -103,7 +105,7 @@ pub(crate) async fn serve<B: Backend>(
     workers: Handle,
 ) {
     let mut batches = Batches {
-        patience: api.patience(),
+        reply_timeout: api.reply_timeout(),
         api,
         queue: Arc::clone(&queue),
         app,
@@ -115,20 +117,20 @@ pub(crate) async fn serve<B: Backend>(
         round: None,
         answers: Answers::new(),
     };
-    let mut looks = tokio::time::interval(LOOK);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut checks = tokio::time::interval(OVERDUE_CHECK);
+    checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             biased;
-            confirmed = over(&mut batches.round) => batches.end_round(&confirmed),
-            () = queue.more.notified() => batches.go_on(),
-            _ = looks.tick() => batches.give_up(Instant::now()),
+            confirmed = round_end(&mut batches.round) => batches.end_round(&confirmed),
+            () = queue.more.notified() => batches.drain_queue(),
+            _ = checks.tick() => batches.fail_overdue(Instant::now()),
         }
         batches.begin_round();
     }
 }
 
-/// What the task keeps.
+/// The state of the task.
 struct Batches<B> {
     api: Api<B>,
     queue: Arc<Queue>,
@@ -143,7 +145,7 @@ struct Batches<B> {
     round: Option<Round>,
     answers: Answers,
     /// How long a call waits for its reply. The node ends each by its deadline, unless its thread is blocked (O29).
-    patience: Duration,
+    reply_timeout: Duration,
 }
 
 struct Written {
@@ -166,7 +168,7 @@ struct WaitingRead {
 }
 
 /// Resolves when the round is over; never if there is none.
-async fn over(round: &mut Option<Round>) -> Result<(), Error> {
+async fn round_end(round: &mut Option<Round>) -> Result<(), Error> {
     match round {
         Some(round) => round.confirmed.as_mut().await,
         None => pending().await,
@@ -175,15 +177,15 @@ async fn over(round: &mut Option<Round>) -> Result<(), Error> {
 
 impl<B: Backend> Batches<B> {
     /// Sends the replies that have arrived, and begins the calls.
-    fn go_on(&mut self) {
-        let moment = self.api.moment();
+    fn drain_queue(&mut self) {
+        let state = self.api.member_state();
         let replies = std::mem::take(&mut *self.queue.replies.lock());
         for (number, reply) in replies {
             let Some(Written { mut respond, held, .. }) = self.written.remove(&number) else {
                 continue;
             };
             match reply {
-                Ok(reply) => self.answers.reply(&mut respond, reply, held, &moment),
+                Ok(reply) => self.answers.reply(&mut respond, reply, held, &state),
                 Err(error) => self.answers.error(&mut respond, error),
             }
         }
@@ -193,20 +195,20 @@ impl<B: Backend> Batches<B> {
         }
         let (mut commands, since) = (Vec::new(), Instant::now());
         for mut call in calls {
-            match self.api.begin(&moment, &call) {
-                Ok(Begun::Write { command, held }) => {
+            match self.api.begin(&state, &call) {
+                Ok(Dispatch::Write { command, held }) => {
                     self.next += 1;
                     commands.push((self.next, command));
                     self.written.insert(self.next, Written { respond: call.respond, held, since });
                 }
-                Ok(Begun::Read(request)) if request.serializable => {
-                    self.read(&request, call, &moment);
+                Ok(Dispatch::Read(request)) if request.serializable => {
+                    self.read(&request, call, &state);
                 }
-                Ok(Begun::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
+                Ok(Dispatch::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
                     self.read_bytes += READ_OVERHEAD + call.body.len();
                     self.reads.push(WaitingRead { request, call, since });
                 }
-                Ok(Begun::Read(_) | Begun::Elsewhere) => self.pass_on(call),
+                Ok(Dispatch::Read(_) | Dispatch::Service) => self.pass_on(call),
                 Err(error) => self.answers.error(&mut call.respond, error),
             }
         }
@@ -227,18 +229,18 @@ impl<B: Backend> Batches<B> {
 
     fn end_round(&mut self, confirmed: &Result<(), Error>) {
         let Some(Round { reads, .. }) = self.round.take() else { return };
-        let moment = self.api.moment();
+        let state = self.api.member_state();
         for WaitingRead { request, mut call, .. } in reads {
             match confirmed {
-                Ok(()) => self.read(&request, call, &moment),
+                Ok(()) => self.read(&request, call, &state),
                 Err(error) => self.answers.error(&mut call.respond, error.clone()),
             }
         }
     }
 
     /// Answers a read from the present state, which is new enough for the read.
-    fn read(&mut self, request: &RangeRequest, mut call: Call, moment: &Moment) {
-        match self.api.read_few(request, &call.client, moment) {
+    fn read(&mut self, request: &RangeRequest, mut call: Call, state: &MemberState) {
+        match self.api.read_few(request, &call.client, state) {
             Ok(Some((response, held))) => self.answers.send(&mut call.respond, &response, held),
             Ok(None) => {
                 let response = self.api.clone().read_many(request.clone(), call.client);
@@ -266,12 +268,12 @@ impl<B: Backend> Batches<B> {
     }
 
     /// Ends calls whose reply is overdue. The outcome of such a write is unknown.
-    fn give_up(&mut self, now: Instant) {
-        let is_late = |since| now.duration_since(since) > self.patience;
+    fn fail_overdue(&mut self, now: Instant) {
+        let is_late = |since| now.duration_since(since) > self.reply_timeout;
         for (_, mut late) in self.written.extract_if(|_, written| is_late(written.since)) {
             self.answers.error(&mut late.respond, Error::TimedOut);
         }
-        // A read may wait for two rounds, each of which has the whole time.
+        // A read may wait for two rounds, and each round may take a whole request timeout.
         for reads in self.round.iter_mut().map(|round| &mut round.reads).chain([&mut self.reads]) {
             for mut late in reads.extract_if(.., |read| is_late(read.since)) {
                 self.answers.error(&mut late.call.respond, Error::TimedOut);
@@ -280,7 +282,7 @@ impl<B: Backend> Batches<B> {
     }
 }
 
-/// Writes answers, with what all of them have in common.
+/// Writes answers, and holds the headers, trailers and buffer that they share.
 struct Answers {
     head: HeaderMap,
     trailers: HeaderMap,
@@ -303,9 +305,9 @@ impl Answers {
         respond: &mut SendResponse<Bytes>,
         mut reply: Reply,
         held: Option<Held>,
-        moment: &Moment,
+        state: &MemberState,
     ) {
-        moment.complete(&mut reply);
+        state.complete(&mut reply);
         match &reply {
             Reply::Put(response) => self.send(respond, response, held),
             Reply::DeleteRange(response) => self.send(respond, response, held),

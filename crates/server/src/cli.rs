@@ -74,10 +74,12 @@ pub(crate) struct PlanFlags {
     #[arg(long, value_enum, value_name = "WHAT")]
     pub(crate) uncommitted_tail: Option<TailChoice>,
     /// Keep the cluster's id. Old members that come back can then still talk to the rescued one, so destroy them first.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) keep_cluster_id: bool,
     /// Show the plan, as text and as JSON, and exit without carrying it out.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) dry_run: bool,
 }
 
@@ -130,11 +132,13 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_parser = go::number::<u64>, value_name = "MS", default_value_t = 1000)]
     pub(crate) election_timeout: u64,
     /// Skip a part of the first election timeout, for a faster start.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "true")]
     pub(crate) initial_election_tick_advance: bool,
     /// Check whether this member could win an election before it starts one, so that a member that cannot win does not
     /// disturb the others.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "true")]
     pub(crate) pre_vote: bool,
     /// Take a snapshot after this many applied entries.
     #[arg(long, value_parser = go::number::<u64>, value_name = "N", default_value_t = 10_000)]
@@ -147,18 +151,20 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "LIBRARY.MACHINE")]
     pub(crate) max_levels: Option<Levels>,
     /// Refuse puts when keys, values and their history take this many bytes; 0 means 2 GiB, less means no limit.
-    #[arg(long, value_parser = go::number::<i64>, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(long, value_parser = go::number::<i64>, value_name = "BYTES", default_value_t = 0)]
+    #[arg(allow_negative_numbers = true)]
     pub(crate) quota_backend_bytes: i64,
     /// What --auto-compaction-retention means: a time ("periodic") or a number of revisions ("revision").
     #[arg(long, value_name = "MODE", default_value = "periodic")]
     pub(crate) auto_compaction_mode: String,
-    /// How much history to keep: a time such as 30m, where a number alone means hours, or a number of revisions. 0 means all
-    /// [default: an hour, and more while there is room].
+    /// How much history to keep: a time such as 30m, where a number alone means hours, or a number of revisions. 0
+    /// means all [default: an hour, and more while there is room].
     #[arg(long, value_name = "TIME|N")]
     pub(crate) auto_compaction_retention: Option<String>,
-    /// How often the leader has the states of all members compared, at one entry of the log. The alarm CORRUPT is raised for a member
-    /// that differs. 0 means never.
-    #[arg(long, value_parser = go::duration, value_name = "TIME", default_value = "0s", alias = "experimental-corrupt-check-time")]
+    /// How often the leader has the states of all members compared, at one entry of the log. The alarm CORRUPT is
+    /// raised for a member that differs. 0 means never.
+    #[arg(long, value_parser = go::duration, value_name = "TIME", default_value = "0s")]
+    #[arg(alias = "experimental-corrupt-check-time")]
     pub(crate) corrupt_check_time: Duration,
     /// The largest request, in bytes.
     #[arg(long, value_parser = go::number::<usize>, value_name = "BYTES", default_value_t = 1_572_864)]
@@ -167,29 +173,34 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_parser = go::number::<usize>, value_name = "N", default_value_t = 128)]
     pub(crate) max_txn_ops: usize,
     /// Refuse changes of the membership that would endanger the quorum.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "true")]
     pub(crate) strict_reconfig_check: bool,
-    /// How often watches without changes are told how far they are, if they ask for it; 0 means 10 minutes.
-    #[arg(long, value_parser = go::duration, value_name = "TIME", default_value = "0s", alias = "experimental-watch-progress-notify-interval")]
+    /// The interval of progress notifications for idle watches that ask for them; 0 means 10 minutes.
+    #[arg(long, value_parser = go::duration, value_name = "TIME", default_value = "0s")]
+    #[arg(alias = "experimental-watch-progress-notify-interval")]
     pub(crate) watch_progress_notify_interval: Duration,
     /// Serve the API as JSON too, below /v3/.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "true")]
     pub(crate) enable_grpc_gateway: bool,
     /// The origins whose web pages may read answers over HTTP, separated by commas; * means all.
     #[arg(long, value_name = "ORIGINS", default_value = "*")]
     pub(crate) cors: String,
-    /// The host names to which HTTP answers, separated by commas; * means all. Web sites that give this server's address a name
-    /// of their own cannot use it then.
+    /// The host names to which HTTP answers, separated by commas; * means all. Web sites that give this server's
+    /// address a name of their own cannot use it then.
     #[arg(long, value_name = "HOSTS", default_value = "*")]
     pub(crate) host_whitelist: String,
     /// Turn this member into a one-member cluster, because the majority is lost for good. This happens once: the next
     /// start ignores the flag.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) force_new_cluster: bool,
     #[command(flatten)]
     pub(crate) plan: PlanFlags,
     /// Never wait for the disk. A power failure then loses acknowledged writes. For experiments.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) unsafe_no_fsync: bool,
     /// debug, info, warn, error, or a filter such as "info,raft=info". raft-rs logs a lot at info, and the node logs
     /// what matters of it.
@@ -273,7 +284,8 @@ pub(crate) fn parse(
     }));
     warnings.extend(quoted.into_iter().map(|variable| {
         format!(
-            "the quotes around the value of {variable} are part of it: `docker --env-file` keeps them, a shell and systemd do not"
+            "the quotes around the value of {variable} are part of it: `docker --env-file` keeps them, a shell and \
+             systemd do not"
         )
     }));
     let matches = Cli::command().try_get_matches_from(&args).map_err(CliError::Clap)?;

@@ -1,4 +1,4 @@
-//! Accepts connections of clients, and limits their number.
+//! Accepts connections of clients, and limits their number. This module knows nothing of HTTP.
 
 use std::{
     io,
@@ -41,9 +41,9 @@ const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 
 /// The limit of simultaneous client connections, over all addresses.
 #[derive(Clone, Debug)]
-pub(crate) struct Places(Arc<Semaphore>);
+pub(crate) struct ConnectionSlots(Arc<Semaphore>);
 
-impl Places {
+impl ConnectionSlots {
     /// The limit of open files of this process, without the reserved ones. First raises the soft limit to the hard one,
     /// as Go's runtime does for etcd.
     ///
@@ -79,28 +79,31 @@ impl Places {
         Self(Arc::new(Semaphore::new(places)))
     }
 
-    /// Takes places out, to use their files for something else: at most `wanted`, and at most a quarter of those that are
-    /// free.
+    /// Removes slots, to use their files for another purpose: at most `wanted`, and at most a quarter of the free ones.
+    /// Returns their number.
     pub(crate) fn set_aside(&self, wanted: usize) -> usize {
         self.0.forget_permits(wanted.min(self.0.available_permits() / 4))
     }
 
-    /// Waits for a place. `None` means a closed semaphore, which never happens.
+    /// Waits for a slot. `None` means a closed semaphore, which never happens.
     pub(crate) async fn take(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.0).acquire_owned().await.ok()
     }
 }
 
-/// Accepts clients on one address. When all places are taken, new connections wait in the system's queue.
+/// Accepts clients on one address. When all slots are taken, new connections wait in the system's queue.
 pub(crate) struct Clients {
     listener: TcpListener,
-    places: Places,
+    places: ConnectionSlots,
 }
 
 impl Clients {
     /// # Errors
     /// The system's error, if the socket cannot be made asynchronous.
-    pub(crate) fn new(listener: std::net::TcpListener, places: Places) -> io::Result<Self> {
+    pub(crate) fn new(
+        listener: std::net::TcpListener,
+        places: ConnectionSlots,
+    ) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         Ok(Self { listener: TcpListener::from_std(listener)?, places })
     }
@@ -126,7 +129,7 @@ impl Listener for Clients {
 pub(crate) fn prepare(stream: &TcpStream, address: SocketAddr) {
     // An answer is often one small frame, and must not wait for another one.
     drop(stream.set_nodelay(true));
-    if let Err(error) = watch_over(stream) {
+    if let Err(error) = set_keepalive(stream) {
         log::debug!(
             "no keepalive for the client at {address}, so its loss will not be noticed: {error}"
         );
@@ -138,7 +141,7 @@ pub(crate) fn prepare(stream: &TcpStream, address: SocketAddr) {
 ///
 /// This uses TCP's keepalive instead of HTTP/2's, which etcd uses (after two hours): the client's machine answers, even
 /// if the client itself is busy or its network slow.
-fn watch_over(stream: &TcpStream) -> rustix::io::Result<()> {
+fn set_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_TIMEOUT / KEEPALIVE_PROBES)?;
     sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
@@ -153,7 +156,7 @@ pub(crate) fn admit(stream: Stream, place: Option<OwnedSemaphorePermit>) -> Clie
     Placed { stream, _place: place }
 }
 
-/// A connection that frees its place when it is dropped.
+/// A connection that frees its slot when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Placed<T> {
     stream: T,
@@ -208,7 +211,7 @@ mod tests {
     async fn a_client_that_vanishes_is_noticed() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
-        let mut clients = Clients::new(listener, Places::new(2)).expect("listens");
+        let mut clients = Clients::new(listener, ConnectionSlots::new(2)).expect("listens");
         let _client = TcpStream::connect(address).await.expect("connects");
         let place = clients.places.0.available_permits();
         let (io, _) = clients.accept().await;
@@ -222,7 +225,7 @@ mod tests {
             accepted = listener.accept().await.ok();
         }
         let (stream, _) = accepted.expect("accepted");
-        watch_over(&stream).expect("the system can");
+        set_keepalive(&stream).expect("the system can");
         assert!(sockopt::socket_keepalive(&stream).expect("asks"));
         assert_eq!(sockopt::tcp_keepidle(&stream).expect("asks"), KEEPALIVE_INTERVAL);
         assert_eq!(sockopt::tcp_keepcnt(&stream).expect("asks"), KEEPALIVE_PROBES);

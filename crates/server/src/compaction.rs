@@ -16,25 +16,26 @@ use crate::{api::Error, backend::Backend, replica};
 /// How often the size of the history is looked at.
 const TICK: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(3600);
-/// How often a number of revisions is kept, as in etcd.
+/// The interval of compactions in the mode `revision`, as in etcd.
 const BETWEEN_REVISIONS: Duration = Duration::from_secs(300);
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retention {
-    /// The operator set none. An hour is kept, and more while there is room. Room is a share of this many bytes.
+    /// The default, with the quota in bytes. History older than an hour is compacted once the history takes a quarter
+    /// of the quota. At half of the quota, newer history is compacted too.
     Room(u64),
     /// Everything, until a client compacts.
     All,
-    /// What is not older than this.
+    /// The history of this period.
     Time(Duration),
-    /// So many revisions before the latest.
+    /// This number of revisions before the latest.
     Revisions(i64),
 }
 
-/// The store at one time.
+/// The store's revisions and the size of its history at one time.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct HistorySize {
     revision: i64,
     /// The first revision that can be read.
     compacted: i64,
@@ -57,7 +58,7 @@ impl Compactor {
     }
 
     /// The revision to compact at `now`, if any.
-    fn due(&mut self, now: Duration, seen: Seen) -> Option<i64> {
+    fn due(&mut self, now: Duration, seen: HistorySize) -> Option<i64> {
         let since_last = now.saturating_sub(self.last);
         let revision = match self.retention {
             Retention::All => None,
@@ -71,7 +72,8 @@ impl Compactor {
             Retention::Room(room) => {
                 let old = self.revision_before(now, HOUR, seen.revision);
                 if seen.history_bytes >= room / 2 {
-                    // Whoever writes this much in an hour would soon be refused. The older half goes, whatever its age.
+                    // At this rate of writes the quota would soon be full. So the older half is compacted, whatever its
+                    // age.
                     let half = seen.compacted.max(0).midpoint(seen.revision);
                     Some(old.map_or(half, |old| old.max(half)))
                 } else {
@@ -82,8 +84,8 @@ impl Compactor {
         revision.filter(|revision| *revision > seen.compacted.max(1))
     }
 
-    /// The latest revision as it was `age` ago, within a tenth of `age` or six minutes. `None` if this member has not run for
-    /// so long.
+    /// The latest revision as it was `age` ago, within a tenth of `age` or six minutes. `None` if this member has not
+    /// run for so long.
     fn revision_before(&mut self, now: Duration, age: Duration, latest: i64) -> Option<i64> {
         let between = age.min(HOUR) / 10;
         if self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= between) {
@@ -97,15 +99,16 @@ impl Compactor {
     }
 }
 
-/// Compacts while this member leads. Every member counts the time, so a new leader goes on where the former one stopped.
-pub(crate) async fn compact_by_itself(backend: impl Backend, retention: Retention) {
+/// Compacts while this member leads. Every member counts the time, so a new leader goes on where the former one
+/// stopped.
+pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
     let (start, mut compactor) = (Instant::now(), Compactor::new(retention));
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let now = start.elapsed();
-        let Some(seen) = see(backend.kv()).await else { continue };
+        let Some(seen) = measure_history(backend.kv()).await else { continue };
         let due = compactor.due(now, seen);
         let Some(revision) = due.filter(|_| backend.vitals().is_leader()) else { continue };
         let Ok(entry) = command::encode(Op::Compaction(Compaction { revision })) else { continue };
@@ -123,13 +126,13 @@ pub(crate) async fn compact_by_itself(backend: impl Backend, retention: Retentio
     }
 }
 
-/// `None` at level 0, where there is no history.
-async fn see(store: &Shared) -> Option<Seen> {
-    // Otherwise what the last compaction has left to be freed would count as history, and cause the next one.
+/// Measures the history. `None` at level 0, which has no history.
+async fn measure_history(store: &Shared) -> Option<HistorySize> {
+    // Otherwise compacted versions that are not freed yet would count as history, and cause another compaction.
     replica::free_all(store).await;
     store.with(|store| {
         let size = store.size();
-        (store.level() > Level::Latest).then(|| Seen {
+        (store.level() > Level::Latest).then(|| HistorySize {
             revision: store.revision(),
             compacted: store.compacted(),
             history_bytes: size.history_bytes.saturating_sub(size.pinned_bytes),
@@ -143,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    /// Looks each minute while a revision is made each second. Returns when it compacted, in minutes, and at which revision.
+    /// Simulates one revision a second and one check a minute. Returns the minute and the revision of each compaction.
     fn compactions(
         retention: Retention,
         minutes: u64,
@@ -153,7 +156,8 @@ mod tests {
         for minute in 0..=minutes {
             let (now, revision) = (Duration::from_secs(60 * minute), 60 * minute as i64 + 1);
             let history_bytes = bytes(revision - compacted);
-            if let Some(revision) = compactor.due(now, Seen { revision, compacted, history_bytes })
+            if let Some(revision) =
+                compactor.due(now, HistorySize { revision, compacted, history_bytes })
             {
                 found.push((minute, revision));
                 (compacted, compactor.last) = (revision, now);
@@ -201,7 +205,7 @@ mod tests {
         }
         let compaction = Op::Compaction(Compaction { revision: 500 });
         shared.apply(&compaction, Answer::Unwanted).expect("an earlier revision");
-        let seen = see(&shared).await.expect("level 1");
+        let seen = measure_history(&shared).await.expect("level 1");
         assert_eq!((seen.revision, seen.compacted), (501, 500));
         assert!(seen.history_bytes < 3000, "{seen:?}: more than two old versions");
     }

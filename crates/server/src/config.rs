@@ -26,10 +26,10 @@ mod warnings;
 const DEFAULT_CATCHUP: u64 = 5_000;
 /// The default limit for keys and values in bytes, as in etcd.
 const DEFAULT_QUOTA: u64 = 2 << 30;
-/// How often idle watches are told how far they are, as in etcd.
+/// The default interval of progress notifications, as in etcd.
 const DEFAULT_PROGRESS: Duration = Duration::from_secs(600);
 
-/// The lower limit of the same, as in etcd.
+/// The shortest interval of progress notifications, as in etcd.
 const SHORTEST_PROGRESS: Duration = Duration::from_millis(100);
 
 /// The upper limit of the election timeout in milliseconds, as in etcd.
@@ -78,7 +78,7 @@ pub(crate) struct Config {
     pub(crate) max_levels: Levels,
     pub(crate) limits: Limits,
     pub(crate) retention: Retention,
-    /// Zero means never.
+    /// The interval at which the members' states are compared. Zero means never.
     pub(crate) corrupt_check: Duration,
     /// Whether the API is served as JSON, too.
     pub(crate) json_gateway: bool,
@@ -234,7 +234,7 @@ impl Config {
         Ok(())
     }
 
-    /// Whether this member can dial the URLs of the initial cluster, which only a member that starts has to.
+    /// Checks that this member can dial the URLs of the initial cluster. A start needs that, but a restore does not.
     ///
     /// # Errors
     /// A [`Failure`] of kind usage (exit 64).
@@ -250,7 +250,7 @@ impl Config {
         Ok(())
     }
 
-    /// What to log at the start.
+    /// The warnings to log at the start.
     pub(crate) fn warnings(&self) -> Vec<String> {
         warnings::warnings(self)
     }
@@ -278,8 +278,8 @@ fn usage(error: impl std::fmt::Display) -> Failure {
     Failure::new(Kind::Usage, error)
 }
 
-/// The shortest lease in seconds: one and a half election timeouts in whole heartbeats, as in etcd. A lease that is kept alive then
-/// outlives an election.
+/// The shortest lease in seconds: one and a half election timeouts in whole heartbeats, as in etcd. A lease that is
+/// kept alive then outlives an election.
 fn shortest_lease(heartbeat: u64, election: u64) -> i64 {
     let ticks = 3 * (election / heartbeat) / 2;
     i64::try_from((ticks * heartbeat).div_ceil(1000)).unwrap_or(i64::MAX)
@@ -324,22 +324,25 @@ fn retention(flags: &ServeFlags) -> Result<Retention, Failure> {
     else {
         return Ok(Retention::Room(quota(flags).unwrap_or(DEFAULT_QUOTA)));
     };
-    let refused = |reason| usage(format!("--auto-compaction-retention={kept}: {reason}"));
+    let refused = |reason: &dyn std::fmt::Display| {
+        usage(format!("--auto-compaction-retention={kept}: {reason}"))
+    };
     if by_revision {
         return match kept.parse() {
             Ok(0) => Ok(Retention::All),
             Ok(revisions @ 1..) => Ok(Retention::Revisions(revisions)),
-            _ => Err(refused("a number of revisions is expected, 0 or more".to_owned())),
+            _ => Err(refused(&"a number of revisions is expected, 0 or more")),
         };
     }
     let time = match kept.parse::<u32>() {
         Ok(hours) => Duration::from_secs(3600 * u64::from(hours)),
-        Err(_) => go::duration(kept).map_err(refused)?,
+        Err(_) => go::duration(kept).map_err(|error| refused(&error))?,
     };
     Ok(if time.is_zero() { Retention::All } else { Retention::Time(time) })
 }
 
-/// The origins must be such, because a browser sends `https://example.com` and never `example.com`.
+/// Reads `--cors` and `--host-whitelist`. An origin needs a scheme, because a browser sends `https://example.com`,
+/// never `example.com`.
 fn access(flags: &ServeFlags) -> Result<Access, Failure> {
     let origins = Names::new(&flags.cors);
     let is_origin = |name: &str| name.starts_with("http://") || name.starts_with("https://");

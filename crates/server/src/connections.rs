@@ -1,4 +1,4 @@
-//! Serves HTTP on client connections, with limits for each connection.
+//! Serves HTTP on client connections, with limits for each connection. This module does not know what requests mean.
 
 use std::{
     convert::Infallible,
@@ -42,11 +42,11 @@ const PIECE: usize = 64 << 10;
 /// What is served on a port.
 #[derive(Clone)]
 pub(crate) struct Service {
-    /// Everything, by request.
+    /// The routes of all requests.
     pub(crate) app: Router,
     /// Takes the calls that are carried out together; `None` on a port that has none.
     pub(crate) calls: Option<Arc<Queue>>,
-    /// Runs what may take long, so that the thread of the connections does not.
+    /// The runtime for long work, which must not block the thread of the connections.
     pub(crate) workers: Handle,
 }
 
@@ -107,7 +107,7 @@ async fn connection<T>(
             until_closed(http2, address, &client, stopping).await;
         }
         Ok(false) => {
-            // Its requests are handled within the connection's task, so that must not be on this thread.
+            // HTTP/1 handles requests within the connection's task, so that task runs on a worker.
             let mut worker = JoinSet::new();
             let (workers, app) = (service.workers, service.app);
             let task = async move {
@@ -148,8 +148,8 @@ async fn until_closed(
             closed = closed.as_mut() => {
                 let (mib, seconds) = (closed.held >> 10, closed.silent.as_secs());
                 log::warn!(
-                    "closed the connection of {address}: its client has read nothing of answers of {mib} MiB for {seconds} s, \
-                     and other clients wait for the memory"
+                    "closed the connection of {address}: its client has read nothing of answers of {mib} MiB for \
+                     {seconds} s, and other clients wait for the memory"
                 );
                 return;
             }

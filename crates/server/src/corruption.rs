@@ -14,8 +14,8 @@ use crate::backend::Backend;
 /// How often the result of the last comparison is looked at.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
-/// Raises the alarm for each member that differs, if this member leads in the term in which they were compared. Looks at what was `found`
-/// each `tick`. An alarm that an operator has cleared is raised again only after another comparison.
+/// Polls `found` each `tick`, and raises the alarm for each member that differs, if this member leads in the term of
+/// the comparison. An alarm that an operator has cleared is raised again only after another comparison.
 pub(crate) async fn raise_alarms(
     backend: impl Backend,
     found: impl Fn() -> Option<Difference>,
@@ -48,11 +48,10 @@ pub(crate) async fn raise_alarms(
     }
 }
 
-/// The alarms that are to be raised for `difference`, and are not. Members that were removed since need none. Level 0 has no alarms
-/// that could be raised.
+/// The alarms for `difference` that are not raised yet. Removed members need none. At level 0 no alarm can be raised.
 fn missing(backend: &impl Backend, difference: &Difference) -> Vec<AlarmMember> {
     let cluster = backend.cluster();
-    // As in etcd, 0 stands for the whole cluster, if nobody can tell who is damaged.
+    // As in etcd, member 0 stands for the whole cluster if the damaged member cannot be identified.
     let members = match &difference.members[..] {
         [] => vec![0],
         members => members.iter().copied().filter(|id| cluster.member(*id).is_some()).collect(),

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How many entries of a directory are checked. A data directory has only a few.
-const MOST_ENTRIES: usize = 1_000;
+const MAX_ENTRIES: usize = 1_000;
 
 /// What the operator can do with the data of an etcd, of which `found` is a file.
 fn help(found: &Path) -> String {
@@ -25,10 +25,11 @@ fn help(found: &Path) -> String {
         false => "member/snap/db".to_owned(),
     };
     format!(
-        "nothing was changed. To bring these keys over, restore a backup into a new --data-dir: `etcdctl snapshot save backup.db` \
-         while etcd runs, then `oarlock snapshot restore backup.db --data-dir NEW`; or, once etcd was stopped, `oarlock snapshot \
-         restore {db} --skip-hash-check --data-dir NEW`. Restore each member with its --name, --initial-advertise-peer-urls and \
-         --initial-cluster. To begin without these keys, give --data-dir a directory of its own"
+        "nothing was changed. To bring these keys over, restore a backup into a new --data-dir: `etcdctl snapshot save \
+         backup.db` while etcd runs, then `oarlock snapshot restore backup.db --data-dir NEW`; or, once etcd was \
+         stopped, `oarlock snapshot restore {db} --skip-hash-check --data-dir NEW`. Restore each member with its \
+         --name, --initial-advertise-peer-urls and --initial-cluster. To begin without these keys, give --data-dir a \
+         directory of its own"
     )
 }
 
@@ -75,7 +76,7 @@ pub(crate) fn found_in(dir: &Path) -> Option<PathBuf> {
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().take(MOST_ENTRIES);
+    let entries = fs::read_dir(dir).into_iter().flatten().take(MAX_ENTRIES);
     let mut entries: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
     entries.sort_unstable();
     entries

@@ -158,7 +158,7 @@ impl Failure {
             help: self.help.as_deref(),
         };
         let json = serde_json::to_string(&line).unwrap_or_else(|_| format!("{{\"exit\":{exit}}}"));
-        crate::say(&format!("{words}{json}\n"));
+        crate::print_stderr(&format!("{words}{json}\n"));
         ExitCode::from(exit)
     }
 }

@@ -13,8 +13,9 @@ use crate::{
 };
 
 /// What to do with a member whose data is not reliable.
-pub(crate) const REPLACE: &str = "keep the directory for inspection; remove this member from its cluster (etcdctl member remove) \
-     and add it again with an empty --data-dir; if it is the only copy there is, `oarlock wal repair` shows what can be kept";
+pub(crate) const REPLACE: &str = "keep the directory for inspection; remove this member from its cluster (etcdctl \
+    member remove) and add it again with an empty --data-dir; if it is the only copy there is, `oarlock wal repair` \
+    shows what can be kept";
 
 /// What to do if a disk fails.
 const LOOK_AT_DISK: &str = "look at the disk and the kernel's log, then start again: nothing acknowledged is lost as \

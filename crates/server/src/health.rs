@@ -1,4 +1,4 @@
-//! What probes ask: `/health`, and `/livez` and `/readyz` with their single checks, as in etcd.
+//! The endpoints for probes: `/health`, and `/livez` and `/readyz` with their single checks, as in etcd.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::{api::Error, backend::Backend, http::json, quota};
 
 /// How long a check waits for a read. Probes give up after a few seconds.
-const LONGEST_READ: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 struct Checked<B> {
@@ -89,11 +89,11 @@ async fn health<B: Backend>(
 
 /// A linearizable read, which needs a majority.
 async fn read(backend: &impl Backend) -> Result<(), Error> {
-    let read = tokio::time::timeout(LONGEST_READ, backend.read_index());
+    let read = tokio::time::timeout(READ_TIMEOUT, backend.read_index());
     read.await.unwrap_or(Err(Error::TimedOut))
 }
 
-/// Runs `checks`, but for those that `?exclude=` names. The answer lists them if one fails, or with `?verbose`.
+/// Runs `checks`, except for those that `?exclude=` names. The answer lists them if one fails, or with `?verbose`.
 async fn run<B: Backend>(
     checks: &'static [Check],
     State(checked): State<Checked<B>>,
@@ -101,7 +101,7 @@ async fn run<B: Backend>(
 ) -> Response {
     let query = query.unwrap_or_default();
     let pairs = || query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let (mut report, mut is_well) = (String::new(), true);
+    let (mut report, mut is_healthy) = (String::new(), true);
     for check in checks {
         if pairs().any(|pair| pair == ("exclude", check.name())) {
             continue;
@@ -109,13 +109,13 @@ async fn run<B: Backend>(
         match check.run(&checked).await {
             Ok(()) => report += &format!("[+]{} ok\n", check.name()),
             Err(reason) => {
-                is_well = false;
+                is_healthy = false;
                 report += &format!("[-]{} failed: {reason}\n", check.name());
             }
         }
     }
     let is_verbose = pairs().any(|(name, _)| name == "verbose");
-    let (status, body) = match is_well {
+    let (status, body) = match is_healthy {
         true if is_verbose => (StatusCode::OK, report + "ok\n"),
         true => (StatusCode::OK, "ok\n".to_owned()),
         false => (StatusCode::SERVICE_UNAVAILABLE, report),
@@ -123,6 +123,17 @@ async fn run<B: Backend>(
     const NO_SNIFF: (HeaderName, &str) =
         (HeaderName::from_static("x-content-type-options"), "nosniff");
     (status, [(CONTENT_TYPE, "text/plain; charset=utf-8"), NO_SNIFF], body).into_response()
+}
+
+/// Why a check fails, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error(transparent)]
+    Read(Error),
+    #[error("not supported for learner")]
+    Learner,
 }
 
 impl Check {
@@ -136,9 +147,7 @@ impl Check {
         }
     }
 
-    /// # Errors
-    /// Why the check fails, in etcd's words.
-    async fn run(self, checked: &Checked<impl Backend>) -> Result<(), String> {
+    async fn run(self, checked: &Checked<impl Backend>) -> Result<(), CheckError> {
         let Checked { backend, quota } = checked;
         let id = backend.vitals().member_id;
         match self {
@@ -146,17 +155,17 @@ impl Check {
                 let alarms = quota::alarms(backend.kv(), *quota, id);
                 let is_corrupt =
                     alarms.iter().any(|alarm| alarm.alarm().as_str_name() == "CORRUPT");
-                if is_corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
+                if is_corrupt { Err(CheckError::Corrupt) } else { Ok(()) }
             }
             // Keys are in memory. A lock that is held for ever would make this hang, and the probe give up.
             Self::SerializableRead => {
                 backend.kv().with(oarlock_kv::Store::revision);
                 Ok(())
             }
-            Self::LinearizableRead => read(backend).await.map_err(|error| error.to_string()),
+            Self::LinearizableRead => read(backend).await.map_err(CheckError::Read),
             Self::NonLearner => {
                 let is_learner = backend.cluster().member(id).is_some_and(|own| own.is_learner);
-                if is_learner { Err("not supported for learner".to_owned()) } else { Ok(()) }
+                if is_learner { Err(CheckError::Learner) } else { Ok(()) }
             }
         }
     }

@@ -35,18 +35,18 @@ pub(crate) fn routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
         .route("/version", get(version))
         .route("/debug/raft/status", get(raft_status::<B>))
         .with_state(backend.clone())
-        .merge(watching(backend, quota))
+        .merge(monitoring_routes(backend, quota))
 }
 
 /// The endpoints for scrapers and probes, which are also served on ports of their own.
-pub(crate) fn watching<B: Observed>(backend: B, quota: Option<u64>) -> Router {
+pub(crate) fn monitoring_routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
     Router::new()
         .route("/metrics", get(metrics::<B>))
         .with_state(backend.clone())
         .merge(health::routes(backend, quota))
 }
 
-/// Both on one port. `access` applies to `http`, and to paths that neither has.
+/// Serves gRPC and HTTP on one port. `access` applies to `http`, and to unknown paths.
 pub(crate) fn beside_grpc(grpc: Router, http: Router, access: Access) -> Router {
     let http = http
         .fallback_service(grpc.clone())

@@ -1,7 +1,7 @@
 //! An HTTP/2 connection, whose unary calls are carried out together with those of others.
 //!
-//! The connection is one task on the thread that serves connections. It collects the messages of calls that [`batch`](crate::batch)
-//! carries out, and passes every other request to the services on other threads.
+//! The connection is one task on the thread that serves connections. It collects the messages of calls that
+//! [`batch`](crate::batch) carries out, and passes every other request to the services on other threads.
 
 use std::{
     pin::Pin,
@@ -42,11 +42,12 @@ const MAX_HEADERS: u32 = 16 << 10;
 const MAX_UNSENT: usize = 400 << 10;
 /// The largest message of a call that is carried out together with others, in bytes.
 const MAX_MESSAGE: usize = 64 << 10;
-/// The limit of calls whose messages are collected at the same time. Each is looked at whenever the connection is woken, so the
-/// services get further ones.
+/// The limit of calls whose messages are collected at the same time, because each wake of the connection polls all of
+/// them. Further calls go to the services.
 const MAX_ARRIVING: usize = 128;
-/// The allowance for small DATA frames that were not taken yet, in bytes; beyond it `h2` ends the connection. `h2` counts up to 256
-/// for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`), and each of the simultaneous requests may have two.
+/// The allowance for small DATA frames that were not taken yet, in bytes; beyond it `h2` ends the connection. `h2`
+/// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`), and each of the simultaneous requests may
+/// have two.
 const SMALL_FRAMES: usize = 2 * 256 * MAX_STREAMS as usize;
 
 /// An HTTP/2 connection. The future ends with it.
@@ -60,7 +61,7 @@ pub(crate) struct Http2<T> {
 }
 
 enum State<T> {
-    Greeting(Pin<Box<Handshake<T, Bytes>>>),
+    Handshake(Pin<Box<Handshake<T, Bytes>>>),
     Open(Box<Connection<T, Bytes>>),
     /// The server began to stop before the connection was open.
     Closed,
@@ -87,7 +88,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
             .data_frame_budget(SMALL_FRAMES)
             .max_header_list_size(MAX_HEADERS)
             .max_send_buffer_size(MAX_UNSENT);
-        let state = State::Greeting(Box::pin(builder.handshake(io)));
+        let state = State::Handshake(Box::pin(builder.handshake(io)));
         let (watches, arriving) = (ConnectionWatches::default(), Vec::new());
         Self { state, service, client, watches, arriving }
     }
@@ -113,14 +114,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
                 let queue = Arc::clone(queue);
                 let (parts, data) = (Box::new(parts), BytesMut::new());
                 let arriving = Arriving { method, parts, body, data, respond };
-                self.go_on(&queue, arriving, cx);
+                self.collect(&queue, arriving, cx);
             }
             _ => self.pass_on(parts, Upload::new(Bytes::new(), body), respond),
         }
     }
 
     /// Takes what has arrived of a call's message.
-    fn go_on(&mut self, queue: &Queue, mut call: Arriving, cx: &mut Context<'_>) {
+    fn collect(&mut self, queue: &Queue, mut call: Arriving, cx: &mut Context<'_>) {
         let body = match call.read(cx) {
             Read::All(body) => body,
             Read::Part if self.arriving.len() < MAX_ARRIVING => return self.arriving.push(call),
@@ -128,7 +129,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
                 let upload = Upload::new(call.data.freeze(), call.body);
                 return self.pass_on(*call.parts, upload, call.respond);
             }
-            Read::Foreign(data) => {
+            Read::ForService(data) => {
                 return self.pass_on(*call.parts, Upload::new(data, call.body), call.respond);
             }
             Read::Cancelled => return,
@@ -153,7 +154,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Future for Http2<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
-        if let State::Greeting(handshake) = &mut this.state {
+        if let State::Handshake(handshake) = &mut this.state {
             match handshake.as_mut().poll(cx)? {
                 Poll::Ready(connection) => this.state = State::Open(Box::new(connection)),
                 Poll::Pending => return Poll::Pending,
@@ -170,7 +171,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Future for Http2<T> {
         }
         if let Some(queue) = this.service.calls.clone() {
             for call in earlier {
-                this.go_on(&queue, call, cx);
+                this.collect(&queue, call, cx);
             }
         }
         Poll::Pending
@@ -185,13 +186,13 @@ fn method(parts: &Parts) -> Option<Method> {
     (parts.method == Verb::POST && is_grpc && is_plain).then_some(method)
 }
 
-/// What there is of a call's message.
+/// How much of a call's message has arrived.
 enum Read {
-    /// All of it.
+    /// The whole message.
     All(Bytes),
     Part,
-    /// This, which the service has to judge: the message is large or malformed.
-    Foreign(Bytes),
+    /// The bytes so far of a large or malformed message, which the service has to handle.
+    ForService(Bytes),
     Cancelled,
 }
 
@@ -201,14 +202,16 @@ impl Arriving {
             if self.body.is_end_stream() {
                 let data = std::mem::take(&mut self.data).freeze();
                 let is_whole = expected(&data) == Some(data.len());
-                return if is_whole { Read::All(data) } else { Read::Foreign(data) };
+                return if is_whole { Read::All(data) } else { Read::ForService(data) };
             }
             let data = match self.body.poll_data(cx) {
                 Poll::Pending => return Read::Part,
                 Poll::Ready(Some(Ok(data))) => data,
                 Poll::Ready(Some(Err(_))) => return Read::Cancelled,
                 // Trailers follow, which no client sends.
-                Poll::Ready(None) => return Read::Foreign(std::mem::take(&mut self.data).freeze()),
+                Poll::Ready(None) => {
+                    return Read::ForService(std::mem::take(&mut self.data).freeze());
+                }
             };
             // An error means that the stream has ended.
             let _ = self.body.flow_control().release_capacity(data.len());
@@ -222,7 +225,7 @@ impl Arriving {
             let may_be_whole = |expected| expected <= MAX_MESSAGE && self.data.len() <= expected;
             if self.data.len() >= MESSAGE_HEADER && !expected(&self.data).is_some_and(may_be_whole)
             {
-                return Read::Foreign(std::mem::take(&mut self.data).freeze());
+                return Read::ForService(std::mem::take(&mut self.data).freeze());
             }
         }
     }

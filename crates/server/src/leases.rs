@@ -1,6 +1,7 @@
-//! The ends of leases: this member holds them while it leads.
+//! The deadlines of leases, which this member tracks while it leads.
 //!
-//! [`Lessor`] has the rules. Here it gets a clock, the changes that the state machine applies, and callers that wait.
+//! [`Lessor`] has the rules. This module adds a clock, the applied commands, and waiting callers. It knows nothing of
+//! gRPC streams.
 
 mod expiry;
 mod question;
@@ -24,7 +25,7 @@ pub(crate) use expiry::revoke_when_due;
 pub(crate) use question::answer_member;
 pub(crate) use question::{Question, answer_members, ask};
 
-/// The ends of all leases, while this member leads. Clones share them.
+/// The deadlines of all leases, while this member leads. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Leases(Arc<Inner>);
 
@@ -40,15 +41,15 @@ struct Inner {
 struct State {
     /// The latest term that has begun or is over.
     term: u64,
-    /// That of `term`. `None` while another member leads.
+    /// The lessor of `term`. `None` while another member leads.
     lessor: Option<Lessor>,
-    /// Those who wait for the outcome of a revocation, by lease.
+    /// The renewals that wait for the outcome of a revocation, by lease.
     waiting: BTreeMap<i64, Vec<oneshot::Sender<()>>>,
-    /// The revocations that the log has taken or may still take, by lease, with those who wait until it does neither.
+    /// The revocations in flight, by lease, each with the callers that wait until it can no longer enter the log.
     revoking: BTreeMap<i64, Vec<oneshot::Sender<()>>>,
 }
 
-/// What has happened since the start, for the metrics.
+/// The counts since the start, for the metrics.
 #[derive(Debug, Default)]
 struct Counts {
     granted: AtomicU64,
@@ -63,17 +64,18 @@ pub(crate) struct Stats {
     /// Grants and revocations that this member applied. Those that a snapshot contains do not count.
     pub(crate) granted: u64,
     pub(crate) revoked: u64,
-    /// What this member did as the leader.
+    /// Renewals and expiries while this member was the leader.
     pub(crate) renewed: u64,
     pub(crate) expired: u64,
 }
 
-/// What became of a renewal.
+/// The outcome of a renewal.
 #[derive(Debug)]
 pub(crate) enum Renewed {
     /// The lease has this many seconds again; 0 if there is no such lease.
     For(i64),
-    /// Its time is over. Resolves when its revocation has had an outcome, or this member no longer leads: then ask again.
+    /// The lease has expired. The receiver resolves when the revocation has an outcome, or this member no longer leads:
+    /// then ask again.
     Ending(oneshot::Receiver<()>),
 }
 
@@ -111,14 +113,15 @@ impl Leases {
                 if let Some(lessor) = &mut state.lessor {
                     lessor.end(revoke.id);
                 }
-                state.waiting.remove(&revoke.id); // which wakes them
+                state.waiting.remove(&revoke.id); // dropping the senders wakes the callers
             }
             _ => {}
         }
     }
 
-    /// Gives every lease its full length, unless `term` has begun before (T2). The caller has made sure that this member leads in
-    /// `term`, and that `store` contains the first entry of that term. Whether `term` is still the latest.
+    /// Gives every lease its full length, unless `term` has begun before (T2). The caller has made sure that this
+    /// member leads in `term`, and that `store` contains the first entry of that term. Returns whether `term` is still
+    /// the latest.
     pub(crate) fn begin(&self, term: u64, store: &Shared) -> bool {
         let mut state = self.0.state.lock(); // grants and revocations that are applied meanwhile wait, and then count
         if state.term < term {
@@ -129,7 +132,7 @@ impl Leases {
         state.lessor.as_ref().is_some_and(|lessor| lessor.term() == term)
     }
 
-    /// Forgets the ends that were held in terms before `term`, since another member has led since.
+    /// Forgets the deadlines of terms before `term`, because another member has led since.
     fn close_before(&self, term: u64) {
         let mut state = self.0.state.lock();
         if state.term < term {
@@ -137,13 +140,13 @@ impl Leases {
         }
     }
 
-    /// Whether the ends are held for `term`.
+    /// Whether this member tracks the deadlines for `term`.
     pub(crate) fn has_begun(&self, term: u64) -> bool {
         self.0.state.lock().in_term(term).is_some()
     }
 
-    /// Renews the lease `id` in `term`. The caller has made sure, after the request arrived, that this member leads in it (T3).
-    /// `None` if the term is over.
+    /// Renews the lease `id` in `term`. The caller has made sure, after the request arrived, that this member leads in
+    /// it (T3). `None` if the term is over.
     fn renew(&self, term: u64, id: i64) -> Option<Renewed> {
         let mut state = self.0.state.lock();
         Some(match state.in_term(term)?.renew(id, self.now()) {
@@ -160,7 +163,8 @@ impl Leases {
         })
     }
 
-    /// How much longer the lease `id` lasts; a negative number of seconds if there is no such lease. `None` if the term is over.
+    /// How much longer the lease `id` lasts; a negative number of seconds if there is no such lease. `None` if the term
+    /// is over.
     fn seconds_left(&self, term: u64, id: i64) -> Option<i64> {
         let left = self.0.state.lock().in_term(term)?.left(id, self.now());
         Some(left.map_or(-1, |left| i64::try_from(left.as_secs()).unwrap_or(i64::MAX)))
@@ -182,15 +186,15 @@ impl Leases {
         Some(receiver)
     }
 
-    /// Notices that the log will not take the revocation of the lease `id` any more, or has taken it.
+    /// Records that the revocation of the lease `id` is no longer in flight: it is in the log, or never will be.
     fn revoked(&self, term: u64, id: i64) {
         let mut state = self.0.state.lock();
         if state.in_term(term).is_some() {
-            state.revoking.remove(&id); // which wakes them
+            state.revoking.remove(&id); // dropping the senders wakes the callers
         }
     }
 
-    /// The leases whose time is over, `most` at once, each with the entry that ends it in `term`. Their revocations are on their way
+    /// At most `most` expired leases, each with the entry that revokes it in `term`. The revocations count as in flight
     /// until [`revoked`](Self::revoked).
     fn next_due(&self, term: u64, most: usize) -> Vec<(i64, Bytes)> {
         let mut state = self.0.state.lock();
@@ -215,7 +219,7 @@ impl Leases {
         }
     }
 
-    /// What has happened since the start.
+    /// The counts since the start, for the metrics.
     pub(crate) fn stats(&self) -> Stats {
         let Counts { granted, revoked, renewed, expired } = &self.0.counts;
         let [granted, revoked, renewed, expired] =

@@ -3,6 +3,7 @@
 //! This crate is the binary. The library exists for its tests, and for the generated messages and clients in [`pb`]. To
 //! build a replicated service of your own, use `oarlock-raftnode`.
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 
 mod access;
 mod api;
@@ -11,12 +12,12 @@ mod backend;
 mod backups;
 mod batch;
 mod cli;
+mod client_ports;
 mod clients;
 mod compaction;
 mod config;
 mod connections;
 mod corruption;
-mod doors;
 mod etcd_data;
 mod exit;
 mod fault;
@@ -102,8 +103,8 @@ fn survive_file_size_limit() -> std::io::Result<()> {
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default()).map(drop)
 }
 
-/// Refuses flags and variables from a file with Windows line ends. `--data-dir` would name another directory than the same line in a
-/// corrected file, and the member would seem to have lost its data.
+/// Refuses flags and variables from a file with Windows line ends. `--data-dir` would name another directory than the
+/// same line in a corrected file, and the member would seem to have lost its data.
 fn check_line_ends() -> Result<(), Failure> {
     let mut words: Vec<String> = std::env::args().skip(1).collect();
     if words.first().is_none_or(|word| word.starts_with('-')) {
@@ -112,7 +113,8 @@ fn check_line_ends() -> Result<(), Failure> {
     }
     let Some(word) = words.iter().find(|word| word.ends_with('\r')) else { return Ok(()) };
     Err(Failure::new(Kind::Usage, format_args!("{word:?} ends with a carriage return")).help(
-        "the script or environment file has Windows line ends: save it with Unix ones, as by sed -i 's/\\r$//' FILE. Rename a data directory whose name has got a carriage return, or its data will be missing",
+        "the script or environment file has Windows line ends: save it with Unix ones, as by sed -i 's/\\r$//' FILE. \
+         Rename a data directory whose name has got a carriage return, or its data will be missing",
     ))
 }
 
@@ -134,8 +136,8 @@ fn init_log(level: &str, given: bool) {
 /// What is logged at this `--log-level`.
 fn log_filters(level: &str) -> env_logger::Builder {
     let mut builder = env_logger::Builder::new();
-    // It warns at each connection of a client that names an IP address as the server's name, as gRPC's for JavaScript do. The
-    // server itself tells why a connection is refused.
+    // rustls warns at each connection of a client that sends an IP address as the server's name, as gRPC for JavaScript
+    // does. The server itself logs why a connection is refused.
     builder.filter_module("rustls", log::LevelFilter::Error);
     // etcd has three levels above "error". oarlock logs nothing there.
     let above_error = ["dpanic", "panic", "fatal"].contains(&level);
@@ -175,7 +177,7 @@ impl From<CliError> for Failure {
 }
 
 /// Prints a text for the operator to stderr that is no log line. A closed stderr is no error.
-fn say(words: &str) {
+fn print_stderr(words: &str) {
     drop(std::io::stderr().write_all(words.as_bytes()));
 }
 

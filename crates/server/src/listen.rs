@@ -51,8 +51,8 @@ pub(crate) fn listen(flag: &str, urls: &[ListenUrl]) -> Result<Vec<Open>, Failur
                 |kind| Failure::new(kind, format_args!("cannot listen on {}: {error}", listen.url));
             match (error.kind(), holder) {
                 (_, Some(Holder::Connection | Holder::TimeWait)) => failure(Kind::InUse).help(format!(
-                    "nobody listens there, but an outgoing connection uses the port: start again later, and keep the port \
-                     from being given out (net.ipv4.ip_local_reserved_ports), or give another one with {flag}"
+                    "nobody listens there, but an outgoing connection uses the port: start again later, and keep the \
+                     port from being given out (net.ipv4.ip_local_reserved_ports), or give another one with {flag}"
                 )),
                 (io::ErrorKind::AddrInUse, _) => failure(Kind::InUse).help(format!(
                     "another process listens there, or this one does for another of its URLs: stop the other, or give \

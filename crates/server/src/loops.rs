@@ -1,7 +1,7 @@
 //! The threads that serve the connections of clients.
 //!
-//! Each has a runtime of its own, so that all tasks of its connections run on it one after the other: the calls that they read are
-//! carried out together. What may take long runs on the workers, the threads of the server's main runtime.
+//! Each thread has its own runtime, so the tasks of its connections run one after the other, and their calls form
+//! batches. Long work runs on the workers, the threads of the server's main runtime.
 
 use std::{io, thread};
 
@@ -10,11 +10,11 @@ use tokio::{
     sync::oneshot,
 };
 
-/// The number of threads for connections on a machine with so many cores. Half of the cores are left to the log, the state machine and the
-/// workers.
+/// The number of threads for connections on a machine with `cores` cores. Half of the cores are left to the log, the
+/// state machine and the workers.
 fn count(cores: usize) -> usize {
-    const MOST: usize = 8;
-    (cores / 2).clamp(1, MOST)
+    const MAX_THREADS: usize = 8;
+    (cores / 2).clamp(1, MAX_THREADS)
 }
 
 /// The threads. They end when this is dropped.
@@ -27,7 +27,7 @@ struct Loop {
 }
 
 impl Loops {
-    /// Starts as many as this machine can use.
+    /// Starts as many threads as this machine can use.
     ///
     /// # Errors
     /// The system's error for a thread.

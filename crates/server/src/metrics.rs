@@ -20,7 +20,7 @@ use prometheus::{
 
 use crate::tls::Refusals;
 
-/// Records durations, and knows what does not change while the process runs.
+/// Records durations, and holds the values that are constant while the process runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     fsync: Histogram,
@@ -40,7 +40,7 @@ pub(crate) struct Reading<'a> {
     pub(crate) comparison: Comparison,
     pub(crate) log_bytes: u64,
     pub(crate) log_written: u64,
-    /// What counts towards the quota.
+    /// The bytes that count towards the quota.
     pub(crate) state_bytes: u64,
     pub(crate) keys: u64,
     pub(crate) lease_count: u64,
@@ -254,8 +254,8 @@ impl Page {
         self.comparison(&reading.comparison)
     }
 
-    /// Alerts compare etcd's three sizes with each other, so the first two are what counts towards the third. The log is
-    /// a size of its own.
+    /// Alerts compare etcd's two database sizes with the quota, so both report the bytes that count towards the quota.
+    /// The log's size is a separate metric.
     fn sizes(&self, reading: &Reading<'_>, quota_bytes: Option<u64>) -> prometheus::Result<()> {
         self.gauge("oarlock_log_bytes", "Bytes of the log on disk.", reading.log_bytes)?;
         self.gauge("oarlock_keys", "Keys held.", reading.keys)?;

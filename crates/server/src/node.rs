@@ -48,8 +48,8 @@ struct Inner {
     published: Published,
     metrics: Metrics,
     /// The upper limit for waiting for the node.
-    patience: Duration,
-    /// `None` once somebody answers them.
+    timeout: Duration,
+    /// The questions of other members. `None` once a task has taken the receiver.
     questions: Mutex<Option<UnboundedReceiver<Question>>>,
 }
 
@@ -63,12 +63,12 @@ impl Node {
         request_timeout: Duration,
         questions: UnboundedReceiver<Question>,
     ) -> Self {
-        let patience = request_timeout.saturating_add(GRACE);
+        let timeout = request_timeout.saturating_add(GRACE);
         let questions = Mutex::new(Some(questions));
-        Self(Arc::new(Inner { handle, transport, wal, published, metrics, patience, questions }))
+        Self(Arc::new(Inner { handle, transport, wal, published, metrics, timeout, questions }))
     }
 
-    /// What other members ask this one while it leads. `None` if somebody else has taken them.
+    /// Takes the receiver of the questions that other members ask this one while it leads. `None` after the first call.
     pub(crate) fn questions(&self) -> Option<UnboundedReceiver<Question>> {
         self.0.questions.lock().take()
     }
@@ -92,7 +92,7 @@ impl Node {
     where
         Error: From<E>,
     {
-        match tokio::time::timeout(self.0.patience, answer).await {
+        match tokio::time::timeout(self.0.timeout, answer).await {
             Ok(answer) => Ok(answer?),
             Err(_) => Err(Error::TimedOut),
         }
@@ -141,10 +141,10 @@ impl Backend for Node {
         if self.0.handle.levels().machine >= level {
             return Ok(());
         }
-        let (handle, patience) = (self.0.handle.clone(), self.0.patience);
-        let wait = move || handle.wait_machine_level(level, patience);
+        let (handle, timeout) = (self.0.handle.clone(), self.0.timeout);
+        let wait = move || handle.wait_machine_level(level, timeout);
         match tokio::task::spawn_blocking(wait).await {
-            Ok(risen) => risen.map_err(|error| Error::Level(error.to_string())),
+            Ok(risen) => risen.map_err(Error::Level),
             Err(_) => Err(Error::Stopped), // the runtime ends
         }
     }
@@ -177,7 +177,7 @@ impl Backend for Node {
         }
     }
 
-    async fn complaints(&self) -> Vec<String> {
+    async fn problems(&self) -> Vec<String> {
         let Some(status) = self.status().await else { return Vec::new() };
         let lost = status.quarantined.map(|lost| {
             format!(
@@ -255,7 +255,7 @@ impl Observed for Node {
             kv: KvStatus,
             transport: oarlock_transport::Stats,
         }
-        /// Equal on all members at equal indexes, but for the history.
+        /// Equal on all members at equal indexes, except for the history.
         #[derive(Serialize)]
         struct KvStatus {
             index: u64,

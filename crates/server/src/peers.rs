@@ -15,11 +15,11 @@ use crate::{
 };
 
 /// How long one member may take to answer. It may be starting too, and then it accepts connections without answering.
-const ANSWER: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new member waits until the others agree that it was added, because they do not apply the change at the
 /// same time.
-const JOIN: Duration = Duration::from_secs(10);
-const AGAIN: Duration = Duration::from_millis(200);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How members connect. Reads the certificates.
 ///
@@ -46,11 +46,11 @@ pub(crate) fn check_not_bootstrapped(
 ) -> Result<(), Failure> {
     let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
     let others: Vec<_> = others.map(|(_, urls)| urls.clone()).collect();
-    let answers = ask_members_with(network, &others, ANSWER);
+    let answers = ask_members_with(network, &others, ANSWER_TIMEOUT);
     bootstrap::check_not_bootstrapped(id, cluster, &answers).map_err(|error| unwelcome(&error))
 }
 
-/// What the other members have against this one, with advice in terms of flags.
+/// The failure for an objection of the other members, with advice in terms of flags.
 pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
     let help = match error {
         Unwelcome::Removed { .. } => return crate::fault::removed(),
@@ -63,8 +63,8 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         }
         Unwelcome::Strangers { .. } => {
             "check --initial-cluster, --initial-cluster-token and --data-dir; to become a member of theirs, `etcdctl \
-             member add` it and start it with an empty directory and --initial-cluster-state existing. Members that were \
-             restored from different backups are strangers, too: restore all of them from the same file"
+             member add` it and start it with an empty directory and --initial-cluster-state existing. Members that \
+             were restored from different backups are strangers, too: restore all of them from the same file"
         }
         Unwelcome::NotItsPlace { .. } => {
             "check --data-dir: it belongs to the other member's place, or is a copy of its data; if the member has \
@@ -88,10 +88,11 @@ pub(crate) fn join(config: &Config, network: &TcpOptions) -> Result<(Member, Clu
         )
         .help("list the members as `etcdctl member add` printed them"));
     }
-    let deadline = Instant::now() + JOIN;
-    let mut is_said = false;
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let mut is_logged = false;
     loop {
-        let answer = ask_members_with(network, std::slice::from_ref(&urls), ANSWER).pop().flatten();
+        let answer =
+            ask_members_with(network, std::slice::from_ref(&urls), ANSWER_TIMEOUT).pop().flatten();
         let failure = match answer {
             None => Failure::new(
                 Kind::InUse,
@@ -101,8 +102,8 @@ pub(crate) fn join(config: &Config, network: &TcpOptions) -> Result<(Member, Clu
                 ),
             )
             .help(
-                "start the members listed in --initial-cluster first, or correct their URLs; an etcd cannot be joined: found a \
-                 new cluster from its backup with `oarlock snapshot restore`",
+                "start the members listed in --initial-cluster first, or correct their URLs; an etcd cannot be joined: \
+                 found a new cluster from its backup with `oarlock snapshot restore`",
             ),
             Some(cluster) => {
                 let members: Vec<Member> = cluster.members().cloned().collect();
@@ -115,11 +116,11 @@ pub(crate) fn join(config: &Config, network: &TcpOptions) -> Result<(Member, Clu
         if Instant::now() >= deadline {
             return Err(failure);
         }
-        if !is_said {
-            is_said = true;
-            log::warn!("{}; trying again for {} s", failure.text(), JOIN.as_secs());
+        if !is_logged {
+            is_logged = true;
+            log::warn!("{}; trying again for {} s", failure.text(), JOIN_TIMEOUT.as_secs());
         }
-        thread::sleep(AGAIN);
+        thread::sleep(RETRY_PAUSE);
     }
 }
 

@@ -8,7 +8,7 @@ use oarlock_kv::{
 /// The bytes of a lease, as etcd counts them.
 const LEASE: u64 = 64;
 
-/// The bytes that count towards the quota, about: those of keys, values and leases, and of the history that can still be read.
+/// The approximate bytes that count towards the quota: keys, values, leases, and the history that can still be read.
 ///
 /// At level 0 there is no such history.
 pub(crate) fn used(store: &Store) -> u64 {
@@ -25,7 +25,7 @@ pub(crate) fn used(store: &Store) -> u64 {
 /// The bytes that [`used`] counts for a key beyond those that it takes in a snapshot.
 const KEY_IN_MEMORY: u64 = 82;
 
-/// About as many bytes as a snapshot of the store has.
+/// The approximate size of a snapshot of the store, in bytes.
 pub(crate) fn snapshot(store: &Store) -> u64 {
     used(store).saturating_sub(KEY_IN_MEMORY * store.size().keys)
 }

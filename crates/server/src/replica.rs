@@ -1,4 +1,5 @@
-//! The key-value state machine of this member, and the state that it publishes for readers.
+//! The key-value state machine of this member, and the state that it publishes for readers. It knows nothing of
+//! connections, gRPC or the log's files.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -11,13 +12,13 @@ use parking_lot::Mutex;
 
 use crate::{leases::Leases, quota};
 
-/// Bytes of overwritten values that are kept for a reader that is not done. A read of a million keys takes about a second, in
-/// which members rarely apply as much.
+/// Bytes of overwritten values that are kept for a reader that is not done. A read of a million keys takes about a
+/// second, in which members rarely apply as much.
 const KEPT_FOR_READERS: u64 = 64 << 20;
 
 /// How many changes are freed while commands wait: a fraction of a millisecond.
-const FREED_AT_ONCE: usize = 500;
-/// The pause after them. Without one, a batch of commands would wait for a piece each time that it takes the lock.
+const FREED_AT_ONCE: usize = 1000;
+/// The pause after each such piece. Without it, every command of a batch would wait for a piece when it takes the lock.
 const FREEING_PAUSE: Duration = Duration::from_millis(1);
 
 /// The highest level of commands and images that this program reads: that of [`Level::History`].
@@ -31,12 +32,12 @@ pub(crate) type Outcome = Result<Reply, Refusal>;
 pub(crate) struct Published {
     /// The keys.
     pub(crate) store: Shared,
-    /// When leases end, as this member knows while it leads.
+    /// The deadlines of leases, while this member leads.
     pub(crate) leases: Leases,
     applied: Arc<Mutex<Applied>>,
 }
 
-/// What of the log is in the state.
+/// How much of the log is applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     /// The index of the last applied entry.
@@ -47,7 +48,7 @@ pub(crate) struct Applied {
 }
 
 impl Published {
-    /// Shows the state together with its place in the log.
+    /// Calls `look` with the state and its position in the log.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&Store, Applied) -> R) -> R {
         let applied = self.applied.lock(); // no entry is applied meanwhile
         self.store.with(|store| look(store, *applied))
@@ -119,14 +120,15 @@ impl StateMachine for KvMachine {
 
     fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
         let (mut store, digest) = Store::read_image(content)?;
-        store.raise(self.0.store.with(Store::level)); // `level_changed` has told it
+        store.raise(self.0.store.with(Store::level)); // the level that `level_changed` has set
         let mut applied = self.0.applied.lock();
         self.0.store.replace(store);
         *applied = Applied { index: at.index, digest };
         Ok(())
     }
 
-    /// Images of equal states are equal (K2), so their hash covers leases, alarms and all of the past that can be read, too.
+    /// Images of equal states are equal (K2), so their hash covers leases, alarms and all of the past that can be read,
+    /// too.
     fn fingerprint(&mut self) -> Option<Fingerprint> {
         let digest = self.0.applied.lock().digest;
         let mut image = self.0.store.image(digest);
@@ -178,12 +180,9 @@ pub(crate) async fn free_all(store: &Shared) {
     free_while(store, || true).await;
 }
 
-/// As [`free_all`], for as long as `is_needed` returns true. Returns whether it still does when nothing is left to free.
+/// As [`free_all`], but stops once `is_needed` returns false. Returns the last result of `is_needed`.
 pub(crate) async fn free_while(store: &Shared, is_needed: impl Fn() -> bool) -> bool {
-    /// Held for a piece and its pause. Several tasks free memory, and would otherwise fill each other's pauses.
-    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     while is_needed() {
-        let _turn = TURN.lock().await;
         if store.purge(FREED_AT_ONCE) {
             return is_needed();
         }

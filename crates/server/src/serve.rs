@@ -12,11 +12,11 @@ use crate::{
     api::{Api, StreamEnds, explain_unserved},
     backend::Backend,
     backups::Backups,
-    clients::Places,
+    client_ports::{ClientPorts, Served},
+    clients::ConnectionSlots,
     compaction,
     config::{Config, InitialState},
     corruption,
-    doors::{Doors, Served},
     exit::{Failure, Kind},
     fault, gateway, http, leases, listen,
     loops::Loops,
@@ -37,13 +37,13 @@ pub(crate) fn run(config: &Config) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Kind::Io, format_args!("cannot start threads: {error}")))?;
-    let places = Places::of_this_process()?;
+    let places = ConnectionSlots::of_this_process()?;
     for warning in config.warnings() {
         log::warn!("{warning}");
     }
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
     let peer_listeners = listen::listen("--listen-peer-urls", &config.listen_peer)?;
-    let doors = Doors::open(config, places)?;
+    let client_ports = ClientPorts::open(config, places)?;
     // Handles signals from here on, so that a stop also works while a long log is being read.
     let mut signals = runtime.block_on(async { Signals::new() })?;
     let booted = config.clone();
@@ -69,7 +69,7 @@ pub(crate) fn run(config: &Config) -> Result<(), Failure> {
         }
     };
     let Some(node) = node else { return Ok(()) };
-    let result = runtime.block_on(serve(config, &node, doors, signals));
+    let result = runtime.block_on(serve(config, &node, client_ports, signals));
     node.handle().shutdown(); // for early returns; a second call has no effect
     runtime.shutdown_timeout(DRAIN);
     result
@@ -104,21 +104,21 @@ impl Signals {
 async fn serve(
     config: &Config,
     node: &Node,
-    doors: Doors,
+    client_ports: ClientPorts,
     mut signals: Signals,
 ) -> Result<(), Failure> {
     let (stop, stopping) = watch::channel(false);
     let api = api(config, node, stopping.clone());
     let served = Served {
         to_clients: app(config, node, api.clone()),
-        to_watchers: http::watching(node.clone(), config.limits.quota_bytes),
+        to_monitors: http::monitoring_routes(node.clone(), config.limits.quota_bytes),
         api,
     };
     let loops = Loops::start()
         .map_err(|error| Failure::new(Kind::Io, format_args!("cannot start threads: {error}")))?;
-    let mut tasks = doors.serve(&loops, &served, node.refused_clients(), &stopping)?;
+    let mut tasks = client_ports.serve(&loops, &served, node.refused_clients(), &stopping)?;
     tokio::spawn(replica::free_memory(node.kv().clone()));
-    tokio::spawn(compaction::compact_by_itself(node.clone(), config.retention));
+    tokio::spawn(compaction::auto_compact(node.clone(), config.retention));
     tokio::spawn(leases::revoke_when_due(node.clone()));
     if let Some(questions) = node.questions() {
         tokio::spawn(leases::answer_members(node.clone(), questions));
@@ -213,7 +213,9 @@ fn announce(config: &Config, node: &Node) {
             let words = ["put greeting hello", "get greeting", "endpoint status -w table"];
             let lines: String =
                 words.iter().map(|words| format!("  etcdctl {endpoints}{words}\n")).collect();
-            crate::say(&format!("\noarlock serves. Try it from another terminal:\n\n{lines}\n"));
+            crate::print_stderr(&format!(
+                "\noarlock serves. Try it from another terminal:\n\n{lines}\n"
+            ));
         }
     };
     drop(thread::Builder::new().name("oarlock-banner".into()).spawn(wait));

@@ -21,9 +21,12 @@ const READS: usize = 20;
 const KEYS: usize = 12;
 
 /// Opens connections that request all keys many times, and keeps them open without reading.
+///
+/// The reads are in transactions, whose answers are encoded at once. That of a plain `Range` takes too little memory.
 async fn ask_and_read_nothing(port: u16) -> Outcome<Vec<h2::client::ResponseFuture>> {
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-    let message = all.encode_to_vec();
+    let success = vec![RequestOp { request: Some(Op::RequestRange(all)) }];
+    let message = TxnRequest { success, ..Default::default() }.encode_to_vec();
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let mut unread = Vec::new();
     for _ in 0..CONNECTIONS {
@@ -31,7 +34,7 @@ async fn ask_and_read_nothing(port: u16) -> Outcome<Vec<h2::client::ResponseFutu
         let (mut client, connection) = h2::client::handshake(socket).await?;
         tokio::spawn(connection);
         for _ in 0..READS {
-            let request = Request::post("http://server/etcdserverpb.KV/Range")
+            let request = Request::post("http://server/etcdserverpb.KV/Txn")
                 .header("content-type", "application/grpc")
                 .header("te", "trailers")
                 .body(())?;

@@ -15,6 +15,9 @@ use oarlock_tests::{
 };
 use serde_json::Value;
 
+mod sysexits;
+use sysexits::{EX_DATAERR, EX_IOERR, EX_USAGE};
+
 const BOUND: Duration = Duration::from_secs(20);
 
 /// Runs `oarlock snapshot` with these arguments.
@@ -24,7 +27,7 @@ fn snapshot(args: &[&str]) -> Outcome<Output> {
     Ok(command.output()?)
 }
 
-/// What it prints if it succeeds.
+/// Runs `oarlock snapshot`, which must succeed, and returns its output.
 fn prints(args: &[&str]) -> Outcome<String> {
     let output = snapshot(args)?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -34,7 +37,7 @@ fn prints(args: &[&str]) -> Outcome<String> {
     }
 }
 
-/// The exit code, and the last line, of one that fails.
+/// Runs `oarlock snapshot`, and returns its exit code and the last line on stderr.
 fn fails(args: &[&str]) -> Outcome<(i32, Value)> {
     let output = snapshot(args)?;
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -72,7 +75,7 @@ struct Etcd {
 }
 
 impl Etcd {
-    /// With keys that were changed, deleted and compacted.
+    /// Starts an etcd with keys that were changed, deleted and compacted.
     fn start(scratch: &Scratch, etcd: &Path, ctl: &Path) -> Outcome<Self> {
         let flags = Flags::new(scratch.path(), "etcd")?;
         let log = scratch.path().join("etcd.log");
@@ -161,7 +164,7 @@ fn a_cluster_restored_from_an_etcd_serves_every_key_at_its_revision() {
     });
 }
 
-/// What `etcd_data.rs` advises to those who start oarlock on an etcd's directory.
+/// Follows the advice that `etcd_data.rs` gives when oarlock is started on an etcd's directory.
 #[test]
 fn data_of_an_etcd_comes_over_in_both_ways_that_are_named() {
     let (Some(etcd), Some(ctl)) = (require("etcd"), require("etcdctl")) else { return };
@@ -178,13 +181,13 @@ fn data_of_an_etcd_comes_over_in_both_ways_that_are_named() {
         let status = wrong.spawn()?.wait(BOUND)?;
         let log = wrong.log_text();
         let db = etcd.flags.data_dir.join("member/snap/db");
-        assert_eq!(status.code(), Some(64), "{log}");
+        assert_eq!(status.code(), Some(EX_USAGE), "{log}");
         assert!(log.contains("etcdctl snapshot save backup.db"), "{log}");
         let copied = format!("oarlock snapshot restore {} --skip-hash-check", db.display());
         assert!(log.contains(&copied), "{log}");
 
         let (code, last) = fails(&["restore", text(&db), "--data-dir", "never"])?;
-        assert_eq!((code, &last["kind"]), (65, &"damaged".into()));
+        assert_eq!((code, &last["kind"]), (EX_DATAERR, &"damaged".into()));
         assert!(last["help"].to_string().contains("--skip-hash-check"), "{last}");
         for (name, backup, extra) in
             [("saved", &saved, None), ("copied", &db, Some("--skip-hash-check"))]
@@ -222,7 +225,7 @@ fn a_backup_of_oarlock_is_told_and_restored_as_by_etcd() {
 
         let peer_url = member.flags.peer_url();
         let (code, last) = fails(&["save", backup, "--endpoints", &peer_url])?;
-        assert!(code == 74 && last["help"].to_string().contains("not a peer URL"), "{last}");
+        assert!(code == EX_IOERR && last["help"].to_string().contains("not a peer URL"), "{last}");
         let database = path.with_extension("copy");
         let bytes = fs::read(&path)?;
         fs::write(&database, &bytes[..bytes.len() - 32])?;
@@ -279,21 +282,23 @@ fn what_cannot_be_saved_or_restored_changes_nothing_and_says_why() {
         let (backup, data) = (path("backup.db"), path("data"));
         fs::write(&backup, "an older backup")?;
         let (code, last) = fails(&["save", &backup, "--endpoints", "127.0.0.1:1"])?;
-        assert_eq!((code, &last["kind"]), (74, &"io".into()), "{last}");
+        assert_eq!((code, &last["kind"]), (EX_IOERR, &"io".into()), "{last}");
         assert_eq!(fs::read_to_string(&backup)?, "an older backup");
         assert!(!Path::new(&path("backup.db.part")).exists());
-        assert_eq!(fails(&["save", &backup, "--endpoints", "a:1,b:1"])?.0, 64);
+        assert_eq!(fails(&["save", &backup, "--endpoints", "a:1,b:1"])?.0, EX_USAGE);
 
         let long = "0".repeat(512);
-        for (content, expected) in [("", 65), ("an older backup", 65), (&*long, 65)] {
+        for (content, expected) in
+            [("", EX_DATAERR), ("an older backup", EX_DATAERR), (&*long, EX_DATAERR)]
+        {
             fs::write(&backup, content)?;
             let (code, last) = fails(&["restore", &backup, "--data-dir", &data])?;
             assert_eq!(code, expected, "{last}");
             assert_eq!(last["file"], backup.as_str());
             assert!(!Path::new(&data).exists(), "nothing was written");
-            assert_eq!(fails(&["status", &backup])?.0, 65);
+            assert_eq!(fails(&["status", &backup])?.0, EX_DATAERR);
         }
-        assert_eq!(fails(&["restore", &path("none"), "--data-dir", &data])?.0, 64);
+        assert_eq!(fails(&["restore", &path("none"), "--data-dir", &data])?.0, EX_USAGE);
         for wrong in [
             &["--bump-revision", "5"][..],
             &["--mark-compacted"],
@@ -307,18 +312,18 @@ fn what_cannot_be_saved_or_restored_changes_nothing_and_says_why() {
             ],
         ] {
             let args = [&["restore", &backup, "--data-dir", &data], wrong].concat();
-            assert_eq!(fails(&args)?.0, 64, "{wrong:?}");
+            assert_eq!(fails(&args)?.0, EX_USAGE, "{wrong:?}");
         }
         fs::create_dir(&data)?;
         fs::write(Path::new(&data).join("file"), "something")?;
         let (code, last) = fails(&["restore", &backup, "--data-dir", &data])?;
-        assert_eq!(code, 64);
+        assert_eq!(code, EX_USAGE);
         assert!(last["error"].to_string().contains("not empty"), "{last}");
         Ok(())
     });
 }
 
-/// A restore that is killed leaves nothing, what is refused as unfinished, or a complete member.
+/// A killed restore leaves no files, a directory that is refused as unfinished, or a complete member.
 #[test]
 fn a_restore_that_is_killed_is_never_taken_for_a_member_without_data() {
     let Some(ctl) = require("etcdctl") else { return };
@@ -359,9 +364,9 @@ fn a_restore_that_is_killed_is_never_taken_for_a_member_without_data() {
             if dir.join("restore.unfinished").exists() {
                 let status = member.spawn()?.wait(BOUND)?;
                 let log = member.log_text();
-                assert_eq!(status.code(), Some(65), "round {round}: {log}");
+                assert_eq!(status.code(), Some(EX_DATAERR), "round {round}: {log}");
                 assert!(log.contains("has not finished"), "round {round}: {log}");
-                assert_eq!(fails(&args)?.0, 65, "it is not taken up either");
+                assert_eq!(fails(&args)?.0, EX_DATAERR, "it is not taken up either");
                 unfinished += 1;
                 continue;
             }

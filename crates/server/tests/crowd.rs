@@ -9,6 +9,9 @@ use std::{
 
 use oarlock_tests::{Client, Flags, Outcome, Process, Scratch, eventually, scenario};
 
+mod sysexits;
+use sysexits::EX_USAGE;
+
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 
 /// The server's command, with at most `files` open files.
@@ -69,7 +72,7 @@ fn too_few_files_to_begin_with_exit_64() {
     scenario("few files", |scratch| {
         let flags = Flags::new(scratch.path(), "m1")?;
         let mut process = started(scratch, &flags, 100)?;
-        assert_eq!(process.wait(Duration::from_secs(20))?.code(), Some(64));
+        assert_eq!(process.wait(Duration::from_secs(20))?.code(), Some(EX_USAGE));
         assert!(!flags.data_dir.exists(), "nothing was founded");
         Ok(())
     });

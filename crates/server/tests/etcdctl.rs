@@ -277,7 +277,7 @@ fn etcdctl_mirrors_keys_to_another_cluster() {
     });
 }
 
-/// It writes 10,000 keys, and reads the server's memory from its metrics.
+/// `etcdctl check datascale` writes 10,000 keys, and reads the server's memory from its metrics.
 #[test]
 fn etcdctl_checks_how_much_data_the_server_bears() {
     let Some(program) = require("etcdctl") else { return };

@@ -5,6 +5,9 @@ use std::{net::TcpListener, path::Path, process::Command, time::Duration};
 use oarlock_tests::{Flags, Member, Outcome, Scratch, eventually, scenario};
 use serde_json::Value;
 
+mod sysexits;
+use sysexits::{EX_CONFIG, EX_DATAERR, EX_TEMPFAIL, EX_USAGE};
+
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 const BOUND: Duration = Duration::from_secs(20);
 
@@ -55,7 +58,7 @@ fn wrong_flags_exit_64() {
         (&["wal", "verify", "/a", "--data-dir", "/b"], "--data-dir"),
     ] {
         let (code, last) = run(Command::new(BINARY).args(args)).expect("it runs");
-        assert_eq!((code, last["exit"].as_i64()), (64, Some(64)), "{args:?}");
+        assert_eq!((code, last["exit"].as_i64()), (EX_USAGE, Some(EX_USAGE.into())), "{args:?}");
         assert!(
             last["error"].as_str().is_some_and(|error| error.contains(word)),
             "{args:?}: {last}"
@@ -76,7 +79,7 @@ fn a_usage_error_is_said_once() {
 fn flag_and_variable_at_once_exit_64() {
     let (code, last) =
         run(Command::new(BINARY).args(["--name", "a"]).env("ETCD_NAME", "b")).expect("it runs");
-    assert_eq!(code, 64);
+    assert_eq!(code, EX_USAGE);
     let error = last["error"].as_str().unwrap_or_default();
     assert_eq!(
         error,
@@ -93,7 +96,7 @@ fn windows_line_ends_exit_64() {
     flag.args(["wal", "verify", "--data-dir", "/nonexistent\r"]);
     for mut command in [variable, flag] {
         let (code, last) = run(&mut command).expect("it runs");
-        assert_eq!(code, 64, "{last}");
+        assert_eq!(code, EX_USAGE, "{last}");
         assert!(last["error"].to_string().contains("carriage return"), "{last}");
     }
 }
@@ -113,13 +116,13 @@ fn a_data_dir_that_is_none_exits_64() {
         let not_mounted = scratch.path().join("not-mounted");
         std::os::unix::fs::symlink(not_mounted, &flags.data_dir)?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert_eq!((code, last["kind"].as_str()), (64, Some("usage")), "{last}");
+        assert_eq!((code, last["kind"].as_str()), (EX_USAGE, Some("usage")), "{last}");
         assert!(last["help"].as_str().is_some_and(|help| help.contains("mount what")), "{last}");
 
         std::fs::remove_file(&flags.data_dir)?;
         std::fs::write(&flags.data_dir, "a file")?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert_eq!((code, last["kind"].as_str()), (64, Some("usage")), "{last}");
+        assert_eq!((code, last["kind"].as_str()), (EX_USAGE, Some("usage")), "{last}");
         Ok(())
     });
 }
@@ -130,7 +133,7 @@ fn taken_port_exits_75() {
         let flags = flags(scratch, "m1")?;
         let _taken = TcpListener::bind(("127.0.0.1", flags.client_port))?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert_eq!((code, last["kind"].as_str()), (75, Some("in_use")));
+        assert_eq!((code, last["kind"].as_str()), (EX_TEMPFAIL, Some("in_use")));
         assert!(
             last["help"].as_str().is_some_and(|help| help.contains("--listen-client-urls")),
             "{last}"
@@ -148,7 +151,7 @@ fn locked_directory_exits_75() {
         member.start()?;
         let second = Flags { data_dir: first.data_dir.clone(), ..flags(scratch, "m2")? };
         let (code, last) = run(&mut second.command(Path::new(BINARY)))?;
-        assert_eq!((code, last["kind"].as_str()), (75, Some("in_use")), "{last}");
+        assert_eq!((code, last["kind"].as_str()), (EX_TEMPFAIL, Some("in_use")), "{last}");
         member.client()?.put("still", "served")?;
         Ok(())
     });
@@ -189,7 +192,12 @@ fn who_cannot_join_yet_says_whom_it_asks() {
         eventually("it says whom it asks", Duration::from_secs(8), || {
             member.log_text().contains(&expected).then_some(())
         })?;
-        assert_eq!(member.process()?.wait(BOUND)?.code(), Some(75), "{}", member.log_text());
+        assert_eq!(
+            member.process()?.wait(BOUND)?.code(),
+            Some(EX_TEMPFAIL),
+            "{}",
+            member.log_text()
+        );
         assert!(member.log_text().contains("an etcd cannot be joined"), "{}", member.log_text());
         Ok(())
     });
@@ -201,7 +209,7 @@ fn founder_outside_its_own_list_exits_64() {
         let mut flags = flags(scratch, "m1")?;
         flags.initial_cluster = "other=http://127.0.0.1:1".into();
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert_eq!(code, 64, "{last}");
+        assert_eq!(code, EX_USAGE, "{last}");
         Ok(())
     });
 }
@@ -227,7 +235,7 @@ fn damaged_log_exits_65_and_names_the_place() {
         std::fs::write(&segment, &bytes)?;
         for command in [&mut flags.command(Path::new(BINARY)), &mut verify()] {
             let (code, last) = run(command)?;
-            assert_eq!((code, last["kind"].as_str()), (65, Some("damaged")), "{last}");
+            assert_eq!((code, last["kind"].as_str()), (EX_DATAERR, Some("damaged")), "{last}");
             assert_eq!(last["file"].as_str(), segment.to_str());
             let offset = last["offset"].as_u64().expect("where") as usize;
             assert!(offset <= place && place - offset < 1024, "{offset} is not near {place}");
@@ -256,7 +264,7 @@ fn damage_in_a_left_segment_names_the_place_too() {
         bytes[2_000_000] ^= 1;
         std::fs::write(&segment, &bytes)?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert_eq!((code, last["kind"].as_str()), (65, Some("damaged")), "{last}");
+        assert_eq!((code, last["kind"].as_str()), (EX_DATAERR, Some("damaged")), "{last}");
         assert_eq!(last["file"].as_str(), segment.to_str(), "{last}");
         let offset = last["offset"].as_u64().expect("where");
         assert!((1_400_000..=2_000_000).contains(&offset), "{last}");
@@ -276,7 +284,7 @@ fn wiped_founder_is_refused_while_its_peers_know_it() {
         let flags = cluster.members[0].flags.clone();
         std::fs::remove_dir_all(&flags.data_dir)?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert_eq!(code, 78, "{last}");
+        assert_eq!(code, EX_CONFIG, "{last}");
         assert!(
             last["error"].as_str().is_some_and(|error| error.contains("already been bootstrapped")),
             "{last}"
@@ -299,7 +307,7 @@ fn data_of_another_member_exits_78() {
             member.flags.data_dir.clone_from(other);
             let end = member.spawn()?.wait(BOUND)?;
             let log = member.log_text();
-            assert_eq!(end.code(), Some(78), "{log}");
+            assert_eq!(end.code(), Some(EX_CONFIG), "{log}");
             assert!(log.contains("claims the peer URLs of member"), "{log}");
             member.flags.data_dir.clone_from(own);
         }

@@ -1,5 +1,6 @@
-//! What Kubernetes asks of an etcd: the calls of its apiserver (`k8s.io/apiserver/pkg/storage/etcd3`) and of kine's client, in the
-//! forms in which they send them. One table has the answers. It is tried with `oarlock`, and with a real etcd.
+//! What Kubernetes asks of an etcd: the calls of its apiserver (`k8s.io/apiserver/pkg/storage/etcd3`) and of kine's
+//! client, in the forms in which they send them. One table has the answers. It is tried with `oarlock`, and with a real
+//! etcd.
 
 #[path = "kubernetes/calls.rs"]
 mod calls;
@@ -12,13 +13,13 @@ use calls::{
 };
 use oarlock_tests::{Failure, Flags, Member, Outcome, require, scenario, server_binary};
 
-/// Time for any one answer, on a machine that does much else.
+/// The timeout for one answer. It allows for a heavily loaded machine.
 const BOUND: Duration = Duration::from_secs(20);
 const COMPACTED: &str = "OutOfRange: etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "OutOfRange: etcdserver: mvcc: required revision is a future revision";
 
-/// What is done, the call, and what the caller reads from the answer. An object is shown as `key=value@revision`, with `#` and its
-/// version, and with `+` if it has a lease.
+/// What is done, the call, and what the caller reads from the answer. An object is shown as `key=value@revision`, with
+/// `#` and its version, and with `+` if it has a lease.
 const TABLE: &[(&str, Call, &str)] = &[
     ("a lease for an hour of events", Grant(3660), "3660 s"),
     ("a list of nothing", List("/pods/", 500, 0), "[] of 0, at 1"),
@@ -131,7 +132,7 @@ fn oarlock_gives_kubernetes_the_answers_of_etcd() {
     check("kubernetes", server_binary);
 }
 
-/// So the table has no wish of ours in it.
+/// Proves that the table describes etcd's real behaviour.
 #[test]
 fn etcd_gives_kubernetes_the_same_answers() {
     let Some(etcd) = require("etcd") else { return };

@@ -13,7 +13,7 @@ const KEYS: u64 = 4_000;
 const CLIENTS: u64 = 16;
 /// The limit for the memory after load, as a multiple of that after a restart with the same state. The promised limit
 /// is three.
-const MOST: f64 = 2.5;
+const MAX_RATIO: f64 = 2.5;
 
 /// The process's memory without files (`RssAnon` in `proc(5)`), because the log is read through maps.
 fn held(member: &mut Member) -> Outcome<f64> {
@@ -74,7 +74,10 @@ fn what_is_free_does_not_stay_with_the_process() {
         let fresh = held(&mut member)?;
         let mib = f64::from(1 << 20);
         let (held, needed) = (after_load / mib, fresh / mib);
-        assert!(held < MOST * needed, "{held:.0} MiB, of {needed:.0} in use, after {calls} calls");
+        assert!(
+            held < MAX_RATIO * needed,
+            "{held:.0} MiB, of {needed:.0} in use, after {calls} calls"
+        );
         Ok(())
     });
 }

@@ -5,6 +5,9 @@ use std::{path::Path, process::Command, time::Duration};
 use oarlock_tests::{Flags, Process, scenario};
 use serde_json::Value;
 
+mod sysexits;
+use sysexits::EX_IOERR;
+
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 const BOUND: Duration = Duration::from_secs(20);
 
@@ -26,7 +29,7 @@ fn a_limit_on_the_size_of_files_is_named() {
         // The unit is 512 bytes, as in POSIX, so the first segment does not fit.
         let mut limited = Process::spawn("m1", &mut after("ulimit -f 2000", &flags), &log)?;
         let end = limited.wait(BOUND)?;
-        assert_eq!(end.code(), Some(74), "{end}: {}", limited.log_text());
+        assert_eq!(end.code(), Some(EX_IOERR), "{end}: {}", limited.log_text());
         let text = limited.log_text();
         let last: Value = serde_json::from_str(text.lines().last().unwrap_or_default())?;
         assert!(last["file"].as_str().is_some_and(|file| file.ends_with("00000001.wal")), "{last}");

@@ -10,6 +10,9 @@ use std::{
 use oarlock_tests::{Cluster, Flags, Member, Outcome, Scratch, eventually, scenario};
 use oarlock_wal::{RealVfs, Vfs};
 
+mod sysexits;
+use sysexits::{EX_CONFIG, EX_USAGE};
+
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 const BOUND: Duration = Duration::from_secs(20);
 const KEYS: usize = 30;
@@ -66,7 +69,7 @@ fn survivor_goes_on_alone_with_every_acknowledged_write() {
         joiner.start()?;
         assert_eq!(joiner.client()?.prefix("k")?.kvs.len(), KEYS);
         let end = old.spawn()?.wait(BOUND)?;
-        assert_eq!(end.code(), Some(78), "{}", old.log_text());
+        assert_eq!(end.code(), Some(EX_CONFIG), "{}", old.log_text());
         assert!(old.log_text().contains("permanently removed"), "{}", old.log_text());
         Ok(())
     });
@@ -142,7 +145,12 @@ fn forcing_without_data_is_a_contradiction() {
         let mut flags = Flags::new(scratch.path(), "m1")?;
         flags.extra.push("--force-new-cluster".into());
         let output = flags.command(Path::new(BINARY)).output()?;
-        assert_eq!(output.status.code(), Some(64), "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(
+            output.status.code(),
+            Some(EX_USAGE),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(())
     });
 }
@@ -160,7 +168,7 @@ fn member_among_strangers_stops() {
         let mut stranger = Member::new(scratch, stranger)?;
         stranger.start()?;
         let end = ours.members[0].spawn()?.wait(BOUND)?;
-        assert_eq!(end.code(), Some(78), "{}", ours.members[0].log_text());
+        assert_eq!(end.code(), Some(EX_CONFIG), "{}", ours.members[0].log_text());
         assert!(ours.members[0].log_text().contains("all the peers belong to another one"));
         Ok(())
     });

@@ -7,6 +7,9 @@ use std::{
 
 use oarlock_tests::{Cluster, Flags, Member, Outcome, eventually, http_get, scenario};
 
+mod sysexits;
+use sysexits::EX_CONFIG;
+
 const BOUND: Duration = Duration::from_secs(20);
 
 fn one(scratch: &oarlock_tests::Scratch, extra: &[&str]) -> Outcome<Member> {
@@ -225,7 +228,7 @@ fn members_join_are_promoted_and_leave() {
             cluster.client(0).ok()?.member_remove(learner).ok()
         })?;
         let end = cluster.members[2].process()?.wait(BOUND)?;
-        assert_eq!(end.code(), Some(78), "{}", cluster.members[2].log_text());
+        assert_eq!(end.code(), Some(EX_CONFIG), "{}", cluster.members[2].log_text());
         assert!(cluster.members[2].log_text().contains("permanently removed from the cluster"));
         assert_eq!(cluster.client(0)?.members()?.len(), 2);
         Ok(())

@@ -12,6 +12,9 @@ use std::{
 use oarlock_tests::{Flags, Member, Outcome, Process, eventually, http_get, require, scenario};
 use serde_json::Value;
 
+mod sysexits;
+use sysexits::EX_USAGE;
+
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 const BOUND: Duration = Duration::from_secs(20);
 
@@ -56,7 +59,7 @@ fn the_data_of_a_real_etcd_is_refused_and_left_alone() {
         for state in ["new", "existing"] {
             let flags = Flags { initial_cluster_state: state, ..flags.clone() };
             let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-            assert_eq!((code, last["kind"].as_str()), (Some(64), Some("usage")), "{last}");
+            assert_eq!((code, last["kind"].as_str()), (Some(EX_USAGE), Some("usage")), "{last}");
             let named = flags.data_dir.join("member/snap/db");
             assert_eq!(last["file"].as_str(), named.to_str(), "{last}");
             assert!(
@@ -79,7 +82,7 @@ fn the_default_directory_of_etcd_is_not_passed_over() {
         let mut command = Command::new(BINARY);
         let (code, last) =
             run(command.env_clear().current_dir(scratch.path()).args(["-name", "m1"]))?;
-        assert_eq!(code, Some(64), "{last}");
+        assert_eq!(code, Some(EX_USAGE), "{last}");
         assert_eq!(last["file"], "m1.etcd/member/snap/db");
         assert!(!scratch.path().join("m1.oarlock").exists(), "nothing was founded");
         Ok(())
@@ -116,7 +119,7 @@ fn settings_that_must_not_be_ignored_exit_64() {
     ] {
         let (code, last) =
             run(Command::new(BINARY).env_clear().env(variable, value)).expect("it runs");
-        assert_eq!(code, Some(64), "{last}");
+        assert_eq!(code, Some(EX_USAGE), "{last}");
         assert!(last["error"].as_str().is_some_and(|error| error.contains(variable)), "{last}");
         assert!(last["help"].is_string(), "{last}");
     }

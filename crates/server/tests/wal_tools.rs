@@ -13,6 +13,9 @@ use oarlock_tests::{Flags, Member, Outcome, Scratch, scenario};
 use oarlock_wal::{Batch, Entry, HardState, Options, RealVfs, SnapshotMark, Vfs, Wal};
 use serde_json::Value;
 
+mod sysexits;
+use sysexits::{EX_DATAERR, EX_TEMPFAIL};
+
 const BOUND: Duration = Duration::from_secs(20);
 
 fn wal(args: &[&str], dir: &Path) -> Command {
@@ -187,7 +190,7 @@ fn a_damaged_member_is_repaired_when_its_loss_is_accepted() {
         let damaged = std::fs::read(&segment)?;
         let (code, text) = output(&["verify", "--json"], &dir)?;
         let found: Value = serde_json::from_str(text.lines().next().unwrap_or_default())?;
-        assert_eq!((code, &found["whole"]), (Some(65), &Value::Bool(false)), "{text}");
+        assert_eq!((code, &found["whole"]), (Some(EX_DATAERR), &Value::Bool(false)), "{text}");
         assert_eq!(last_json(&text)["file"].as_str(), segment.to_str());
 
         let (code, text) = output(&["repair"], &dir)?;
@@ -208,7 +211,7 @@ fn a_damaged_member_is_repaired_when_its_loss_is_accepted() {
         let (code, text) = output(&["repair", "--apply"], &dir)?;
         assert_eq!(
             (code, last_json(&text)["kind"].as_str()),
-            (Some(65), Some("damaged")),
+            (Some(EX_DATAERR), Some("damaged")),
             "{text}"
         );
         assert!(
@@ -218,7 +221,7 @@ fn a_damaged_member_is_repaired_when_its_loss_is_accepted() {
 
         let running = RealVfs.lock(&dir.join("member/wal/LOCK"))?;
         let (code, text) = output(&["repair", "--apply", "--accept-loss"], &dir)?;
-        assert_eq!(code, Some(75), "{text}");
+        assert_eq!(code, Some(EX_TEMPFAIL), "{text}");
         drop(running);
         let (code, text) = output(&["repair", "--apply", "--accept-loss"], &dir)?;
         assert_eq!(code, Some(0), "{text}");
@@ -284,7 +287,7 @@ fn a_log_of_which_nothing_can_be_kept_says_what_else_to_do() {
         bytes[12_300] ^= 1;
         std::fs::write(&segment, &bytes)?;
         let (code, text) = output(&["repair"], &dir)?;
-        assert_eq!(code, Some(65), "{text}");
+        assert_eq!(code, Some(EX_DATAERR), "{text}");
         let last = last_json(&text);
         let help = last["help"].as_str().unwrap_or_default();
         assert!(help.contains("restore a copy") && !help.contains("wal repair"), "{last}");
@@ -310,7 +313,7 @@ fn a_file_that_was_cut_is_not_repaired_in_passing() {
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains("at least") && text.contains("--apply --accept-loss"), "{text}");
         let (code, text) = output(&["repair", "--apply"], &dir)?;
-        assert_eq!(code, Some(65), "{text}");
+        assert_eq!(code, Some(EX_DATAERR), "{text}");
         assert_eq!(std::fs::metadata(&segment)?.len(), 300_000, "nothing was changed");
         let (code, text) = output(&["repair", "--apply", "--accept-loss"], &dir)?;
         assert_eq!(code, Some(0), "{text}");

@@ -1,6 +1,6 @@
 //! CRC-32C, the checksum of `etcdctl snapshot status`. `crc32fast` has only the other polynomial.
 
-/// `TABLES[0]` takes one byte on; `TABLES[n]` one that is followed by `n` others.
+/// Tables for slicing by 8: `TABLES[n]` has the CRC of each byte that is followed by `n` zeros.
 static TABLES: [[u32; 256]; 8] = tables();
 
 const fn tables() -> [[u32; 256]; 8] {

@@ -9,10 +9,11 @@ pub enum BackupError {
     /// The device or file failed: look at it, and read the backup again.
     #[error("the backup cannot be read")]
     Io(#[from] io::Error),
-    /// This is another file, or its beginning is damaged: take another one.
+    /// The file is no backup, or its beginning is damaged: use another backup.
     #[error("this is not an etcd backup: no bbolt database begins here")]
     NotADatabase,
-    /// bbolt changed its format: read the backup with a newer version, or restore it with etcd and save it with an older one.
+    /// bbolt changed its format: read the backup with a newer version, or restore it with etcd and save it with an
+    /// older one.
     #[error("the backup's database has format {0}; this version reads format 2")]
     UnknownFormat(u32),
     /// The end is missing: copy the file again, or take another one.
@@ -26,8 +27,8 @@ pub enum BackupError {
     /// Bytes were lost or added on the way, as by a transfer in text mode: copy the file again.
     #[error("the backup is damaged: no backup and no database has {0} bytes")]
     WrongLength(u64),
-    /// The file has no checksum: it is no output of `etcdctl snapshot save`. Read a database that was copied from a data directory
-    /// with [`Checksum::Ignored`](super::Checksum::Ignored).
+    /// The file has no checksum: it is no output of `etcdctl snapshot save`. Read a database that was copied from a
+    /// data directory with [`Checksum::Ignored`](super::Checksum::Ignored).
     #[error("the backup has no checksum; only a database copied from a data directory has none")]
     NoChecksum,
     /// The bytes changed after the backup was saved: copy the file again, or take another one.
@@ -41,21 +42,21 @@ pub enum BackupError {
         /// What is wrong.
         what: &'static str,
     },
-    /// The pages are whole, and what they say cannot be: take another backup.
+    /// The pages are intact, but their entries are inconsistent: take another backup.
     #[error("the backup contradicts itself in bucket `{bucket}`, entry {entry}: {what}")]
     Contradiction {
         /// The bucket.
         bucket: &'static str,
-        /// The number of the entry in it, from 0 on.
+        /// The number of the entry in the bucket, from 0 on.
         entry: u64,
         /// What is wrong.
         what: &'static str,
     },
-    /// The data was protected by users and roles, which the store does not have: everybody could read it. Restore the backup with
-    /// etcd, disable its users, and save it again.
+    /// The data was protected by users and roles, which the store does not have: everybody could read it. Restore the
+    /// backup with etcd, disable its users, and save it again.
     #[error(
-        "the backup has users enabled, which are not served yet: restored here, everybody could read and write its data. \
-         Restore it with etcd, run `etcdctl auth disable` there, and save it again"
+        "the backup has users enabled, which are not served yet: restored here, everybody could read and write its \
+         data. Restore it with etcd, run `etcdctl auth disable` there, and save it again"
     )]
     UsersEnabled,
 }

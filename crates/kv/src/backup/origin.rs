@@ -19,20 +19,27 @@ pub struct Origin {
 
 /// A member, as a backup names it.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: u64,
-    /// Its name; empty until it has started.
+    /// The member's name; empty until the member has started.
     pub name: String,
-    /// Where the other members reach it.
+    /// The URLs for other members.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// The URLs for clients.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether the member has no vote.
     pub is_learner: bool,
 }
 
 impl Origin {
+    /// A cluster without members that serves the API of etcd `version`. Set the other fields afterwards.
+    #[must_use]
+    pub fn new(version: impl Into<String>) -> Self {
+        Self { version: version.into(), ..Self::default() }
+    }
+
     /// The members as etcd stores Raft's configuration (`raftpb.ConfState`).
     pub(super) fn conf_state(&self) -> String {
         let ids = |learners| {
@@ -47,6 +54,12 @@ impl Origin {
 }
 
 impl Member {
+    /// A voter without URLs. Set the other fields afterwards.
+    #[must_use]
+    pub fn new(id: u64, name: impl Into<String>) -> Self {
+        Self { id, name: name.into(), ..Self::default() }
+    }
+
     /// The member as etcd stores it (`membership.Member`).
     pub(super) fn to_json(&self) -> String {
         let list = |urls: &[String]| {

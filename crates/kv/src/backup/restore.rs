@@ -1,11 +1,11 @@
-//! From a backup to a store.
+//! Reads a backup into a store. The layout of pages is left to `bolt`.
 
 use prost::Message;
 
 use super::{
     BackupError, Checksum, Source,
     bolt::{Bucket, Database},
-    schema::{self, Made},
+    schema::{self, RevisionKey},
     source::{database_len, verify, without_checksum},
 };
 use crate::{
@@ -15,7 +15,6 @@ use crate::{
     version::{Value, Version},
 };
 
-/// The last revision that a store can have, and the longest key or value: those of its images.
 use crate::image::{MAX_LEN, MAX_REVISION};
 
 /// What was read from a backup.
@@ -26,19 +25,20 @@ pub struct Restored {
     pub store: Store,
     /// Buckets with data that the store has no place for, by name, with the number of their entries: tell the operator.
     pub left_out: Vec<(String, u64)>,
-    /// Keys that were attached to a lease that had ended. Like etcd, the store keeps them; here they belong to no lease.
+    /// Keys that were attached to a lease that had ended. Like etcd, the store keeps them; here they belong to no
+    /// lease.
     pub detached: u64,
 }
 
-/// Reads a backup of etcd 3.4 or later, or of Oarlock. Memory grows with what was read, never with what a length says.
+/// Reads a backup of etcd 3.4 or later, or of Oarlock. Memory grows with the bytes read, never with a length field.
 ///
 /// # Errors
 /// [`BackupError`]
 pub fn read(from: &dyn Source, checksum: Checksum) -> Result<Restored, BackupError> {
-    let (len, is_followed) = database_len(from)?;
+    let (len, has_checksum) = database_len(from)?;
     let mut database = Database::open(from, len)?;
     if checksum == Checksum::Required {
-        if !is_followed {
+        if !has_checksum {
             return Err(without_checksum(len));
         }
         verify(from, len)?;
@@ -75,7 +75,7 @@ struct Loader {
     store: Store,
     /// The revision and place of the last change.
     last: (i64, u32),
-    /// What was changed after the compacted revision, in order.
+    /// The versions made after the compacted revision, in order.
     changes: Vec<Id>,
 }
 
@@ -113,14 +113,15 @@ impl Loader {
 
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         if schema::COMPACTIONS.contains(&key) {
-            let compacted = Made::decode(value).ok_or("a revision has another form")?.revision;
+            let compacted =
+                RevisionKey::decode(value).ok_or("a revision has another form")?.revision;
             if !(0..=MAX_REVISION).contains(&compacted) {
                 return Err("a revision is beyond the limit");
             }
-            // etcd finishes at its next start what was begun: nobody can read those revisions any more.
+            // etcd finishes a scheduled compaction at its next start, so that compaction counts as done.
             let store = &mut self.store;
             store.compacted = store.compacted.max(compacted);
-            // Of the changes at that revision some may be gone.
+            // Some changes of the compacted revision itself may be missing.
             store.first_change = store.compacted + 1;
             store.revision = store.revision.max(compacted);
             self.last = (store.revision, 0);
@@ -140,12 +141,12 @@ impl Loader {
     }
 
     fn change(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let made = Made::decode(key).ok_or("a revision has another form")?;
+        let made = RevisionKey::decode(key).ok_or("a revision has another form")?;
         // `etcdutl snapshot restore --bump-revision` marks the revision from which it goes on.
         let is_mark = value.is_empty() && !made.is_deletion;
         let KeyValue { key, create_revision, mod_revision, version, value, lease } =
             KeyValue::decode(value).map_err(|_| "it is not a key with its value")?;
-        let Made { revision, is_deletion, .. } = made;
+        let RevisionKey { revision, is_deletion, .. } = made;
         if !(1..=MAX_REVISION).contains(&revision) {
             return Err("a revision is beyond the limit"); // a negative one comes last, and would count as compacted
         }
@@ -165,7 +166,7 @@ impl Loader {
         let before = table.live(spot).map(|before| (before.created, before.version));
         if is_deletion {
             if before.is_none() {
-                // The version that a compaction has freed was the last one.
+                // A compaction may have freed the deleted version already.
                 return if is_compacted {
                     Ok(())
                 } else {
@@ -206,8 +207,8 @@ impl Loader {
         Ok(())
     }
 
-    /// The place of a change that was made after the last one.
-    fn follow(&mut self, made: Made) -> Result<u32, &'static str> {
+    /// Checks that `made` directly follows the last change, and returns its place in its revision.
+    fn follow(&mut self, made: RevisionKey) -> Result<u32, &'static str> {
         let (revision, next) = self.last;
         let is_next = if made.revision == revision && next > 0 {
             made.place == next.into()
@@ -228,7 +229,7 @@ impl Loader {
         let Self { mut store, changes, .. } = self;
         let is_lost = |id: &Id| {
             let lease = store.table.versions[store.table.keys[*id].newest].lease;
-            lease != 0 && !store.leases.is_there(lease)
+            lease != 0 && !store.leases.contains(lease)
         };
         let lost: Vec<Id> = store.table.keys.iter().map(|(id, _)| id).filter(is_lost).collect();
         lost.iter().for_each(|id| store.table.detach(*id));

@@ -1,4 +1,4 @@
-//! From a store to a backup.
+//! Writes a store as a backup. The layout of pages is left to `bolt`.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
@@ -9,19 +9,20 @@ use sha2::{Digest, Sha256};
 use super::{
     bolt::{File, Writer},
     origin::Origin,
-    schema::{self, Made},
+    schema::{self, RevisionKey},
     versions::{Piece, Versions},
 };
 use crate::{ReadError, Shared, Store, alarm::Alarms, shared::Pinned, table::Table};
 
-/// Why a backup was not written. What was written of it is worthless.
+/// Why a backup was not written. Discard the partial file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SaveError {
     /// The file could not be written or read: make room, or take another place.
     #[error("the backup cannot be written")]
     Io(#[from] io::Error),
-    /// Writing took so long that the store has freed what was missing, or a snapshot replaced the store: begin anew.
+    /// Writing took so long that the store freed versions which the backup needed, or a snapshot replaced the store:
+    /// begin again.
     #[error(transparent)]
     Read(#[from] ReadError),
 }
@@ -37,8 +38,8 @@ struct Contents {
     origin: Origin,
 }
 
-/// Shows a function the table in which the versions are. They have to be there until all are written.
-type Look<'a> =
+/// Calls a function with the store's table. The table has to keep the versions until all are written.
+type WithTable<'a> =
     dyn FnMut(&mut dyn FnMut(&Table) -> Result<bool, ReadError>) -> Result<bool, ReadError> + 'a;
 
 impl Contents {
@@ -52,8 +53,8 @@ impl Contents {
         }
     }
 
-    /// Writes the backup to `to`, which has to be empty, with its checksum. Says how long it is.
-    fn write_to(self, to: &mut dyn File, look: &mut Look<'_>) -> Result<u64, SaveError> {
+    /// Writes the backup to `to`, which has to be empty, with its checksum. Returns its length.
+    fn write_to(self, to: &mut dyn File, look: &mut WithTable<'_>) -> Result<u64, SaveError> {
         let Self { mut versions, compacted, leases, alarms, origin } = self;
         let mut writer = Writer::new(to)?;
         let alarms = alarms.iter().map(|alarm| (alarm.encode_to_vec(), String::new()));
@@ -75,7 +76,7 @@ impl Contents {
         }
         writer.end_bucket(schema::KEY)?;
 
-        // Negative ids follow the others, since their bytes do.
+        // Ids are sorted by their bytes, so negative ones come last.
         let positive = leases.iter().filter(|(id, _)| **id > 0);
         for (id, ttl) in positive.chain(leases.iter().filter(|(id, _)| **id < 0)) {
             let lease = schema::Lease { id: *id, ttl: *ttl };
@@ -92,7 +93,7 @@ impl Contents {
         writer.put(b"confState", origin.conf_state().as_bytes())?;
         writer.put(b"consistent_index", &origin.index.to_be_bytes())?;
         if compacted >= 0 {
-            let at = Made { revision: compacted, place: 0, is_deletion: false };
+            let at = RevisionKey { revision: compacted, place: 0, is_deletion: false };
             for name in schema::COMPACTIONS {
                 writer.put(name, &at.encode())?;
             }
@@ -120,7 +121,7 @@ fn bucket(
     writer.end_bucket(name)
 }
 
-/// The SHA-256 of all `len` bytes of `file`, after which it stands at their end.
+/// The SHA-256 of all `len` bytes of `file`. Leaves the file's position at the end.
 fn sum(file: &mut dyn File, len: u64) -> io::Result<[u8; 32]> {
     let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; 64 << 10], 0);
     file.seek(SeekFrom::Start(0))?;
@@ -135,11 +136,11 @@ fn sum(file: &mut dyn File, len: u64) -> io::Result<[u8; 32]> {
 }
 
 impl Store {
-    /// Writes the store to `to`, which has to be empty, as `etcdctl snapshot save` would. `origin` says where it comes from. Returns
-    /// how long the backup is.
+    /// Writes the store to `to`, which has to be empty, as `etcdctl snapshot save` would. `origin` describes the
+    /// cluster. Returns the backup's length in bytes.
     ///
     /// # Errors
-    /// Those of `to`.
+    /// The errors of `to`.
     pub fn write_backup<F: Read + Write + Seek>(
         &self,
         origin: Origin,
@@ -157,10 +158,10 @@ pub struct SharedBackup {
 }
 
 impl SharedBackup {
-    /// Writes it to `to`, as [`Store::write_backup`] does, a piece at a time.
+    /// Writes the backup to `to`, as [`Store::write_backup`] does, a piece at a time.
     ///
     /// # Errors
-    /// Those of `to`; and a [`ReadError`] if writing took too long or the store was replaced.
+    /// The errors of `to`; and a [`ReadError`] if writing took too long or the store was replaced.
     pub fn write_to<F: Read + Write + Seek>(self, to: &mut F) -> Result<u64, SaveError> {
         let Self { contents, pinned } = self;
         contents.write_to(to, &mut |step| pinned.look(step)?)
@@ -168,9 +169,10 @@ impl SharedBackup {
 }
 
 impl Shared {
-    /// The store as it is now, to be written as a [backup](crate::backup) while it changes. `origin` says where it comes from.
+    /// The store as it is now, to be written as a [backup](crate::backup) while it changes. `origin` describes the
+    /// cluster.
     ///
-    /// As much may be kept for the backup as for an [`image`](Self::image).
+    /// The backup may pin as much compacted history as an [`image`](Self::image).
     #[must_use]
     pub fn backup(&self, origin: Origin) -> SharedBackup {
         let (contents, pinned) =

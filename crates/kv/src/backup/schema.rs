@@ -1,4 +1,5 @@
-//! The names and forms that etcd gives to what is in its buckets (`server/storage/schema` and `server/storage/mvcc/revision.go`).
+//! The names of etcd's buckets, and the encodings of their entries (`server/storage/schema` and
+//! `server/storage/mvcc/revision.go`).
 
 use crate::version::Version;
 
@@ -18,7 +19,7 @@ pub(super) const CLUSTER: &str = "cluster";
 pub(super) const MEMBERS: &str = "members";
 pub(super) const REMOVED: &str = "members_removed";
 
-/// In [`META`]: the revision up to which etcd has compacted, and the one up to which it was told to.
+/// In [`META`]: the revisions of the last finished compaction and of the last scheduled one.
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 /// In [`META`], since etcd 3.6.
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
@@ -30,13 +31,13 @@ const DELETION: u8 = b't';
 
 /// A change: the revision, its place among the changes of the revision, and whether it is a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Made {
+pub(super) struct RevisionKey {
     pub(super) revision: i64,
     pub(super) place: i64,
     pub(super) is_deletion: bool,
 }
 
-impl Made {
+impl RevisionKey {
     /// Reads a key of [`KEY`]: both numbers in big-endian order, with `_` between them.
     pub(super) fn decode(key: &[u8]) -> Option<Self> {
         let (numbers, end) = key.split_at_checked(17)?;
@@ -53,7 +54,7 @@ impl Made {
         Some(Self { revision: number(revision)?, place: number(&place[1..])?, is_deletion })
     }
 
-    /// The key of [`KEY`] for it.
+    /// Encodes the change as a key of [`KEY`].
     pub(super) fn encode(self) -> Vec<u8> {
         let mut key = Vec::with_capacity(18);
         key.extend(self.revision.to_be_bytes());
@@ -64,9 +65,9 @@ impl Made {
     }
 }
 
-/// Adds `version` of the key `name` as etcd stores it: an `mvccpb.KeyValue`, of a deletion with the key alone.
+/// Appends `version` of the key `name` as etcd stores it: an `mvccpb.KeyValue`. That of a deletion has only the key.
 ///
-/// Written by hand, because a message would hold the key and the value, and they take more memory once they are shared.
+/// This avoids a prost message, which would clone the key and the value. They take more memory once they are shared.
 pub(super) fn encode_key_value(name: &[u8], version: &Version, out: &mut Vec<u8>) {
     let varint = |mut number: u64, out: &mut Vec<u8>| {
         while number >= 0x80 {
@@ -98,7 +99,8 @@ pub(super) fn encode_key_value(name: &[u8], version: &Version, out: &mut Vec<u8>
     }
 }
 
-/// A lease as etcd stores it (`leasepb.Lease`). What was left of its time is not taken over: it begins anew, as after a restart.
+/// A lease as etcd stores it (`leasepb.Lease`). The remaining time is ignored: the lease gets its full length, as after
+/// a restart.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(super) struct Lease {
     #[prost(int64, tag = "1")]

@@ -1,26 +1,28 @@
-//! Going on after a backup at a later revision.
+//! Lets a restored store continue at a later revision.
 
 use crate::{Store, image::MAX_REVISION};
 
-/// So many revisions cannot follow: skip fewer.
+/// The skip would exceed the highest possible revision: skip fewer revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{count} revisions cannot follow revision {revision}: the last possible one is {MAX_REVISION}"
 )]
+#[non_exhaustive]
 pub struct TooManyRevisions {
     /// The revision of the store.
     pub revision: i64,
-    /// How many were to be skipped.
+    /// The number of revisions to skip.
     pub count: u64,
 }
 
 impl Store {
-    /// Raises the revision by `count`, as if so many changes had been made and then compacted. The keys stay as they are.
+    /// Raises the revision by `count`, as if so many changes had been made and then compacted. The keys stay as they
+    /// are.
     ///
-    /// Clients that watch may know revisions from after the backup. A store that goes on right after the backup would make the
-    /// same revisions again, with other changes, and these clients would miss them. After a skip to beyond what they know, they
-    /// are told that their revision is compacted, and read all keys again. This is `--bump-revision` and `--mark-compacted` of
-    /// etcd's tools.
+    /// Clients that watch may know revisions from after the backup. A store that goes on right after the backup would
+    /// make the same revisions again, with other changes, and these clients would miss them. After a skip to beyond
+    /// what they know, they are told that their revision is compacted, and read all keys again. This is
+    /// `--bump-revision` and `--mark-compacted` of etcd's tools.
     ///
     /// # Errors
     /// [`TooManyRevisions`]; nothing was changed.

@@ -6,20 +6,20 @@ use sha2::{Digest, Sha256};
 
 use super::BackupError;
 
-/// Bytes that are read at any place, such as a file.
+/// Bytes with random access, such as a file.
 ///
 /// They should not change while they are read. If they do, the result is an error or another backup, never a panic.
 pub trait Source {
     /// How many bytes there are.
     ///
     /// # Errors
-    /// Those of the file or device.
+    /// The errors of the file or device.
     fn size(&self) -> io::Result<u64>;
 
     /// Fills `buffer` with the bytes from `offset` on.
     ///
     /// # Errors
-    /// Those of the file or device; [`io::ErrorKind::UnexpectedEof`] if there are fewer bytes.
+    /// The errors of the file or device; [`io::ErrorKind::UnexpectedEof`] if there are fewer bytes.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 }
 
@@ -40,17 +40,20 @@ impl Source for &[u8] {
 
 /// What to do with the checksum that `etcdctl snapshot save` puts behind the database. Nothing else covers every byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Checksum {
-    /// It has to be there, and to match.
+    /// The checksum has to be present, and to match.
     #[default]
     Required,
-    /// It is ignored, as with `--skip-hash-check`: for a database that was copied from the data directory of a stopped etcd.
+    /// The checksum is ignored, as with `--skip-hash-check`: for a database that was copied from the data directory of
+    /// a stopped etcd.
     Ignored,
 }
 
 /// Bytes of the checksum, which is a SHA-256.
 pub(super) const CHECKSUM: u64 = 32;
-/// A database is a multiple of this long, so the rest says whether a checksum follows. etcd decides it in the same way.
+/// A database's length is a multiple of this, so the remainder shows whether a checksum follows. etcd uses the same
+/// rule.
 const SECTOR: u64 = 512;
 /// Bytes that are hashed at once.
 const PIECE: usize = 64 << 10;
@@ -58,16 +61,16 @@ const PIECE: usize = 64 << 10;
 /// How long the database is, without a checksum, and whether one follows.
 pub(super) fn database_len(source: &dyn Source) -> Result<(u64, bool), BackupError> {
     let len = source.size()?;
-    let is_followed = len % SECTOR == CHECKSUM;
-    Ok((if is_followed { len - CHECKSUM } else { len }, is_followed))
+    let has_checksum = len % SECTOR == CHECKSUM;
+    Ok((if has_checksum { len - CHECKSUM } else { len }, has_checksum))
 }
 
-/// What is wrong with a file that is `len` bytes long and has no checksum, but should have one.
+/// The error for a file of `len` bytes that lacks the required checksum.
 pub(super) fn without_checksum(len: u64) -> BackupError {
     if len.is_multiple_of(SECTOR) { BackupError::NoChecksum } else { BackupError::WrongLength(len) }
 }
 
-/// Compares the checksum that follows the first `len` bytes with theirs.
+/// Checks the first `len` bytes against the checksum that follows them.
 pub(super) fn verify(source: &dyn Source, len: u64) -> Result<(), BackupError> {
     let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; PIECE], 0);
     while at < len {

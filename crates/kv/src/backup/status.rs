@@ -1,4 +1,4 @@
-//! What a backup holds, without a store: the numbers of `etcdctl snapshot status`.
+//! Computes the numbers of `etcdctl snapshot status`, without building a store.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::{
     BackupError, Source,
     bolt::Database,
     crc32c::Crc32c,
-    schema::{self, Made},
+    schema::{self, RevisionKey},
     source::{database_len, verify, without_checksum},
 };
 use crate::pb::KeyValue;
@@ -27,7 +27,8 @@ pub struct Status {
     pub total_entries: u64,
     /// Bytes of the database, without a checksum.
     pub total_size: u64,
-    /// Whether the database is followed by its checksum, which then matches. Without one, damage within a page can go unnoticed.
+    /// Whether the database is followed by its checksum, which then matches. Without one, damage within a page can go
+    /// unnoticed.
     pub has_checksum: bool,
     /// The version of its layout, such as `3.6.0`. etcd writes it since 3.6.
     pub version: Option<String>,
@@ -38,15 +39,14 @@ pub struct Status {
 /// # Errors
 /// [`BackupError`]
 pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
-    let (len, is_followed) = database_len(from)?;
+    let (len, has_checksum) = database_len(from)?;
     let mut database = Database::open(from, len)?;
-    match (is_followed, without_checksum(len)) {
+    match (has_checksum, without_checksum(len)) {
         (true, _) => verify(from, len)?,
         (false, BackupError::NoChecksum) => {} // copied from a data directory
         (false, error) => return Err(error),
     }
-    let mut status =
-        Status { total_size: database.size(), has_checksum: is_followed, ..Status::default() };
+    let mut status = Status { total_size: database.size(), has_checksum, ..Status::default() };
     let (mut hash, mut live) = (Crc32c::new(), BTreeSet::new());
     for (name, bucket) in database.buckets()? {
         hash.update(&name);
@@ -59,13 +59,13 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
                 status.version = Some(String::from_utf8_lossy(value).into_owned());
             }
             if name == schema::KEY.as_bytes() {
-                let (made, key) = Made::decode(key).zip(KeyValue::decode(value).ok()).ok_or(
-                    BackupError::Contradiction {
+                let (made, key) = RevisionKey::decode(key)
+                    .zip(KeyValue::decode(value).ok())
+                    .ok_or(BackupError::Contradiction {
                         bucket: schema::KEY,
                         entry,
                         what: "it is not a change of a key",
-                    },
-                )?;
+                    })?;
                 status.revision = made.revision;
                 if made.is_deletion {
                     live.remove(&key.key);

@@ -1,4 +1,4 @@
-//! Databases that no store would write: of other versions of etcd, and of nobody.
+//! Databases that no store would write: those of other versions of etcd, and malformed ones.
 
 use std::io::Cursor;
 
@@ -8,10 +8,23 @@ use super::{
     BackupError, Checksum, Restored,
     bolt::{Database, Writer},
     read,
-    schema::{self, Lease, Made},
+    schema::{self, Lease, RevisionKey},
     status,
 };
 use crate::{Store, pb::KeyValue};
+
+// The sizes of a page and of its header, and the offsets of fields in the header. `bolt` describes the format.
+const PAGE: usize = 4096;
+const HEADER: usize = 16;
+const KIND_AT: usize = 8;
+const COUNT_AT: usize = 10;
+const OVERFLOW_AT: usize = 12;
+/// The offset of the page id in a branch's element.
+const CHILD_AT: usize = 8;
+/// The offset of the value's length in a leaf's element.
+const VALUE_LEN_AT: usize = 12;
+/// The bytes that the store counts for an old version beside its value.
+const VERSION_OVERHEAD: u64 = 160;
 
 type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -34,7 +47,7 @@ fn restored(buckets: &[(&str, Entries)]) -> Result<Restored, BackupError> {
 }
 
 fn revision(revision: i64, place: i64, is_deletion: bool) -> Vec<u8> {
-    Made { revision, place, is_deletion }.encode()
+    RevisionKey { revision, place, is_deletion }.encode()
 }
 
 /// The version `version` of `key`, which came into being at `created`.
@@ -97,7 +110,11 @@ fn a_compaction_that_was_begun_counts_as_finished() {
         assert_eq!((store.compacted(), store.revision()), (5, 6));
         assert_eq!(keys(&store, 5), [("b".to_owned(), 5)]);
         assert_eq!(keys(&store, 6), [("b".to_owned(), 6)]);
-        assert_eq!(store.size().history_bytes, 160 + 4, "what was compacted is gone");
+        assert_eq!(
+            store.size().history_bytes,
+            VERSION_OVERHEAD + "at 5".len() as u64,
+            "what was compacted is gone"
+        );
     }
 }
 
@@ -140,7 +157,7 @@ fn data_without_a_place_is_named() {
     assert!(matches!(error, BackupError::UsersEnabled), "{error:?}");
 }
 
-/// etcd goes on with such a key, and so does the store; but its members compare only what a lease that is there says.
+/// etcd keeps such a key, and so does the store. The key is detached, because an image may only name leases that exist.
 #[test]
 fn a_key_of_a_lease_that_has_ended_stays() {
     let lease = |id: i64| (id.to_be_bytes().to_vec(), Lease { id, ttl: 60 }.encode_to_vec());
@@ -219,9 +236,9 @@ fn a_file_says_what_is_wrong_with_it() {
     assert_eq!(status(&&damaged[..]).expect_err("damaged").to_string(), of(&damaged));
     assert!(!status(&&whole[..]).expect("a database").has_checksum);
     assert!(of(&[&whole[..], &[0; 32]].concat()).contains("does not match"));
-    assert!(of(&whole[..whole.len() - 4096]).contains("cut off"));
+    assert!(of(&whole[..whole.len() - PAGE]).contains("cut off"));
     let mut newer = whole;
-    for meta in [16, 4096 + 16] {
+    for meta in [HEADER, PAGE + HEADER] {
         newer[meta + 4] = 3;
     }
     assert!(of(&newer).contains("format 3"), "{}", of(&newer));
@@ -233,24 +250,28 @@ fn tall(count: u32) -> Vec<u8> {
     database(&[("a bucket", entries.collect())])
 }
 
-/// The pages of a database, without its first ones.
+/// The pages of a database with their ids, without the metas and the freelist.
 fn pages(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
-    (0..).zip(bytes.chunks(4096)).skip(3)
+    (0..).zip(bytes.chunks(PAGE)).skip(3)
 }
 
 fn is_branch(page: &[u8]) -> bool {
-    page[8] == 1
+    page[KIND_AT] == 1
 }
 
 /// bbolt panics when it deletes below a branch with one child.
 #[test]
 fn every_branch_has_two_children() {
-    // A branch of keys with four bytes holds 204 children, so that these counts end just before, at and after a new one.
+    // A branch of keys with four bytes holds 204 children, so that these counts end just before, at and after a new
+    // one.
     let mut branches = 0;
     for count in [1, 2, 203, 204, 205, 206, 408, 409, 410, 613, 204 * 204 + 1] {
         let bytes = tall(count);
         for (id, page) in pages(&bytes).filter(|(_, page)| is_branch(page)) {
-            assert!(u16::from_le_bytes([page[10], page[11]]) > 1, "{count} entries, page {id}");
+            assert!(
+                u16::from_le_bytes([page[COUNT_AT], page[COUNT_AT + 1]]) > 1,
+                "{count} entries, page {id}"
+            );
             branches += 1;
         }
         let source = &&bytes[..];
@@ -268,24 +289,24 @@ fn every_branch_has_two_children() {
     assert!(branches > 200, "{branches}");
 }
 
-/// Pages that would make a reader go round in circles, read outside, or take much more memory than the file has bytes.
+/// Pages that would make a reader loop, read out of bounds, or take much more memory than the file has bytes.
 #[test]
 fn pages_that_contradict_each_other_are_refused() {
     let whole = tall(3);
     let (branch, _) = pages(&whole).find(|(_, page)| is_branch(page)).expect("a branch");
-    let child = branch * 4096 + 16 + 8;
-    let leaf = 3 * 4096;
+    let child = branch * PAGE + HEADER + CHILD_AT;
+    let leaf = 3 * PAGE;
     let cases: [(&str, usize, &[u8]); 10] = [
         ("a cycle", child, &[branch as u8]),
         ("a shared page", child, &[4]),
         ("a page outside", child + 7, &[1]),
         ("a meta as a child", child, &[1]),
         ("the next page in its place", leaf, &[4]),
-        ("no page of a tree", leaf + 8, &[16]),
-        ("too many elements", leaf + 10, &[0xFF, 0xFF]),
-        ("continued in others", leaf + 12, &[1]),
-        ("continued outside", leaf + 15, &[0xFF]),
-        ("a value that ends outside", leaf + 16 + 13, &[0xFF]),
+        ("no page of a tree", leaf + KIND_AT, &[16]),
+        ("too many elements", leaf + COUNT_AT, &[0xFF, 0xFF]),
+        ("continued in others", leaf + OVERFLOW_AT, &[1]),
+        ("continued outside", leaf + OVERFLOW_AT + 3, &[0xFF]),
+        ("a value that ends outside", leaf + HEADER + VALUE_LEN_AT + 1, &[0xFF]),
     ];
     for (name, at, bytes) in cases {
         let mut damaged = whole.clone();
@@ -299,7 +320,7 @@ fn pages_that_contradict_each_other_are_refused() {
     // 60 entries with keys of their own, and each with the next 2000 bytes, which are keys and values of others.
     let value = [vec![0; 1000], (1..=60).collect(), vec![7; 2000]].concat();
     let mut shared = database(&[("a bucket", vec![(vec![1], value)])]);
-    shared[leaf + 10] = 60;
+    shared[leaf + COUNT_AT] = 60;
     for entry in 0..60 {
         let (at, key) = (16 + entry * 16, 33 + 1000 + entry);
         let element = [0, (key - at) as u32, 1, 2000].map(u32::to_le_bytes);

@@ -1,21 +1,21 @@
 //! The versions of all keys in the order of their revisions, read in pieces while the store changes.
 
-use super::schema::{Made, encode_key_value};
+use super::schema::{RevisionKey, encode_key_value};
 use crate::{ReadError, Store, slab::Id, table::Table, version::Version};
 
 /// Bytes after which a piece ends, unless one value alone is longer.
 const PIECE: usize = 128 << 10;
 /// Keys or changes that a piece looks at: a fraction of a millisecond.
-const LOOKS: usize = 1000;
+const VISITS_PER_PIECE: usize = 1000;
 /// Versions that are put into order at once: 16 bytes for each, and as much again while they are gathered.
-const SORTED: usize = 1 << 20;
+const SORTED_PER_PASS: usize = 1 << 20;
 
 /// Versions that were read, as etcd stores them.
 #[derive(Debug, Default)]
 pub(super) struct Piece {
     bytes: Vec<u8>,
-    /// Each with the end of its bytes.
-    versions: Vec<(Made, usize)>,
+    /// Each version, with the offset in `bytes` at which it ends.
+    versions: Vec<(RevisionKey, usize)>,
 }
 
 impl Piece {
@@ -24,7 +24,7 @@ impl Piece {
         self.versions.clear();
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Made, &[u8])> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (RevisionKey, &[u8])> {
         let starts = std::iter::once(0).chain(self.versions.iter().map(|(_, end)| *end));
         starts.zip(&self.versions).map(|(start, (made, end))| (*made, &self.bytes[start..*end]))
     }
@@ -32,48 +32,48 @@ impl Piece {
     fn push(&mut self, table: &Table, version: &Version, (revision, place): (i64, i64)) {
         let is_deletion = !version.is_live();
         encode_key_value(&table.keys[version.key].name, version, &mut self.bytes);
-        self.versions.push((Made { revision, place, is_deletion }, self.bytes.len()));
+        self.versions.push((RevisionKey { revision, place, is_deletion }, self.bytes.len()));
     }
 }
 
-/// What a backup holds of the keys: every change after the compacted revision, and before that the last version of each key.
+/// The versions in a backup: every change after the compacted revision, and before that the last version of each key.
 ///
-/// The store keeps changes in order, but of the versions before them only what key they belong to. So these are sorted: a bounded
-/// number at a time, and all keys are looked at for each of these times.
+/// The store orders changes by revision, but older versions only by key. So the older versions are sorted here, in
+/// passes. Each pass scans all keys, and sorts a bounded number of versions.
 #[derive(Debug)]
 pub(super) struct Versions {
     revision: i64,
     compacted: i64,
     first_change: i64,
-    /// Keys from here on are newer.
+    /// Keys with this id or a higher one were created after the backup began.
     end: Id,
     /// The first event that is not compacted.
     first_event: u64,
     /// How many old versions are sorted at once.
     sorted: usize,
     /// The last old version that was sorted.
-    last_sorted: Option<Old>,
-    /// The revision and place that the last one was written with.
+    last_sorted: Option<OldVersion>,
+    /// The revision and place under which the last old version was written.
     last: (i64, i64),
     position: Position,
 }
 
-/// What comes next.
+/// The next phase of the scan.
 #[derive(Debug)]
 enum Position {
-    /// Old versions are gathered: those of the keys from `next` on are missing. Some were `dropped` for the next time.
-    Gather { next: Id, found: Vec<Old>, dropped: bool },
-    /// They are written.
-    Write { rest: std::vec::IntoIter<Old>, dropped: bool },
+    /// Gathers old versions from the key `next` on. `dropped` says that some were left for another pass.
+    Gather { next: Id, found: Vec<OldVersion>, dropped: bool },
+    /// Writes the sorted versions of this pass.
+    Write { rest: std::vec::IntoIter<OldVersion>, dropped: bool },
     /// The changes from this event on are written.
     Changes(u64),
 }
 
 /// A version that was made at the compacted revision or before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Old {
+struct OldVersion {
     revision: i64,
-    /// Its place among the changes of the revision; 0 where nobody can see that any more.
+    /// The place among the changes of the revision; 0 if these changes can no longer be read.
     place: u32,
     key: Id,
 }
@@ -87,7 +87,7 @@ impl Versions {
             first_change: store.first_change,
             end: store.table.keys.end(),
             first_event,
-            sorted: SORTED,
+            sorted: SORTED_PER_PASS,
             last_sorted: None,
             last: (0, 0),
             position: if store.compacted < 0 {
@@ -98,7 +98,8 @@ impl Versions {
         }
     }
 
-    /// Sorts what was gathered, which takes too long to do it while changes wait. To be called before each [`step`](Self::step).
+    /// Sorts the gathered versions. Call it before each [`step`](Self::step), without the store's lock, because it
+    /// takes long.
     pub(super) fn sort(&mut self) {
         let Position::Gather { next, found, dropped } = &mut self.position else { return };
         let is_complete = *next == self.end;
@@ -115,26 +116,26 @@ impl Versions {
         }
     }
 
-    /// Adds the next versions to `piece`. Whether more follow.
+    /// Adds the next versions to `piece`. Returns whether more follow.
     ///
     /// # Errors
-    /// [`ReadError::TooSlow`] if the store has freed what it was told to keep.
+    /// [`ReadError::TooSlow`] if the store has freed pinned versions.
     pub(super) fn step(&mut self, table: &Table, piece: &mut Piece) -> Result<bool, ReadError> {
         match std::mem::replace(&mut self.position, Position::Changes(self.first_event)) {
             Position::Gather { mut next, mut found, dropped } => {
-                let end = self.end.min(next.saturating_add(LOOKS as Id));
+                let end = self.end.min(next.saturating_add(VISITS_PER_PIECE as Id));
                 found.extend((next..end).filter_map(|key| {
                     let version = self.old(table, key)?;
                     let is_ordered = version.modified >= self.first_change;
                     let place = if is_ordered { version.place } else { 0 };
-                    let old = Old { revision: version.modified, place, key };
+                    let old = OldVersion { revision: version.modified, place, key };
                     (Some(old) > self.last_sorted).then_some(old)
                 }));
                 next = end;
                 self.position = Position::Gather { next, found, dropped };
             }
             Position::Write { mut rest, dropped } => {
-                for old in rest.by_ref().take(LOOKS) {
+                for old in rest.by_ref().take(VISITS_PER_PIECE) {
                     let version = self.old(table, old.key).ok_or(ReadError::TooSlow)?;
                     let (revision, place) = self.last;
                     self.last = if old.revision >= self.first_change {
@@ -159,7 +160,7 @@ impl Versions {
                 if next < table.events.first() {
                     return Err(ReadError::TooSlow);
                 }
-                for _ in 0..LOOKS {
+                for _ in 0..VISITS_PER_PIECE {
                     let version = table.events.get(next).map(|version| &table.versions[version]);
                     let Some(version) = version.filter(|made| made.modified <= self.revision)
                     else {
@@ -177,7 +178,7 @@ impl Versions {
         Ok(true)
     }
 
-    /// What is kept of the key up to the compacted revision: its last version, if the key was there, or was deleted just then.
+    /// The key's last version up to the compacted revision, if the key existed at that revision or was deleted by it.
     fn old<'t>(&self, table: &'t Table, key: Id) -> Option<&'t Version> {
         table.keys.get(key)?;
         let versions = table.history(key, self.compacted, None);
@@ -194,7 +195,7 @@ mod tests {
         pb::{Compaction, DeleteRangeRequest, PutRequest, command::Op},
     };
 
-    fn all(store: &Store, sorted: usize) -> Vec<(Made, Vec<u8>)> {
+    fn all(store: &Store, sorted: usize) -> Vec<(RevisionKey, Vec<u8>)> {
         let mut versions = Versions { sorted, ..Versions::new(store) };
         let (mut all, mut more) = (Vec::new(), true);
         while more {
@@ -219,7 +220,7 @@ mod tests {
         let revision = store.revision();
         store.apply(&Op::Compaction(Compaction { revision }), Answer::Unwanted).expect("a new one");
 
-        let expected = all(&store, SORTED);
+        let expected = all(&store, SORTED_PER_PASS);
         let order: Vec<_> = expected.iter().map(|(made, _)| (made.revision, made.place)).collect();
         assert!(order.is_sorted_by(|a, b| a < b), "{order:?}");
         assert_eq!(expected.len(), 1100, "1099 keys, and the deletion that made the revision");

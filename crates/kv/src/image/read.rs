@@ -12,7 +12,7 @@ use crate::{
     version::{Value, Version},
 };
 
-/// Bytes that are read at once, and how much memory is taken for what was not read yet.
+/// The size of the read buffer, and of the first allocation for a key or value whose bytes have not arrived yet.
 const CHUNK: usize = 64 << 10;
 
 /// Why bytes are not the image of a store. Nothing was taken from them.
@@ -22,10 +22,10 @@ pub enum ImageError {
     /// The bytes could not be read: mend the cause, and read them again.
     #[error("the key-value image cannot be read")]
     Io(#[source] io::Error),
-    /// The bytes end before the image does: take another one.
+    /// The image is truncated: use another image.
     #[error("the key-value image is incomplete")]
     Incomplete,
-    /// The bytes begin differently: this is another file.
+    /// The magic number is wrong: the bytes are no image.
     #[error("this is not a key-value image")]
     NotAnImage,
     /// A newer version wrote the image: read it with that one.
@@ -51,10 +51,10 @@ impl From<io::Error> for ImageError {
 }
 
 impl Store {
-    /// Reads what [`Store::write_image`] wrote, up to the end of `from`: the store, and the number that went with it.
+    /// Reads an image of [`Store::write_image`] up to the end of `from`. Returns the store and the image's `note`.
     ///
     /// # Errors
-    /// [`ImageError`]. Memory grows with what was read, never with what a length says.
+    /// [`ImageError`]. Memory grows with the bytes read, never with a length field.
     pub fn read_image(from: &mut dyn Read) -> Result<(Self, u64), ImageError> {
         let mut input =
             Input { from: BufReader::with_capacity(CHUNK, from), crc: crc32fast::Hasher::new() };
@@ -95,11 +95,11 @@ struct Loader {
     store: Store,
     last: Last,
     keys: u64,
-    /// What was made at the first change or later, by revision, place and version.
+    /// The revision, place and id of each version from the store's first change on.
     events: Vec<(i64, u32, Id)>,
 }
 
-/// The last record, which says what may follow.
+/// The last record, which decides the records that may follow.
 enum Last {
     None,
     Lease(i64),
@@ -237,7 +237,8 @@ impl Loader {
         Ok(())
     }
 
-    /// The version that one made at `modified` and `place` replaces, if the key was there.
+    /// Checks the order of a new version at `modified` and `place`. Returns the version that it replaces, if the key
+    /// existed.
     fn before(&self, modified: i64, place: u32) -> Result<Option<&Version>, ImageError> {
         let is_change = modified >= self.store.first_change;
         let (before, is_next) = match &self.last {
@@ -271,7 +272,7 @@ impl Loader {
         }
     }
 
-    /// Puts the changes in their order, and checks what only the whole can show.
+    /// Sorts the changes, and makes the checks that need the whole store.
     fn finish(&mut self, digest: u64) -> Result<(), ImageError> {
         self.check(!matches!(self.last, Last::Key(_)), "a key has no version")?;
         self.events.sort_unstable();
@@ -294,7 +295,7 @@ impl Loader {
     }
 }
 
-/// Bytes that are summed as they are read.
+/// A reader that computes the checksum of the bytes read.
 struct Input<'a> {
     from: BufReader<&'a mut dyn Read>,
     crc: crc32fast::Hasher,

@@ -10,11 +10,12 @@ use crate::{Level, Store, alarm::Alarms, table::Table, version::Version};
 
 /// Bytes after which a piece ends, unless one value alone is longer.
 const PIECE: usize = 128 << 10;
-/// Keys and versions that a piece looks at: many may have come after the image, and are passed over.
-const LOOKS: usize = 1000;
+/// The limit of keys and versions that a piece visits. It includes those that are newer than the image, and are
+/// skipped.
+const VISITS_PER_PIECE: usize = 1000;
 
-/// An image that is being written. It shows the store as it was when it was made; the table may change between pieces, as
-/// long as the changes from [`Image::needs`] on are kept.
+/// An image that is being written. It shows the store as it was when it was made; the table may change between pieces,
+/// as long as the changes from [`Image::needs`] on are kept.
 #[derive(Debug)]
 pub(crate) struct Image {
     level: Level,
@@ -23,7 +24,7 @@ pub(crate) struct Image {
     first_change: i64,
     digest: u64,
     keys: u64,
-    /// A number of the owner's that goes with the store.
+    /// A number that the caller stores with the image.
     note: u64,
     /// Seconds of each lease.
     leases: RedBlackTreeMapSync<i64, i64>,
@@ -32,7 +33,7 @@ pub(crate) struct Image {
     crc: crc32fast::Hasher,
 }
 
-/// What comes next.
+/// The next part to write.
 #[derive(Debug)]
 enum Position {
     Header,
@@ -40,8 +41,8 @@ enum Position {
     End,
 }
 
-/// The keys that are not written yet: from `key` on, which may be gone, and in that one the versions that follow the one made at
-/// the revision and place `after`.
+/// Where writing continues: at `key`, which may have been freed since, behind its version with the revision and place
+/// `after`.
 #[derive(Debug, Default)]
 struct Rest {
     key: Bytes,
@@ -75,7 +76,7 @@ impl Image {
         (self.position, self.crc) = (Position::Header, crc32fast::Hasher::new());
     }
 
-    /// Adds the next piece to `out`. Whether more follows.
+    /// Adds the next piece to `out`. Returns whether more follows.
     pub(crate) fn step(&mut self, table: &Table, out: &mut Vec<u8>) -> io::Result<bool> {
         match std::mem::replace(&mut self.position, Position::End) {
             Position::Header => {
@@ -92,7 +93,7 @@ impl Image {
         Ok(true)
     }
 
-    /// Adds the bytes of `piece` to the checksum, which follows the last one.
+    /// Adds `piece` to the checksum. Appends the footer if it is the last piece.
     pub(crate) fn seal(&mut self, piece: &mut Vec<u8>) {
         if matches!(self.position, Position::End) && self.level == Level::History {
             piece.push(tag::END);
@@ -128,7 +129,7 @@ impl Image {
         }
     }
 
-    /// Adds the next keys, and says what is left.
+    /// Appends the next keys to `out`. Returns where to continue, or `None` after the last key.
     fn keys(&self, table: &Table, rest: Rest, out: &mut Vec<u8>) -> io::Result<Option<Rest>> {
         let Rest { key, mut after } = rest;
         let from = if self.level == Level::Latest { self.revision + 1 } else { self.first_change };
@@ -138,11 +139,11 @@ impl Image {
             if after.is_some() && *name != key {
                 after = None; // the key was deleted after the image, and nothing of it is left
             }
-            if looks >= LOOKS {
+            if looks >= VISITS_PER_PIECE {
                 return Ok(Some(Rest { key: name.clone(), after }));
             }
             for version in table.history(id, from, after) {
-                if out.len() >= PIECE || looks > LOOKS {
+                if out.len() >= PIECE || looks > VISITS_PER_PIECE {
                     return Ok(Some(Rest { key: name.clone(), after }));
                 }
                 looks += 1;
@@ -167,7 +168,7 @@ impl Image {
     }
 
     fn version(&self, version: &Version, out: &mut Vec<u8>) -> io::Result<()> {
-        // Where nobody can see an order any more there is none.
+        // The order within a compacted revision cannot be observed, so it is not written.
         let place = if version.modified < self.first_change { 0 } else { version.place };
         if !version.is_live() {
             out.push(tag::DELETION);
@@ -205,11 +206,11 @@ fn length(bytes: &[u8]) -> io::Result<u32> {
 }
 
 impl Store {
-    /// Writes the store to `to`, with `note`, a number of your choice, such as the place in the log that the store has reached.
-    /// [`Store::read_image`] returns both.
+    /// Writes the store to `to`, with `note`, a number of your choice, such as the place in the log that the store has
+    /// reached. [`Store::read_image`] returns both.
     ///
     /// # Errors
-    /// Those of `to`; keys and values of more than 1 GiB.
+    /// The errors of `to`; keys and values of more than 1 GiB.
     pub fn write_image(&self, note: u64, to: &mut dyn Write) -> io::Result<()> {
         let mut image = Image::new(self, note);
         let mut piece = Vec::with_capacity(2 * PIECE);

@@ -13,7 +13,7 @@ fn lease(id: i64, ttl: i64) -> Lease {
     Lease { id, ttl }
 }
 
-/// All that are due, in turn.
+/// Takes all expired leases, in the order of their deadlines.
 fn due(lessor: &mut Lessor, now: Duration) -> Vec<i64> {
     std::iter::from_fn(|| lessor.next_due(now)).collect()
 }
@@ -54,7 +54,7 @@ fn an_id_that_is_granted_again_has_its_full_length() {
     let mut lessor = Lessor::new(1, [lease(1, 2)], at(0));
     assert_eq!(due(&mut lessor, at(2)), [1]);
     lessor.grant(&Grant { id: 1, ttl: 3 }, at(4));
-    lessor.put_off(1, at(5)); // by somebody who has heard too late of the first one's revocation
+    lessor.put_off(1, at(5)); // a late outcome of the first lease's revocation
     assert_eq!((due(&mut lessor, at(6)), due(&mut lessor, at(7))), (vec![], vec![1]));
 }
 

@@ -698,8 +698,8 @@ pub struct AlarmChange {
     #[prost(bool, tag = "2")]
     pub raised: bool,
 }
-/// What an entry of the log holds: one change of the store. It is on disk, so numbers are never reused. The first release
-/// knows put, delete_range and txn.
+/// What an entry of the log holds: one change of the store. It is on disk, so numbers are never reused. The first
+/// release knows put, delete_range and txn.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
     /// Which change. A member that does not know the kind stops rather than guess.
@@ -734,8 +734,8 @@ pub mod command {
         Alarm(super::AlarmChange),
     }
 }
-/// What goes with the command of an entry, from the store's level 1 on. Its fields stand beside those of Command, in the same
-/// message on disk, so no number may be used in both. Versions before that level skip them.
+/// What goes with the command of an entry, from the store's level 1 on. Its fields stand beside those of Command, in
+/// the same message on disk, so no number may be used in both. Versions before that level skip them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Envelope {
     /// The name of the user who asked; empty if nobody had to say who they are.

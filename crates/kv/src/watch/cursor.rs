@@ -13,7 +13,7 @@ use crate::{
 const PIECE: usize = 1000;
 /// Bytes of events after which a response ends with the revision that it has reached.
 const ENOUGH_BYTES: usize = 256 << 10;
-/// Bytes that an event takes beside its keys and values, about.
+/// The approximate size of an event without its keys and values, in bytes.
 const EVENT_OVERHEAD: usize = 64;
 
 /// How far a watch has read, and what it wants to see.
@@ -24,12 +24,12 @@ pub(crate) struct Cursor {
     pub(crate) next: i64,
     wants_puts: bool,
     wants_deletions: bool,
-    /// Whether changes are shown with what they replaced. That is kept as long as the changes are, those of the compacted revision
-    /// included (K1), although etcd does not show it there: Kubernetes ends a watch that lacks it.
+    /// Whether events include the replaced version. That version is kept as long as the change, even at the compacted
+    /// revision (K1). etcd omits it there, but Kubernetes ends a watch whose event lacks it.
     wants_previous: bool,
 }
 
-/// Events on their way into a response.
+/// The events gathered for the next response.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) events: Vec<Event>,
@@ -43,9 +43,10 @@ pub(crate) struct Found {
 pub(crate) enum Piece {
     /// At the end of the history: nothing is left to read.
     Latest,
-    /// Before the cursor's next revision: what was found is whole, and there is more.
+    /// Between two revisions: the events found can be sent, and more history follows.
     Part,
-    /// Within a revision that has more changes than a piece: what was found is not whole, so the same [`Found`] has to go on.
+    /// Within a revision that has more changes than a piece. The events cannot be sent yet: continue with the same
+    /// [`Found`].
     Within,
 }
 
@@ -62,7 +63,7 @@ impl Cursor {
         }
     }
 
-    /// Reads on. The caller knows that the changes from `next` on are still there.
+    /// Reads the next piece. The caller has checked that the changes from `next` on are not freed.
     pub(crate) fn read(&mut self, store: &Store, found: &mut Found) -> Piece {
         let (mut looked_at, mut whole) = (0, 0);
         for version in changes(&store.table, &self.span, self.next, found.looked_at) {
@@ -90,7 +91,7 @@ impl Cursor {
         Piece::Latest
     }
 
-    /// What the watch is told of `version`, if it wants to know.
+    /// The event for `version`, unless the watch's range or filters exclude it.
     fn event(&self, table: &Table, version: &Version) -> Option<Event> {
         let is_wanted = if version.is_live() { self.wants_puts } else { self.wants_deletions };
         let change = Change::new(table, version);
@@ -103,7 +104,8 @@ impl Cursor {
     }
 }
 
-/// The changes at `revision` and later, without the first `skipped`: of one key only its own, otherwise all of them.
+/// The changes from `revision` on, without the first `skipped`: those of the key if `span` is a single key, otherwise
+/// those of all keys.
 fn changes<'a>(
     table: &'a Table,
     span: &Span,

@@ -1,7 +1,8 @@
-//! Which streams to wake after a change, and what to keep of the history for those that are behind.
+//! Decides which streams to wake after a change, and pins history for streams that are behind. The hub knows nothing of
+//! requests and responses.
 //!
-//! The hub works while the store is locked for writing. So whoever reads the store also sees everything that the hub has noted
-//! about the changes that can be read.
+//! The hub runs while the store is locked for writing. So a reader that sees a change also sees the hub's notifications
+//! of it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,13 +23,14 @@ use crate::{
     span::Span,
 };
 
-/// Revisions that are looked through for the watches that they concern. If a restored store brings more at once, every watch
-/// reads them for itself.
-const LOOKED_THROUGH: i64 = 1000;
-/// Changes may concern so many watches each, and so many more together. Beyond that every watch reads them for itself: otherwise the
-/// next change would wait until each of many watches has been told of each of many deletions.
-const LOOKS_A_CHANGE: usize = 4;
-const MANY_LOOKS: usize = 100_000;
+/// The limit of new revisions that are matched against the watches at once. If a restored store brings more, every
+/// watch is notified, and filters the changes itself.
+const MAX_MATCHED_REVISIONS: i64 = 1000;
+/// Matching stops after this many matches per change, plus [`EXTRA_MATCHES`]. Then every watch is notified, and filters
+/// the changes itself. Otherwise the next write would wait until many deletions are matched with many watches.
+const MATCHES_PER_CHANGE: usize = 4;
+/// The matches that are allowed in addition, for all new changes together.
+const EXTRA_MATCHES: usize = 100_000;
 
 /// All watches of a store.
 #[derive(Debug, Default)]
@@ -40,13 +42,13 @@ struct Inner {
     watches: Slab<Watch>,
     streams: BTreeMap<u64, Arc<Mailbox>>,
     next_stream: u64,
-    /// The streams that may be behind without a pin of their own: all that the next compaction has to look at.
-    exposed: BTreeSet<u64>,
-    /// The revision up to which the watches know of the changes that concern them.
+    /// The streams that may be behind without a pin of their own. The next compaction checks only these.
+    unpinned: BTreeSet<u64>,
+    /// The revision up to which the watches were notified.
     seen: i64,
-    /// Keeps the history from the first revision that can be read, so that the next compaction frees nothing before the streams
-    /// that are behind have pins of their own.
-    pin: Option<Kept>,
+    /// Keeps the history from the first revision that can be read, so that the next compaction frees nothing before the
+    /// streams that are behind have pins of their own.
+    pin: Option<HistoryPin>,
 }
 
 /// A watch as the hub knows it.
@@ -54,18 +56,18 @@ struct Inner {
 struct Watch {
     stream: u64,
     mailbox: Arc<Mailbox>,
-    /// Its id on the stream.
+    /// The watch's id on its stream.
     id: i64,
 }
 
 /// A pin, and the first revision that it keeps.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct HistoryPin {
     pub(crate) from: i64,
     pub(crate) pin: Pin,
 }
 
-impl Kept {
+impl HistoryPin {
     pub(crate) fn new(pins: &mut Pins, from: i64, allowance: u64) -> Self {
         Self { from, pin: pins.set(from, allowance) }
     }
@@ -80,52 +82,52 @@ impl Kept {
     }
 }
 
-/// What the hub tells a stream.
+/// The state that the hub shares with one stream.
 pub(crate) struct Mailbox {
-    pub(crate) news: Mutex<News>,
-    /// No watch of the stream that is behind still has to see a change before this revision.
+    pub(crate) pending: Mutex<Pending>,
+    /// A lower bound for the revisions that the stream's lagging watches still have to read.
     pub(crate) behind_from: AtomicI64,
     pub(crate) wake: Box<dyn Fn() + Send + Sync>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct News {
-    /// Watches that changes concern, each with the revision of the first of those changes.
+pub(crate) struct Pending {
+    /// The ids of watches with new changes, each with the revision of the first such change.
     pub(crate) watches: BTreeMap<i64, i64>,
-    /// What is kept for the stream of the history that was compacted.
-    pub(crate) kept: Option<Kept>,
+    /// The stream's pin on compacted history.
+    pub(crate) kept: Option<HistoryPin>,
 }
 
 impl Mailbox {
     pub(crate) fn new(wake: Box<dyn Fn() + Send + Sync>) -> Self {
-        Self { news: Mutex::default(), behind_from: AtomicI64::new(i64::MAX), wake }
+        Self { pending: Mutex::default(), behind_from: AtomicI64::new(i64::MAX), wake }
     }
 
-    /// Notes that changes from `revision` on may concern a watch. Whether this is the first news, so that the stream has to be
-    /// woken.
-    fn tell(&self, watch: i64, revision: i64) -> bool {
-        let mut news = self.news.lock();
-        let is_first = news.watches.is_empty();
-        news.watches.entry(watch).or_insert(revision);
+    /// Notes that changes from `revision` on may concern a watch. Returns whether the mailbox was empty, so that the
+    /// stream has to be woken.
+    fn notify(&self, watch: i64, revision: i64) -> bool {
+        let mut pending = self.pending.lock();
+        let is_first = pending.watches.is_empty();
+        pending.watches.entry(watch).or_insert(revision);
         is_first
     }
 
     /// The first revision that the stream still has to read, if it is behind.
     fn needs_from(&self) -> i64 {
-        let news = self.news.lock();
-        let told = news.watches.values().copied().min().unwrap_or(i64::MAX);
+        let pending = self.pending.lock();
+        let told = pending.watches.values().copied().min().unwrap_or(i64::MAX);
         told.min(self.behind_from.load(Ordering::Relaxed))
     }
 }
 
 impl fmt::Debug for Mailbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Mailbox").field("news", &self.news).finish_non_exhaustive()
+        f.debug_struct("Mailbox").field("news", &self.pending).finish_non_exhaustive()
     }
 }
 
 impl Hub {
-    /// Adds a stream, and says which number it has.
+    /// Adds a stream, and returns its number.
     pub(crate) fn open(&self, mailbox: &Arc<Mailbox>) -> u64 {
         let mut inner = self.0.lock();
         inner.next_stream += 1;
@@ -138,12 +140,12 @@ impl Hub {
     pub(crate) fn close(&self, stream: u64) {
         let mut inner = self.0.lock();
         inner.streams.remove(&stream);
-        inner.exposed.remove(&stream);
+        inner.unpinned.remove(&stream);
     }
 
     /// Notes that a stream is behind, and has no pin of its own.
-    pub(crate) fn expose(&self, stream: u64) {
-        self.0.lock().exposed.insert(stream);
+    pub(crate) fn mark_unpinned(&self, stream: u64) {
+        self.0.lock().unpinned.insert(stream);
     }
 
     /// Adds the watch `id` of a stream that is open. The caller has locked `store`, so that no change is missed.
@@ -158,9 +160,9 @@ impl Hub {
         let mut inner = self.0.lock();
         inner.seen = store.revision();
         if inner.pin.is_none() {
-            inner.pin = Some(Kept::new(&mut pins.lock(), store.first_change(), u64::MAX));
+            inner.pin = Some(HistoryPin::new(&mut pins.lock(), store.first_change(), u64::MAX));
         }
-        inner.exposed.insert(stream);
+        inner.unpinned.insert(stream);
         let mailbox = Arc::clone(&inner.streams[&stream]);
         let watch = inner.watches.insert(Watch { stream, mailbox, id });
         inner.index.insert(span, watch);
@@ -174,7 +176,8 @@ impl Hub {
         inner.watches.remove(watch);
     }
 
-    /// Notes what `store`, which the caller has locked for writing, has changed. Returns the streams to wake once it is unlocked.
+    /// Notifies the watches of new changes in `store`, which the caller has locked for writing. Returns the streams to
+    /// wake after unlocking.
     ///
     /// A stream that is behind may have `allowance` bytes of compacted history kept for it.
     pub(crate) fn changed(
@@ -192,8 +195,8 @@ impl Hub {
         }
         let first_change = store.first_change();
         let mut pins = pins.lock();
-        let woken = inner.tell(store, &pins);
-        // A restored store has ended the pins of the one before.
+        let woken = inner.notify(store, &pins);
+        // Replacing the store has ended all earlier pins.
         if inner.pin.is_none_or(|kept| kept.from < first_change || !kept.is_held(&pins)) {
             inner.keep(first_change, &mut pins, allowance);
         }
@@ -203,7 +206,7 @@ impl Hub {
 
 impl Inner {
     /// Notes which watches the new changes concern.
-    fn tell(&mut self, store: &Store, pins: &Pins) -> Vec<Arc<Mailbox>> {
+    fn notify(&mut self, store: &Store, pins: &Pins) -> Vec<Arc<Mailbox>> {
         let mut woken = Vec::new();
         let first = self.seen + 1;
         let count = store.revision() - self.seen;
@@ -211,52 +214,52 @@ impl Inner {
             return woken;
         }
         self.seen = store.revision();
-        let mut tell = |watch: &Watch, revision| {
-            if watch.mailbox.tell(watch.id, revision) {
-                self.exposed.insert(watch.stream);
+        let mut notify = |watch: &Watch, revision| {
+            if watch.mailbox.notify(watch.id, revision) {
+                self.unpinned.insert(watch.stream);
                 woken.push(Arc::clone(&watch.mailbox));
             }
         };
         let are_there =
             first >= store.first_change() || self.pin.is_some_and(|kept| kept.keeps(first, pins));
-        if !are_there || count > LOOKED_THROUGH {
-            self.watches.iter().for_each(|(_, watch)| tell(watch, first));
+        if !are_there || count > MAX_MATCHED_REVISIONS {
+            self.watches.iter().for_each(|(_, watch)| notify(watch, first));
             return woken;
         }
-        let (mut looks, mut enough) = (0, MANY_LOOKS);
+        let (mut matches, mut enough) = (0, EXTRA_MATCHES);
         for version in store.table.changes_since(first, 0) {
             let key = &store.table.keys[version.key].name;
             self.index.matching(key, |watch| {
-                looks += 1;
-                tell(&self.watches[watch], version.modified);
+                matches += 1;
+                notify(&self.watches[watch], version.modified);
             });
-            enough += LOOKS_A_CHANGE;
-            if looks > enough {
-                self.watches.iter().for_each(|(_, watch)| tell(watch, version.modified));
+            enough += MATCHES_PER_CHANGE;
+            if matches > enough {
+                self.watches.iter().for_each(|(_, watch)| notify(watch, version.modified));
                 break;
             }
         }
         woken
     }
 
-    /// Pins, after a compaction up to `first_change`, what each stream that is behind still has to read.
+    /// After a compaction up to `first_change`, pins the history that each lagging stream still has to read.
     fn keep(&mut self, first_change: i64, pins: &mut Pins, allowance: u64) {
-        // What a restored store does not hold cannot be kept.
+        // History that a restored store lacks cannot be pinned.
         let former = self.pin.filter(|kept| kept.is_held(pins));
         let first_kept = former.map_or(first_change, |kept| kept.from);
-        self.exposed.retain(|stream| {
+        self.unpinned.retain(|stream| {
             let mailbox = &self.streams[stream];
             let needed = mailbox.needs_from();
             let from = needed.max(first_kept);
-            let mut news = mailbox.news.lock();
-            let is_kept = news.kept.is_some_and(|kept| kept.is_held(pins));
+            let mut pending = mailbox.pending.lock();
+            let is_kept = pending.kept.is_some_and(|kept| kept.is_held(pins));
             if from < first_change && !is_kept {
-                news.kept = Some(Kept::new(pins, from, allowance));
+                pending.kept = Some(HistoryPin::new(pins, from, allowance));
                 return false;
             }
             !is_kept && needed < i64::MAX
         });
-        self.pin = Some(Kept::new(pins, first_change, u64::MAX));
+        self.pin = Some(HistoryPin::new(pins, first_change, u64::MAX));
         former.into_iter().for_each(|kept| pins.remove(kept.pin));
     }
 }

@@ -1,4 +1,4 @@
-//! Which watches want the changes of a key.
+//! Finds the watches of a key. The index knows only ranges and ids, and nothing of streams or revisions.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -10,11 +10,11 @@ use crate::{
     span::{End, Span},
 };
 
-/// Watches by what they match. A change costs a look at those that match it, however many others there are.
+/// The watches by key or range. A lookup visits only the matching watches.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     len: usize,
-    /// Those of one key. Never iterated, so that nothing depends on the order of the map.
+    /// The watches of single keys. Never iterated, so that nothing depends on the order of the map.
     keys: HashMap<Bytes, Ids>,
     ranges: Ranges,
 }
@@ -39,7 +39,7 @@ impl Ids {
         }
     }
 
-    /// Removes `id`. Whether none is left.
+    /// Removes `id`. Returns whether none is left.
     fn remove(&mut self, id: Id) -> bool {
         match self {
             Self::One(one) => *one == id,

@@ -1,7 +1,7 @@
 //! Watches: clients follow the changes of keys, by etcd's watch protocol.
 //!
-//! A [`Stream`] is the server's side of one connection's watches. It takes the client's requests and gives the responses, and
-//! does nothing by itself: no thread, no socket, no clock.
+//! A [`Stream`] is the server's side of one connection's watches. It takes the client's requests and gives the
+//! responses, and does nothing by itself: no thread, no socket, no clock.
 //!
 //! ```
 //! use std::time::Duration;
@@ -26,20 +26,22 @@
 //! # Serving a connection
 //! One task for each connection repeats this:
 //!
-//! 1. While the connection can take another response, call [`Stream::next`] and send what it returns. Fill in the ids and the term
-//!    of the header; the revision is there.
-//! 2. When `next` returns `None`, wait until the stream wakes the task, a request arrives, or [`Stream::next_progress`] is due.
-//! 3. Pass requests to [`Stream::receive`], but read them from the connection only while [`Stream::has_room`]. Where the client may
-//!    not read what it wants to watch, call [`Stream::refuse`] instead.
+//! 1. While the connection can take another response, call [`Stream::next`] and send what it returns. Fill in the ids
+//!    and the term of the header; the revision is there.
+//! 2. When `next` returns `None`, wait until the stream wakes the task, a request arrives, or [`Stream::next_progress`]
+//!    is due.
+//! 3. Pass requests to [`Stream::receive`], but read them from the connection only while [`Stream::has_room`]. Where
+//!    the client may not read what it wants to watch, call [`Stream::refuse`] instead.
 //!
 //! When the client closes its sending side, go on with the first two steps. When the connection ends, drop the stream.
 //!
 //! # Slow clients
-//! A watch is a position in the history, not a queue, so a client that does not read costs neither memory nor time. If a compaction
-//! overtakes it, the changes that it has not read are kept for it, up to the allowance of [`Shared`](crate::Shared). Beyond that
-//! the watch is canceled with the first revision that can still be read.
+//! A watch is a position in the history, not a queue, so a client that does not read costs neither memory nor time. If
+//! a compaction overtakes it, the changes that it has not read are kept for it, up to the allowance of
+//! [`Shared`](crate::Shared). Beyond that the watch is canceled with the first revision that can still be read.
 //!
-//! A store at [`Level::Latest`](crate::Level::Latest) is watched in the same way: each change compacts the one before it.
+//! A store at [`Level::Latest`](crate::Level::Latest) is watched in the same way: each change compacts the one before
+//! it.
 
 mod cursor;
 mod hub;

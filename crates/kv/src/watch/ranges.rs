@@ -1,4 +1,4 @@
-//! An interval tree: the ranges that contain a key, without a look at the others.
+//! An interval tree, which finds the ranges that contain a key without a scan.
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
@@ -7,10 +7,10 @@ use crate::{
     span::{End, Span},
 };
 
-/// Ranges of keys, each with the numbers of those that want it.
+/// Ranges of keys, each with the ids of its watches.
 ///
-/// A balanced tree in the order of the ranges' first keys. Each node knows where the last of the ranges below it ends, so a search
-/// leaves out what ends before its key.
+/// An AVL tree, ordered by the ranges' first keys. Each node has the greatest end in its subtree, so a search skips
+/// subtrees that end before its key.
 #[derive(Debug, Default)]
 pub(crate) struct Ranges(Option<Box<Node>>);
 
@@ -19,7 +19,7 @@ struct Node {
     span: Span,
     /// Never empty.
     ids: BTreeSet<Id>,
-    /// The latest end of this range and those of both branches.
+    /// The greatest end in this subtree.
     end: End,
     height: u8,
     left: Ranges,
@@ -27,7 +27,7 @@ struct Node {
 }
 
 impl Ranges {
-    /// Calls `found` for each number whose range contains `key`.
+    /// Calls `found` for each id whose range contains `key`.
     pub(crate) fn matching(&self, key: &[u8], found: &mut impl FnMut(Id)) {
         let Some(node) = &self.0 else { return };
         if matches!(&node.end, End::Before(end) if **end <= *key) {
@@ -42,7 +42,7 @@ impl Ranges {
         }
     }
 
-    /// Adds `id` to those that want `span`.
+    /// Adds `id` to the watches of `span`.
     pub(crate) fn insert(&mut self, span: &Span, id: Id) {
         let Some(node) = &mut self.0 else {
             let (left, right) = (Self::default(), Self::default());
@@ -65,7 +65,7 @@ impl Ranges {
         self.balance();
     }
 
-    /// Removes `id` from those that want `span`.
+    /// Removes `id` from the watches of `span`.
     pub(crate) fn remove(&mut self, span: &Span, id: Id) {
         let Some(node) = &mut self.0 else { return };
         match span.cmp(&node.span) {
@@ -106,30 +106,30 @@ impl Ranges {
         self.0.as_ref().map_or(0, |node| node.height)
     }
 
-    /// Makes the heights of the branches differ by one at most, if they differ by two, and counts anew what the node knows.
+    /// Rotates if the heights of the subtrees differ by two, and updates the node's height and end.
     fn balance(&mut self) {
         let Some(node) = &mut self.0 else { return };
         if node.left.height() > node.right.height() + 1 {
             if let Some(left) = &mut node.left.0
                 && left.right.height() > left.left.height()
             {
-                node.left.raise_right();
+                node.left.rotate_left();
             }
-            self.raise_left();
+            self.rotate_right();
         } else if node.right.height() > node.left.height() + 1 {
             if let Some(right) = &mut node.right.0
                 && right.left.height() > right.right.height()
             {
-                node.right.raise_left();
+                node.right.rotate_right();
             }
-            self.raise_right();
+            self.rotate_left();
         } else {
             node.update();
         }
     }
 
-    /// Puts the left branch's node in the place of this one.
-    fn raise_left(&mut self) {
+    /// Makes the left child the root of this subtree.
+    fn rotate_right(&mut self) {
         let Some(mut node) = self.0.take() else { return };
         let Some(mut left) = node.left.0.take() else { return self.0 = Some(node) };
         node.left = std::mem::take(&mut left.right);
@@ -139,8 +139,8 @@ impl Ranges {
         self.0 = Some(left);
     }
 
-    /// Puts the right branch's node in the place of this one.
-    fn raise_right(&mut self) {
+    /// Makes the right child the root of this subtree.
+    fn rotate_left(&mut self) {
         let Some(mut node) = self.0.take() else { return };
         let Some(mut right) = node.right.0.take() else { return self.0 = Some(node) };
         node.right = std::mem::take(&mut right.left);

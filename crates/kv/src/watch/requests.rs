@@ -1,10 +1,10 @@
-//! What the client asks of its watch stream.
+//! Handles the requests on a watch stream: create, cancel and progress.
 
 use bytes::Bytes;
 
 use super::{
     cursor::Cursor,
-    stream::{NO_WATCH, Stream, Watch, header, overtaken},
+    stream::{NO_WATCH, Stream, Watch, compacted_response, header},
 };
 use crate::{
     Refusal, Store,
@@ -12,8 +12,8 @@ use crate::{
     span::{End, Span},
 };
 
-/// Answers that may wait for the client to read before its requests have to wait too. As in etcd.
-const ANSWERS: usize = 128;
+/// The limit of unsent answers, as in etcd. At the limit, the client's further requests have to wait.
+const MAX_UNSENT_ANSWERS: usize = 128;
 
 /// Why a watch is refused. The client gets the text; that of the first three is etcd's.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -40,11 +40,11 @@ impl Stream {
     /// Whether to read the next request from the client. If not, first send what [`next`](Self::next) returns.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.answers.len() < ANSWERS
+        self.answers.len() < MAX_UNSENT_ANSWERS
     }
 
-    /// How many watches the stream has, for owners that limit those of several streams. One that a compaction has ended counts
-    /// until the client cancels it.
+    /// The number of watches, for callers that limit the watches of several streams together. A watch that a compaction
+    /// has ended counts until the client cancels it.
     #[must_use]
     pub fn watches(&self) -> usize {
         self.watches.len()
@@ -63,13 +63,13 @@ impl Stream {
         match &request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, &store),
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, &store),
-            Some(RequestUnion::ProgressRequest(_)) => self.is_asked = true,
+            Some(RequestUnion::ProgressRequest(_)) => self.is_progress_requested = true,
             None => {}
         }
     }
 
-    /// Answers a create request that the client has no permission for, or that cannot be served for another reason that the store
-    /// does not know.
+    /// Answers a create request that the client has no permission for, or that cannot be served for another reason that
+    /// the store does not know.
     pub fn refuse(&mut self, reason: impl Into<String>) {
         let revision = self.shared.with(Store::revision);
         self.push_refusal(reason.into(), revision);
@@ -87,7 +87,7 @@ impl Stream {
     }
 
     fn create(&mut self, request: &WatchCreateRequest, store: &Store) {
-        // The request's buffers may be slices of a larger one: copied, so that a watch does not hold that alive.
+        // Copies the keys, which may be slices that would keep a larger buffer in memory.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
         let [key, end] = [key, &request.range_end].map(Bytes::copy_from_slice);
         let key_bytes = key.len() + end.len();
@@ -104,7 +104,7 @@ impl Stream {
         });
         let start = request.start_revision;
         if start != 0 && start < store.first_change() {
-            self.answers.push_back(overtaken(id, store));
+            self.answers.push_back(compacted_response(id, store));
             self.watches.insert(id, None);
             return;
         }
@@ -120,13 +120,13 @@ impl Stream {
             wants_progress: request.progress_notify,
             had_events: false,
         };
-        self.notified += usize::from(watch.wants_progress);
+        self.progress_watches += usize::from(watch.wants_progress);
         self.key_bytes += key_bytes;
         self.watches.insert(id, Some(Box::new(watch)));
         self.set_behind(id, next, store);
     }
 
-    /// Which id the watch gets.
+    /// Checks a create request, and returns the id for the new watch.
     fn check(
         &mut self,
         request: &WatchCreateRequest,
@@ -171,11 +171,11 @@ impl Stream {
     pub(super) fn end(&mut self, id: i64) {
         let Some(watch) = self.watches.get_mut(&id).and_then(Option::take) else { return };
         self.shared.0.hub.remove(watch.number, &watch.cursor.span);
-        self.mailbox.news.lock().watches.remove(&id);
+        self.mailbox.pending.lock().watches.remove(&id);
         if watch.is_behind {
             self.forget_behind(id);
         }
-        self.notified -= usize::from(watch.wants_progress);
+        self.progress_watches -= usize::from(watch.wants_progress);
         let Span { from, end } = &watch.cursor.span;
         let end = match end {
             End::Here => 0,

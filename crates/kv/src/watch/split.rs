@@ -1,4 +1,4 @@
-//! Large responses in parts.
+//! Splits large watch responses into fragments.
 
 use std::collections::VecDeque;
 
@@ -6,8 +6,8 @@ use prost::Message;
 
 use crate::pb::WatchResponse;
 
-/// Splits `response` between events, so that each part has at most `most` bytes or a single event. All parts but the last have
-/// `fragment` set.
+/// Splits `response` between events, so that each part has at most `most` bytes or a single event. All parts but the
+/// last have `fragment` set.
 pub(crate) fn split(mut response: WatchResponse, most: usize) -> VecDeque<WatchResponse> {
     let events = std::mem::take(&mut response.events);
     let empty = WatchResponse { fragment: true, ..response };

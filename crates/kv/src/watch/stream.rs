@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     cursor::{Cursor, Found, Piece},
-    hub::{Kept, Mailbox},
+    hub::{HistoryPin, Mailbox},
     split::split,
 };
 use crate::{
@@ -23,17 +23,53 @@ const PIECES: usize = 16;
 pub(crate) const NO_WATCH: i64 = -1;
 
 /// How a stream behaves, and its limits.
+///
+/// ```
+/// let settings = oarlock_kv::watch::Settings::default().watches(1000).fragment_bytes(1 << 20);
+/// assert_eq!(settings.watches, 1000);
+/// ```
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Settings {
-    /// How often watches that asked for it are told how far they are, if they have no events. 10 minutes, as in etcd. Streams that
-    /// begin together should get intervals that differ a little, so that their progress is not due at the same time.
+    /// The interval of progress notifications for idle watches that asked for them. Defaults to 10 minutes, as in etcd.
+    /// Give streams that begin together slightly different intervals, so that their notifications are spread out.
     pub progress_interval: Duration,
-    /// Bytes of a response beyond which it is split, if the client asked for that. 2 MiB, as in etcd.
+    /// The size in bytes beyond which a response is split, if the client asked for that. Defaults to 2 MiB, as in etcd.
     pub fragment_bytes: usize,
-    /// Watches of the stream. 100,000; etcd has no limit.
+    /// The limit of watches on the stream. Defaults to 100,000; etcd has no limit.
     pub watches: usize,
-    /// Bytes of the keys and range ends of these watches together. 64 MiB; etcd has no limit.
+    /// The limit for the keys and range ends of all these watches, in bytes. Defaults to 64 MiB; etcd has no limit.
     pub key_bytes: usize,
+}
+
+impl Settings {
+    /// Sets [`progress_interval`](Self#structfield.progress_interval).
+    #[must_use]
+    pub fn progress_interval(mut self, progress_interval: Duration) -> Self {
+        self.progress_interval = progress_interval;
+        self
+    }
+
+    /// Sets [`fragment_bytes`](Self#structfield.fragment_bytes).
+    #[must_use]
+    pub fn fragment_bytes(mut self, fragment_bytes: usize) -> Self {
+        self.fragment_bytes = fragment_bytes;
+        self
+    }
+
+    /// Sets [`watches`](Self#structfield.watches).
+    #[must_use]
+    pub fn watches(mut self, watches: usize) -> Self {
+        self.watches = watches;
+        self
+    }
+
+    /// Sets [`key_bytes`](Self#structfield.key_bytes).
+    #[must_use]
+    pub fn key_bytes(mut self, key_bytes: usize) -> Self {
+        self.key_bytes = key_bytes;
+        self
+    }
 }
 
 impl Default for Settings {
@@ -47,12 +83,14 @@ impl Default for Settings {
     }
 }
 
-/// One client's watches: its requests go in, responses come out.
+/// One client's watches. Open it with [`Shared::watch`], pass requests to [`receive`](Self::receive), and send the
+/// responses of [`next`](Self::next). The [module](crate::watch) shows the loop.
 ///
 /// What the client can rely on, for each watch:
 /// - Its `created` comes before everything else, and nothing comes after its `canceled`.
 /// - It gets every change that it wants exactly once, by revision, from its start on.
-/// - All changes of one revision are in one response, which may be split if the client asked for that. The parts follow one another.
+/// - All changes of one revision are in one response, which may be split if the client asked for that. The parts follow
+///   one another.
 /// - A response's header names a revision up to which the watch has got everything.
 #[derive(Debug)]
 pub struct Stream {
@@ -60,8 +98,8 @@ pub struct Stream {
     pub(super) settings: Settings,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) number: u64,
-    /// By id. `None` has been ended by a compaction: its id stays in use until the client cancels it, as in etcd. Boxed, because the
-    /// nodes of the map are half empty.
+    /// The watches by id. `None` is a watch that a compaction has ended: its id stays in use until the client cancels
+    /// it, as in etcd. Boxed, because the nodes of the map are half empty.
     pub(super) watches: BTreeMap<i64, Option<Box<Watch>>>,
     /// Where the search for an unused id begins.
     pub(super) next_id: i64,
@@ -71,19 +109,19 @@ pub struct Stream {
     pub(super) answers: VecDeque<WatchResponse>,
     /// The rest of a response that was split: nothing may come between its parts.
     parts: VecDeque<WatchResponse>,
-    /// Watches that may have changes to read, in turns.
+    /// The watches that may have changes to read, served round-robin.
     behind: VecDeque<i64>,
-    /// What the first of them has found.
+    /// The events gathered for the first watch in `behind`.
     found: Found,
-    /// Turns since the stream last looked what `behind` needs.
+    /// The number of reads since the oldest needed revision was last computed.
     turns: usize,
-    /// What is kept of the compacted history, as of the last look at the news.
-    kept: Option<Kept>,
-    /// The client has asked how far all its watches are.
-    pub(super) is_asked: bool,
-    /// How many watches want to be told now and then how far they are.
-    pub(super) notified: usize,
-    /// Those of them to tell next.
+    /// The stream's pin on compacted history, as last read from the mailbox.
+    kept: Option<HistoryPin>,
+    /// Whether the client has requested the progress of all its watches.
+    pub(super) is_progress_requested: bool,
+    /// The number of watches that want periodic progress notifications.
+    pub(super) progress_watches: usize,
+    /// The watches whose progress notification is due.
     due: VecDeque<i64>,
     next_tick: Option<Duration>,
 }
@@ -92,15 +130,15 @@ pub struct Stream {
 #[derive(Debug)]
 pub(super) struct Watch {
     pub(super) cursor: Cursor,
-    /// Its number in the hub.
+    /// The watch's id in the hub.
     pub(super) number: Id,
     /// The start that the client asked for; 0 if none.
     pub(super) start: i64,
-    /// Whether it is in `behind`.
+    /// Whether the watch is in the stream's queue `behind`.
     pub(super) is_behind: bool,
     pub(super) splits: bool,
     pub(super) wants_progress: bool,
-    /// Whether it had events since the last tick.
+    /// Whether the watch had events since the last tick.
     pub(super) had_events: bool,
 }
 
@@ -109,8 +147,9 @@ pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
 }
 
 /// Tells a client that compaction has overtaken its watch.
-pub(super) fn overtaken(watch_id: i64, store: &Store) -> WatchResponse {
-    // Where nothing is kept of the compacted revision itself, this names the one after it: a new watch from there succeeds.
+pub(super) fn compacted_response(watch_id: i64, store: &Store) -> WatchResponse {
+    // If the changes of the compacted revision were dropped, this is the revision after it. So a new watch from there
+    // succeeds.
     let compact_revision = store.first_change();
     WatchResponse {
         header: header(0),
@@ -122,8 +161,8 @@ pub(super) fn overtaken(watch_id: i64, store: &Store) -> WatchResponse {
 }
 
 impl Shared {
-    /// Opens a watch stream for one client. `wake` is called when there may be something to send after [`Stream::next`] has
-    /// returned `None`, often on the thread that changes the store: it should do no more than wake a task.
+    /// Opens a watch stream for one client. `wake` is called when there may be something to send after [`Stream::next`]
+    /// has returned `None`, often on the thread that changes the store: it should do no more than wake a task.
     pub fn watch(&self, settings: Settings, wake: impl Fn() + Send + Sync + 'static) -> Stream {
         let mailbox = Arc::new(Mailbox::new(Box::new(wake)));
         Stream {
@@ -140,8 +179,8 @@ impl Shared {
             found: Found::default(),
             turns: 0,
             kept: None,
-            is_asked: false,
-            notified: 0,
+            is_progress_requested: false,
+            progress_watches: 0,
             due: VecDeque::new(),
             next_tick: None,
         }
@@ -149,7 +188,8 @@ impl Shared {
 }
 
 impl Stream {
-    /// The next response to send. `None` until the stream is woken, gets a request, or [`next_progress`](Self::next_progress) is due.
+    /// The next response to send. `None` until the stream is woken, gets a request, or
+    /// [`next_progress`](Self::next_progress) is due.
     ///
     /// `now` is the time since any moment that stays the same.
     pub fn next(&mut self, now: Duration) -> Option<WatchResponse> {
@@ -161,7 +201,7 @@ impl Stream {
         let shared = self.shared.clone();
         for _ in 0..PIECES {
             let store = shared.0.store.read();
-            self.take_news(&store);
+            self.take_pending(&store);
             if let Some(progress) = self.progress(&store) {
                 return Some(progress);
             }
@@ -179,7 +219,7 @@ impl Stream {
         None
     }
 
-    /// The next answer to a request. A client that creates its watches together leaves no room for their answers behind.
+    /// The next answer to a request. Frees the empty queue, which grows large if a client creates many watches at once.
     fn next_answer(&mut self) -> Option<WatchResponse> {
         let answer = self.answers.pop_front();
         if self.answers.is_empty() {
@@ -194,12 +234,12 @@ impl Stream {
         self.next_tick
     }
 
-    /// Notes which watches have changes to read. The store is locked, so that no change is seen before its news.
-    fn take_news(&mut self, store: &Store) {
-        let mut news = self.mailbox.news.lock();
-        let watches = std::mem::take(&mut news.watches);
-        self.kept = news.kept;
-        drop(news);
+    /// Takes the notifications from the mailbox. The store is locked, so no change is seen before its notification.
+    fn take_pending(&mut self, store: &Store) {
+        let mut pending = self.mailbox.pending.lock();
+        let watches = std::mem::take(&mut pending.watches);
+        self.kept = pending.kept;
+        drop(pending);
         for (id, revision) in watches {
             self.set_behind(id, revision, store);
         }
@@ -219,7 +259,7 @@ impl Stream {
         }
     }
 
-    /// Removes `id` from those that have changes to read.
+    /// Removes the watch `id` from `behind`.
     pub(super) fn forget_behind(&mut self, id: i64) {
         if self.behind.front() == Some(&id) {
             self.found = Found::default();
@@ -235,7 +275,7 @@ impl Stream {
             || self.kept.is_some_and(|kept| kept.keeps(next, &self.shared.0.pins.lock()));
         if !is_there {
             self.end(id);
-            return Some(overtaken(id, store)); // E5
+            return Some(compacted_response(id, store)); // E5
         }
         match watch.cursor.read(store, &mut self.found) {
             Piece::Within => return None,
@@ -259,9 +299,9 @@ impl Stream {
         self.parts.pop_front()
     }
 
-    /// Gives up what is kept of the history and no watch needs any more.
+    /// Unpins the history that no watch needs any more.
     fn release(&mut self, store: &Store) {
-        // A look at all of them, once each had its turn.
+        // Scans the lagging watches only once per round.
         self.turns += 1;
         if self.turns < self.behind.len() {
             return;
@@ -273,18 +313,18 @@ impl Stream {
         let Some(kept) = self.kept.filter(|kept| kept.from < from) else { return };
         let mut pins = self.shared.0.pins.lock();
         let is_needed = from < store.first_change() && kept.keeps(from, &pins);
-        self.kept = is_needed.then(|| Kept::new(&mut pins, from, self.shared.0.allowance));
+        self.kept = is_needed.then(|| HistoryPin::new(&mut pins, from, self.shared.0.allowance));
         pins.remove(kept.pin);
         drop(pins);
-        self.mailbox.news.lock().kept = self.kept;
+        self.mailbox.pending.lock().kept = self.kept;
         if self.kept.is_none() && from < i64::MAX {
-            self.shared.0.hub.expose(self.number);
+            self.shared.0.hub.mark_unpinned(self.number);
         }
     }
 
-    /// Notes which watches to tell how far they are, if it is time.
+    /// Queues the progress notifications, if their interval has passed.
     fn tick(&mut self, now: Duration) {
-        if self.notified == 0 {
+        if self.progress_watches == 0 {
             self.next_tick = None;
             return;
         }
@@ -300,7 +340,8 @@ impl Stream {
         self.due = watches.filter_map(|(id, watch)| is_due(watch).then_some(id)).collect();
     }
 
-    /// Says how far a watch is, or all of them, if that is due and they have got everything up to the latest revision.
+    /// The next progress notification that is due, for one watch or for all. The watches must have received all changes
+    /// up to the latest revision.
     fn progress(&mut self, store: &Store) -> Option<WatchResponse> {
         let revision = store.revision();
         let progress = |watch_id| {
@@ -312,10 +353,10 @@ impl Stream {
                 return progress(id);
             }
         }
-        if !self.is_asked || !self.behind.is_empty() {
+        if !self.is_progress_requested || !self.behind.is_empty() {
             return None;
         }
-        self.is_asked = false;
+        self.is_progress_requested = false;
         let mut watches = self.watches.values().filter_map(Option::as_deref).peekable();
         if watches.peek().is_some() && watches.all(is_there) { progress(NO_WATCH) } else { None }
     }
@@ -327,7 +368,7 @@ impl Drop for Stream {
         let ids: Vec<i64> = self.watches.keys().copied().collect();
         ids.into_iter().for_each(|id| self.end(id));
         self.shared.0.hub.close(self.number);
-        let kept = self.mailbox.news.lock().kept.take();
+        let kept = self.mailbox.pending.lock().kept.take();
         if let Some(kept) = kept {
             self.shared.0.pins.lock().remove(kept.pin);
         }

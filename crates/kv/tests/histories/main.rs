@@ -10,7 +10,7 @@ use oarlock_kv::{
     pb::{Compaction, Event, PutRequest, command::Op},
 };
 
-/// Histories of a run, and commands in each. `OARLOCK_HISTORIES` asks for more.
+/// The number of histories in a run. `OARLOCK_HISTORIES` overrides it.
 fn histories() -> u64 {
     std::env::var("OARLOCK_HISTORIES").map_or(300, |count| count.parse().expect("a number"))
 }
@@ -22,14 +22,18 @@ fn answers_are_those_of_the_model() {
     for seed in 0..histories() {
         let mut rng = Rng::with_seed(seed);
         let (mut store, mut model) = (Store::new(Level::History), Model::default());
-        // The same commands without answers, and without help to free what was compacted.
-        let mut unheard = Store::new(Level::History);
+        // This store gets the same commands, but builds no answers and is never purged explicitly.
+        let mut without_answers = Store::new(Level::History);
         for number in 0..COMMANDS {
             let op = random::command(&mut rng, model.revision);
             let context = format!("seed {seed}, command {number}: {op:?}");
             let expected = model.apply(&op);
             assert_eq!(store.apply(&op, Answer::Wanted), expected, "{context}");
-            assert_eq!(unheard.apply(&op, Answer::Unwanted).err(), expected.err(), "{context}");
+            assert_eq!(
+                without_answers.apply(&op, Answer::Unwanted).err(),
+                expected.err(),
+                "{context}"
+            );
             if rng.u8(..8) == 0 {
                 store.purge(usize::MAX);
             }
@@ -38,12 +42,12 @@ fn answers_are_those_of_the_model() {
                 (model.revision, model.compacted),
                 "{context}"
             );
-            assert_eq!(store.digest(), unheard.digest(), "{context}");
+            assert_eq!(store.digest(), without_answers.digest(), "{context}");
             for _ in 0..4 {
                 let range = random::range(&mut rng, model.revision);
                 let expected = model.range(&range);
                 assert_eq!(store.range(&range), expected, "{context}, then {range:?}");
-                assert_eq!(unheard.range(&range), expected, "{context}, then {range:?}");
+                assert_eq!(without_answers.range(&range), expected, "{context}, then {range:?}");
             }
             let revision = rng.i64(-1..=model.revision + 2);
             let changes = store.changes(revision).map(|changes| {

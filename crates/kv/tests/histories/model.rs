@@ -18,10 +18,10 @@ use oarlock_kv::{
     },
 };
 
-/// Keys and what they are.
+/// The live keys.
 type State = BTreeMap<Bytes, KeyValue>;
 
-/// One change: what it made of a key, nothing if it deleted it.
+/// One change of a key. `after` is `None` for a deletion.
 #[derive(Clone, Debug)]
 struct Change {
     revision: i64,
@@ -182,7 +182,7 @@ impl Model {
         Ok(())
     }
 
-    /// A put that keeps what its transaction has deleted keeps nothing.
+    /// If the same transaction has deleted the key, `ignore_value` and `ignore_lease` give an empty value and no lease.
     fn put(&mut self, put: &PutRequest, revision: i64) -> PutResponse {
         let held = self.state(i64::MAX).remove(&put.key);
         let old = held.clone().unwrap_or_default();
@@ -200,14 +200,14 @@ impl Model {
 
     fn delete(&mut self, delete: &DeleteRangeRequest, revision: i64) -> DeleteRangeResponse {
         let state = self.state(i64::MAX);
-        let doomed =
+        let to_delete =
             state.into_values().filter(|kv| is_within(&kv.key, &delete.key, &delete.range_end));
-        let doomed: Vec<_> = doomed.collect();
-        doomed.iter().for_each(|kv| self.change(kv.key.clone(), None, revision));
+        let to_delete: Vec<_> = to_delete.collect();
+        to_delete.iter().for_each(|kv| self.change(kv.key.clone(), None, revision));
         DeleteRangeResponse {
             header: header(self.revision),
-            deleted: doomed.len() as i64,
-            prev_kvs: if delete.prev_kv { doomed } else { Vec::new() },
+            deleted: to_delete.len() as i64,
+            prev_kvs: if delete.prev_kv { to_delete } else { Vec::new() },
         }
     }
 
@@ -310,7 +310,7 @@ fn branch<'t>(txn: &'t TxnRequest, before: &Model) -> (bool, &'t [RequestOp]) {
     (succeeded, if succeeded { &txn.success } else { &txn.failure })
 }
 
-/// What on the path through `txn` cannot be done, against the state before it.
+/// Checks the operations on the path through `txn` against the state before the transaction.
 fn check(txn: &TxnRequest, before: &Model) -> Result<(), Refusal> {
     branch(txn, before).1.iter().try_for_each(|op| match op.request.as_ref().expect("checked") {
         Request::RequestRange(range) if range.revision == 0 => Ok(()),

@@ -1,4 +1,4 @@
-//! Random commands and reads over few keys, so that they meet.
+//! Random commands and reads. They use few keys, so that they overlap.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -10,6 +10,9 @@ use oarlock_kv::{
         request_op::Request,
     },
 };
+
+/// etcd's default limit of operations in a transaction.
+const MAX_TXN_OPS: usize = 128;
 
 const KEYS: [&[u8]; 10] = [b"\0", b"a", b"a\0", b"b", b"b/1", b"b/2", b"b/3", b"c", b"d", b"\xff"];
 
@@ -23,7 +26,7 @@ pub(crate) fn end(rng: &mut Rng) -> Bytes {
     if rng.bool() { Bytes::new() } else { key(rng) }
 }
 
-/// A revision about the latest, now and then one that never is.
+/// A revision near the latest, or occasionally one of -1, 0 and 1.
 fn revision(rng: &mut Rng, latest: i64) -> i64 {
     if rng.u8(..16) == 0 { rng.i64(-1..2) } else { rng.i64((latest - 60).max(-1)..=latest + 1) }
 }
@@ -98,7 +101,7 @@ fn txn(rng: &mut Rng, latest: i64, depth: usize) -> TxnRequest {
             0..3 => Request::RequestPut(put(rng)),
             3 => Request::RequestDeleteRange(delete(rng)),
             4..6 => {
-                // A revision that cannot be read refuses the whole transaction: seldom.
+                // Few reads name a revision, because an unreadable one refuses the whole transaction.
                 let range = range(rng, latest);
                 let revision = if rng.u8(..8) == 0 { range.revision } else { 0 };
                 Request::RequestRange(RangeRequest { revision, ..range })
@@ -124,7 +127,7 @@ pub(crate) fn request(rng: &mut Rng, latest: i64) -> Op {
         34 => Op::Compaction(Compaction { revision: revision(rng, latest) }),
         35..37 => Op::Grant(Grant { id: rng.i64(0..4), ttl: rng.i64(1..100) }),
         37..39 => Op::Revoke(Revoke { id: rng.i64(0..4) }),
-        // Cleared more often than raised, and seldom either.
+        // Alarms are rare, and are cleared more often than raised.
         _ => {
             let alarm = Some(AlarmMember { member_id: rng.u64(..2), alarm: rng.i32(1..3) });
             Op::Alarm(AlarmChange { alarm, raised: rng.u8(..8) == 0 })
@@ -132,12 +135,12 @@ pub(crate) fn request(rng: &mut Rng, latest: i64) -> Op {
     }
 }
 
-/// What the checks before the log say of a command.
+/// Makes the stateless checks that precede the log.
 pub(crate) fn check(op: &Op) -> Result<(), Refusal> {
     match op {
         Op::Put(put) => check_put(put),
         Op::DeleteRange(delete) => check_delete_range(delete),
-        Op::Txn(txn) => check_txn(txn, 128),
+        Op::Txn(txn) => check_txn(txn, MAX_TXN_OPS),
         _ => Ok(()),
     }
 }

@@ -14,10 +14,10 @@ use oarlock_kv::{
 
 use crate::{model::Model, random};
 
-/// What has happened in the cluster.
+/// The cluster's history.
 struct Cluster {
     level: Level,
-    /// Each with the revision after it.
+    /// Each command, with the revision after it.
     commands: Vec<(Op, i64)>,
     model: Model,
     /// Every change ever made, with its predecessor.
@@ -33,7 +33,8 @@ impl Cluster {
         let before = self.model.revision;
         let op = loop {
             let op = random::command(rng, before);
-            // Whether a transaction may keep the value or lease of a key that it deletes first is not a question of watches.
+            // Transactions with `ignore_value` or `ignore_lease` are left out. Their rules for deleted keys do not
+            // concern watches.
             let text = format!("{op:?}");
             let keeps = text.contains("ignore_lease: true") || text.contains("ignore_value: true");
             // The model does not know the rules of the lowest level, which differ for transactions and leases.
@@ -54,7 +55,7 @@ impl Cluster {
         self.commands.push((op, self.model.revision));
     }
 
-    /// What the watch has to get of some revisions.
+    /// The events of `revisions` that the watch has to get.
     fn wanted(&self, watch: &Watch, revisions: RangeInclusive<i64>) -> Vec<Event> {
         let WatchCreateRequest { key, range_end, filters, prev_kv, .. } = &watch.request;
         let event = |event: &Event| {
@@ -111,9 +112,9 @@ struct Watch {
     request: WatchCreateRequest,
     /// The client has got everything up to this revision.
     seen: i64,
-    /// Where it begins again after it has lost its connection.
+    /// The start revision after a reconnect.
     resume: i64,
-    /// Whether it had a response since it was first created.
+    /// Whether the watch has had neither events nor progress since it was first created.
     is_fresh: bool,
     /// Snapshots of the member when the watch was created there.
     snapshots: usize,
@@ -125,7 +126,8 @@ struct Watch {
 struct Client {
     stream: Stream,
     member: usize,
-    /// Whether it begins again after the header's revision, as APISIX does, or after the last event, as etcd's own client does.
+    /// Whether it begins again after the header's revision, as APISIX does, or after the last event, as etcd's own
+    /// client does.
     trusts_headers: bool,
     /// Watches that wait for their `created`, in order.
     asked: Vec<Watch>,
@@ -135,7 +137,7 @@ struct Client {
 
 impl Client {
     fn new(member: usize, members: &[Member], trusts_headers: bool) -> Self {
-        let settings = Settings { fragment_bytes: 100, ..Default::default() };
+        let settings = Settings::default().fragment_bytes(100);
         let stream = members[member].shared.watch(settings, || {});
         let (asked, watches) = (Vec::new(), BTreeMap::new());
         Self { stream, member, trusts_headers, asked, watches, now: Duration::ZERO }
@@ -189,7 +191,7 @@ impl Client {
         *self = next;
     }
 
-    /// Takes a response, and checks that it says what has happened. Whether there was one.
+    /// Takes a response, and checks it against the cluster's history. Returns whether there was a response.
     fn read(&mut self, members: &[Member], cluster: &Cluster) -> bool {
         let Some(response) = self.stream.next(self.now) else { return false };
         let WatchResponse { watch_id: id, events, .. } = response;
@@ -241,7 +243,7 @@ impl Client {
     }
 }
 
-/// What a random history had to show.
+/// Counts that show how much a random history exercised.
 #[derive(Default)]
 struct Seen {
     deletions: usize,

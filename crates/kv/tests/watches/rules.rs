@@ -1,5 +1,5 @@
-//! Each rule of the watch protocol by itself. The sources are etcd's `api/v3rpc/watch.go` and `storage/mvcc/watchable_store.go`, and
-//! the issues that are named.
+//! Each rule of the watch protocol by itself. The sources are etcd's `api/v3rpc/watch.go` and
+//! `storage/mvcc/watchable_store.go`, and the issues that are named.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use oarlock_kv::{Level, Shared, Store, watch::Settings};
 
 use crate::script::Script;
 
-/// What each rule is, what happens, and the responses.
+/// Each rule's description, its script, and the expected responses.
 const RULES: &[(&str, &str, &str)] = &[
     (
         "a watch without a start gets what comes after it",
@@ -32,8 +32,8 @@ const RULES: &[(&str, &str, &str)] = &[
     (
         "a watch that a compaction has ended can be canceled once more, and only then its id is free",
         "put a 1; put a 2; compact 3; watch a from=2 id=5; watch a id=5; cancel 5; cancel 5; watch a id=5; read",
-        "5 created @3 | 5 canceled compacted 3 @0 \
-         | -1 created canceled (mvcc: duplicate watch ID provided on the WatchStream) @3 | 5 canceled @3 | 5 created @3",
+        "5 created @3 | 5 canceled compacted 3 @0 | -1 created canceled (mvcc: duplicate watch ID provided on the \
+         WatchStream) @3 | 5 canceled @3 | 5 created @3",
     ),
     (
         "a watch from the compacted revision is complete, with what that revision replaced",
@@ -140,7 +140,7 @@ fn every_rule_of_the_protocol_holds() {
 
 #[test]
 fn nothing_comes_between_the_parts_of_a_response() {
-    let settings = Settings { fragment_bytes: 50, ..Default::default() };
+    let settings = Settings::default().fragment_bytes(50);
     let mut script = Script::new(u64::MAX, settings);
     let responses = script.run("watch a z; watch a z fragment; read; put a 1 b 2 c 3; watch a");
     assert_eq!(responses, "0 created @1 | 1 created @1");
@@ -152,7 +152,7 @@ fn nothing_comes_between_the_parts_of_a_response() {
     let first: Vec<_> =
         (0..2).map(|_| script.stream.next(script.now).expect("a response")).collect();
     assert_eq!(first.iter().map(|response| response.fragment).collect::<Vec<_>>(), [false, true]);
-    // What the client asks meanwhile, and what is due, waits for the rest.
+    // Answers to new requests, and events of other watches, wait for the last fragment.
     assert_eq!(
         script.run("cancel 1; watch b; read"),
         "1 @3 c=3 | 1 canceled @3 | 3 created @3 | 2 @3 a=1"
@@ -161,7 +161,7 @@ fn nothing_comes_between_the_parts_of_a_response() {
 
 #[test]
 fn limits_are_refused_and_leave_room_when_watches_end() {
-    let settings = Settings { watches: 2, key_bytes: 10, ..Default::default() };
+    let settings = Settings::default().watches(2).key_bytes(10);
     let mut script = Script::new(u64::MAX, settings);
     let refused =
         "-1 created canceled (oarlock: too many watches on one stream: open another one) @1";
@@ -200,8 +200,8 @@ fn a_store_that_keeps_only_the_latest_revision_is_watched_from_there_on() {
     while !script.shared.purge(1000) {}
     assert_eq!(script.shared.with(Store::size).pinned_bytes, 0, "nothing is kept any more");
 
-    // An image of such a store does not hold the changes of its revision: the revision that is named is one that a new watch can
-    // begin at. The same holds after the level has risen.
+    // An image of such a store does not hold the changes of its revision: the revision that is named is one that a new
+    // watch can begin at. The same holds after the level has risen.
     let mut image = Vec::new();
     script.shared.with(|store| store.write_image(0, &mut image)).expect("memory");
     for level in [Level::Latest, Level::History] {
@@ -217,7 +217,7 @@ fn a_store_that_keeps_only_the_latest_revision_is_watched_from_there_on() {
     }
 }
 
-/// A store that is full can only be emptied by deletions: nothing can be written, and so compacted, after them.
+/// A full store can only be emptied by deletions. No later revision can be written, so the deletion's own is compacted.
 #[test]
 fn a_compaction_at_a_large_deletion_frees_what_that_deleted() {
     for (bytes, expected) in [

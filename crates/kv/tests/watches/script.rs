@@ -7,10 +7,12 @@
 //! | `put KEY VALUE …` | writes the keys in one revision |
 //! | `del KEY [END]` | deletes |
 //! | `compact REVISION` | compacts |
-//! | `watch KEY [END] [from=N] [id=N] [prev] [noput] [nodelete] [notify] [fragment]` | begins a watch; `-` is the empty key, `0` a zero byte |
+//! | `watch KEY [END] [from=N] [id=N] [prev] [noput] [nodelete] [notify] [fragment]` | begins a watch |
 //! | `cancel ID`, `progress`, `nothing` | the other requests; the last has no content |
 //! | `wait SECONDS` | lets time pass |
 //! | `read` | takes all responses |
+//!
+//! In `watch` and `del`, `-` is the empty key, and `0` a zero byte.
 
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ use oarlock_kv::{
     pb::{
         Compaction, DeleteRangeRequest, Event, PutRequest, RequestOp, TxnRequest,
         WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-        command::Op, event::EventType, request_op::Request, watch_request::RequestUnion,
+        command::Op, event::EventType, request_op::Request, watch_create_request::FilterType,
+        watch_request::RequestUnion,
     },
     watch::{Settings, Stream},
 };
@@ -46,7 +49,7 @@ impl Script {
         Self { stream: shared.watch(settings, || {}), shared, now: Duration::ZERO }
     }
 
-    /// Carries out the steps, and says which responses there were.
+    /// Carries out the steps, and returns the responses as text.
     pub(crate) fn run(&mut self, steps: &str) -> String {
         let mut responses = Vec::new();
         for step in steps.split(';') {
@@ -109,8 +112,8 @@ fn create(from: &str, options: &[&str]) -> WatchCreateRequest {
             Some(("id", id)) => create.watch_id = id.parse().expect("a number"),
             _ => match *option {
                 "prev" => create.prev_kv = true,
-                "noput" => create.filters.push(0),
-                "nodelete" => create.filters.push(1),
+                "noput" => create.filters.push(FilterType::Noput.into()),
+                "nodelete" => create.filters.push(FilterType::Nodelete.into()),
                 "notify" => create.progress_notify = true,
                 "fragment" => create.fragment = true,
                 end => create.range_end = key(end),

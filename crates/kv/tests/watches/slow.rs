@@ -90,7 +90,7 @@ fn a_rise_of_the_level_takes_no_change_from_a_watch() {
     assert_eq!(script.shared.with(Store::size).pinned_bytes, 0, "nothing is kept any more");
 }
 
-/// Who deletes many keys that many watch must not hold up the next writer until each watch has heard of each key.
+/// After a deletion of many keys with many watches, the next write must not wait until each pair of them is matched.
 #[test]
 fn many_changes_for_many_watches_are_not_told_one_by_one() {
     for (watches, expected) in [(100, 0), (300, 1)] {
@@ -122,7 +122,8 @@ fn many_changes_for_many_watches_are_not_told_one_by_one() {
     }
 }
 
-/// etcd issues 15271 and 20221: after a member had installed a snapshot, watches got old events again, or such before their start.
+/// etcd issues 15271 and 20221: after a member had installed a snapshot, watches got events twice, or events from
+/// before their start.
 #[test]
 fn a_restored_store_repeats_nothing_and_skips_nothing() {
     let mut script = Script::new(0, Settings::default());

@@ -61,12 +61,13 @@ impl<B: Backend> Api<B> {
         quota::alarms(self.backend.kv(), self.limits.quota_bytes, member_id)
     }
 
-    /// Refuses a put if the quota is used up. From level 1 on the first that is refused raises an alarm, as in etcd. Then
-    /// every member refuses puts until somebody clears it.
+    /// Refuses a put if the quota is used up. From level 1 on, the first refused put raises an alarm, as in etcd. Then
+    /// every member refuses puts until an operator clears the alarm.
     pub(super) async fn check_quota(&self) -> Result<(), Error> {
         let store = self.backend.kv();
         let is_full = || quota::is_full(store, self.limits.quota_bytes);
-        // Somebody may just have compacted, perhaps through another member: what is only to be freed is no reason for an alarm.
+        // A client may just have compacted, perhaps through another member. Memory that only waits to be freed must
+        // raise no alarm.
         if !replica::free_while(store, is_full).await {
             return Ok(());
         }
@@ -78,8 +79,8 @@ impl<B: Backend> Api<B> {
             && let Ok(_raising) = self.raising.try_lock()
         {
             log::warn!(
-                "keys and their history take the whole quota, so puts are refused on every member: delete keys or compact, \
-                 then clear the alarm (etcdctl alarm disarm)"
+                "keys and their history take the whole quota, so puts are refused on every member: delete keys or \
+                 compact, then clear the alarm (etcdctl alarm disarm)"
             );
             self.write(Op::Alarm(AlarmChange { alarm: Some(alarm), raised: true })).await?;
         }

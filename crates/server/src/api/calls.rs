@@ -1,7 +1,8 @@
 //! The calls of `etcdserverpb.KV` that [`batch`](crate::batch) carries out together.
 //!
-//! What needs no more than the log or the present state is begun here. Everything else is left to the methods in [`kv`](super::kv),
-//! which may wait: large requests and answers, a full store, transactions that only read, and messages that cannot be decoded.
+//! Calls that need only the log or the present state begin here. The methods in [`kv`](super::kv), which may wait,
+//! handle the rest: large requests and answers, a full store, read-only transactions, and messages that cannot be
+//! decoded.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +26,8 @@ use crate::{
     room::{Client, Held},
 };
 
-/// The additional time after which a call without a reply is given up. Normally the node ends every request by its deadline.
+/// The additional time after which a call without a reply is given up. Normally the node ends every request by its
+/// deadline.
 const GRACE: Duration = Duration::from_millis(500);
 /// The largest answer that is built while other calls wait, in bytes.
 const SMALL_ANSWER: usize = 64 << 10;
@@ -58,8 +60,8 @@ impl Method {
     }
 }
 
-/// What all calls that are begun together need to know of this member.
-pub(crate) struct Moment {
+/// The state of this member, read once for a batch of calls.
+pub(crate) struct MemberState {
     vitals: Vitals,
     is_learner: bool,
     level: Level,
@@ -67,8 +69,8 @@ pub(crate) struct Moment {
     is_full: bool,
 }
 
-impl Moment {
-    /// Refuses what a member without a leader, or a learner, does not serve.
+impl MemberState {
+    /// Refuses calls that a learner, or a member without a leader, does not serve.
     fn allows(&self, requires_leader: bool, serializable: bool) -> Result<(), Error> {
         if self.is_learner && !serializable {
             return Err(Error::NotSupportedForLearner);
@@ -85,7 +87,7 @@ impl Moment {
         }
     }
 
-    /// Adds to a reply's header what the state machine does not know.
+    /// Adds the ids and the term to a reply's header. The state machine does not know them.
     pub(crate) fn complete(&self, reply: &mut Reply) {
         if let Some(header) = kv::header(reply) {
             *header = self.header(header.revision);
@@ -93,27 +95,27 @@ impl Moment {
     }
 }
 
-/// How a call goes on.
-pub(crate) enum Begun {
+/// How a checked call is served.
+pub(crate) enum Dispatch {
     /// The command is to be proposed. `held` is memory for the answer.
     Write { command: Bytes, held: Option<Held> },
-    /// Is answered by [`Api::read_few`]. If it is not serializable, the state first has to show everything that was acknowledged
-    /// before the call (O24).
+    /// [`Api::read_few`] or [`Api::read_many`] answers the read. Unless it is serializable, the state first has to show
+    /// all writes that were acknowledged before the call (O24).
     Read(RangeRequest),
-    /// Is left to the method.
-    Elsewhere,
+    /// The gRPC service handles the call.
+    Service,
 }
 
 impl<B: Backend> Api<B> {
     /// How long a call waits for its reply.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn reply_timeout(&self) -> Duration {
         self.limits.request_timeout.saturating_add(GRACE)
     }
 
-    pub(crate) fn moment(&self) -> Moment {
+    pub(crate) fn member_state(&self) -> MemberState {
         let (vitals, store) = (self.backend.vitals(), self.backend.kv());
         let own = self.backend.cluster().member(vitals.member_id).map(|member| member.is_learner);
-        Moment {
+        MemberState {
             vitals,
             is_learner: own.unwrap_or(false),
             level: store.with(Store::level),
@@ -121,64 +123,64 @@ impl<B: Backend> Api<B> {
         }
     }
 
-    /// Checks a call, and finds out how it goes on.
+    /// Checks a call, and decides how it is served.
     ///
     /// # Errors
-    /// For the client. The call has no effect.
-    pub(crate) fn begin(&self, moment: &Moment, call: &Call) -> Result<Begun, Error> {
+    /// The error for the client. The call has no effect.
+    pub(crate) fn begin(&self, state: &MemberState, call: &Call) -> Result<Dispatch, Error> {
         let mut message = call.body.clone();
         message.advance(MESSAGE_HEADER.min(message.len()));
         let store = self.backend.kv();
         let (op, bytes) = match call.method {
             Method::Range => {
                 let Ok(request) = RangeRequest::decode(message) else {
-                    return Ok(Begun::Elsewhere);
+                    return Ok(Dispatch::Service);
                 };
-                moment.allows(call.requires_leader, request.serializable)?;
+                state.allows(call.requires_leader, request.serializable)?;
                 check_range(&request)?;
-                return Ok(Begun::Read(request));
+                return Ok(Dispatch::Read(request));
             }
             Method::Put => {
-                let Ok(request) = PutRequest::decode(message) else { return Ok(Begun::Elsewhere) };
-                moment.allows(call.requires_leader, false)?;
+                let Ok(request) = PutRequest::decode(message) else { return Ok(Dispatch::Service) };
+                state.allows(call.requires_leader, false)?;
                 check_put(&request)?;
-                if moment.is_full {
-                    return Ok(Begun::Elsewhere);
+                if state.is_full {
+                    return Ok(Dispatch::Service);
                 }
                 let bytes = size::put(store, &request);
                 (Op::Put(request), bytes)
             }
             Method::DeleteRange => {
                 let Ok(request) = DeleteRangeRequest::decode(message) else {
-                    return Ok(Begun::Elsewhere);
+                    return Ok(Dispatch::Service);
                 };
-                moment.allows(call.requires_leader, false)?;
+                state.allows(call.requires_leader, false)?;
                 check_delete_range(&request)?;
                 if request.prev_kv && !request.range_end.is_empty() {
-                    return Ok(Begun::Elsewhere); // the answer may be long
+                    return Ok(Dispatch::Service); // the answer may be long
                 }
                 let bytes = size::delete_range(store, &request);
                 (Op::DeleteRange(request), bytes)
             }
             Method::Txn => {
-                let Ok(request) = TxnRequest::decode(message) else { return Ok(Begun::Elsewhere) };
-                moment.allows(call.requires_leader, false)?;
+                let Ok(request) = TxnRequest::decode(message) else { return Ok(Dispatch::Service) };
+                state.allows(call.requires_leader, false)?;
                 check_txn(&request, self.limits.max_txn_ops)?;
-                if moment.level == Level::Latest {
+                if state.level == Level::Latest {
                     level_0::check_txn(&request, self.limits.max_txn_ops)?;
                 }
-                if is_read_only(&request) || moment.is_full || !size::is_short(&request) {
-                    return Ok(Begun::Elsewhere);
+                if is_read_only(&request) || state.is_full || !size::is_short(&request) {
+                    return Ok(Dispatch::Service);
                 }
                 let bytes = size::txn(store, &request);
                 (Op::Txn(request), bytes)
             }
         };
         if bytes > SMALL_ANSWER {
-            return Ok(Begun::Elsewhere);
+            return Ok(Dispatch::Service);
         }
-        let Ok(held) = hold(&call.client, bytes) else { return Ok(Begun::Elsewhere) };
-        Ok(Begun::Write { command: self.command(op)?, held })
+        let Ok(held) = hold(&call.client, bytes) else { return Ok(Dispatch::Service) };
+        Ok(Dispatch::Write { command: self.command(op)?, held })
     }
 
     /// Proposes commands, each with a number, whose replies go to `queue`.
@@ -191,16 +193,16 @@ impl<B: Backend> Api<B> {
         self.backend.read_index().await
     }
 
-    /// Answers a read of few keys from the present state. `None` if there are too many, or if there is no memory for the answer
-    /// now.
+    /// Answers a read of few keys from the present state. `None` if there are too many, or if there is no memory for
+    /// the answer now.
     ///
     /// # Errors
-    /// For the client.
+    /// The error for the client.
     pub(crate) fn read_few(
         &self,
         request: &RangeRequest,
         client: &Client,
-        moment: &Moment,
+        state: &MemberState,
     ) -> Result<Option<(RangeResponse, Option<Held>)>, Error> {
         let store = self.backend.kv();
         let size = size::of_few(store, request).filter(|bytes| *bytes <= SMALL_ANSWER);
@@ -210,7 +212,7 @@ impl<B: Backend> Api<B> {
             return Ok(None);
         }
         let mut response = reading.finish();
-        response.header = response.header.map(|header| moment.header(header.revision));
+        response.header = response.header.map(|header| state.header(header.revision));
         Ok(Some((response, held)))
     }
 

@@ -16,7 +16,7 @@ pub(super) struct Changes<B> {
 }
 
 impl<B: Backend> Changes<B> {
-    /// Those of `key`, or of the keys from there up to `range_end`, from `revision` on.
+    /// Watches `key`, or the keys from there up to `range_end`, from `revision` on.
     pub(super) fn new(
         api: &Api<B>,
         caller: &Caller,
@@ -24,7 +24,7 @@ impl<B: Backend> Changes<B> {
         range_end: Bytes,
         revision: i64,
     ) -> Self {
-        let mut watch = api.session(&caller.asks(()));
+        let mut watch = api.session(&caller.request(()));
         let create =
             WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
         watch.receive(&RequestUnion::CreateRequest(create).into());

@@ -14,7 +14,7 @@ use super::{
     Answer, Api,
     changes::Changes,
     items::{Items, Source},
-    turns::{Caller, Entered, Place, created_at, first, first_of, op, plain, prefix},
+    turns::{Caller, Entered, QueueKey, created_at, first, first_of, lock_status, op, prefix},
 };
 use crate::{
     backend::Backend,
@@ -34,16 +34,16 @@ impl<B: Backend> Election for Api<B> {
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
         let caller = Caller::of(&request);
-        let lease = self.lease_for(&request, request.get_ref().lease).await.map_err(plain)?;
+        let lease = self.lease_for(&request, request.get_ref().lease).await.map_err(lock_status)?;
         let CampaignRequest { name, value, .. } = request.into_inner();
         let prefix = prefix(&name);
         let Entered { place, mut header, is_first, waiter } =
-            self.enter(&caller, &prefix, lease, value).await.map_err(plain)?;
+            self.enter(&caller, &prefix, lease, value).await.map_err(lock_status)?;
         if !is_first {
-            let turn = self.wait_for_turn(&caller, &prefix, &place).await.map_err(plain)?;
+            let turn = self.wait_for_turn(&caller, &prefix, &place).await.map_err(lock_status)?;
             header = turn.ok_or_else(not_leader)?;
         }
-        waiter.stays();
+        waiter.keep_key();
         let leader = LeaderKey { name, key: place.key, rev: place.created, lease };
         Ok(Response::new(CampaignResponse { header: Some(header), leader: Some(leader) }))
     }
@@ -58,15 +58,15 @@ impl<B: Backend> Election for Api<B> {
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
         let first = first(&prefix(&request.get_ref().name));
-        let found = self.range(Caller::of(&request).asks(first)).await.map_err(plain)?;
+        let found = self.range(Caller::of(&request).request(first)).await.map_err(lock_status)?;
         let (leader, header) = first_of(found.into_inner());
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(LeaderResponse { header: Some(header), kv: Some(leader) }))
     }
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Items<LeaderResponse>> {
-        self.require_voter().map_err(plain)?;
-        self.require_leader(&request).map_err(plain)?;
+        self.require_voter().map_err(lock_status)?;
+        self.require_leader(&request).map_err(lock_status)?;
         Ok(Response::new(Items::of(Observer {
             api: self.clone(),
             caller: Caller::of(&request),
@@ -80,7 +80,7 @@ impl<B: Backend> Election for Api<B> {
     async fn resign(&self, request: Request<ResignRequest>) -> Answer<ResignResponse> {
         let caller = Caller::of(&request);
         let (place, _) = place(request.into_inner().leader)?;
-        let header = self.leave(&caller, &place).await.map_err(plain)?;
+        let header = self.leave(&caller, &place).await.map_err(lock_status)?;
         Ok(Response::new(ResignResponse { header: Some(header) }))
     }
 }
@@ -89,10 +89,10 @@ fn not_leader() -> Status {
     Status::unknown("election: not leader")
 }
 
-/// Where the leader's key is, and its lease.
-fn place(leader: Option<LeaderKey>) -> Result<(Place, i64), Status> {
+/// The leader's key in the queue, and its lease.
+fn place(leader: Option<LeaderKey>) -> Result<(QueueKey, i64), Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
-    Ok((Place { key: leader.key, created: leader.rev }, leader.lease))
+    Ok((QueueKey { key: leader.key, created: leader.rev }, leader.lease))
 }
 
 impl<B: Backend> Api<B> {
@@ -100,7 +100,7 @@ impl<B: Backend> Api<B> {
     async fn proclaim_at(
         &self,
         caller: &Caller,
-        place: &Place,
+        place: &QueueKey,
         lease: i64,
         value: Bytes,
     ) -> Result<ResponseHeader, Status> {
@@ -111,7 +111,7 @@ impl<B: Backend> Api<B> {
             success: vec![op(Op::RequestPut(put))],
             failure: Vec::new(),
         };
-        let answer = self.txn(caller.asks(txn)).await.map_err(plain)?.into_inner();
+        let answer = self.txn(caller.request(txn)).await.map_err(lock_status)?.into_inner();
         if answer.succeeded { Ok(answer.header.unwrap_or_default()) } else { Err(not_leader()) }
     }
 }
@@ -121,9 +121,9 @@ struct Observer<B> {
     api: Api<B>,
     caller: Caller,
     prefix: Bytes,
-    /// The state that the client knows; 0 for the latest.
+    /// The revision that the client has been told of; 0 for the latest.
     revision: i64,
-    /// Those of the leader's key, or of all keys while there is no leader.
+    /// The changes of the leader's key, or of all candidates' keys while there is no leader.
     changes: Option<Changes<B>>,
     has_leader: bool,
 }
@@ -139,7 +139,7 @@ impl<B: Backend> Source for Observer<B> {
                     let header = Some(self.api.header_at(self.revision));
                     return Some(Ok(LeaderResponse { header, kv: Some(leader) }));
                 }
-                Err(error) => return Some(Err(plain(error))),
+                Err(error) => return Some(Err(lock_status(error))),
             }
         }
     }
@@ -148,7 +148,7 @@ impl<B: Backend> Source for Observer<B> {
 impl<B: Backend> Observer<B> {
     /// Looks for a leader, or waits for the next change. Returns the leader's key if it is new or has another value.
     async fn step(&mut self) -> Result<Option<KeyValue>, Status> {
-        let Some(changes) = &mut self.changes else { return self.look().await };
+        let Some(changes) = &mut self.changes else { return self.find_leader().await };
         let Some(change) = changes.next().await? else {
             (self.changes, self.revision) = (None, 0); // a compaction was faster
             return Ok(None);
@@ -165,10 +165,10 @@ impl<B: Backend> Observer<B> {
         Ok(None)
     }
 
-    /// Who leads at the revision that was reached, so that nobody is left out who led for a moment.
-    async fn look(&mut self) -> Result<Option<KeyValue>, Status> {
+    /// Reads the leader at the revision that was reached, so that no short-lived leader is skipped.
+    async fn find_leader(&mut self) -> Result<Option<KeyValue>, Status> {
         let request = RangeRequest { revision: self.revision, ..first(&self.prefix) };
-        let found = match self.api.range(self.caller.asks(request)).await {
+        let found = match self.api.range(self.caller.request(request)).await {
             Err(error) if error.code() == Code::OutOfRange && self.revision > 0 => {
                 self.revision = 0; // compacted
                 return Ok(None);

@@ -2,6 +2,7 @@
 
 use oarlock_kv::{ReadError, Refusal};
 use oarlock_membership::ChangeError;
+use oarlock_raftnode::{AskError, LevelError};
 use tonic::{Code, Status};
 
 /// Why a request failed.
@@ -95,8 +96,17 @@ pub(crate) enum Error {
     Corrupt,
     /// The cluster is not at the level that the request needs. Nothing was done.
     #[error("oarlock: {0}")]
-    Level(String),
-    /// The change was refused for a reason that etcd does not have.
+    Level(LevelError),
+    /// The leader's version does not answer the questions of other members. Nothing was done.
+    #[error("oarlock: {0}")]
+    LeaderTooOld(AskError),
+    /// A command got a reply of another kind. This is a bug.
+    #[error("oarlock: the answer does not fit")]
+    WrongReply,
+    /// The members refused a change of the membership, for a reason that etcd does not have.
+    #[error("oarlock: {0}")]
+    Membership(ChangeError),
+    /// A refusal whose reason arrives as text: that of raft, or of a watch.
     #[error("oarlock: {0}")]
     Refused(String),
 }
@@ -117,6 +127,7 @@ impl Error {
             | Self::Stopped
             | Self::Unhealthy
             | Self::ChangePending
+            | Self::LeaderTooOld(_)
             | Self::Level(_) => Code::Unavailable,
             Self::MemberNotFound => Code::NotFound,
             Self::LeaseTooLong => Code::OutOfRange,
@@ -132,6 +143,8 @@ impl Error {
             | Self::NotLearner
             | Self::LearnerNotReady
             | Self::TooManyLearners
+            | Self::WrongReply
+            | Self::Membership(_)
             | Self::Refused(_) => Code::FailedPrecondition,
         }
     }
@@ -177,7 +190,7 @@ impl From<ChangeError> for Error {
             ChangeError::Unknown { .. } | ChangeError::Removed { .. } => Self::MemberNotFound,
             ChangeError::NotLearner { .. } => Self::NotLearner,
             ChangeError::LastVoter { .. } => Self::NotEnoughStarted,
-            other => Self::Refused(other.to_string()),
+            other => Self::Membership(other),
         }
     }
 }

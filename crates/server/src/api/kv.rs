@@ -95,7 +95,7 @@ impl<B: Backend> Kv for Api<B> {
             self.backend.read_index().await?; // O24
         }
         let room = self.room(client, size).await?;
-        let mut response = patiently(|| self.backend.kv().read_txn(&request))?;
+        let mut response = retry_read_once(|| self.backend.kv().read_txn(&request))?;
         response.header = response.header.map(|header| self.header_at(header.revision));
         Ok(room.answer(response))
     }
@@ -202,7 +202,7 @@ pub(super) async fn range_in_pieces(
 }
 
 /// Reads once more if a snapshot replaced the state meanwhile, or if the read took too long.
-pub(super) fn patiently<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, Error> {
+pub(super) fn retry_read_once<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, Error> {
     let answer = match read() {
         Err(ReadError::TooSlow | ReadError::Replaced) => read(),
         answer => answer,
@@ -225,7 +225,10 @@ pub(super) fn header(reply: &mut Reply) -> Option<&mut ResponseHeader> {
 /// allows a stale state for one without reads.)
 fn is_serializable(txn: &TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure).peekable();
-    let serializable = |op: &RequestOp| matches!(&op.request, Some(request_op::Request::RequestRange(range)) if range.serializable);
+    let serializable = |op: &RequestOp| match &op.request {
+        Some(request_op::Request::RequestRange(range)) => range.serializable,
+        _ => false,
+    };
     ops.peek().is_some() && ops.all(serializable)
 }
 

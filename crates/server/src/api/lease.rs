@@ -35,9 +35,9 @@ use crate::{
 };
 
 /// The longest lease in seconds, as in etcd.
-const LONGEST: i64 = 9_000_000_000;
-/// Requests of one stream that are answered together, if they are there.
-const TOGETHER: usize = 1000;
+const MAX_TTL: i64 = 9_000_000_000;
+/// The limit of renewals on one stream that are answered together.
+const RENEWAL_BATCH: usize = 1000;
 /// The memory that a key takes in an answer beside its bytes.
 const KEY_OVERHEAD: usize = 32;
 
@@ -119,7 +119,7 @@ impl<B: Backend> Lease for Api<B> {
         }))
     }
 
-    /// From this member's state, as in etcd.
+    /// Lists the leases in this member's state, as in etcd.
     async fn lease_leases(
         &self,
         request: Request<LeaseLeasesRequest>,
@@ -137,18 +137,18 @@ impl<B: Backend> Lease for Api<B> {
 }
 
 impl<B: Backend> Api<B> {
-    /// Grants a lease of `ttl` seconds, or of the shortest length. With `id` 0 it gets an id that no other has. Returns the latest
-    /// revision, and what was granted.
+    /// Grants a lease of `ttl` seconds, but at least of the shortest length. If `id` is 0, chooses an unused id.
+    /// Returns the latest revision and the grant.
     pub(super) async fn grant(&self, id: i64, ttl: i64) -> Result<(i64, Grant), Error> {
-        if ttl > LONGEST {
+        if ttl > MAX_TTL {
             return Err(Error::LeaseTooLong);
         }
         self.backend.need_machine_level(1).await?;
         self.check_quota().await?;
         let ttl = ttl.max(self.limits.shortest_lease);
         if id != 0 {
-            // Its last owner may have revoked it when its time was over, and the leader as well (T4). The answer to `left` shows that the
-            // member led.
+            // A former lease with this id may have been revoked by its owner, while the leader's revocation is still in
+            // flight (T4). An answer to `left` proves that the answering member was the leader.
             let question = Question { settle: vec![id], left: vec![id], ..Question::default() };
             let answer = ask(&self.backend, &question, self.limits.request_timeout).await?;
             if answer.left.iter().any(|seconds| *seconds >= 0) {
@@ -161,7 +161,7 @@ impl<B: Backend> Api<B> {
             match self.write(Op::Grant(grant)).await {
                 Err(Error::Rejected(Refusal::LeaseExists)) if id == 0 => {}
                 Ok(Reply::Done(revision)) => return Ok((revision, grant)),
-                Ok(_) => return Err(Error::Refused("the answer does not fit".into())),
+                Ok(_) => return Err(Error::WrongReply),
                 Err(error) => return Err(error),
             }
         }
@@ -170,20 +170,21 @@ impl<B: Backend> Api<B> {
 
 /// Ids for leases that are granted without one. Each is higher than those that this member gave before.
 ///
-/// The keys of locks and elections end with the id. So those who wait are listed in their turn, as with etcd.
+/// The keys of locks and elections end with the id. So a list shows waiters in the order of their turns, as with etcd.
 #[derive(Debug, Default)]
 pub(super) struct LeaseIds {
     last: Mutex<i64>,
 }
 
 impl LeaseIds {
-    /// The bits below the time. They are random, so that members seldom give the same id, nor does one whose clock was set back.
+    /// The number of random bits below the time. They make equal ids rare, between members and after a clock was set
+    /// back.
     const RANDOM_BITS: u32 = 21;
 
     fn next(&self) -> i64 {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let random = RandomState::new().build_hasher().finish() >> (u64::BITS - Self::RANDOM_BITS);
-        // In milliseconds it leaves the sign alone until the year 2109.
+        // With the time in milliseconds, the sign bit stays clear until the year 2109.
         let id = ((now.as_millis() as u64) << Self::RANDOM_BITS) | random;
         let mut last = self.last.lock();
         *last = last.wrapping_add(1).max((id & i64::MAX as u64).cast_signed());
@@ -202,9 +203,9 @@ struct KeepAlive<B> {
     requests: Streaming<LeaseKeepAliveRequest>,
     /// Resolves when the stream has to end.
     ended: Ended,
-    /// Those that were made together, in the order of their requests.
+    /// The unsent answers of the last batch, in the order of their requests.
     answers: VecDeque<LeaseKeepAliveResponse>,
-    /// What ended the requests.
+    /// The error that ended the stream of requests. It is reported after the answers.
     failed: Option<Status>,
 }
 
@@ -216,7 +217,7 @@ impl<B: Backend> Source for KeepAlive<B> {
             let made = tokio::select! {
                 biased;
                 error = &mut self.ended => Err(error.into()),
-                made = make(&self.api, &mut self.requests, &mut self.failed) => made,
+                made = renew_next(&self.api, &mut self.requests, &mut self.failed) => made,
             };
             match made {
                 Ok(answers) => self.answers = answers,
@@ -227,8 +228,8 @@ impl<B: Backend> Source for KeepAlive<B> {
     }
 }
 
-/// Renews what the client asks for next. No answers mean that it asks for nothing more.
-async fn make<B: Backend>(
+/// Renews the leases of the next requests. Returns no answers once the client has closed its sending side.
+async fn renew_next<B: Backend>(
     api: &Api<B>,
     requests: &mut Streaming<LeaseKeepAliveRequest>,
     failed: &mut Option<Status>,
@@ -245,7 +246,8 @@ async fn make<B: Backend>(
     Ok(question.renew.into_iter().zip(ttls).map(answer).collect())
 }
 
-/// The leases of the next request, and of those that have arrived with it. None if the client has closed its sending side.
+/// The leases of the next request, and of those that have arrived with it. None if the client has closed its sending
+/// side.
 async fn next_ids(
     requests: &mut Streaming<LeaseKeepAliveRequest>,
     failed: &mut Option<Status>,
@@ -255,7 +257,7 @@ async fn next_ids(
     }
     let Some(first) = requests.message().await? else { return Ok(Vec::new()) };
     let mut ids = vec![first.id];
-    while ids.len() < TOGETHER {
+    while ids.len() < RENEWAL_BATCH {
         let next = |cx: &mut std::task::Context<'_>| {
             Poll::Ready(match Pin::new(&mut *requests).poll_next(cx) {
                 Poll::Ready(Some(next)) => Some(next),

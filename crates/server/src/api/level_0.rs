@@ -1,12 +1,12 @@
-//! What clusters at the state machine's level 0 refuse, although etcd does not.
+//! Requests that a cluster at the state machine's level 0 refuses, although etcd accepts them.
 
 use oarlock_kv::{
     Refusal, check_txn as check,
     pb::{TxnRequest, request_op::Request},
 };
 
-/// Refuses a transaction that deletes all keys from one on, and also puts one of them. The first release refuses it, while
-/// etcd's check takes such a range for an empty one.
+/// Refuses a transaction that deletes a range without an upper bound, and also puts a key in it. The first release
+/// refuses it, while etcd's check treats such a range as empty.
 pub(super) fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     let (mut longest, mut deletes_all) = (0, false);
     let mut spelled_out = request.clone();

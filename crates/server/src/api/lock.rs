@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::{
     Answer, Api,
-    turns::{Caller, Entered, plain, prefix},
+    turns::{Caller, Entered, lock_status, prefix},
 };
 use crate::{
     backend::Backend,
@@ -20,22 +20,22 @@ use crate::{
 impl<B: Backend> Lock for Api<B> {
     async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
         let caller = Caller::of(&request);
-        let lease = self.lease_for(&request, request.get_ref().lease).await.map_err(plain)?;
+        let lease = self.lease_for(&request, request.get_ref().lease).await.map_err(lock_status)?;
         let prefix = prefix(&request.get_ref().name);
         let Entered { place, mut header, is_first, waiter } =
-            self.enter(&caller, &prefix, lease, Bytes::new()).await.map_err(plain)?;
+            self.enter(&caller, &prefix, lease, Bytes::new()).await.map_err(lock_status)?;
         if !is_first {
-            let turn = self.wait_for_turn(&caller, &prefix, &place).await.map_err(plain)?;
+            let turn = self.wait_for_turn(&caller, &prefix, &place).await.map_err(lock_status)?;
             header = turn.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         }
-        waiter.stays();
+        waiter.keep_key();
         Ok(Response::new(LockResponse { header: Some(header), key: place.key }))
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
         let caller = Caller::of(&request);
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..Default::default() };
-        let answer = self.delete_range(caller.asks(delete)).await.map_err(plain)?;
+        let answer = self.delete_range(caller.request(delete)).await.map_err(lock_status)?;
         Ok(Response::new(UnlockResponse { header: answer.into_inner().header }))
     }
 }

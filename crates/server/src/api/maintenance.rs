@@ -3,7 +3,7 @@
 use oarlock_kv::{Fingerprint, Store};
 use tonic::{Request, Response, async_trait};
 
-use super::{Answer, Api, Error, kv::patiently, snapshot::Parts};
+use super::{Answer, Api, Error, kv::retry_read_once, snapshot::Parts};
 use crate::{
     backend::Backend,
     pb::etcdserverpb::{
@@ -30,7 +30,7 @@ impl<B: Backend> Maintenance for Api<B> {
         let cluster = self.backend.cluster();
         let (revision, used) =
             self.backend.kv().with(|store| (store.revision(), quota::used(store)));
-        let mut errors = self.backend.complaints().await;
+        let mut errors = self.backend.problems().await;
         if vitals.leader == 0 {
             errors.insert(0, Error::NoLeader.to_string());
         }
@@ -54,7 +54,8 @@ impl<B: Backend> Maintenance for Api<B> {
         }))
     }
 
-    /// Keys are in memory, and the log frees whole segments. So there is nothing to move, only what was compacted to free.
+    /// Only frees compacted history. Nothing has to be moved, because keys are in memory and the log frees whole
+    /// segments.
     async fn defragment(&self, _: Request<DefragmentRequest>) -> Answer<DefragmentResponse> {
         self.require_voter()?;
         replica::free_all(self.backend.kv()).await;
@@ -68,12 +69,13 @@ impl<B: Backend> Maintenance for Api<B> {
         Ok(Response::new(HashResponse { header, hash: fold(digest) }))
     }
 
-    /// Members can be compared where they are at one level, and both revisions of their answers are equal.
+    /// Two members' hashes are comparable if their levels, `hash_revision` and `compact_revision` are equal.
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Answer<HashKvResponse> {
         self.require_voter()?;
         let asked = request.into_inner().revision;
         let store = self.backend.kv();
-        let Fingerprint { revision, compacted, hash, .. } = patiently(|| store.fingerprint(asked))?;
+        let Fingerprint { revision, compacted, hash, .. } =
+            retry_read_once(|| store.fingerprint(asked))?;
         Ok(Response::new(HashKvResponse {
             header: Some(self.header_at(store.with(Store::revision))),
             hash: fold(hash),
@@ -84,7 +86,7 @@ impl<B: Backend> Maintenance for Api<B> {
 
     type SnapshotStream = Parts;
 
-    /// Learners send one, too, as in etcd.
+    /// Learners send backups too, as in etcd.
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Answer<Parts> {
         Ok(Response::new(self.send_snapshot(&request)?))
     }
@@ -104,7 +106,7 @@ impl<B: Backend> Maintenance for Api<B> {
     }
 }
 
-/// The 32 bits that the API has room for.
+/// Folds a digest into the 32 bits of the API's field.
 const fn fold(digest: u64) -> u32 {
     (digest ^ digest >> 32) as u32
 }

@@ -1,4 +1,5 @@
-//! The served part of etcd's v3 gRPC API.
+//! The served part of etcd's v3 gRPC API. It reaches the node only through [`Backend`], and knows nothing of raft, the
+//! log's files or sockets.
 
 mod alarm;
 mod calls;
@@ -28,7 +29,7 @@ use std::{sync::Arc, time::Duration};
 use oarlock_kv::Store;
 use tonic::{Request, Status, service::Routes};
 
-pub(crate) use calls::{Begun, Method, Moment};
+pub(crate) use calls::{Dispatch, MemberState, Method};
 pub(crate) use error::Error;
 pub(crate) use kv::mismatch;
 use lease::LeaseIds;
@@ -58,13 +59,14 @@ pub(crate) struct Limits {
     pub(crate) max_request_bytes: usize,
     /// The longest list of operations in a transaction.
     pub(crate) max_txn_ops: usize,
-    /// The size in bytes from which puts are refused, as [`quota::used`](crate::quota::used) counts it; `None` for no limit.
+    /// The size in bytes from which puts are refused, as [`quota::used`](crate::quota::used) counts it; `None` for no
+    /// limit.
     pub(crate) quota_bytes: Option<u64>,
     /// Whether to refuse changes of the membership that would endanger the quorum.
     pub(crate) strict_reconfig_check: bool,
     /// Whether members may have `https` URLs, because this one has a certificate for them.
     pub(crate) members_use_tls: bool,
-    /// How often watches without changes are told how far they are, if they ask for it.
+    /// The interval of progress notifications for idle watches that ask for them.
     pub(crate) watch_progress_interval: Duration,
     /// The shortest lease, in seconds. Requests for a shorter one get this one.
     pub(crate) shortest_lease: i64,

@@ -63,7 +63,7 @@ impl Estimate {
     }
 }
 
-/// The approximate size of the answer to `request` in bytes, if it takes a look at few keys to know it.
+/// The approximate size of the answer to `request` in bytes. `None` if measuring it would visit more than [`FEW`] keys.
 pub(super) fn of_few(store: &Shared, request: &RangeRequest) -> Option<usize> {
     if request.count_only && request.range_end.is_empty() {
         return Some(0);
@@ -120,7 +120,10 @@ fn operation(store: &Shared, op: &RequestOp) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use oarlock_kv::{Answer, Store, pb::command::Op};
+    use oarlock_kv::{
+        Answer, Store,
+        pb::{command::Op, range_request::SortOrder},
+    };
 
     use super::*;
 
@@ -139,7 +142,10 @@ mod tests {
         for (request, expected) in [
             (all(), 2500 * one),
             (RangeRequest { limit: 1200, ..all() }, 1200 * one),
-            (RangeRequest { limit: 10, sort_order: 2, ..all() }, 2500 * one),
+            (
+                RangeRequest { limit: 10, sort_order: SortOrder::Descend.into(), ..all() },
+                2500 * one,
+            ),
             (RangeRequest { keys_only: true, ..all() }, 2500 * (one - 5)),
             (RangeRequest { count_only: true, ..all() }, 0),
             (RangeRequest { min_mod_revision: 2492, ..all() }, 10 * one),

@@ -1,4 +1,5 @@
-//! `etcdserverpb.Maintenance/Snapshot`: a backup as a stream, in the form that `etcdctl snapshot save` writes to its file.
+//! `etcdserverpb.Maintenance/Snapshot`: a backup as a stream, in the form that `etcdctl snapshot save` writes to its
+//! file.
 
 use std::{sync::Arc, time::Instant};
 
@@ -9,7 +10,7 @@ use tonic::{Request, Status, codegen::tokio_stream::wrappers::ReceiverStream};
 use super::{Api, Error, requires_leader};
 use crate::{
     backend::Backend,
-    backups::{BackupFailure, Place},
+    backups::{BackupFailure, BackupSlot},
     pb::etcdserverpb::{SnapshotRequest, SnapshotResponse},
 };
 
@@ -27,12 +28,12 @@ const CLUSTER_VERSION: &str = "3.5.0";
 pub(crate) type Parts = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl<B: Backend> Api<B> {
-    /// Begins to send a backup. Every member does, with what it has applied.
+    /// Begins to send a backup of this member's applied state. The member need not be the leader.
     pub(super) fn send_snapshot(
         &self,
         request: &Request<SnapshotRequest>,
     ) -> Result<Parts, Status> {
-        let place = self.backups.place()?;
+        let slot = self.backups.slot()?;
         let (parts, sent) = mpsc::channel(1);
         let ended = self.ends.ended(requires_leader(request));
         let api = self.clone();
@@ -41,7 +42,7 @@ impl<B: Backend> Api<B> {
                 biased;
                 () = parts.closed() => return, // the client is gone
                 error = ended => Status::from(error),
-                result = api.send_parts(&place, &parts) => match result {
+                result = api.send_parts(&slot, &parts) => match result {
                     Ok(()) => return,
                     Err(error) => error,
                 },
@@ -54,16 +55,16 @@ impl<B: Backend> Api<B> {
 
     async fn send_parts(
         &self,
-        place: &Arc<Place>,
+        slot: &Arc<BackupSlot>,
         parts: &mpsc::Sender<Result<SnapshotResponse, Status>>,
     ) -> Result<(), Status> {
         let begun = Instant::now();
-        let (api, into, wanted) = (self.clone(), Arc::clone(place), parts.clone());
+        let (api, into, wanted) = (self.clone(), Arc::clone(slot), parts.clone());
         let write = move || {
             let is_wanted = || !wanted.is_closed();
             api.backups.write(&into, api.backend.kv(), api.origin(), is_wanted)
         };
-        let len = on_a_thread(write).await?;
+        let len = run_blocking(write).await?;
         log::info!(
             "a backup of {len} bytes was written in {:?}, and is being sent",
             begun.elapsed()
@@ -71,8 +72,8 @@ impl<B: Backend> Api<B> {
         let (mut at, data) = (0, len - CHECKSUM);
         while at < len {
             let end = if at < data { data.min(at + PIECE as u64) } else { len };
-            let from = Arc::clone(place);
-            let mut piece = on_a_thread(move || from.read(at, (end - at) as usize)).await?;
+            let from = Arc::clone(slot);
+            let mut piece = run_blocking(move || from.read(at, (end - at) as usize)).await?;
             while !piece.is_empty() {
                 let blob = piece.split_to(PART.min(piece.len()));
                 at += blob.len() as u64;
@@ -90,25 +91,22 @@ impl<B: Backend> Api<B> {
     /// What the backup says about this cluster.
     fn origin(&self) -> Origin {
         let (vitals, cluster) = (self.backend.vitals(), self.backend.cluster());
-        let members = cluster.members().map(|member| Member {
-            id: member.id,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-            client_urls: member.client_urls.clone(),
-            is_learner: member.is_learner,
-        });
-        Origin {
-            members: members.collect(),
-            removed: cluster.removed().iter().copied().collect(),
-            version: CLUSTER_VERSION.to_owned(),
-            index: vitals.applied,
-            term: vitals.term,
+        let mut origin = Origin::new(CLUSTER_VERSION);
+        for member in cluster.members() {
+            let mut saved = Member::new(member.id, &member.name);
+            saved.peer_urls.clone_from(&member.peer_urls);
+            saved.client_urls.clone_from(&member.client_urls);
+            saved.is_learner = member.is_learner;
+            origin.members.push(saved);
         }
+        origin.removed = cluster.removed().iter().copied().collect();
+        (origin.index, origin.term) = (vitals.applied, vitals.term);
+        origin
     }
 }
 
-/// Does what waits for a disk on a thread that may.
-async fn on_a_thread<T: Send + 'static>(
+/// Runs `work`, which may wait for the disk, on tokio's blocking pool.
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupFailure> + Send + 'static,
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(work).await {

@@ -1,4 +1,4 @@
-//! When streams that have no end of their own have to end, so that their clients go on at another member.
+//! Ends long-lived streams at a stop or without a leader, so that their clients move to another member.
 
 use std::{future::pending, pin::Pin, time::Duration};
 
@@ -8,12 +8,12 @@ use super::Error;
 use crate::backend::Backend;
 
 /// Election timeouts in a row without a leader after which streams that need one end, as in etcd.
-const LEADERLESS: u32 = 3;
+const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// Resolves when a stream has to end, with the error for its client.
 pub(super) type Ended = Pin<Box<dyn Future<Output = Error> + Send>>;
 
-/// Tells streams when they have to end. Clones tell the same.
+/// Tells streams when they have to end. Clones share the signals.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamEnds {
     stopping: watch::Receiver<bool>,
@@ -21,8 +21,8 @@ pub(crate) struct StreamEnds {
 }
 
 impl StreamEnds {
-    /// Ends streams when `stopping` is set. Those that need a leader also end if `backend` has none for some time; this is
-    /// watched until `stopping` is set or its sender is gone.
+    /// Ends streams when `stopping` is set. Those that need a leader also end if `backend` has none for some time; this
+    /// is watched until `stopping` is set or its sender is gone.
     pub(crate) fn new(
         backend: impl Backend,
         election_timeout: Duration,
@@ -56,7 +56,7 @@ impl StreamEnds {
     }
 }
 
-/// Tells `leaderless` whether there was no leader at several looks in a row. Does not end.
+/// Sets `leaderless` while several checks in a row have found no leader. Never returns.
 async fn watch_leader(
     backend: &impl Backend,
     election_timeout: Duration,
@@ -68,7 +68,7 @@ async fn watch_leader(
     loop {
         looks.tick().await;
         without = if backend.vitals().leader == 0 { without + 1 } else { 0 };
-        let is_lost = without >= LEADERLESS;
+        let is_lost = without >= LEADERLESS_TIMEOUTS;
         leaderless.send_if_modified(|lost| std::mem::replace(lost, is_lost) != is_lost);
     }
 }

@@ -57,6 +57,11 @@ pub(crate) struct Served {
     data_dir: tempfile::TempDir,
 }
 
+// The ids and the first term of the fake member.
+const CLUSTER_ID: u64 = 9;
+const MEMBER_ID: u64 = 1;
+const TERM: u64 = 3;
+
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl Served {
@@ -150,7 +155,7 @@ async fn answers_have_whole_headers() {
         served.kv().put(put("k", "v")).await.expect("served").into_inner().header.expect("always");
     assert_eq!(
         (header.cluster_id, header.member_id, header.revision, header.raft_term),
-        (9, 1, 2, 3)
+        (CLUSTER_ID, MEMBER_ID, 2, TERM)
     );
     let response = served.kv().range(get("k")).await.expect("served").into_inner();
     assert_eq!(
@@ -330,7 +335,7 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
 #[tokio::test]
 async fn learners_serve_serializable_reads_and_their_status_alone() {
     let served = Served::start(LIMITS).await;
-    let mut cluster = Cluster::new(9);
+    let mut cluster = Cluster::new(CLUSTER_ID);
     let own = Member { id: 1, name: "one".into(), is_learner: true, ..Member::default() };
     cluster.apply(&Change::AddLearner(own)).expect("the first");
     *served.fake.0.cluster.lock() = Arc::new(cluster);

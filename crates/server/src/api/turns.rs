@@ -1,8 +1,8 @@
-//! Keys whose owners take turns: what locks and elections have in common.
+//! The queue of keys behind locks and elections.
 //!
-//! Whoever wants a turn writes a key of its own below a common prefix, attached to its lease. The oldest key has the turn. This is
-//! how the package `concurrency` of etcd's Go client does it, with the same keys, so its users and those of the services wait for
-//! each other.
+//! Each waiter writes its own key below a common prefix, attached to its lease. The oldest key has the turn. The
+//! package `concurrency` of etcd's Go client uses the same keys, so its users and those of these services exclude each
+//! other.
 
 use bytes::Bytes;
 use oarlock_kv::{
@@ -22,12 +22,12 @@ use tonic::{Code, Extensions, Request, Status, metadata::MetadataMap};
 use super::{Api, Error, changes::Changes};
 use crate::{backend::Backend, pb::etcdserverpb::kv_server::Kv};
 
-/// The length of the lease that those get who bring none, in seconds. It is not kept alive.
-const OWN_LEASE: i64 = 60;
+/// The length in seconds of the lease that is granted to a caller without one. That lease is not kept alive.
+const DEFAULT_LEASE_TTL: i64 = 60;
 /// How long to wait before the next try to remove a waiter that has gone.
-const AGAIN: std::time::Duration = std::time::Duration::from_millis(500);
+const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// On whose behalf keys are read and written.
+/// The client on whose behalf keys are read and written.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     metadata: MetadataMap,
@@ -39,25 +39,25 @@ impl Caller {
         Self { metadata: request.metadata().clone(), extensions: request.extensions().clone() }
     }
 
-    /// The caller's request for something else.
-    pub(super) fn asks<T>(&self, message: T) -> Request<T> {
+    /// A request for `message` with the caller's metadata and connection.
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 }
 
-/// A key below a prefix.
+/// A waiter's key in the queue.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct QueueKey {
     pub(super) key: Bytes,
-    /// The revision that created it: the lower, the earlier its turn.
+    /// The key's create revision. Lower ones have their turn first.
     pub(super) created: i64,
 }
 
-/// What a caller has found on entering.
+/// The result of entering the queue.
 pub(super) struct Entered<B: Backend> {
-    pub(super) place: Place,
+    pub(super) place: QueueKey,
     pub(super) header: ResponseHeader,
-    /// Whether it is its turn.
+    /// Whether the caller has the turn already.
     pub(super) is_first: bool,
     pub(super) waiter: Waiter<B>,
 }
@@ -67,10 +67,10 @@ impl<B: Backend> Api<B> {
     pub(super) async fn lease_for<T>(&self, request: &Request<T>, id: i64) -> Result<i64, Error> {
         self.require_voter()?;
         self.require_leader(request)?;
-        if id == 0 { Ok(self.grant(0, OWN_LEASE).await?.1.id) } else { Ok(id) }
+        if id == 0 { Ok(self.grant(0, DEFAULT_LEASE_TTL).await?.1.id) } else { Ok(id) }
     }
 
-    /// Writes the key of `lease` below `prefix`. One that is there keeps its turn, and gets the `value`.
+    /// Writes the key of `lease` below `prefix`. An existing key keeps its place in the queue, and gets the `value`.
     pub(super) async fn enter(
         &self,
         caller: &Caller,
@@ -80,7 +80,7 @@ impl<B: Backend> Api<B> {
     ) -> Result<Entered<B>, Status> {
         let (api, caller, prefix) = (self.clone(), caller.clone(), prefix.clone());
         let write = async move { api.write_place(&caller, &prefix, lease, value).await };
-        // Goes on if the call ends meanwhile. The waiter that nobody waits with then deletes the key.
+        // The task continues if the call is cancelled. Its `Waiter` is then dropped, which deletes the key.
         tokio::spawn(write).await.map_err(|_| Status::from(Error::Stopped))?
     }
 
@@ -94,14 +94,14 @@ impl<B: Backend> Api<B> {
         let key = key_of(prefix, lease);
         let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
         let own = RangeRequest { key: key.clone(), ..Default::default() };
-        // Written also if it is there: the waiter of an earlier call may be about to delete it.
+        // Writes an existing key too, because the waiter of an earlier call may be about to delete it.
         let ops = [Op::RequestPut(put), Op::RequestRange(own), Op::RequestRange(first(prefix))];
         let txn = TxnRequest { success: ops.map(op).into(), ..Default::default() };
-        let answer = self.txn(caller.asks(txn)).await?.into_inner();
+        let answer = self.txn(caller.request(txn)).await?.into_inner();
         let [own, first] = [1, 2].map(|at| key_in(&answer, at));
         let own = own.unwrap_or_default();
         let is_first = first.is_none_or(|first| first.create_revision == own.create_revision);
-        let place = Place { key, created: own.create_revision };
+        let place = QueueKey { key, created: own.create_revision };
         let mut waiter = Waiter::new(self, caller, written_at(&place.key, own.mod_revision));
         if is_first && own.version > 1 {
             waiter.waits = None; // another call has had its turn with this lease
@@ -109,15 +109,15 @@ impl<B: Backend> Api<B> {
         Ok(Entered { place, header: answer.header.unwrap_or_default(), is_first, waiter })
     }
 
-    /// Waits until every key below `prefix` that is older than `place` is gone. Returns the key at `place`, unless it is gone too:
-    /// its lease has ended meanwhile.
+    /// Waits until every key below `prefix` that is older than `place` is gone. Returns the header of the last read, or
+    /// `None` if the key at `place` is gone too, because its lease has ended.
     pub(super) async fn wait_for_turn(
         &self,
         caller: &Caller,
         prefix: &Bytes,
-        place: &Place,
+        place: &QueueKey,
     ) -> Result<Option<ResponseHeader>, Status> {
-        // Each waits for the one before it alone, so that an end wakes only one.
+        // Each waiter watches only its predecessor, so that a release wakes only one waiter.
         let before = RangeRequest {
             sort_order: SortOrder::Descend.into(),
             max_create_revision: place.created - 1,
@@ -125,7 +125,7 @@ impl<B: Backend> Api<B> {
             ..first(prefix)
         };
         loop {
-            let found = self.range(caller.asks(before.clone())).await?.into_inner();
+            let found = self.range(caller.request(before.clone())).await?.into_inner();
             let (Some(before), header) = first_of(found) else { break };
             let next = header.revision + 1;
             let mut changes = Changes::new(self, caller, before.key, Bytes::new(), next);
@@ -134,7 +134,7 @@ impl<B: Backend> Api<B> {
             {}
         }
         let own = RangeRequest { key: place.key.clone(), ..Default::default() };
-        let (own, header) = first_of(self.range(caller.asks(own)).await?.into_inner());
+        let (own, header) = first_of(self.range(caller.request(own)).await?.into_inner());
         Ok(own.filter(|own| own.create_revision == place.created).map(|_| header))
     }
 
@@ -142,7 +142,7 @@ impl<B: Backend> Api<B> {
     pub(super) async fn leave(
         &self,
         caller: &Caller,
-        place: &Place,
+        place: &QueueKey,
     ) -> Result<ResponseHeader, Status> {
         self.delete_if(caller, created_at(&place.key, place.created)).await
     }
@@ -159,30 +159,30 @@ impl<B: Backend> Api<B> {
             success: vec![op(Op::RequestDeleteRange(delete))],
             failure: Vec::new(),
         };
-        let answer = self.txn(caller.asks(txn)).await?.into_inner();
+        let answer = self.txn(caller.request(txn)).await?.into_inner();
         Ok(answer.header.unwrap_or_default())
     }
 }
 
-/// Someone who waits for a turn. If its call ends before, its key is deleted: otherwise it would get a turn that nobody uses.
+/// A guard that deletes a waiter's key if the call ends before its turn. Otherwise the key would block the queue.
 ///
-/// That may take long, and the client may have called again meanwhile, and have got its turn with the same key. So the key is deleted
+/// The deletion may be delayed, while the client calls again and gets its turn with the same key. So the key is deleted
 /// only if no later call has written it.
 pub(super) struct Waiter<B: Backend> {
     api: Api<B>,
-    /// The caller, and when to delete the key. `None` once it need not be removed.
+    /// The caller, and the condition for deleting the key. `None` if the key is to stay.
     waits: Option<(Caller, Compare)>,
 }
 
 impl<B: Backend> Waiter<B> {
     fn new(api: &Api<B>, caller: &Caller, unless_called_again: Compare) -> Self {
-        // Its connection may be gone when the key is deleted.
+        // The caller's connection may be closed by the time that the key is deleted.
         let caller = Caller { extensions: Extensions::new(), ..caller.clone() };
         Self { api: api.clone(), waits: Some((caller, unless_called_again)) }
     }
 
-    /// Its key stays.
-    pub(super) fn stays(mut self) {
+    /// Ends the guard without deleting the key.
+    pub(super) fn keep_key(mut self) {
         self.waits = None;
     }
 }
@@ -197,12 +197,12 @@ impl<B: Backend> Drop for Waiter<B> {
             let leave = async {
                 while let Err(error) = api.delete_if(&caller, condition.clone()).await {
                     log::debug!("cannot delete the key of a waiter that has gone yet: {error}");
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
             };
             tokio::select! {
                 () = leave => {}
-                _ = stopped => {} // its lease ends it
+                _ = stopped => {} // the key ends with its lease
             }
         });
     }
@@ -268,8 +268,9 @@ pub(super) fn first_of(found: RangeResponse) -> (Option<KeyValue>, ResponseHeade
     (found.kvs.into_iter().next(), found.header.unwrap_or_default())
 }
 
-/// The error of a lock or an election. As in etcd a refusal has no code of its own; what another member may cure keeps it.
-pub(super) fn plain(error: impl Into<Status>) -> Status {
+/// The status for an error of a lock or an election. Its code is `Unknown`, as in etcd. Only `Unavailable` is kept, so
+/// that the client tries another member.
+pub(super) fn lock_status(error: impl Into<Status>) -> Status {
     let error = error.into();
     match error.code() {
         Code::Unavailable => error,

@@ -33,7 +33,7 @@ use crate::{
 
 /// How long a stream gathers new events after a response with events. Otherwise a watch of busy keys would wake three
 /// threads, and compete for the store's lock, for nearly every write.
-const GATHER: Duration = Duration::from_millis(1);
+pub(super) const GATHER: Duration = Duration::from_millis(1);
 
 #[async_trait]
 impl<B: Backend> Watch for Api<B> {
@@ -51,17 +51,15 @@ impl<B: Backend> Watch for Api<B> {
 impl<B: Backend> Api<B> {
     /// A stream without watches, on behalf of `request`.
     pub(super) fn session<T>(&self, request: &Request<T>) -> Session<B> {
-        let settings = Settings {
-            progress_interval: spread(self.limits.watch_progress_interval),
-            fragment_bytes: self.limits.max_request_bytes.saturating_add(MESSAGE_OVERHEAD),
-            ..Settings::default()
-        };
+        let settings = Settings::default()
+            .progress_interval(with_jitter(self.limits.watch_progress_interval))
+            .fragment_bytes(self.limits.max_request_bytes.saturating_add(MESSAGE_OVERHEAD));
         let connection: ConnectionWatches = request.extensions().get().cloned().unwrap_or_default();
         let woken = Arc::new(Notify::new());
         let wake = Arc::clone(&woken);
         Session {
             api: self.clone(),
-            part: connection.part(&settings),
+            share: connection.share(&settings),
             watches: self.backend.kv().watch(settings, move || wake.notify_one()),
             woken,
             client: request.extensions().get().cloned(),
@@ -74,8 +72,8 @@ impl<B: Backend> Api<B> {
     }
 }
 
-/// An interval up to a tenth longer, as in etcd: clients that connect together are then not told of their progress together.
-fn spread(interval: Duration) -> Duration {
+/// Adds up to a tenth to `interval`, as in etcd, to spread the progress notifications of clients that connect together.
+fn with_jitter(interval: Duration) -> Duration {
     let random = RandomState::new().build_hasher().finish();
     interval + interval * (random % 100) as u32 / 1000
 }
@@ -84,8 +82,8 @@ fn spread(interval: Duration) -> Duration {
 pub(super) struct Session<B> {
     api: Api<B>,
     watches: oarlock_kv::watch::Stream,
-    /// What these watches take of the connection's limits.
-    part: connection::Part,
+    /// The stream's share of its connection's limits.
+    share: connection::Share,
     /// Notified when `watches` may have something to send.
     woken: Arc<Notify>,
     /// `None` once the client has closed its sending side. It still gets changes.
@@ -93,7 +91,7 @@ pub(super) struct Session<B> {
     /// The connection. A test that calls the API directly has none.
     client: Option<Client>,
     /// Resolves when the stream has to end.
-    ended: Later<Error>,
+    ended: BoxFuture<Error>,
     begun: Instant,
     /// The memory of the last response.
     held: Option<Held>,
@@ -152,13 +150,13 @@ impl<B: Backend> Session<B> {
 
     pub(super) fn receive(&mut self, request: &WatchRequest) {
         match &request.request_union {
-            Some(RequestUnion::CreateRequest(create)) if !self.part.has_room(create) => {
+            Some(RequestUnion::CreateRequest(create)) if !self.share.has_room(create) => {
                 self.watches
                     .refuse("oarlock: too many watches on one connection: open another one");
             }
             _ => self.watches.receive(request),
         }
-        self.part.set(self.watches.watches(), self.watches.key_bytes());
+        self.share.set(self.watches.watches(), self.watches.key_bytes());
     }
 
     /// Fills in the header, and waits until there is memory for the response.
@@ -189,7 +187,7 @@ async fn next_request(
     pending().await
 }
 
-/// Never resolves without a time.
+/// Sleeps until `time`, or for ever if it is `None`.
 async fn wait_until(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time.into()).await,
@@ -197,10 +195,10 @@ async fn wait_until(time: Option<Instant>) {
     }
 }
 
-type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The responses of one stream: the next one, with those after it.
-pub(crate) struct Responses(Later<(Result<WatchResponse, Status>, Self)>);
+pub(crate) struct Responses(BoxFuture<(Result<WatchResponse, Status>, Self)>);
 
 impl Stream for Responses {
     type Item = Result<WatchResponse, Status>;

@@ -28,25 +28,26 @@ struct Group {
 const NO: &[&str] = &["false", "f", "0"];
 const DISCOVERY: &str =
     "this version does not look its members up: name all of them in --initial-cluster";
-const HTTP_PORT: &str = "health, metrics and version are served on --listen-client-urls, beside gRPC: point the probes and \
-     scrapers there, and leave this flag out";
-const LOG_FILE: &str = "the log goes to stderr: let the service manager keep it, or redirect it to the file, and leave this \
-     flag out";
+const HTTP_PORT: &str = "health, metrics and version are served on --listen-client-urls, beside gRPC: point the probes \
+    and scrapers there, and leave this flag out";
+const LOG_FILE: &str = "the log goes to stderr: let the service manager keep it, or redirect it to the file, and leave \
+    this flag out";
 
 const GROUPS: &[Group] = &[
     Group {
         names: &["config-file"],
         defaults: &[],
         treatment: Refused(
-            "this version reads no configuration file: give its settings as flags, or as variables that begin with ETCD_",
+            "this version reads no configuration file: give its settings as flags, or as variables that begin \
+             with ETCD_",
         ),
     },
     Group {
         names: &["wal-dir"],
         defaults: &[],
         treatment: Refused(
-            "the log is always in member/wal below --data-dir: mount the disk that is meant for it there, and leave this \
-             flag out",
+            "the log is always in member/wal below --data-dir: mount the disk that is meant for it there, and leave \
+             this flag out",
         ),
     },
     Group { names: &["listen-client-http-urls"], defaults: &[], treatment: Refused(HTTP_PORT) },
@@ -54,7 +55,8 @@ const GROUPS: &[Group] = &[
         names: &["peer-skip-client-san-verification"],
         defaults: NO,
         treatment: Warned(
-            "a member's certificate is compared with the hosts in its peer URLs, and not with the address from which it connects",
+            "a member's certificate is compared with the hosts in its peer URLs, and not with the address from which \
+             it connects",
         ),
     },
     // Authentication and authorization.
@@ -112,7 +114,8 @@ const GROUPS: &[Group] = &[
         names: &["initial-corrupt-check", "compact-hash-check-enabled"],
         defaults: &["false", "f"],
         treatment: Warned(
-            "every byte that is read from the disk is checked, and --corrupt-check-time compares the members' states while they run",
+            "every byte that is read from the disk is checked, and --corrupt-check-time compares the members' states \
+             while they run",
         ),
     },
     Group {
@@ -124,8 +127,8 @@ const GROUPS: &[Group] = &[
         names: &["memory-mlock"],
         defaults: NO,
         treatment: Refused(
-            "this version does not lock its memory: forbid swapping from outside (MemorySwapMax=0 in a systemd unit), and \
-             leave this flag out",
+            "this version does not lock its memory: forbid swapping from outside (MemorySwapMax=0 in a systemd unit), \
+             and leave this flag out",
         ),
     },
     // Connections.

@@ -102,19 +102,32 @@ fn split(word: &str) -> Option<(&str, Option<String>)> {
     (!name.is_empty()).then_some((name, value))
 }
 
+/// Why the value of a flag cannot be parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ValueError {
+    #[error("true or false is expected (or 1, t, 0, f)")]
+    Boolean,
+    #[error("a whole number is expected")]
+    Number,
+    #[error("the number is out of range")]
+    OutOfRange,
+    #[error("a time is expected, such as 90s or 1h30m")]
+    Time,
+}
+
 /// Parses a boolean as `strconv.ParseBool` does.
-pub(crate) fn boolean(text: &str) -> Result<bool, String> {
+pub(crate) fn boolean(text: &str) -> Result<bool, ValueError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("true or false is expected (or 1, t, 0, f)".to_owned()),
+        _ => Err(ValueError::Boolean),
     }
 }
 
 /// Parses an integer as `strconv.ParseInt` with base 0 does: `1000`, `10_000`, `0x3e8`, `0b11`, `0o17`.
 ///
 /// Unlike in Go, a leading zero alone does not mean octal, because release 33947b4 read `0100` as one hundred.
-pub(crate) fn number<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
+pub(crate) fn number<T: TryFrom<i128>>(text: &str) -> Result<T, ValueError> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -131,20 +144,19 @@ pub(crate) fn number<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
     let digits = digits.replace('_', "");
     let unsigned = digits.starts_with(|first: char| first.is_ascii_hexdigit()) && underscores;
     let value = i128::from_str_radix(&digits, base).ok().filter(|_| unsigned);
-    let value = value.ok_or("a whole number is expected")?;
-    T::try_from(if negative { -value } else { value })
-        .map_err(|_| "the number is out of range".into())
+    let value = value.ok_or(ValueError::Number)?;
+    T::try_from(if negative { -value } else { value }).map_err(|_| ValueError::OutOfRange)
 }
 
 /// Parses a time as `time.ParseDuration` does: `90s`, `1h30m`, `1.5h`. It has to be positive or `0`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let expected = || "a time is expected, such as 90s or 1h30m".to_owned();
+pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     let (mut rest, mut seconds) = (text, 0.0);
     while !rest.is_empty() {
-        let number = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(expected)?;
+        let number =
+            rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or(ValueError::Time)?;
         let (value, tail) = rest.split_at(number);
         let unit = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
         let (unit, next) = tail.split_at(unit);
@@ -155,13 +167,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
             "s" => 1.0,
             "m" => 60.0,
             "h" => 3600.0,
-            _ => return Err(expected()),
+            _ => return Err(ValueError::Time),
         };
-        seconds += value.parse::<f64>().map_err(|_| expected())? * scale;
+        seconds += value.parse::<f64>().map_err(|_| ValueError::Time)? * scale;
         rest = next;
     }
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|_| !text.is_empty());
-    time.ok_or_else(expected)
+    time.ok_or(ValueError::Time)
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub(crate) struct SaveFlags {
     /// The file for the backup.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// The client URL of the member to save. One alone, because the backup is of this member's state.
+    /// The client URL of the member to save. Give only one, because a backup holds one member's state.
     #[arg(long, value_name = "URL", env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: String,
     /// The CAs of the member's certificate.
@@ -42,7 +42,8 @@ pub(crate) struct SaveFlags {
     #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY")]
     pub(crate) key: Option<PathBuf>,
     /// Do not check the member's certificate. Anybody could send the backup then.
-    #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", num_args = 0..=1, require_equals = true)]
+    #[arg(value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
     pub(crate) insecure_skip_tls_verify: bool,
     /// Give up after this time [default: never].
     #[arg(long, value_name = "TIME", value_parser = go::duration)]
@@ -103,16 +104,18 @@ pub(crate) struct RestoreFlags {
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     pub(crate) initial_advertise_peer_urls: String,
     /// Accept a file without a checksum: a database that was copied from the data directory of a stopped etcd.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) skip_hash_check: bool,
-    /// Go on so many revisions after the latest one of the backup, which needs --mark-compacted.
+    /// Add this number to the backup's latest revision. Needs --mark-compacted.
     ///
-    /// Choose more than were made since the backup. Clients that keep a copy of the keys then read all of them again,
-    /// as Kubernetes' controllers do; without it they can miss changes.
+    /// Choose more revisions than were made since the backup. Clients that keep a copy of the keys, such as Kubernetes'
+    /// controllers, then read all keys again. Without this flag they can miss changes.
     #[arg(long, value_name = "N", value_parser = go::number::<u64>, default_value_t = 0)]
     pub(crate) bump_revision: u64,
     /// Let all revisions before the new latest one count as compacted, which needs --bump-revision.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) mark_compacted: bool,
     /// Has no effect: the data is not mapped.
     #[arg(long, value_name = "BYTES", hide = true)]

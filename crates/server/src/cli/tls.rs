@@ -4,7 +4,7 @@ use clap::{ArgAction::Set, Args};
 
 use super::go;
 
-/// What they mean together is in [`tls::certificates`](crate::tls).
+/// The flags for TLS. [`tls::certificates`](crate::tls) checks their combinations.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "TLS")]
 pub(crate) struct TlsFlags {
@@ -21,7 +21,8 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "FILE")]
     pub(crate) client_key_file: Option<String>,
     /// Let in only clients with a certificate from --trusted-ca-file.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) client_cert_auth: bool,
     /// The CAs of clients' certificates. Every client needs one then, also without --client-cert-auth.
     #[arg(long, value_name = "FILE")]
@@ -33,7 +34,8 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "HOSTS")]
     pub(crate) client_cert_allowed_hostname: Option<String>,
     /// Serve clients with a certificate that this member makes for itself, if there is no --cert-file.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) auto_tls: bool,
 
     /// The certificate for https URLs of members, followed by intermediate ones if there are any.
@@ -49,7 +51,8 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "FILE")]
     pub(crate) peer_client_key_file: Option<String>,
     /// Members always check one another's certificates; this only demands --peer-trusted-ca-file.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) peer_client_cert_auth: bool,
     /// The CAs of members' certificates.
     #[arg(long, value_name = "FILE")]
@@ -64,7 +67,8 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "HOSTS")]
     pub(crate) peer_cert_allowed_hostname: Option<String>,
     /// Encrypt connections between members with certificates that they make for themselves and do not check.
-    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) peer_auto_tls: bool,
 
     /// For how many years a certificate of --auto-tls or --peer-auto-tls is valid. Nothing renews it.

@@ -2,7 +2,7 @@
 
 use super::{Config, ListenUrl};
 
-/// What to log at the start, beside the warnings about single flags.
+/// The warnings about combinations of flags, which are logged at the start.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut warnings = Vec::new();
     let has_only_http = |urls: &[ListenUrl]| urls.iter().all(|url| !url.is_secure);
@@ -24,8 +24,8 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     let open: Vec<_> = open.map(|url| url.url.as_str()).collect();
     if !open.is_empty() {
         warnings.push(format!(
-            "serving without TLS on {}: whoever reaches this port can read and change all keys, and so can whoever sees the \
-             traffic",
+            "serving without TLS on {}: whoever reaches this port can read and change all keys, and so can whoever \
+             sees the traffic",
             open.join(" and ")
         ));
     }

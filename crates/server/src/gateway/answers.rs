@@ -59,7 +59,7 @@ pub(super) struct Lines {
     schema: &'static Message,
     /// The message of the present line.
     json: Option<Json>,
-    /// What of the present line was not sent yet.
+    /// The unsent part of the present line.
     piece: String,
 }
 
@@ -97,7 +97,8 @@ impl HttpBody for Lines {
         }
         if let Some(json) = &mut this.json {
             match json.write(&mut this.piece) {
-                // The end of the line goes with the end of the object: some clients take any piece that ends so for whole.
+                // The newline is sent with the end of the object. Some clients treat any chunk that ends in this way as
+                // a whole answer.
                 Ok(true) => {
                     this.piece.push_str("}\n");
                     this.json = None;

@@ -29,7 +29,7 @@ pub(super) fn stream_answer(status: &Status) -> Response {
 
 /// The last line of a stream that fails.
 pub(super) fn last_line(status: &Status) -> String {
-    // Strings and numbers always become JSON.
+    // Serializing strings and numbers cannot fail.
     let mut line = serde_json::to_string(&Line::new(status)).unwrap_or_default();
     line.push('\n');
     line

@@ -13,10 +13,10 @@ use axum::{
 use bytes::{Buf, Bytes, BytesMut};
 use tonic::{Code, Status};
 
-/// What precedes each message in gRPC: whether it is compressed, and its length in four bytes.
+/// The size of gRPC's prefix of a message: a compression flag, and the length in four bytes.
 pub(super) const PREFIX: usize = 5;
 
-/// Fills in the prefix of a message that stands behind an empty one.
+/// Writes the length into the first [`PREFIX`] bytes of `message`, which the caller has filled with zeros.
 pub(super) fn frame(mut message: Vec<u8>) -> Bytes {
     // Longer messages are refused by their size before.
     let len = u32::try_from(message.len().saturating_sub(PREFIX)).unwrap_or(u32::MAX);

@@ -1,7 +1,8 @@
 //! etcd's JSON API, below `/v3/`.
 //!
 //! A request becomes the gRPC request of the same method, and is answered by the server's own gRPC routes. So limits,
-//! memory for answers, alarms and errors are the same for both. Here are only the paths and the two forms of messages.
+//! memory for answers, alarms and errors are the same for both. The gateway knows only paths and encodings, and neither
+//! the store nor the node.
 
 mod answers;
 mod error;
@@ -35,10 +36,10 @@ use self::{messages::Messages, requests::Bounds};
 use crate::{pb::schema::METHODS, room::Held};
 
 /// How long the JSON of a request may take to arrive.
-const LONGEST_REQUEST: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often the JSON of a request may be larger than the largest gRPC message. Base64 takes a third more, and numbers and
-/// names more than on the wire.
+/// The limit for a request's JSON, as a multiple of the largest gRPC message. Base64 adds a third, and numbers and
+/// names take more bytes than in protobuf.
 const JSON_FACTOR: usize = 2;
 
 #[derive(Clone)]
@@ -49,7 +50,7 @@ struct Gateway {
 
 /// The JSON API of the services in `grpc`, whose largest message has `largest` bytes.
 pub(crate) fn routes(grpc: Router, largest: usize) -> Router {
-    let bounds = Bounds { largest: largest.saturating_mul(JSON_FACTOR), longest: LONGEST_REQUEST };
+    let bounds = Bounds { largest: largest.saturating_mul(JSON_FACTOR), longest: REQUEST_TIMEOUT };
     with_bounds(grpc, bounds)
 }
 
@@ -145,7 +146,7 @@ impl Gateway {
     }
 }
 
-/// The metadata of a gRPC request: the token, and what is meant for gRPC by its name.
+/// The metadata of a gRPC request: the token, and the headers with the prefix `grpc-metadata-`.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 #[derive(Debug, Default)]
 pub(super) struct Objects {
     arrived: BytesMut,
-    /// How much of it was looked at.
+    /// The number of bytes in `arrived` that were scanned.
     seen: usize,
     /// The braces and brackets that are open.
     depth: usize,
@@ -14,7 +14,8 @@ pub(super) struct Objects {
     after_backslash: bool,
 }
 
-/// Whether a byte means nothing outside of an object: white space, and the byte order mark that editors on Windows put in front.
+/// Whether a byte means nothing outside of an object: white space, and the byte order mark that editors on Windows put
+/// in front.
 pub(super) fn is_blank(byte: u8) -> bool {
     byte.is_ascii_whitespace() || b"\xef\xbb\xbf".contains(&byte)
 }

@@ -1,8 +1,8 @@
 //! The paths of the JSON API, with the gRPC methods behind them: those of `google.api.http` in etcd's `rpc.proto`,
 //! `v3lock.proto` and `v3election.proto`.
 
-/// What follows `/v3/`, and the path of the method. Methods that the server does not have are listed, too, so that their
-/// clients are told why.
+/// Each path after `/v3/`, with the path of its gRPC method. Unserved methods are listed too, so that their clients get
+/// a reason.
 pub(super) const PATHS: &[(&str, &str)] = &[
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),

@@ -1,6 +1,7 @@
 //! Reads a JSON object as the protobuf message that it stands for.
 //!
-//! The message's bytes are written while the JSON is read. They never take more room than the JSON itself, whatever it holds.
+//! The message's bytes are written while the JSON is read. They never take more room than the JSON itself, whatever it
+//! holds.
 
 use std::fmt;
 
@@ -155,7 +156,7 @@ impl<'de> Visitor<'de> for Value<'_> {
         self.integer(value.into(), Unexpected::Unsigned(value))
     }
 
-    /// Some clients have no other numbers, and write `1.0` or `1e3`.
+    /// Some clients have only floating-point numbers, and write `1.0` or `1e3`.
     fn visit_f64<E: Error>(self, value: f64) -> Result<bool, E> {
         let unexpected = Unexpected::Float(value);
         if value.fract() == 0.0 {

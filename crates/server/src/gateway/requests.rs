@@ -30,8 +30,8 @@ pub(super) struct Bounds {
     pub(super) longest: Duration,
 }
 
-/// The rest of a refused body is read for so long, and then the connection is closed. Without that, a client that is
-/// still sending might not read why it was refused.
+/// How long the rest of a refused body is read before the connection is closed. Otherwise a client that is still
+/// sending might miss the reason.
 const DISCARD: Duration = Duration::from_secs(10);
 
 /// Reads a body with one object, or with nothing, which stands for an empty one.

@@ -51,7 +51,7 @@ impl Message {
         self.fields.iter().find(|field| field.name == name || field.json_name == name)
     }
 
-    /// Whether the message is one of several others, and nothing else.
+    /// Whether the message consists of a single `oneof`.
     pub(super) fn is_choice(&self) -> bool {
         self.fields.len() > 1 && self.fields.iter().all(|field| field.group == self.fields[0].group)
     }

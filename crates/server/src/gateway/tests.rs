@@ -29,8 +29,8 @@ async fn served() -> Served {
     served
 }
 
-/// A call, with its body and answer, in which `<word>` stands for the word in base64. The headers of answers are left out;
-/// every answer has one.
+/// A call, with its body and answer, in which `<word>` stands for the word in base64. The headers of answers are left
+/// out; every answer has one.
 type Call<'a> = (&'a str, &'a str, &'a str);
 
 /// Makes the calls one after another.
@@ -67,7 +67,7 @@ fn without_headers(answer: &mut Value) {
     }
 }
 
-/// etcd's documentation has these calls for curl, which names its body a form.
+/// The calls for curl in etcd's documentation. curl sends them with the content type of a form.
 #[tokio::test]
 async fn curls_calls_are_answered() {
     let served = served().await;
@@ -101,7 +101,7 @@ async fn curls_calls_are_answered() {
     .await;
 }
 
-/// lua-resty-etcd writes every field, and numbers as such.
+/// lua-resty-etcd writes every field, and writes integers as JSON numbers.
 #[tokio::test]
 async fn apisixs_calls_are_answered() {
     let served = served().await;

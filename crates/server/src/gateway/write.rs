@@ -11,7 +11,8 @@ use super::schema::{Field, Kind, Message};
 
 /// The size from which a piece is sent, in bytes.
 const PIECE: usize = 64 << 10;
-/// The part of a value that is written at once, in bytes. A multiple of 3, so that base64 needs no padding within a value.
+/// The part of a value that is written at once, in bytes. A multiple of 3, so that base64 needs no padding within a
+/// value.
 const PART: usize = 48 << 10;
 
 /// A message that is being written.
@@ -21,7 +22,7 @@ pub(super) struct Json {
     at: usize,
     /// The objects that are open, the innermost one last.
     open: Vec<Object>,
-    /// What is left of a value of bytes.
+    /// The unwritten part of a `bytes` field.
     value: Option<Range<usize>>,
 }
 
@@ -136,7 +137,7 @@ impl Json {
     }
 }
 
-/// 64 bits are a string, because the numbers of many JSON parsers have only 53.
+/// Writes a varint field. 64-bit integers become strings, because the numbers of many JSON parsers have only 53 bits.
 fn number(field: &Field, bits: u64, out: &mut String) -> Result<(), Malformed> {
     let written = match field.kind {
         Kind::Int64 => write!(out, "\"{}\"", bits as i64),
@@ -152,7 +153,7 @@ fn number(field: &Field, bits: u64, out: &mut String) -> Result<(), Malformed> {
     written.map_err(|_| Malformed)
 }
 
-/// Reads a number at `at`, and moves that behind it.
+/// Reads a varint at `at`, and advances `at`.
 fn varint(message: &[u8], at: &mut usize) -> Result<u64, Malformed> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {

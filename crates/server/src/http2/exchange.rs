@@ -23,7 +23,7 @@ use hyper::body::Frame;
 use crate::{connections::answer, room::Client};
 
 /// How long the head of an answer waits for the first message.
-const HEAD_WAITS: Duration = Duration::from_millis(100);
+const HEAD_DELAY: Duration = Duration::from_millis(100);
 
 /// Answers `request`. Ends when the answer is sent, or when the client has cancelled the request.
 pub(crate) async fn exchange(
@@ -52,14 +52,14 @@ pub(crate) async fn respond_with(
 
 /// Why an answer was not sent.
 #[derive(Debug)]
-enum Broken {
+enum SendError {
     /// The connection broke, or the client cancelled its request.
     Client(h2::Error),
     /// The service failed after it had begun to answer.
     Service(axum::Error),
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Client(error) => error.fmt(f),
@@ -68,13 +68,13 @@ impl fmt::Display for Broken {
     }
 }
 
-impl From<h2::Error> for Broken {
+impl From<h2::Error> for SendError {
     fn from(error: h2::Error) -> Self {
         Self::Client(error)
     }
 }
 
-async fn send(response: Response, respond: &mut SendResponse<Bytes>) -> Result<(), Broken> {
+async fn send(response: Response, respond: &mut SendResponse<Bytes>) -> Result<(), SendError> {
     let (mut head, body) = response.into_parts();
     let mut body = pin!(body);
     let now = httpdate::fmt_http_date(SystemTime::now());
@@ -90,7 +90,7 @@ async fn send(response: Response, respond: &mut SendResponse<Bytes>) -> Result<(
         return Ok(());
     }
     // The head leaves with the first message, as grpc-go sends it, unless that takes long.
-    let first = tokio::time::timeout(HEAD_WAITS, poll_fn(|cx| body.as_mut().poll_frame(cx)));
+    let first = tokio::time::timeout(HEAD_DELAY, poll_fn(|cx| body.as_mut().poll_frame(cx)));
     let first = tokio::select! {
         first = first => first,
         reason = poll_fn(|cx| respond.poll_reset(cx)) => return Err(reason?.into_error()),
@@ -104,7 +104,7 @@ async fn send(response: Response, respond: &mut SendResponse<Bytes>) -> Result<(
     while let Some(sent) = frame {
         let sent = sent.map_err(|error| {
             stream.send_reset(Reason::INTERNAL_ERROR);
-            Broken::Service(error)
+            SendError::Service(error)
         })?;
         match sent.into_data() {
             Ok(data) => {
@@ -137,16 +137,16 @@ fn next(
     body: Pin<&mut Body>,
     stream: &mut SendStream<Bytes>,
     cx: &mut Context<'_>,
-) -> Poll<Result<Next, Broken>> {
+) -> Poll<Result<Next, SendError>> {
     if let Poll::Ready(reason) = stream.poll_reset(cx)? {
         return Poll::Ready(Err(reason.into_error()));
     }
     body.poll_frame(cx).map(Ok)
 }
 
-/// Waits until the client has read enough of the data before. Call it only with data at hand: it takes a byte of the connection's
-/// window, for which other streams may wait (`PipeToSendStream` in hyper).
-async fn capacity(stream: &mut SendStream<Bytes>) -> Result<(), Broken> {
+/// Waits until the client has read enough of the data before. Call it only with data at hand: it takes a byte of the
+/// connection's window, for which other streams may wait (`PipeToSendStream` in hyper).
+async fn capacity(stream: &mut SendStream<Bytes>) -> Result<(), SendError> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         poll_fn(|cx| stream.poll_capacity(cx))
@@ -157,11 +157,11 @@ async fn capacity(stream: &mut SendStream<Bytes>) -> Result<(), Broken> {
 }
 
 trait IntoError {
-    fn into_error(self) -> Broken;
+    fn into_error(self) -> SendError;
 }
 
 impl IntoError for Reason {
-    fn into_error(self) -> Broken {
-        Broken::Client(self.into())
+    fn into_error(self) -> SendError {
+        SendError::Client(self.into())
     }
 }

@@ -16,14 +16,14 @@ use hyper::body::{Frame, SizeHint};
 use tokio::{runtime::Handle, time::timeout};
 
 /// How long a client may go on sending a body that no service reads.
-const UNREAD_WAITS: Duration = Duration::from_secs(10);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The body of a request, of which the first part was read before.
 pub(super) struct Upload {
     first: Bytes,
     /// `None` only while this is dropped.
     rest: Option<RecvStream>,
-    /// Whether more than trailers may follow.
+    /// Whether more data frames may follow.
     has_data: bool,
     /// The bytes that are left by `content-length`, which `h2` enforces.
     left: Option<u64>,
@@ -90,8 +90,8 @@ impl HttpBody for Upload {
 }
 
 impl Drop for Upload {
-    /// Discards the rest of a body whose length was announced. `h2` would reset the stream after the answer, as RFC 9113 (8.1)
-    /// allows, and curl 7.88 then reports an error in place of the answer.
+    /// Discards the rest of a body whose length was announced. `h2` would reset the stream after the answer, as RFC
+    /// 9113 (8.1) allows, and curl 7.88 then reports an error in place of the answer.
     fn drop(&mut self) {
         if self.left.is_some()
             && let Some(mut rest) = self.rest.take().filter(|rest| !rest.is_end_stream())
@@ -102,7 +102,7 @@ impl Drop for Upload {
                     let _ = rest.flow_control().release_capacity(data.len());
                 }
             };
-            runtime.spawn(async { timeout(UNREAD_WAITS, discard).await });
+            runtime.spawn(async { timeout(DISCARD_TIMEOUT, discard).await });
         }
     }
 }

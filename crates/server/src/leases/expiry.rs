@@ -11,13 +11,14 @@ use tokio::{
 
 use crate::{api::Error, backend::Backend};
 
-/// How often leases are looked at. One ends this much late at most, and as long as its entry takes.
+/// The interval of checks for expired leases. A lease ends late by at most this time, plus the time to commit its
+/// revocation.
 const TICK: Duration = Duration::from_millis(50);
-/// Leases that one task ends: it is woken a few times for all of them, and not for each.
-const TOGETHER: usize = 1000;
-/// Revocations under way at once: enough for 100,000 leases to end within a second, and few beside the 16,384 proposals that the
-/// node takes, so that clients' writes pass between them.
-const AT_ONCE: usize = 4000;
+/// The number of leases that one task revokes. The task is woken a few times for the batch, not for each lease.
+const REVOCATION_BATCH: usize = 1000;
+/// Revocations under way at once: enough for 100,000 leases to end within a second, and few beside the 16,384 proposals
+/// that the node takes, so that clients' writes pass between them.
+const MAX_IN_FLIGHT: usize = 4000;
 /// How long to wait after revocations that could not be proposed.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How much longer a lease lasts whose revocation is refused because of the alarm `CORRUPT`.
@@ -25,7 +26,7 @@ const PUT_OFF: Duration = Duration::from_secs(5);
 
 /// Revokes leases when their time is over, each by an entry of its own. Does not end.
 pub(crate) async fn revoke_when_due(backend: impl Backend) {
-    let slots = Arc::new(Semaphore::new(AT_ONCE / TOGETHER));
+    let slots = Arc::new(Semaphore::new(MAX_IN_FLIGHT / REVOCATION_BATCH));
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -43,7 +44,7 @@ pub(crate) async fn revoke_when_due(backend: impl Backend) {
         }
         while let Ok(slot) = Arc::clone(&slots).acquire_owned().await
             && leads(&backend) == Some(term)
-            && let due = backend.leases().next_due(term, TOGETHER)
+            && let due = backend.leases().next_due(term, REVOCATION_BATCH)
             && !due.is_empty()
         {
             let backend = backend.clone();
@@ -61,7 +62,8 @@ fn leads(backend: &impl Backend) -> Option<u64> {
     vitals.is_leader().then_some(vitals.term)
 }
 
-/// Proposes the entry of each lease that is `due`, until the log has taken it or the term is over. The next leader then decides anew.
+/// Proposes the entry of each lease that is `due`, until the log has taken it or the term is over. The next leader then
+/// decides anew.
 async fn revoke(backend: &impl Backend, term: u64, mut due: Vec<(i64, Bytes)>) {
     while !due.is_empty() {
         // All are proposed before the first is waited for, so they share writes to the log.

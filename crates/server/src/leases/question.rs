@@ -1,4 +1,4 @@
-//! What only the leader knows of leases, and how other members ask for it. `docs/protocol.md` describes the messages.
+//! Questions about leases that only the leader can answer. `docs/protocol.md` describes the messages.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use super::Renewed;
 use crate::{api::Error, backend::Backend};
 
 /// How long to wait before the next try, while the members elect a leader.
-const AGAIN: Duration = Duration::from_millis(50);
-/// An answer that took longer is asked for again, once. Clients count a lease from its answer, and a leader that was paused may have
-/// been replaced meanwhile: no election is faster by default.
-const LATE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// If an answer takes longer than this, the question is repeated once. Clients count a lease from the answer, and a
+/// paused leader may have been replaced meanwhile. By default, no election is faster.
+const STALE_AFTER: Duration = Duration::from_secs(1);
 /// How long another member waits for an answer at most.
-const ANSWERED: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks the leader about leases.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -34,7 +34,7 @@ pub(crate) struct Question {
     pub(crate) settle: Vec<i64>,
 }
 
-/// The leader's answer. Without as many numbers as leases were asked for, the member did not lead: ask again.
+/// The leader's answer. If it lacks a number for some lease in the question, the member was not the leader: ask again.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Answer {
     /// The seconds that each renewed lease has again; 0 if there is no such lease.
@@ -45,7 +45,7 @@ pub(crate) struct Answer {
     pub(crate) left: Vec<i64>,
 }
 
-/// Asks the leader, which may be this member, and goes on while there is none, for as long as `patience`.
+/// Asks the leader, which may be this member. Retries while there is no leader, for at most `patience`.
 pub(crate) async fn ask(
     backend: &impl Backend,
     question: &Question,
@@ -56,7 +56,7 @@ pub(crate) async fn ask(
     loop {
         let begun = Instant::now();
         let error = match timeout_at(until, ask_once(backend, question)).await {
-            Ok(Ok(answer)) if was_late || begun.elapsed() < LATE => return Ok(answer),
+            Ok(Ok(answer)) if was_late || begun.elapsed() < STALE_AFTER => return Ok(answer),
             Ok(Ok(_)) => {
                 was_late = true;
                 continue;
@@ -64,11 +64,12 @@ pub(crate) async fn ask(
             Ok(Err(error)) => error,
             Err(_) => return Err(Error::TimedOut),
         };
-        let is_passing = matches!(error, Error::NoLeader | Error::NotLeader | Error::LeaderChanged);
-        if !is_passing || Instant::now() + AGAIN >= until {
+        let is_transient =
+            matches!(error, Error::NoLeader | Error::NotLeader | Error::LeaderChanged);
+        if !is_transient || Instant::now() + RETRY_PAUSE >= until {
             return Err(if error == Error::NotLeader { Error::LeaderChanged } else { error });
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -92,14 +93,16 @@ pub(crate) async fn answer_members(
         let backend = backend.clone();
         tokio::spawn(async move {
             // A question without an answer is reported to the member that asked.
-            if let Ok(answer) = timeout(ANSWERED, answer_member(&backend, question.data)).await {
+            if let Ok(answer) =
+                timeout(ANSWER_TIMEOUT, answer_member(&backend, question.data)).await
+            {
                 question.reply.answer(answer);
             }
         });
     }
 }
 
-/// Answers another member. What this member cannot answer, or does not know yet, gets an empty answer.
+/// Answers another member. The answer is empty if this member cannot decode or answer the question.
 pub(crate) async fn answer_member(backend: &impl Backend, question: Bytes) -> Bytes {
     let Ok(question) = Question::decode(question) else { return Bytes::new() };
     answer(backend, &question).await.unwrap_or_default().encode_to_vec().into()
@@ -110,7 +113,8 @@ async fn answer(backend: &impl Backend, question: &Question) -> Result<Answer, E
     let leases = backend.leases();
     let mut renewed = vec![None; question.renew.len()];
     loop {
-        // One round for all. It has begun after the question arrived, so no other leader has ended these leases (T3).
+        // One round serves all leases. It begins after the question arrived, so no other leader has ended these leases
+        // (T3).
         let term = backend.confirm_leadership().await?;
         if !leases.begin(term, backend.kv()) {
             return Err(Error::LeaderChanged);
@@ -125,13 +129,13 @@ async fn answer(backend: &impl Backend, question: &Question) -> Result<Answer, E
         }
         let left = question.left.iter().map(|id| leases.seconds_left(term, *id));
         let left = left.collect::<Option<_>>().ok_or(Error::LeaderChanged)?;
-        // After `left`: no revocation begins for a lease that was gone by then.
+        // This must follow the computation of `left`: no revocation begins for a lease that was gone by then.
         ending.extend(question.settle.iter().filter_map(|id| leases.revocation(term, *id)));
         if ending.is_empty() {
             return Ok(Answer { renewed: renewed.into_iter().flatten().collect(), left });
         }
         for outcome in ending {
-            let _ = outcome.await; // an error means that it is known (T4)
+            let _ = outcome.await; // the sender is dropped when the outcome is known (T4)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the process takes from the machine, with the names that Prometheus' clients give it. etcd's dashboards, alerts
+//! The process's CPU time, memory and files, under the names of Prometheus' client libraries. etcd's dashboards, alerts
 //! and `etcdctl check datascale` read them.
 
 use std::{

@@ -19,7 +19,7 @@ impl From<ProposeError> for Error {
             ProposeError::ConfChangePending => Self::ChangePending,
             ProposeError::Quarantined => Self::Corrupt,
             ProposeError::NotMember | ProposeError::Stopped => Self::Stopped,
-            // For a variant that a later version adds, only this is certain.
+            // "Timed out" promises no outcome, so it is also safe for variants of later versions.
             _ => Self::TimedOut,
         }
     }
@@ -42,11 +42,11 @@ impl From<AskError> for Error {
     fn from(error: AskError) -> Self {
         match error {
             AskError::NoLeader => Self::NoLeader,
-            AskError::Unanswered { .. } => Self::LeaderChanged, // it has just begun to serve
+            AskError::Unanswered { .. } => Self::LeaderChanged, // the leader has just begun to serve
             AskError::TooLarge { .. } | AskError::TooLargeForLeader => Self::TooLarge,
             AskError::Busy(_) => Self::TooManyRequests,
             AskError::Stopped => Self::Stopped,
-            AskError::Unsupported { .. } => Self::Level(error.to_string()),
+            AskError::Unsupported { .. } => Self::LeaderTooOld(error),
             _ => Self::TimedOut,
         }
     }

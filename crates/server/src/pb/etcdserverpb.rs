@@ -238,8 +238,8 @@ pub struct StatusResponse {
 /// Asks for a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRequest {}
-/// A part of a backup. The parts together are what `etcdctl snapshot save` writes to its file: a bbolt database and, as the last
-/// part, the SHA-256 of its bytes.
+/// A part of a backup. The parts together are what `etcdctl snapshot save` writes to its file: a bbolt database and, as
+/// the last part, the SHA-256 of its bytes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotResponse {
     /// The header. etcd sends none.

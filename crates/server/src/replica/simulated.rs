@@ -27,7 +27,7 @@ use super::{KvMachine, Outcome};
 type Operation = MapOperation<u8, u64>;
 type Answer = MapAnswer<u64>;
 
-/// The simulator's own clients of a map, who say it in etcd's messages.
+/// The simulator's clients of a map, translated to etcd's messages.
 struct EtcdClients;
 
 fn key(key: u8) -> Bytes {
@@ -122,7 +122,7 @@ impl Clients<KvMachine> for EtcdClients {
     }
 }
 
-/// The seeds to run: those that `OARLOCK_SEEDS` names as a number or as `FIRST..END`, or so many.
+/// The seeds to run: those that `OARLOCK_SEEDS` names as a number or as `FIRST..END`, otherwise the first `count`.
 fn seeds(count: u64) -> Range<u64> {
     let Ok(named) = std::env::var("OARLOCK_SEEDS") else { return 0..count };
     let number = |text: &str| text.parse().expect("OARLOCK_SEEDS is a number, or FIRST..END");

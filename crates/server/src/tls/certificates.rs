@@ -1,4 +1,4 @@
-//! From the flags for a port to its certificates.
+//! Checks the TLS flags of a port, and loads its certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -61,7 +61,8 @@ struct Port<'a> {
 }
 
 impl Certificates {
-    /// The certificates for clients; `None` if the flags name none. With `--auto-tls`, the server makes one for `hosts`.
+    /// The certificates for clients; `None` if the flags name none. With `--auto-tls`, the server makes one for
+    /// `hosts`.
     ///
     /// # Errors
     /// The flags contradict each other, or one needs another.
@@ -124,14 +125,15 @@ impl Certificates {
         if certificates.self_signed.is_some() {
             if port.trusted_ca.is_given() {
                 return Err(usage(
-                    "--peer-auto-tls excludes --peer-trusted-ca-file: no CA has signed the certificates that members make \
-                     for themselves",
+                    "--peer-auto-tls excludes --peer-trusted-ca-file: no CA has signed the certificates that members \
+                     make for themselves",
                 ));
             }
             certificates.options = certificates.options.trust_anybody();
         } else if !port.trusted_ca.is_given() {
             return Err(usage(
-                "--peer-cert-file needs --peer-trusted-ca-file: members check one another, and do not trust the system's CAs",
+                "--peer-cert-file needs --peer-trusted-ca-file: members check one another, and do not trust the \
+                 system's CAs",
             ));
         }
         if let (Some(cert), Some(key)) = (port.client_cert.value, port.client_key.value) {
@@ -166,7 +168,8 @@ impl Certificates {
         }
         let dir = path.parent().unwrap_or(path).display();
         usage(error).at(path, None).help(format!(
-            "if an etcd has made the files in {dir}, they cannot be used here: move them away, and the next start makes others"
+            "if an etcd has made the files in {dir}, they cannot be used here: move them away, and the next start \
+             makes others"
         ))
     }
 }
@@ -214,7 +217,7 @@ impl Port<'_> {
         Ok(Some(Certificates { options, files, self_signed }))
     }
 
-    /// Checks what the flags need of one another.
+    /// Checks the dependencies between the flags.
     fn check(&self) -> Result<(), Failure> {
         for (cert, key) in [(self.cert, self.key), (self.client_cert, self.client_key)] {
             if cert.is_given() != key.is_given() {

@@ -1,7 +1,7 @@
 //! The accepted connections whose handshake has not ended.
 //!
-//! Anybody who reaches the port can open them and say nothing. Their number is limited, so a new connection replaces an
-//! idle one: first of the address that has the most.
+//! Any host that reaches the port can open connections and send nothing. Their number is limited, so a new connection
+//! replaces an idle one, preferably of the address that has the most.
 
 use std::{
     collections::HashMap,
@@ -11,9 +11,9 @@ use std::{
 
 use tokio::task::{AbortHandle, Id};
 
-/// How long a handshake is left alone by other connections from its own address. Across the world, a handshake takes
+/// How long a handshake cannot be replaced by a connection from its own address. Across the world, a handshake takes
 /// about half a second.
-const UNDISTURBED: Duration = Duration::from_secs(1);
+const PROTECTED_FOR: Duration = Duration::from_secs(1);
 
 /// The handshakes in progress at one listener, in the order of their arrival.
 #[derive(Debug)]
@@ -39,11 +39,11 @@ impl HalfOpen {
         Self { max: max.max(2), places: Vec::new() }
     }
 
-    /// Makes room for another client. Returns the one whose handshake was ended for that, if there is one.
+    /// Makes room for another client. Returns the client whose handshake was aborted for that, if any.
     pub(super) fn make_room(&mut self, client: SocketAddr) -> Result<Option<SocketAddr>, Full> {
-        let loser = self.loser(owner(client)).ok_or(Full)?;
-        Ok(loser.map(|loser| {
-            let place = self.places.remove(loser);
+        let to_evict = self.to_evict(owner(client)).ok_or(Full)?;
+        Ok(to_evict.map(|to_evict| {
+            let place = self.places.remove(to_evict);
             place.handshake.abort();
             place.client
         }))
@@ -60,7 +60,7 @@ impl HalfOpen {
 
     /// The handshake that a new one from this address replaces. `Some(None)` if there is room, `None` if none may be
     /// replaced.
-    fn loser(&self, from: IpAddr) -> Option<Option<usize>> {
+    fn to_evict(&self, from: IpAddr) -> Option<Option<usize>> {
         let mut counts = HashMap::new();
         for place in &self.places {
             *counts.entry(owner(place.client)).or_insert(0) += 1;
@@ -75,13 +75,14 @@ impl HalfOpen {
             true => owner(place.client) == from,
             false => counts.get(&owner(place.client)) == Some(&most),
         })?;
-        // An address that has more connections than the new one's will have gives one up at once.
+        // An address loses a handshake at once if it has more of them than the new client's address will have.
         let at_once = !has_share && most > own + 1;
-        (at_once || self.places[oldest].since.elapsed() >= UNDISTURBED).then_some(Some(oldest))
+        (at_once || self.places[oldest].since.elapsed() >= PROTECTED_FOR).then_some(Some(oldest))
     }
 }
 
-/// Who has a client's address: with IPv6, a network of 64 bits, in which a machine can choose any address.
+/// The address under which a client is counted. For IPv6 it is the /64 network, in which a machine can choose any
+/// address.
 fn owner(client: SocketAddr) -> IpAddr {
     match client.ip().to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) & !u128::from(u64::MAX)).into(),
@@ -142,7 +143,7 @@ mod tests {
         port.half_open.leave(all[1]);
         assert!(port.connect([10, 0, 0, 1]).is_some(), "a handshake has ended");
         assert!(port.connect([10, 0, 0, 1]).is_none(), "all are new");
-        std::thread::sleep(UNDISTURBED);
+        std::thread::sleep(PROTECTED_FOR);
         assert!(port.connect([10, 0, 0, 1]).is_some());
         assert_eq!(port.aborted().await, all[0]);
     }

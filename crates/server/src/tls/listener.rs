@@ -20,33 +20,33 @@ use super::{
     Refusals, Stream,
     half_open::{Full, HalfOpen},
 };
-use crate::clients::{Client, Places, admit, prepare};
+use crate::clients::{Client, ConnectionSlots, admit, prepare};
 
-/// How long a handshake may take, with the wait for a place, as in etcd.
+/// How long a handshake may take, including the wait for a connection slot, as in etcd.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long a refused client may take to close its side.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest number of handshakes in progress at one address. Each takes a file, and up to 64 KiB.
-const MOST_HALF_OPEN: usize = 2048;
+const MAX_HALF_OPEN: usize = 2048;
 /// The first byte of a connection with TLS: a record with a handshake message (RFC 8446, 5.1). No HTTP begins so.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Accepts clients on one address, and lets them in after their handshake.
 ///
-/// Each handshake runs in a task of its own. A connection gets its place among the clients only after it.
+/// Each handshake runs in a task of its own. A connection takes a client's slot only after its handshake.
 pub(crate) struct SecureClients {
     listener: TcpListener,
-    door: Arc<Door>,
+    acceptor: Arc<Acceptor>,
     half_open: HalfOpen,
     handshakes: JoinSet<Option<(Client, SocketAddr)>>,
     workers: Handle,
 }
 
-/// What a handshake needs.
-pub(crate) struct Door {
+/// The settings and limits that all handshakes at one address share.
+pub(crate) struct Acceptor {
     accepts: Accepts,
     tls: Tls,
-    places: Places,
+    places: ConnectionSlots,
     refusals: Refusals,
     /// The limit of handshakes in progress, for each thread that accepts.
     handshakes: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Door {
 /// Why a client is not let in.
 #[derive(Debug)]
 enum Refused {
-    /// The connection broke, or is one of a probe that only looks whether the port is open.
+    /// The connection broke, or belongs to a probe that only checks whether the port is open.
     Gone(io::Error),
     /// The handshake failed. The socket still has to be closed, if there is one.
     Insecure(HandshakeFault, Option<TcpStream>),
@@ -68,14 +68,14 @@ impl SecureClients {
     /// The system's error, if the socket cannot be made asynchronous.
     pub(crate) fn new(
         listener: std::net::TcpListener,
-        door: Arc<Door>,
+        acceptor: Arc<Acceptor>,
         workers: Handle,
     ) -> io::Result<Self> {
-        let half_open = HalfOpen::new(door.handshakes);
+        let half_open = HalfOpen::new(acceptor.handshakes);
         listener.set_nonblocking(true)?;
         Ok(Self {
             listener: TcpListener::from_std(listener)?,
-            door,
+            acceptor,
             half_open,
             handshakes: JoinSet::new(),
             workers,
@@ -83,7 +83,7 @@ impl SecureClients {
     }
 
     fn begin(&mut self, stream: TcpStream, address: SocketAddr) {
-        let refusals = &self.door.refusals;
+        let refusals = &self.acceptor.refusals;
         match self.half_open.make_room(address) {
             Ok(None) => {}
             Ok(Some(idle)) => {
@@ -94,8 +94,8 @@ impl SecureClients {
                 return;
             }
         }
-        let door = Arc::clone(&self.door);
-        let handshake = async move { door.let_in(stream, address).await };
+        let acceptor = Arc::clone(&self.acceptor);
+        let handshake = async move { acceptor.let_in(stream, address).await };
         let handshake = self.handshakes.spawn_on(handshake, &self.workers);
         self.half_open.enter(address, handshake);
     }
@@ -127,16 +127,17 @@ impl Listener for SecureClients {
     }
 }
 
-impl Door {
-    /// The door of one address, at which so many `threads` accept clients. Takes the files for handshakes out of `places`.
+impl Acceptor {
+    /// The acceptor for an address at which `threads` threads accept clients. Takes the files for handshakes out of
+    /// `places`.
     pub(crate) fn new(
         accepts: Accepts,
         tls: Tls,
-        places: Places,
+        places: ConnectionSlots,
         refusals: Refusals,
         threads: usize,
     ) -> Self {
-        let handshakes = places.set_aside(MOST_HALF_OPEN) / threads.max(1);
+        let handshakes = places.set_aside(MAX_HALF_OPEN) / threads.max(1);
         Self { accepts, tls, places, refusals, handshakes }
     }
 
@@ -151,7 +152,7 @@ impl Door {
             Ok(Err(Refused::Insecure(fault, socket))) => {
                 self.refusals.add(fault.label(), address, &fault);
                 if let Some(socket) = socket {
-                    let _ = timeout(FAREWELL, close(socket)).await;
+                    let _ = timeout(CLOSE_TIMEOUT, close(socket)).await;
                 }
             }
             Ok(Err(Refused::Gone(error))) => {
@@ -190,8 +191,8 @@ impl Door {
     }
 }
 
-/// Closes a connection so that the client can read why. The system would drop what was sent to it, if something from the
-/// client was not read.
+/// Closes a connection so that the client can read the TLS alert. If input were left unread, the system would drop the
+/// sent data.
 async fn close(mut socket: TcpStream) -> io::Result<()> {
     socket.shutdown().await?;
     tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)

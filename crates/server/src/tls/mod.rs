@@ -6,7 +6,7 @@ mod certificates;
 pub(crate) use certificates::Certificates;
 
 mod listener;
-pub(crate) use listener::{Door, SecureClients};
+pub(crate) use listener::{Acceptor, SecureClients};
 
 mod refusals;
 pub(crate) use refusals::Refusals;

@@ -35,7 +35,7 @@ impl Refusals {
         log::warn!("refused the client at {client}: {reason}{others}");
     }
 
-    /// If it is time to log the reason again: how many refusals were not logged.
+    /// Counts a refusal. If it is time to log the reason again, returns the number of refusals that were not logged.
     fn count(&self, kind: &'static str) -> Option<u64> {
         let mut kinds = self.0.lock();
         let kind = kinds.entry(kind).or_default();

@@ -13,7 +13,7 @@ use crate::exit::{Failure, Kind};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The longest validity, in years.
-const MOST_YEARS: u32 = 100;
+const MAX_YEARS: u32 = 100;
 
 /// A certificate without a CA, and its key, in a directory of their own.
 #[derive(Clone, Debug)]
@@ -29,12 +29,11 @@ impl SelfSigned {
     }
 
     /// # Errors
-    /// This is no usable number of years.
+    /// `years` is out of range.
     pub(super) fn valid_for(mut self, years: u32) -> Result<Self, Failure> {
-        if !(1..=MOST_YEARS).contains(&years) {
-            let error = format_args!(
-                "--self-signed-cert-validity must be between 1 and {MOST_YEARS} years"
-            );
+        if !(1..=MAX_YEARS).contains(&years) {
+            let error =
+                format_args!("--self-signed-cert-validity must be between 1 and {MAX_YEARS} years");
             return Err(Failure::new(Kind::Usage, error));
         }
         self.years = years;

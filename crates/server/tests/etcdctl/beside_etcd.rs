@@ -62,8 +62,8 @@ const COMMANDS: &[&str] = &[
     "get --prefix l",
 ];
 
-/// What is printed, without the client's log, and without ids and moments, which differ.
-pub(super) fn plain(printed: &str) -> String {
+/// The output without the client's log, and without ids and remaining times, which differ between runs.
+pub(super) fn normalized(printed: &str) -> String {
     let mut text = String::new();
     for line in printed.lines().filter(|line| !line.starts_with(r#"{"level""#)) {
         for word in line.split_inclusive(|c: char| !c.is_ascii_alphanumeric()) {
@@ -93,7 +93,7 @@ fn answers(ctl: &Ctl) -> Vec<(&'static str, String)> {
         if let ("lease grant 60", Ok(printed)) = (command, &printed) {
             lease = printed.split(' ').nth(1).unwrap_or_default().to_owned();
         }
-        (command, plain(&printed.unwrap_or_else(|failure| failure.to_string())))
+        (command, normalized(&printed.unwrap_or_else(|failure| failure.to_string())))
     };
     COMMANDS.iter().map(answer).collect()
 }
@@ -121,11 +121,11 @@ fn end_lease_of(ctl: &Ctl, key: &str) -> Outcome {
 }
 
 /// Several clients want a lock, and then an election. Returns what each has printed, and how it ended.
-fn rivals(scratch: &Scratch, ctl: &Ctl) -> Outcome<Vec<(&'static str, String)>> {
+fn contend(scratch: &Scratch, ctl: &Ctl) -> Outcome<Vec<(&'static str, String)>> {
     let mut story = Vec::new();
     let mut ends = |who: &'static str, mut process: Process| -> Outcome {
         let end = process.wait(BOUND)?;
-        story.push((who, format!("{}{end}", plain(&process.log_text()))));
+        story.push((who, format!("{}{end}", normalized(&process.log_text()))));
         Ok(())
     };
     let start = |name: &str, args: &[&str]| begin(scratch, ctl, name, args);
@@ -182,7 +182,7 @@ fn etcdctl_prints_the_same_with_an_etcd() {
         let beside = Ctl { program, endpoints: flags.client_url() };
         let mut etcd = Member::with_binary(scratch.path(), flags, etcd);
         etcd.start()?;
-        let run = |ctl: &Ctl| -> Outcome<_> { Ok([answers(ctl), rivals(scratch, ctl)?].concat()) };
+        let run = |ctl: &Ctl| -> Outcome<_> { Ok([answers(ctl), contend(scratch, ctl)?].concat()) };
         let (here, there) = std::thread::scope(|scope| {
             let there = scope.spawn(|| run(&beside).map_err(|failure| failure.to_string()));
             (run(&ctl), there.join().expect("no panic"))

@@ -1,6 +1,6 @@
 //! Leases, locks and elections, as `etcdctl` shows them. What it prints here it also prints with etcd 3.4.
 
-use super::{beside_etcd::plain, *};
+use super::{beside_etcd::normalized, *};
 
 /// Grants a lease, and returns its id as etcdctl prints it.
 fn grant(ctl: &Ctl, ttl: &str) -> Outcome<String> {
@@ -19,7 +19,7 @@ fn etcdctl_grants_keeps_and_revokes_leases() {
         for key in ["b", "a"] {
             ctl.prints(&["put", &format!("--lease={id}"), key, "v"], "OK\n");
         }
-        let left = |args: &[&str]| ctl.run(args).map(|printed| plain(&printed));
+        let left = |args: &[&str]| ctl.run(args).map(|printed| normalized(&printed));
         let expected = "lease ID granted with TTL(60s), remaining(5_)";
         assert_eq!(left(&["lease", "timetolive", &id])?, format!("{expected}\n"));
         let with_keys = format!("{expected}, attached keys([a b])\n");

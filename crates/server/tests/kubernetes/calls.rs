@@ -27,16 +27,16 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// What apiservers agree with on who compacts.
+/// The key through which apiservers agree on which of them compacts.
 const COMPACT_KEY: &str = "compact_rev_key";
 
 #[derive(Debug)]
 pub(super) enum Call {
     /// One object at a revision; 0 is the latest.
     Get(&'static str, i64),
-    /// The objects below a prefix: at most so many, at a revision.
+    /// Lists objects: the prefix, the limit and the revision.
     List(&'static str, i64, i64),
-    /// The same from a key on.
+    /// As `List`, preceded by the first key of the page.
     Page(&'static str, &'static str, i64, i64),
     Count(&'static str),
     Keys(&'static str),
@@ -206,7 +206,7 @@ impl Caller {
         Ok(())
     }
 
-    /// The next response that is meant.
+    /// The next response for which `is_meant` holds.
     async fn response(
         &mut self,
         is_meant: impl Fn(&WatchResponse) -> bool,
@@ -266,7 +266,7 @@ fn revision_of(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// Whether it says nothing but how far a watch is.
+/// Whether the response is a progress notification.
 fn is_notice(response: &WatchResponse) -> bool {
     response.events.is_empty() && !response.created && !response.canceled
 }

@@ -87,18 +87,18 @@ fn a_cluster_moves_to_tls_while_it_serves() {
         };
         for at in 0..3 {
             let flags = &mut cluster.members[at].flags;
-            let (secret, plain) = urls(flags);
+            let (https, plain) = urls(flags);
             secure(flags, &files, &own);
-            flags.extra.push(format!("--listen-peer-urls={plain},{secret}"));
+            flags.extra.push(format!("--listen-peer-urls={plain},{https}"));
             flags.extra.push(format!("--initial-advertise-peer-urls={plain}"));
             cluster.members[at].kill();
             write(&cluster, at + 1)?;
             cluster.members[at].start()?;
         }
         for at in 0..3 {
-            let (secret, _) = urls(&cluster.members[at].flags);
+            let (https, _) = urls(&cluster.members[at].flags);
             let client = cluster.client(at)?;
-            client.member_update(client.status()?.id, &secret)?;
+            client.member_update(client.status()?.id, &https)?;
             write(&cluster, at)?;
         }
         for at in 0..3 {
@@ -126,7 +126,7 @@ fn connect_from(from: Ipv4Addr, port: u16) -> Outcome<TcpStream> {
     Ok(socket.into())
 }
 
-/// From a hundred addresses, somebody opens connections to both ports of a member, and says nothing or half a hello.
+/// A hundred addresses open connections to both ports of a member, and send nothing or half of a TLS hello.
 #[test]
 fn half_open_connections_hold_up_neither_members_nor_clients() {
     scenario("tls half-open", |scratch| {

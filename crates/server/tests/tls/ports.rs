@@ -1,4 +1,4 @@
-//! Which port speaks what, and who cannot keep others out of it.
+//! The protocols of each port, and that idle connections cannot block a port.
 
 use std::os::unix::fs::PermissionsExt;
 

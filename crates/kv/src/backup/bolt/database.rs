@@ -1,7 +1,7 @@
 //! Reading a database, whose bytes are not trusted.
 
 use super::{
-    BUCKET, HEADER, META, Meta, NoMeta, array,
+    BUCKET, HEADER, META, Meta, MetaError, array,
     page::{Content, Element, Page, Position},
     u32_at, u64_at,
 };
@@ -14,21 +14,21 @@ const PAGE_BITS: std::ops::RangeInclusive<u32> = 10..=25;
 pub(in crate::backup) struct Database<'a> {
     source: &'a dyn Source,
     meta: Meta,
-    /// One bit for each page.
+    /// One bit for each page, set once the page was read.
     seen: Vec<u64>,
 }
 
 /// A bucket of the database.
 #[derive(Debug)]
 pub(in crate::backup) enum Bucket {
-    /// It begins at this page.
+    /// The id of the bucket's root page.
     Page(u64),
-    /// This is its only page.
+    /// The only page of a small bucket.
     Inline(Vec<u8>),
 }
 
 /// Takes the keys of a bucket with their values, ascending.
-type Each<'v> = dyn FnMut(&[u8], &[u8]) -> Result<(), BackupError> + 'v;
+type VisitValue<'v> = dyn FnMut(&[u8], &[u8]) -> Result<(), BackupError> + 'v;
 
 /// Takes the entries of a bucket, ascending by key.
 type Visit<'v> = dyn FnMut(Element<'_>) -> Result<(), BackupError> + 'v;
@@ -70,11 +70,11 @@ impl<'a> Database<'a> {
         Ok(buckets)
     }
 
-    /// Shows every key of `bucket` with its value to `visit`, ascending by key.
+    /// Calls `visit` with every key of `bucket` and its value, ascending by key.
     pub(in crate::backup) fn each(
         &mut self,
         bucket: &Bucket,
-        visit: &mut Each<'_>,
+        visit: &mut VisitValue<'_>,
     ) -> Result<(), BackupError> {
         let page = if let Bucket::Page(page) = bucket { *page } else { 0 };
         let mut visit = |entry: Element<'_>| match entry.content {
@@ -124,7 +124,7 @@ impl<'a> Database<'a> {
         }
     }
 
-    /// The page `id`, with those that it continues in.
+    /// Reads the page `id` with its overflow pages.
     fn read(&mut self, id: u64) -> Result<Vec<u8>, BackupError> {
         if !(2..self.meta.pages).contains(&id) {
             return Err(damaged(id, "there is no such page"));
@@ -152,7 +152,7 @@ impl<'a> Database<'a> {
     }
 }
 
-/// Shows the entries of a leaf to `visit`. `last` is the key before them, and becomes the last of them.
+/// Calls `visit` with each entry of a leaf. `last` is the key before the leaf, and is set to the leaf's last key.
 fn leaf(
     id: u64,
     bytes: &[u8],
@@ -179,7 +179,8 @@ fn leaf(
 fn latest_meta(source: &dyn Source, len: u64) -> Result<Meta, BackupError> {
     let mut latest: Option<Meta> = None;
     let mut format = None;
-    // The second one is at the beginning of the second page, whose size only the first one tells.
+    // The second meta is at the start of the second page. Only the first meta has the page size, so all sizes are
+    // tried.
     let sizes = PAGE_BITS.map(|bits| 1_u64 << bits);
     for place in std::iter::once(0).chain(sizes) {
         let mut bytes = [0; HEADER + META];
@@ -197,7 +198,7 @@ fn latest_meta(source: &dyn Source, len: u64) -> Result<Meta, BackupError> {
                     latest = Some(meta);
                 }
             }
-            Err(NoMeta::Format(found)) if place == 0 => format = Some(found),
+            Err(MetaError::Format(found)) if place == 0 => format = Some(found),
             Err(_) => {}
         }
     }

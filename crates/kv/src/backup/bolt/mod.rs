@@ -1,19 +1,23 @@
-//! bbolt's database file, as far as a backup needs it: written once, from front to back, and read once, without trust.
+//! bbolt's database file, as far as a backup needs it: written once, from front to back, and read once, as untrusted
+//! input. This module does not know what etcd keeps in the buckets.
 //!
-//! The format is that of [etcd-io/bbolt](https://github.com/etcd-io/bbolt) (`internal/common/{page,meta,bucket,inode}.go`,
-//! `internal/freelist/shared.go`). Integers are little-endian. The file is a row of pages of equal size:
+//! The format is that of [etcd-io/bbolt](https://github.com/etcd-io/bbolt)
+//! (`internal/common/{page,meta,bucket,inode}.go`, `internal/freelist/shared.go`). Integers are little-endian. The file
+//! is a row of pages of equal size:
 //!
 //! ```text
-//! page      id u64 | kind u16: 1 branch, 2 leaf, 4 meta, 16 free pages | count u16 | overflow u32: pages that this one continues in
-//! meta      magic u32 | format u32 = 2 | page size u32 | flags u32 | root bucket | free pages u64 | pages u64 | transaction u64
-//!           | FNV-1a u64 of everything before
-//! bucket    page u64 | sequence u64                    page 0: the bucket is small, and its only page follows, with the id 0
-//! branch    for each child: offset u32 | key length u32 | page u64                                         then the keys
-//! leaf      for each entry: flags u32: 1 bucket | offset u32 | key length u32 | value length u32     then keys and values
+//! page      id u64 | kind u16: 1 branch, 2 leaf, 4 meta, 16 free pages | count u16
+//!           | overflow u32: pages that this one continues in
+//! meta      magic u32 | format u32 = 2 | page size u32 | flags u32 | root bucket | free pages u64 | pages u64
+//!           | transaction u64 | FNV-1a u64 of everything before
+//! bucket    page u64 | sequence u64     page 0: the bucket is small, and its only page follows, with the id 0
+//! branch    for each child: offset u32 | key length u32 | page u64; then the keys
+//! leaf      for each entry: flags u32: 1 bucket | offset u32 | key length u32 | value length u32; then keys and values
 //! ```
 //!
-//! An offset counts from the beginning of its own element. Pages 0 and 1 hold two versions of the meta: the valid one with the
-//! later transaction counts. Only they have a checksum; the rest of the file relies on the one that follows a backup.
+//! An offset counts from the beginning of its own element. Pages 0 and 1 hold two versions of the meta: the valid one
+//! with the later transaction counts. Only they have a checksum; the rest of the file relies on the one that follows a
+//! backup.
 
 mod database;
 mod node;
@@ -33,7 +37,7 @@ const BUCKET: usize = 16;
 /// Bytes of a meta, with its checksum.
 const META: usize = 64;
 
-/// What a page holds.
+/// The kinds of pages.
 mod kind {
     pub(super) const BRANCH: u16 = 1;
     pub(super) const LEAF: u16 = 2;
@@ -41,10 +45,10 @@ mod kind {
     pub(super) const FREE: u16 = 16;
 }
 
-/// The page that lists the free ones, in databases that this module writes. None is free.
-const FREE_PAGES: u64 = 2;
+/// The id of the freelist page in databases that this module writes. The list is empty.
+const FREELIST_PAGE: u64 = 2;
 
-/// What the first pages say about the others.
+/// The content of a meta page, which describes the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Meta {
     page_size: u32,
@@ -58,23 +62,23 @@ struct Meta {
 
 /// Why bytes are not a [`Meta`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NoMeta {
-    /// They are something else, or damaged.
+enum MetaError {
+    /// The magic number or the checksum is wrong.
     Other,
-    /// They are of this format.
+    /// The meta has this unsupported format.
     Format(u32),
 }
 
 impl Meta {
-    fn decode(bytes: &[u8; META]) -> Result<Self, NoMeta> {
+    fn decode(bytes: &[u8; META]) -> Result<Self, MetaError> {
         if u32_at(bytes, 0) != MAGIC {
-            return Err(NoMeta::Other);
+            return Err(MetaError::Other);
         }
         if u32_at(bytes, 4) != FORMAT {
-            return Err(NoMeta::Format(u32_at(bytes, 4)));
+            return Err(MetaError::Format(u32_at(bytes, 4)));
         }
         if fnv(&bytes[..META - 8]) != u64_at(bytes, META - 8) {
-            return Err(NoMeta::Other);
+            return Err(MetaError::Other);
         }
         Ok(Self {
             page_size: u32_at(bytes, 8),

@@ -7,7 +7,7 @@ use super::{HEADER, kind, page::ELEMENT};
 /// A page below a branch.
 #[derive(Debug)]
 pub(super) struct Child {
-    /// Its first key.
+    /// The child's first key.
     pub(super) first: Vec<u8>,
     pub(super) page: u64,
 }
@@ -17,7 +17,7 @@ pub(super) struct Child {
 pub(super) struct Node {
     is_leaf: bool,
     elements: Vec<Element>,
-    /// Their keys and values.
+    /// The keys and values of the elements.
     bytes: Vec<u8>,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Node {
 struct Element {
     key_len: u32,
     value_len: u32,
-    /// The page of a child; of an entry whether it is a bucket.
+    /// In a branch, the child's page id. In a leaf, 1 for a bucket and 0 for a value.
     number: u64,
 }
 

@@ -5,7 +5,7 @@ use super::{HEADER, kind, u16_at, u32_at, u64_at};
 /// Bytes of an element without its key and value, in branches and leaves.
 pub(super) const ELEMENT: usize = 16;
 
-/// A branch or a leaf, with all pages that it continues in.
+/// A branch or a leaf, with its overflow pages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Page<'a> {
     bytes: &'a [u8],
@@ -22,7 +22,7 @@ pub(super) struct Element<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Content<'a> {
-    /// Of a branch: the page with this key and those up to the next one.
+    /// In a branch: the id of the page with the keys from this element's key up to the next element's.
     Child(u64),
     Value(&'a [u8]),
     Bucket(&'a [u8]),
@@ -37,7 +37,7 @@ pub(super) struct Position {
 }
 
 impl<'a> Page<'a> {
-    /// `bytes` are all that the page may refer to.
+    /// Checks a page's header. The page's elements must lie within `bytes`.
     pub(super) fn new(bytes: &'a [u8]) -> Result<Self, &'static str> {
         if bytes.len() < HEADER {
             return Err("a page has no header");
@@ -61,7 +61,7 @@ impl<'a> Page<'a> {
         HEADER + self.count * ELEMENT
     }
 
-    /// The element at `position`, which moves to the next one.
+    /// Returns the element at `position`, and advances `position`.
     ///
     /// Elements may not share bytes: a small file could otherwise hold any amount of data.
     pub(super) fn next(self, position: &mut Position) -> Result<Option<Element<'a>>, &'static str> {

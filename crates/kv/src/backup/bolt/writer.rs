@@ -3,14 +3,14 @@
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use super::{
-    FREE_PAGES, HEADER, META, Meta, kind,
+    FREELIST_PAGE, HEADER, META, Meta, kind,
     node::{Child, Node},
 };
 
 /// Bytes of a page.
 const PAGE: u32 = 4096;
-/// Two metas and the list of free pages, which are written last.
-const FIRST: u64 = 3;
+/// The number of pages at the start of the file: two metas and the freelist. They are written last.
+const RESERVED_PAGES: u64 = 3;
 /// Bytes up to which bbolt keeps a bucket of one page beside its name.
 const INLINE: usize = PAGE as usize / 4;
 /// Bytes that are written at once.
@@ -31,8 +31,8 @@ pub(in crate::backup) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub(in crate::backup) fn new(to: &'a mut dyn File) -> io::Result<Self> {
-        let piece = vec![0; FIRST as usize * PAGE as usize];
-        let pages = Pages { to, piece, next: FIRST };
+        let piece = vec![0; RESERVED_PAGES as usize * PAGE as usize];
+        let pages = Pages { to, piece, next: RESERVED_PAGES };
         Ok(Self { pages, root: Tree::default(), bucket: Tree::default() })
     }
 
@@ -41,7 +41,7 @@ impl<'a> Writer<'a> {
         self.bucket.add_entry(key, value, false, &mut self.pages)
     }
 
-    /// Gives the bucket its name. Names have to ascend.
+    /// Completes the present bucket under `name`. Names have to ascend.
     pub(in crate::backup) fn end_bucket(&mut self, name: &str) -> io::Result<()> {
         let bucket = std::mem::take(&mut self.bucket);
         let value = match bucket.inline() {
@@ -51,21 +51,21 @@ impl<'a> Writer<'a> {
         self.root.add_entry(name.as_bytes(), &value, true, &mut self.pages)
     }
 
-    /// Writes what is left, and the first pages. Says how long the database is.
+    /// Writes the remaining pages, then the metas and the freelist. Returns the database's length in bytes.
     pub(in crate::backup) fn finish(mut self) -> io::Result<u64> {
         let root = self.root.finish(&mut self.pages)?;
         self.pages.flush()?;
         let pages = self.pages.next;
-        let mut first = vec![0; FIRST as usize * PAGE as usize];
+        let mut first = vec![0; RESERVED_PAGES as usize * PAGE as usize];
         for (transaction, page) in (0..).zip(first.chunks_exact_mut(PAGE as usize)) {
             let header =
                 |kind: u16| [&u64::to_le_bytes(transaction)[..], &kind.to_le_bytes()].concat();
-            if transaction == FREE_PAGES {
+            if transaction == FREELIST_PAGE {
                 page[..10].copy_from_slice(&header(kind::FREE));
                 continue;
             }
             page[..10].copy_from_slice(&header(kind::META));
-            let meta = Meta { page_size: PAGE, root, free: FREE_PAGES, pages, transaction };
+            let meta = Meta { page_size: PAGE, root, free: FREELIST_PAGE, pages, transaction };
             page[HEADER..HEADER + META].copy_from_slice(&meta.encode());
         }
         self.pages.to.seek(SeekFrom::Start(0))?;
@@ -74,7 +74,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// The pages after the first ones.
+/// The pages after the metas and the freelist.
 struct Pages<'a> {
     to: &'a mut dyn File,
     /// Bytes that are not written yet.
@@ -84,7 +84,7 @@ struct Pages<'a> {
 }
 
 impl Pages<'_> {
-    /// Adds `node` as the next page, and says which one that is.
+    /// Adds `node` as the next page, and returns the page's id.
     fn add(&mut self, node: &Node) -> io::Result<u64> {
         let id = self.next;
         let pages = node.len().div_ceil(PAGE as usize);
@@ -114,8 +114,8 @@ struct Tree {
     branches: Vec<Branch>,
 }
 
-/// The last nodes of a level. The full one waits until the one after it has two children: bbolt panics when it deletes below a
-/// branch with a single child.
+/// The last nodes of a level. The full one waits until the one after it has two children: bbolt panics when it deletes
+/// below a branch with a single child.
 struct Branch {
     full: Option<Node>,
     last: Node,
@@ -178,7 +178,7 @@ impl Tree {
         Some(page)
     }
 
-    /// Writes what is left, and says which page is the root.
+    /// Writes the remaining nodes, and returns the id of the root page.
     fn finish(mut self, pages: &mut Pages<'_>) -> io::Result<u64> {
         if self.branches.is_empty() {
             return pages.add(&self.leaf);

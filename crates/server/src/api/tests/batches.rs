@@ -1,4 +1,5 @@
-//! Calls that are carried out together (S2), and the HTTP/2 around them. The client decides which frames it sends, and when.
+//! Calls that are carried out together (S2), and the HTTP/2 around them. The client decides which frames it sends, and
+//! when.
 //!
 //! Client and server share one thread, so what the client sends without waiting arrives together.
 
@@ -27,7 +28,7 @@ impl Connection {
         Self::with_window(served, 1 << 20).await
     }
 
-    /// A connection that takes so many bytes of each answer, and never more.
+    /// A connection that accepts `window` bytes of each answer, and never more.
     async fn with_window(served: &Served, window: u32) -> Self {
         let socket = tokio::net::TcpStream::connect(served.address).await.expect("listens");
         socket.set_nodelay(true).expect("a socket");
@@ -162,6 +163,25 @@ async fn large_answers_are_left_to_the_services() {
 }
 
 #[tokio::test]
+async fn unread_ranges_hold_the_memory_of_their_connection() {
+    const ANSWER_KIB: u32 = 512;
+    let served = Served::start(ROOMY).await;
+    // The key and its overhead take the last KiB.
+    served.kv().put(put("k", vec![0; (ANSWER_KIB as usize - 1) << 10])).await.expect("served");
+    let connection = Connection::with_window(&served, 1 << 10).await;
+    let mut unread = Vec::new();
+    for _ in 0..room::Bounds::default().connection / ANSWER_KIB {
+        let head = timeout(BOUND, connection.call(Method::Range, &get("k"))).await;
+        unread.push(head.expect("there is memory").expect("the connection lives"));
+    }
+    let mut waiting = connection.call(Method::Range, &get("k"));
+    let early = timeout(Duration::from_millis(200), &mut waiting).await;
+    assert!(early.is_err(), "B1: an answer beyond the connection's memory");
+    drop(unread);
+    timeout(BOUND, waiting).await.expect("the memory is free").expect("the connection lives");
+}
+
+#[tokio::test]
 async fn few_messages_are_collected_at_a_time_and_all_are_answered() {
     let served = Served::start(ROOMY).await;
     let connection = Connection::open(&served).await;
@@ -177,7 +197,8 @@ async fn few_messages_are_collected_at_a_time_and_all_are_answered() {
     assert_eq!(batched(&served), 128, "messages that the connection has collected");
 }
 
-/// `h2`'s client lets the server run between its writes, so the frames are made here (RFC 9113, 4.1 and 6; RFC 7541, 6).
+/// `h2`'s client lets the server run between its writes, so the frames are made here (RFC 9113, 4.1 and 6; RFC 7541,
+/// 6).
 #[tokio::test]
 async fn thousands_of_small_calls_at_once_do_not_end_the_connection() {
     const CALLS: u32 = 4000;

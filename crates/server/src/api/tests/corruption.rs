@@ -9,18 +9,18 @@ use oarlock_raftnode::Difference;
 use super::*;
 use crate::corruption::raise_alarms;
 
-/// What the node says of the last comparison, and how often it was asked.
+/// The result of the last comparison, and how often the task has polled it.
 #[derive(Clone, Default)]
 struct Found(Arc<Mutex<(Option<Difference>, u32)>>);
 
 impl Found {
     fn set(&self, index: u64, members: Vec<u64>) {
         let mut difference = Difference::default();
-        (difference.index, difference.term, difference.members) = (index, 3, members);
+        (difference.index, difference.term, difference.members) = (index, TERM, members);
         self.0.lock().0 = Some(difference);
     }
 
-    /// Waits until what was found has been looked at, and acted on.
+    /// Waits until the task has polled the result, and acted on it.
     async fn seen(&self) {
         let asked = self.0.lock().1;
         while self.0.lock().1 < asked + 4 {
@@ -56,10 +56,10 @@ async fn a_member_whose_state_differs_raises_the_alarm_once() {
     found.seen().await;
     assert_eq!(raised(), [], "the leader raises it");
     fake.0.vitals.lock().leader = 1;
-    fake.0.vitals.lock().term = 4;
+    fake.0.vitals.lock().term = TERM + 1;
     found.seen().await;
     assert_eq!(raised(), [], "it may have been mended since the term before");
-    fake.0.vitals.lock().term = 3;
+    fake.0.vitals.lock().term = TERM;
     found.seen().await;
     assert_eq!(raised(), [alarm(0)], "nobody can tell who is damaged");
     raising.abort();

@@ -82,7 +82,7 @@ async fn one_leads_until_it_resigns_or_its_lease_ends() {
     assert_status(missing, Code::Unknown, "\"leader\" field must be provided");
 }
 
-/// Its client observes while leaders change faster than it reads.
+/// Leaders change faster than the observing client reads.
 #[tokio::test]
 async fn an_observer_sees_every_leader_and_every_value() {
     let served = at_level_1().await;

@@ -13,6 +13,7 @@ use oarlock_kv::{Answer, Reply, Shared, Store};
 use oarlock_membership::{Change, ChangeError, Cluster, Member};
 use parking_lot::Mutex;
 
+use super::{CLUSTER_ID, MEMBER_ID, TERM};
 use crate::{
     api::Error,
     backend::{Backend, Vitals},
@@ -41,11 +42,11 @@ pub(super) struct Inner {
     pub(super) other: Mutex<Option<Fake>>,
     /// Locked to keep revocations of leases from the log.
     pub(super) revocations: tokio::sync::Mutex<()>,
-    /// How many of them wait.
+    /// The number of revocations that wait for that lock.
     pub(super) revoking: AtomicU64,
     /// Locked while the member is paused in the middle of a round.
     pub(super) confirming: tokio::sync::Mutex<()>,
-    /// How often it asked whether it leads.
+    /// The number of calls of `confirm_leadership`.
     pub(super) rounds: AtomicU64,
     /// Whether no other member confirms that this one leads.
     pub(super) is_cut_off: AtomicBool,
@@ -56,11 +57,11 @@ impl Fake {
         Self::with(Arc::default())
     }
 
-    /// A member whose state `machine` is.
+    /// A member with the state machine `machine`.
     pub(super) fn with(machine: Arc<KvMachine>) -> Self {
-        let mut cluster = Cluster::new(9);
+        let mut cluster = Cluster::new(CLUSTER_ID);
         let own = Member {
-            id: 1,
+            id: MEMBER_ID,
             name: "one".into(),
             peer_urls: vec!["http://h1:1".into()],
             ..Member::default()
@@ -71,10 +72,10 @@ impl Fake {
             machine,
             cluster: Mutex::new(Arc::new(cluster)),
             vitals: Mutex::new(Vitals {
-                cluster_id: 9,
-                member_id: 1,
-                term: 3,
-                leader: 1,
+                cluster_id: CLUSTER_ID,
+                member_id: MEMBER_ID,
+                term: TERM,
+                leader: MEMBER_ID,
                 ..Vitals::default()
             }),
             failure: Mutex::new(None),
@@ -96,7 +97,7 @@ impl Fake {
         let leader = Self::with(Arc::clone(&self.0.machine));
         let vitals = Vitals { member_id: 2, term, leader: 2, ..self.vitals() };
         *leader.0.vitals.lock() = vitals;
-        *self.0.vitals.lock() = Vitals { member_id: 1, ..vitals };
+        *self.0.vitals.lock() = Vitals { member_id: MEMBER_ID, ..vitals };
         *self.0.other.lock() = Some(leader.clone());
         leader
     }
@@ -194,7 +195,7 @@ impl Backend for Fake {
 
     async fn need_machine_level(&self, level: u32) -> Result<(), Error> {
         let now = self.kv().with(Store::level) as u32;
-        if now >= level { Ok(()) } else { Err(Error::Level("too low".into())) }
+        if now >= level { Ok(()) } else { Err(oarlock_kv::Refusal::LevelTooLow.into()) }
     }
 
     async fn change_members(&self, change: Change) -> Result<Arc<Cluster>, Error> {
@@ -219,7 +220,7 @@ impl Backend for Fake {
         *self.0.vitals.lock()
     }
 
-    async fn complaints(&self) -> Vec<String> {
+    async fn problems(&self) -> Vec<String> {
         Vec::new()
     }
 

@@ -1,4 +1,4 @@
-//! What the API serves from the state machine's level 1 on: earlier revisions, compaction, hashes and lasting alarms.
+//! The API from the state machine's level 1 on: earlier revisions, compaction, hashes and lasting alarms.
 
 use oarlock_kv::Level;
 
@@ -163,6 +163,6 @@ async fn compaction_needs_level_1() {
     let served = Served::start(LIMITS).await;
     served.kv().put(put("k", "v")).await.expect("served");
     let answer = served.kv().compact(compact(2)).await;
-    assert_status(answer, Code::Unavailable, "oarlock: too low");
+    assert_status(answer, Code::Unavailable, &Refusal::LevelTooLow.to_string());
     assert_eq!(served.fake.0.proposals.load(Ordering::Relaxed), 1, "nothing was proposed");
 }

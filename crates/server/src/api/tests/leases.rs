@@ -14,7 +14,7 @@ use crate::pb::etcdserverpb::{
     lease_client::LeaseClient,
 };
 
-/// Time for what happens at once, on a machine that does much else.
+/// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
 pub(super) const BOUND: Duration =
     Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 4 } else { 20 });
 
@@ -75,7 +75,7 @@ impl Renewals {
         Self { requests, answers: answers.into_inner() }
     }
 
-    /// The TTL that the lease has again.
+    /// Renews a lease, and returns the answer's TTL.
     async fn renew(&mut self, id: i64) -> i64 {
         self.requests.send(LeaseKeepAliveRequest { id }).await.expect("the stream is open");
         let answer = timeout(BOUND, self.answers.message()).await.expect("an answer in time");
@@ -139,7 +139,8 @@ async fn a_lease_ends_unless_it_is_kept_alive() {
     assert_eq!(served.fake.leases().stats().expired, 2);
 }
 
-/// Those who wait for a lock have keys that end with their leases. Lists show them in their turn.
+/// The keys of a lock's waiters end with their lease ids, and lists should show the waiters in the order of their
+/// turns.
 #[tokio::test]
 async fn ids_ascend_from_grant_to_grant() {
     let served = at_level_1().await;
@@ -169,7 +170,8 @@ async fn a_renewal_waits_for_the_revocation_under_way() {
     assert!(served.kv().range(get("k")).await.expect("served").into_inner().kvs.is_empty());
 }
 
-/// Behind a revocation by the owner the grant would succeed, and the leader's revocation of the former lease could follow it.
+/// Behind a revocation by the owner the grant would succeed, and the leader's revocation of the former lease could
+/// follow it.
 #[tokio::test]
 async fn the_id_of_a_lease_that_exists_is_refused_without_an_entry() {
     let served = at_level_1().await;
@@ -179,7 +181,7 @@ async fn the_id_of_a_lease_that_exists_is_refused_without_an_entry() {
     assert_eq!(served.fake.proposals(), 1, "T4: the second grant got into the log");
 }
 
-/// Its owner ends the lease and takes the id again, while the leader's own revocation is on its way to the log.
+/// The owner revokes the lease and reuses its id, while the leader's own revocation is on its way to the log.
 #[tokio::test]
 async fn a_lease_with_an_id_of_before_has_its_full_length() {
     let served = at_level_1().await;
@@ -210,14 +212,14 @@ async fn a_new_term_gives_leases_their_full_length() {
     served.grant(1, 5).await.expect("a new lease");
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(served.left(1).await.ttl < 3);
-    served.fake.lead(4);
+    served.fake.lead(TERM + 1);
     assert!(served.left(1).await.ttl >= 3, "T2: five seconds, less a moment");
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(served.fake.kv().with(Store::lease_count), 1, "T2: it had its full length");
     served.wait_until("the lease ends", |store| store.lease_count() == 0).await;
 }
 
-/// A member whose term is over judges by its own clock. What it proposes reaches the next leader's log.
+/// A deposed leader finds a lease expired by its own clock, and its revocation reaches the next leader's log.
 #[tokio::test]
 async fn a_deposed_leader_ends_no_lease() {
     let served = at_level_1().await;
@@ -225,14 +227,14 @@ async fn a_deposed_leader_ends_no_lease() {
     served.left(1).await; // so that its end is held in term 3
     let held = served.fake.0.revocations.lock().await;
     tokio::time::sleep(Duration::from_millis(2500)).await;
-    served.fake.lead(4);
+    served.fake.lead(TERM + 1);
     assert_eq!(Renewals::open(&served).await.renew(1).await, 2);
     drop(held); // the revocation of term 3 is appended in term 4
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(served.fake.kv().with(Store::lease_count), 1, "T1: it was renewed in term 4");
 }
 
-/// It takes itself for the leader, but no majority confirms that.
+/// The member believes that it leads, but no majority confirms that.
 #[tokio::test]
 async fn a_leader_that_cannot_confirm_it_renews_nothing() {
     let served = with(Limits { request_timeout: Duration::from_millis(300), ..LIMITS }).await;
@@ -249,7 +251,7 @@ async fn a_leader_that_cannot_confirm_it_renews_nothing() {
     );
 }
 
-/// Its client counts the lease from the answer, and another member may lead by then.
+/// The client counts the lease from the answer, and another member may lead by then.
 #[tokio::test]
 async fn a_leader_that_was_paused_asks_again_whether_it_leads() {
     let served = at_level_1().await;
@@ -273,7 +275,7 @@ async fn a_leader_that_was_paused_asks_again_whether_it_leads() {
     );
 }
 
-/// So many at once would fill the node's queue, and clients' writes would be refused.
+/// Proposing all revocations at once would fill the node's queue, and clients' writes would be refused.
 #[tokio::test]
 async fn many_leases_that_end_together_let_writes_pass() {
     let served = at_level_1().await;
@@ -282,7 +284,7 @@ async fn many_leases_that_end_together_let_writes_pass() {
         let grant = command::Op::Grant(Grant { id, ttl: 0 });
         served.fake.kv().apply(&grant, Answer::Unwanted).expect("a new lease");
     }
-    served.fake.lead(4); // finds them in the store
+    served.fake.lead(TERM + 1); // finds them in the store
     let under_way = || served.fake.0.revoking.load(Ordering::Relaxed);
     let begin = async {
         while under_way() == 0 {
@@ -301,7 +303,7 @@ async fn many_leases_that_end_together_let_writes_pass() {
 async fn other_members_ask_the_leader() {
     let served = at_level_1().await;
     served.grant(1, 60).await.expect("a new lease");
-    served.fake.follow(5);
+    served.fake.follow(TERM + 2);
     let mut renewals = Renewals::open(&served).await;
     assert_eq!((renewals.renew(1).await, renewals.renew(2).await), (60, 0));
     assert_eq!(served.left(1).await.ttl, 59);
@@ -312,7 +314,7 @@ async fn other_members_ask_the_leader() {
     let waits = client.lease_time_to_live(request);
     let (unserved, ()) = tokio::join!(waits, async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        served.fake.lead(6); // within the time that a request may wait for a leader
+        served.fake.lead(TERM + 3); // within the time that a request may wait for a leader
     });
     assert_eq!(unserved.expect("there is a leader again").into_inner().ttl, 59);
 }

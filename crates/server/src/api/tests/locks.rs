@@ -89,7 +89,8 @@ async fn a_waiter_whose_call_ends_is_removed() {
     assert_eq!(held.expect("the lock").key, "l/3");
 }
 
-/// Without a leader, the key of a waiter that has gone is deleted late. Its client asks again, and gets the lock with the same key.
+/// Without a leader, the key of a waiter that has gone is deleted late. Its client asks again, and gets the lock with
+/// the same key.
 #[tokio::test]
 async fn a_waiter_that_is_removed_late_takes_no_lock_away() {
     let served = at_level_1().await;

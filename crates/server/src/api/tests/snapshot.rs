@@ -14,7 +14,7 @@ use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 /// Values are larger here than elsewhere.
 const ROOMY: Limits = Limits { max_request_bytes: 1 << 20, quota_bytes: None, ..LIMITS };
 
-/// Over a connection of its own: streams of one connection share what may be sent and not read.
+/// Requests a backup over a new connection, because the streams of one connection share a flow-control window.
 async fn snapshot(served: &Served) -> Result<Streaming<SnapshotResponse>, Status> {
     let mut client = MaintenanceClient::new(Served::connect(served.address).await);
     Ok(client.snapshot(SnapshotRequest {}).await?.into_inner())
@@ -25,7 +25,7 @@ async fn put(served: &Served, key: String, value: Vec<u8>) {
     served.kv().put(put).await.expect("a put");
 }
 
-/// The whole backup, whose parts are as long as etcd's and say what remains.
+/// Receives the whole backup. Checks that the parts are as long as etcd's, and checks their `remaining_bytes`.
 async fn receive(mut parts: Streaming<SnapshotResponse>) -> Result<Vec<u8>, Status> {
     let mut parts_of = Vec::new();
     while let Some(part) = parts.message().await? {
@@ -63,7 +63,7 @@ async fn a_backup_holds_what_was_there_while_writes_go_on() {
     assert_eq!(store.range(&all).expect("the latest").kvs, expected);
 }
 
-/// Clients that do not read hold places, and nothing of the store.
+/// Clients that do not read occupy slots for backups, but pin no history.
 #[tokio::test]
 async fn so_many_backups_are_sent_at_once_and_no_more() {
     let served = Served::start(ROOMY).await;

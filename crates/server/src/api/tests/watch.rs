@@ -9,7 +9,7 @@ use crate::pb::etcdserverpb::{
     watch_client::WatchClient, watch_request::RequestUnion,
 };
 
-/// Time for what happens at once, on a machine that does much else.
+/// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
 const BOUND: Duration =
     Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 3 } else { 20 });
 
@@ -65,7 +65,7 @@ async fn a_watch_goes_on_after_its_client_has_said_all_and_ends_with_it() {
     assert!(created.created && !created.canceled);
     assert_eq!(
         (header.cluster_id, header.member_id, header.revision, header.raft_term),
-        (9, 1, 1, 3)
+        (CLUSTER_ID, MEMBER_ID, 1, TERM)
     );
     served.kv().put(put("a", "1")).await.expect("served");
     assert_eq!(watcher.keys().await, ["a"]);
@@ -169,7 +169,7 @@ async fn large_responses_come_in_parts_if_the_client_wants_them() {
     let (mut events, mut parts) = (Vec::new(), 0);
     loop {
         let part = watcher.next().await.expect("open");
-        assert!(prost::Message::encoded_len(&part) <= LIMITS.max_request_bytes + (512 << 10));
+        assert!(prost::Message::encoded_len(&part) <= LIMITS.largest_message());
         parts += 1;
         events.extend(part.events);
         if !part.fragment {
@@ -210,4 +210,27 @@ async fn learners_serve_no_watches() {
     served.fake.0.vitals.lock().member_id = 2;
     let refused = Watcher::open(&served, false).await.map(|_| ());
     assert_status(refused, Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
+}
+
+#[tokio::test]
+async fn a_stream_that_has_just_sent_events_gathers_the_next_ones() {
+    const ROUNDS: u32 = 100;
+    let fake = Fake::new();
+    let (_stop, stopping) = tokio::sync::watch::channel(false);
+    let ends = StreamEnds::new(fake.clone(), ELECTION_TIMEOUT, stopping);
+    let api = Api::new(fake, LIMITS, ends, Backups::new("unused".into()));
+    let mut session = api.session(&Request::new(()));
+    let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
+    session.receive(&RequestUnion::CreateRequest(create).into());
+    assert!(session.next().await.expect("the answer").created);
+    let begun = Instant::now();
+    for _ in 0..=ROUNDS {
+        // The stream is waiting when the key changes.
+        let write = api.write(oarlock_kv::pb::command::Op::Put(put("k", "v")));
+        let (response, written) = tokio::join!(biased; session.next(), write);
+        written.expect("a put");
+        assert_eq!(response.expect("the change").events.len(), 1);
+    }
+    let took = begun.elapsed();
+    assert!(took >= ROUNDS * crate::api::watch::GATHER, "{ROUNDS} responses in {took:?}");
 }

@@ -19,24 +19,24 @@ struct Counts {
 }
 
 impl ConnectionWatches {
-    /// The part of a new stream. All streams together may have as much as `settings` allow one.
-    pub(super) fn part(self, settings: &Settings) -> Part {
+    /// The share of a new stream. The limits in `settings` apply to all streams of the connection together.
+    pub(super) fn share(self, settings: &Settings) -> Share {
         let limits = (settings.watches, settings.key_bytes);
-        Part { all: self, watches: 0, key_bytes: 0, limits }
+        Share { all: self, watches: 0, key_bytes: 0, limits }
     }
 }
 
-/// What one stream takes of its connection's limits.
+/// The stream's share of its connection's limits.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct Share {
     all: ConnectionWatches,
     watches: usize,
     key_bytes: usize,
-    /// Of watches, and of bytes.
+    /// The limits for `watches` and for `key_bytes`.
     limits: (usize, usize),
 }
 
-impl Part {
+impl Share {
     /// Whether the connection may have one more watch.
     pub(super) fn has_room(&self, create: &WatchCreateRequest) -> bool {
         let Counts { watches, key_bytes } = &*self.all.0;
@@ -45,20 +45,20 @@ impl Part {
             && key_bytes.load(Ordering::Relaxed).saturating_add(more) <= self.limits.1
     }
 
-    /// Counts what the stream has now.
+    /// Updates the stream's counts, and with them the connection's.
     pub(super) fn set(&mut self, watches: usize, key_bytes: usize) {
         let counts = &*self.all.0;
-        for (count, part, now) in [
+        for (count, share, now) in [
             (&counts.watches, &mut self.watches, watches),
             (&counts.key_bytes, &mut self.key_bytes, key_bytes),
         ] {
             count.fetch_add(now, Ordering::Relaxed);
-            count.fetch_sub(std::mem::replace(part, now), Ordering::Relaxed);
+            count.fetch_sub(std::mem::replace(share, now), Ordering::Relaxed);
         }
     }
 }
 
-impl Drop for Part {
+impl Drop for Share {
     fn drop(&mut self) {
         self.set(0, 0);
     }
@@ -70,9 +70,9 @@ mod tests {
 
     #[test]
     fn streams_of_one_connection_share_its_limits() {
-        let settings = Settings { watches: 3, key_bytes: 10, ..Settings::default() };
+        let settings = Settings::default().watches(3).key_bytes(10);
         let connection = ConnectionWatches::default();
-        let [mut one, mut other] = [(); 2].map(|()| connection.clone().part(&settings));
+        let [mut one, mut other] = [(); 2].map(|()| connection.clone().share(&settings));
         let create =
             |key: &'static str| WatchCreateRequest { key: key.into(), ..Default::default() };
         one.set(2, 4);
@@ -81,7 +81,7 @@ mod tests {
         assert!(!other.has_room(&create("1234")), "bytes");
         other.set(1, 3);
         assert!(!one.has_room(&create("")) && !other.has_room(&create("")), "watches");
-        assert!(ConnectionWatches::default().part(&settings).has_room(&create("1234")));
+        assert!(ConnectionWatches::default().share(&settings).has_room(&create("1234")));
         drop(one);
         assert!(other.has_room(&create("1234567")));
     }

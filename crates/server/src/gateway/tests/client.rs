@@ -1,4 +1,4 @@
-//! A client that speaks plain HTTP/1.1, and says exactly what a test gives it.
+//! An HTTP/1.1 client that sends exactly the bytes that a test gives it.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::{
 
 use crate::api::tests::Served;
 
-/// Time for what happens at once, on a machine that does much else.
+/// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
 pub(crate) const BOUND: Duration = Duration::from_secs(20);
 
 /// An answer, whose body is text until it is [parsed](Answer::parsed).
@@ -93,7 +93,7 @@ fn unchunk(mut rest: &str) -> String {
     }
 }
 
-/// An answer that goes on.
+/// A streamed answer.
 pub(crate) struct Lines {
     stream: TcpStream,
     arrived: Vec<u8>,
@@ -114,7 +114,7 @@ impl Lines {
         lines
     }
 
-    /// The next line, with what it was sent in: a chunk ends with a line, or within one.
+    /// The next line. Checks that no chunk continues after the end of a line.
     pub(crate) async fn next(&mut self) -> Value {
         let mut line = String::new();
         while !line.ends_with('\n') {

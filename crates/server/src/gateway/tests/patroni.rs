@@ -1,5 +1,7 @@
 //! The calls of Patroni 3 and 4 (`patroni/dcs/etcd3.py`).
 
+use tonic::Code;
+
 use super::*;
 
 const LEASE: i64 = 7_587_883_212_297_104_641;
@@ -51,7 +53,8 @@ async fn a_leader_takes_its_key_holds_it_and_gives_it_back() {
         "count":"1"}}"#
     );
     check(&served, &[
-        ("kv/txn", &take("a"), r#"{"responses":[{"response_txn":{"succeeded":true,"responses":[{"response_put":{}}]}}]}"#),
+        ("kv/txn", &take("a"),
+            r#"{"responses":[{"response_txn":{"succeeded":true,"responses":[{"response_put":{}}]}}]}"#),
         ("kv/txn", &take("a"), r#"{"succeeded":true,"responses":[{"response_put":{}}]}"#),
         ("kv/txn", &take("b"), r#"{"responses":[{"response_txn":{}}]}"#),
         ("kv/range", &format!("{{{key}}}"), &held),
@@ -70,15 +73,18 @@ async fn errors_are_recognised() {
     let text = "etcdserver: requested lease not found";
     assert_eq!(
         (lost.status, lost.body),
-        (404, json!({ "error": text, "message": text, "code": 5 }))
+        (404, json!({ "error": text, "message": text, "code": Code::NotFound as i32 }))
     );
     served.fake.fail(crate::api::Error::NoLeader);
     let elsewhere = post(&served, "kv/range", r#"{"key":"a2V5"}"#).await.parsed();
-    assert_eq!((elsewhere.status, &elsewhere.body["code"]), (503, &json!(14)));
+    assert_eq!(
+        (elsewhere.status, &elsewhere.body["code"]),
+        (503, &json!(Code::Unavailable as i32))
+    );
     let auth = post(&served, "auth/authenticate", r#"{"name":"a","password":"b"}"#).await.parsed();
     let text = "etcdserver: authentication is not enabled";
     assert_eq!(
         (auth.status, auth.body),
-        (400, json!({ "error": text, "message": text, "code": 9 }))
+        (400, json!({ "error": text, "message": text, "code": Code::FailedPrecondition as i32 }))
     );
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tokio::{io::AsyncWriteExt, net::TcpStream};
+use tonic::Code;
 
 use super::{client::read, *};
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     gateway::{Bounds, with_bounds},
 };
 
-/// What is not valid, and a part of the reason.
+/// Each case has an invalid request, and a part of the expected reason.
 #[tokio::test]
 async fn broken_requests_are_refused_with_a_reason() {
     let served = served().await;
@@ -61,7 +62,7 @@ async fn broken_requests_are_refused_with_a_reason() {
         let message = refused.body["message"].as_str().unwrap_or_default();
         assert_eq!(
             (refused.status, &refused.body["code"]),
-            (400, &json!(3)),
+            (400, &json!(Code::InvalidArgument as i32)),
             "{body:.80}: {message}"
         );
         assert!(message.contains(reason), "{body:.80}: {message}");
@@ -88,11 +89,15 @@ async fn transactions_in_json_have_42_levels() {
 async fn only_posts_to_known_paths_are_served() {
     let served = served().await;
     let get = request(&served, "GET", "/v3/kv/range", "", "").await.parsed();
-    assert_eq!((get.status, &get.body["code"]), (405, &json!(12)));
+    assert_eq!((get.status, &get.body["code"]), (405, &json!(Code::Unimplemented as i32)));
     assert!(get.head.contains("allow: post"), "{}", get.head);
     for path in ["/v3/kv/nothing", "/v3/kv/range/", "/v3beta/nothing"] {
         let unknown = request(&served, "POST", path, "", "{}").await.parsed();
-        assert_eq!((unknown.status, &unknown.body["code"]), (404, &json!(5)), "{path}");
+        assert_eq!(
+            (unknown.status, &unknown.body["code"]),
+            (404, &json!(Code::NotFound as i32)),
+            "{path}"
+        );
         assert!(
             unknown.body["message"].as_str().is_some_and(|text| text.ends_with(path)),
             "{path}"
@@ -106,7 +111,10 @@ async fn methods_that_are_not_served_say_so_as_in_grpc() {
     let served = served().await;
     let text = "oarlock: users and roles are not served yet";
     let unserved = post(&served, "auth/enable", "{}").await.parsed();
-    assert_eq!((unserved.status, &unserved.body["code"]), (501, &json!(12)));
+    assert_eq!(
+        (unserved.status, &unserved.body["code"]),
+        (501, &json!(Code::Unimplemented as i32))
+    );
     assert_eq!(unserved.body["message"], text);
 }
 
@@ -117,12 +125,15 @@ async fn large_requests_are_refused() {
     let body = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
     let large = post(&served, "kv/put", &body).await.parsed();
     assert_eq!(large.body["message"], "etcdserver: request is too large", "the limit of gRPC");
-    // 1000 bytes and 512 KiB is the largest message, and JSON may take twice that.
-    let limit = 2 * (1000 + (512 << 10));
+    // JSON may take twice the size of the largest message.
+    let limit = 2 * LIMITS.largest_message();
     let value = "A".repeat(700 << 10);
     let body = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
     let message = post(&served, "kv/put", &body).await.parsed();
-    assert_eq!((message.status, &message.body["code"]), (429, &json!(8)));
+    assert_eq!(
+        (message.status, &message.body["code"]),
+        (429, &json!(Code::ResourceExhausted as i32))
+    );
     assert_eq!(
         message.body["message"],
         format!(
@@ -133,7 +144,10 @@ async fn large_requests_are_refused() {
     );
     for bytes in [limit + 1, 20 << 20] {
         let huge = post(&served, "kv/put", &" ".repeat(bytes)).await.parsed();
-        assert_eq!((huge.status, &huge.body["code"]), (429, &json!(8)));
+        assert_eq!(
+            (huge.status, &huge.body["code"]),
+            (429, &json!(Code::ResourceExhausted as i32))
+        );
         let text = format!("oarlock: the JSON of the request is larger than {limit} bytes");
         assert_eq!(huge.body["message"], text);
     }

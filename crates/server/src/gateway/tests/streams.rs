@@ -1,5 +1,7 @@
 //! Watches: the streams that every client of the JSON API uses.
 
+use tonic::Code;
+
 use super::{
     client::{BOUND, Lines},
     *,
@@ -23,7 +25,8 @@ fn result(mut line: Value) -> Value {
     result
 }
 
-/// Every client ends its request at once. Patroni begins at the revision that it has read, so the last change comes again.
+/// Every client ends its request at once. Patroni begins at the revision that it has read, so the last change comes
+/// again.
 #[tokio::test]
 async fn a_watch_goes_on_after_its_request_until_the_client_is_gone() {
     let served = served().await;
@@ -33,7 +36,8 @@ async fn a_watch_goes_on_after_its_request_until_the_client_is_gone() {
     assert_eq!(result(lines.next().await), json!({ "created": true }));
     let event = |revision: &str, version: &str, value: &str| {
         let kv = format!(
-            r#"{{"key":"<a/leader>","create_revision":"2","mod_revision":"{revision}","version":"{version}","value":"<{value}>"}}"#
+            r#"{{"key":"<a/leader>","create_revision":"2","mod_revision":"{revision}",
+                "version":"{version}","value":"<{value}>"}}"#
         );
         let events = format!(r#"{{"events":[{{"kv":{kv}}}]}}"#);
         serde_json::from_str::<Value>(&in_base64(&events)).expect("JSON")
@@ -106,7 +110,7 @@ async fn a_large_answer_is_one_line() {
     assert!(events.to_string().len() > 300_000);
 }
 
-/// They would wait for an answer for ever.
+/// The client would otherwise wait for an answer for ever.
 #[tokio::test]
 async fn a_watch_request_that_asks_for_nothing_is_refused() {
     let served = served().await;
@@ -118,7 +122,7 @@ async fn a_watch_request_that_asks_for_nothing_is_refused() {
     }
 }
 
-/// As editors on Windows save files.
+/// Editors on Windows save files with this mark.
 #[tokio::test]
 async fn requests_may_begin_with_a_byte_order_mark() {
     let served = served().await;
@@ -140,10 +144,16 @@ async fn streams_fail_in_their_own_form() {
         }})
     };
     let refused = post(&served, "watch", "[]").await.parsed();
-    assert_eq!((refused.status, refused.body), (400, error(3, 400, "Bad Request", text)));
+    assert_eq!(
+        (refused.status, refused.body),
+        (400, error(Code::InvalidArgument as i32, 400, "Bad Request", text))
+    );
     let mut lines = watch(&served, "").await;
     assert_eq!(result(lines.next().await), json!({ "created": true }));
     served.stop();
     let text = "etcdserver: server stopped";
-    assert_eq!(lines.next().await, error(14, 503, "Service Unavailable", text));
+    assert_eq!(
+        lines.next().await,
+        error(Code::Unavailable as i32, 503, "Service Unavailable", text)
+    );
 }

@@ -13,7 +13,7 @@ use oarlock_kv::{
 pub(super) struct History {
     /// The latest revision; 0 before the first store is seen.
     pub(super) revision: i64,
-    /// That of the first change.
+    /// The revision of the first change.
     pub(super) first: i64,
     keys: BTreeMap<Bytes, KeyValue>,
     /// In the order of their revisions and keys, each with what it replaced.

@@ -1,11 +1,13 @@
-//! Clients that share a lock while the members that serve it crash, stand still and are cut off, with clocks that drift and jump.
+//! Clients that share a lock while the members that serve it crash, stand still and are cut off, with clocks that drift
+//! and jump.
 //!
-//! Each member runs the server's own code for leases and locks. Of that the clients judge two things:
+//! Each member runs the server's own code for leases and locks. The clients check two properties:
 //!
-//! - A client that holds the lock knows its lease to be alive for the lease's length since it sent the last request that succeeded. No lease
-//!   ends before, and no other client gets the lock before (contracts T1 to T4, T6). Only a leader whose own clock jumps ends leases early.
-//! - Former holders write on with the create revision of their key, as `docs/etcd-api.md` advises. No write of one that has lost the lock
-//!   takes effect, whatever clocks do (T6).
+//! - A client that holds the lock knows its lease to be alive for the lease's length since it sent the last request
+//!   that succeeded. No lease ends before, and no other client gets the lock before (contracts T1 to T4, T6). Only a
+//!   leader whose own clock jumps ends leases early.
+//! - Former holders keep writing, guarded by the create revision of their key, as `docs/etcd-api.md` advises. No write
+//!   takes effect after its client has lost the lock, whatever clocks do (T6).
 
 use std::{
     cell::Cell,
@@ -36,11 +38,11 @@ mod client;
 mod server;
 
 use client::{Client, GUARDED};
-use server::{Server, Wish};
+use server::{NodeCall, Server};
 
 const CLIENTS: i64 = 5;
 
-/// How often something happened in all runs: what never does is not tried.
+/// How often each event happened in all runs. A count of zero means that the case was not tested.
 #[derive(Default)]
 struct Counts {
     taken: Cell<u64>,
@@ -48,7 +50,7 @@ struct Counts {
     expired: Cell<u64>,
     /// Revocations that were refused, mostly because another member led by then.
     overruled: Cell<u64>,
-    /// Writes of what the lock protects.
+    /// Writes of the key that the lock protects.
     written: Cell<u64>,
     /// Jumps of a leader's clock, which end leases early.
     jumped: Cell<u64>,
@@ -64,16 +66,16 @@ fn applied(on: &Running<'_, KvMachine>) -> u64 {
 }
 
 /// A question on its way to another member.
-struct Letter {
+struct SentQuestion {
     to: u64,
-    /// When it arrives.
+    /// The time of arrival.
     at: Duration,
     question: Bytes,
-    /// `None` for a copy, which is answered to nobody.
+    /// `None` for a duplicate, whose answer is dropped.
     answer: Option<oneshot::Sender<Result<Bytes, Error>>>,
 }
 
-/// What a member's state had when it was last looked at.
+/// A member's state at the last check.
 #[derive(Default)]
 struct Seen {
     start: u64,
@@ -89,11 +91,12 @@ struct Locks {
     clients: Vec<Client>,
     servers: BTreeMap<u64, Server>,
     seen: BTreeMap<u64, Seen>,
-    /// What the nodes have been asked for, by number.
-    wishes: BTreeMap<u64, Wish>,
-    letters: Vec<Letter>,
+    /// The pending calls to the nodes, by number.
+    node_calls: BTreeMap<u64, NodeCall>,
+    questions: Vec<SentQuestion>,
     requests: u64,
-    /// Whether revocations are also proposed for one term alone (O32). The entry names its term in any case (K3), and that is enough.
+    /// Whether revocations are also proposed for one term alone (O32). The entry names its term in any case (K3), and
+    /// that is enough.
     binds: bool,
 }
 
@@ -105,14 +108,14 @@ impl Locks {
             counts,
             servers: BTreeMap::new(),
             seen: BTreeMap::new(),
-            wishes: BTreeMap::new(),
-            letters: Vec::new(),
+            node_calls: BTreeMap::new(),
+            questions: Vec::new(),
             requests: 0,
             binds: seed.is_multiple_of(2),
         }
     }
 
-    /// Lets the server on a member do what it can do now, and the clients hear what it has answered.
+    /// Runs the tasks of a member's server, and passes its answers to the clients.
     fn run(&mut self, on: &Running<'_, KvMachine>, at: Moment) -> Result<(), String> {
         let Some(server) = self.servers.get_mut(&on.id) else { return Ok(()) };
         let ended = server.ends_leases_in(on.vitals.term);
@@ -120,7 +123,7 @@ impl Locks {
         let term = on.vitals.term;
         let is_deposed = self.servers.values().any(|other| other.leads_after(term));
         if ended && !jump.is_zero() && !is_deposed {
-            // Nobody can know of that, neither the leader nor the clients.
+            // Neither the leader nor the clients can detect a jump, so leases may end early.
             self.clients.iter_mut().for_each(|client| client.doubt(at.now));
             count(&self.counts.jumped);
         }
@@ -138,7 +141,7 @@ impl Locks {
         Ok(())
     }
 
-    /// Compares a member's state with what it was.
+    /// Compares a member's state with that at the last check.
     fn check(&mut self, on: &Running<'_, KvMachine>, now: Duration) -> Result<(), String> {
         let store = on.machine.published().store;
         let leases: BTreeSet<_> =
@@ -177,24 +180,24 @@ impl Locks {
         Ok(())
     }
 
-    /// Turns what the server on a member wants into requests to its node, and letters to other members.
+    /// Turns the calls of a member's server into requests to its node, and questions to other members.
     fn requests(&mut self, on: u64, now: Duration) -> Vec<Request> {
-        let wishes = self.servers.get(&on).map(Server::wishes).unwrap_or_default();
+        let node_calls = self.servers.get(&on).map(Server::node_calls).unwrap_or_default();
         let mut requests = Vec::new();
-        for wish in wishes {
+        for node_call in node_calls {
             self.requests += 1;
             let number = self.requests;
-            match wish {
-                Wish::Confirmation(_) => requests.push(Request::ConfirmLeadership { number }),
-                Wish::Proposal { term, ref command, .. } => {
+            match node_call {
+                NodeCall::Confirmation(_) => requests.push(Request::ConfirmLeadership { number }),
+                NodeCall::Proposal { term, ref command, .. } => {
                     requests.push(Request::Propose { number, term, command: command.clone() });
                 }
-                Wish::Answer { question, of, outcome } => {
+                NodeCall::Answer { question, of, outcome } => {
                     self.post(of, question, outcome, now);
                     continue;
                 }
             }
-            self.wishes.insert(number, wish);
+            self.node_calls.insert(number, node_call);
         }
         requests
     }
@@ -215,18 +218,25 @@ impl Locks {
         let (first, second) = (arrival(), arrival());
         match self.rng.u8(..16) {
             0 => {
-                self.letters.push(Letter { to, at: Duration::MAX, question, answer: Some(answer) });
+                self.questions.push(SentQuestion {
+                    to,
+                    at: Duration::MAX,
+                    question,
+                    answer: Some(answer),
+                });
             }
             1 => {
-                self.letters.push(Letter {
+                self.questions.push(SentQuestion {
                     to,
                     at: second,
                     question: question.clone(),
                     answer: None,
                 });
-                self.letters.push(Letter { to, at: first, question, answer: Some(answer) });
+                self.questions.push(SentQuestion { to, at: first, question, answer: Some(answer) });
             }
-            _ => self.letters.push(Letter { to, at: first, question, answer: Some(answer) }),
+            _ => {
+                self.questions.push(SentQuestion { to, at: first, question, answer: Some(answer) });
+            }
         }
     }
 }
@@ -242,8 +252,8 @@ impl Services<KvMachine> for Locks {
         }
         self.run(on, at)?;
         let server = &self.servers[&on.id];
-        for letter in self.letters.extract_if(.., |it| it.to == on.id && it.at <= at.now) {
-            server.ask(letter.question, letter.answer);
+        for sent in self.questions.extract_if(.., |it| it.to == on.id && it.at <= at.now) {
+            server.ask(sent.question, sent.answer);
         }
         // Clients are connected to any member, and change often.
         let client = self.rng.usize(..self.clients.len());
@@ -259,15 +269,15 @@ impl Services<KvMachine> for Locks {
         number: u64,
         response: Response<Outcome>,
     ) -> Result<(), String> {
-        match (self.wishes.remove(&number), response) {
-            (Some(Wish::Confirmation(outcome)), response) => {
+        match (self.node_calls.remove(&number), response) {
+            (Some(NodeCall::Confirmation(outcome)), response) => {
                 let leads = match response {
                     Response::Leads(term) => Ok(term),
                     _ => Err(Error::NotLeader),
                 };
                 drop(outcome.send(leads));
             }
-            (Some(Wish::Proposal { is_end, outcome, .. }), response) => {
+            (Some(NodeCall::Proposal { is_end, outcome, .. }), response) => {
                 match response {
                     Response::Applied(Ok(_)) if is_end => count(&self.counts.expired),
                     Response::Applied(Err(Refusal::LeaseNotFound)) => {}

@@ -1,7 +1,7 @@
 //! A thousand clients that watch keys while members crash, are cut off, compact and install snapshots.
 //!
-//! A watcher whose member is gone goes to another one, and begins there after what it got last. So it must get every change that it
-//! wants once, and in order (contracts E2 to E4).
+//! A watcher whose member is gone goes to another one, and begins there after what it got last. So it must get every
+//! change that it wants once, and in order (contracts E2 to E4).
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -26,7 +26,7 @@ use super::{
 
 const WATCHERS: usize = 1000;
 
-/// Watchers that do something whenever a member has applied something. So most are some commands behind.
+/// The number of watchers that act after each apply. So most watchers are some commands behind.
 const AT_ONCE: usize = 20;
 
 /// Keys are few, so that watchers have much to see.
@@ -66,7 +66,7 @@ fn command(seed: u64, number: u64, latest: i64) -> Bytes {
     encode(op).expect("not too deep")
 }
 
-/// How often something happened in all runs: what never does is not tried.
+/// How often each event happened in all runs. A count of zero means that the case was not tested.
 #[derive(Default)]
 struct Counts {
     events: Cell<u64>,
@@ -84,16 +84,16 @@ fn count(counter: &Cell<u64>, more: usize) {
 /// A client, and what it watches.
 struct Watcher {
     request: WatchCreateRequest,
-    /// Where it begins again: after the last revision that it was told, as APISIX does, or after the last change, as etcd's own
-    /// client does.
+    /// Whether the watcher resumes after the last header's revision, as APISIX does, or after the last change, as
+    /// etcd's own client does.
     trusts_headers: bool,
-    /// The first revision whose changes it has not got.
+    /// The first revision whose changes the watcher has not received.
     next: i64,
     connection: Option<Connection>,
 }
 
 struct Connection {
-    /// The member, and which of its starts.
+    /// The member's id, and the number of its start.
     to: (u64, u64),
     stream: Stream,
     /// The first parts of a response.
@@ -122,11 +122,8 @@ impl Watcher {
 
     fn connect(&mut self, to: &Running<'_, KvMachine>, history: &History) {
         self.next = self.next.max(history.first);
-        let settings = Settings {
-            fragment_bytes: 200,
-            progress_interval: Duration::from_secs(10),
-            ..Settings::default()
-        };
+        let settings =
+            Settings::default().fragment_bytes(200).progress_interval(Duration::from_secs(10));
         let store = to.machine.published().store;
         let mut stream = store.watch(settings, || {});
         let request = WatchCreateRequest { start_revision: self.next, ..self.request.clone() };
@@ -183,7 +180,7 @@ impl Watcher {
         Ok(true)
     }
 
-    /// Whether these are the changes up to the revision `reached` that it has not got.
+    /// Checks that `events` are exactly the changes up to the revision `reached` that the watcher still lacks.
     fn check(&self, events: &[Event], reached: i64, history: &History) -> Result<(), String> {
         if reached > history.revision {
             return Err(format!("a watch has reached {reached} before anybody has (E4)"));

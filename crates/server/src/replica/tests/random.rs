@@ -15,6 +15,9 @@ use oarlock_raftnode::{SnapshotId, StateMachine};
 
 use super::super::{Answer, KvMachine, Outcome};
 
+/// etcd's default limit of operations in a transaction.
+const MAX_TXN_OPS: usize = 128;
+
 /// A few keys, so that requests overlap. Some are unusual.
 fn key() -> impl Strategy<Value = Bytes> {
     let keys = ["", "\0", "a", "a\0", "b", "b/1", "b/2", "c", "\u{ff}"];
@@ -125,7 +128,7 @@ fn accepted(op: Op) -> Option<Bytes> {
     let checked = match &op {
         Op::Put(put) => check_put(put),
         Op::DeleteRange(delete) => check_delete_range(delete),
-        Op::Txn(txn) => check_txn(txn, 128),
+        Op::Txn(txn) => check_txn(txn, MAX_TXN_OPS),
         _ => return None,
     };
     checked.ok()?;
@@ -152,8 +155,8 @@ proptest! {
             prop_assert!(outcome.is_ok(), "{:?} ends the member", entry);
             let refusal = |outcome: Outcome| outcome.err();
             let refused = outcome.ok().and_then(refusal);
-            let unheard = follower.apply_entry(index, 1, &entry, Answer::Unwanted).expect("as the other");
-            prop_assert_eq!(refusal(unheard), refused);
+            let without_answer = follower.apply_entry(index, 1, &entry, Answer::Unwanted).expect("as the other");
+            prop_assert_eq!(refusal(without_answer), refused);
             if index == restart as u64 {
                 let at = SnapshotId { index, term: 1 };
                 restored.restore(at, &mut image(&mut asked).as_slice()).expect("whole");

@@ -20,21 +20,22 @@ use crate::{
     tools::print,
 };
 
-/// The levels of a cluster that begins with a backup: the lowest at which the store can be written with its history. The
-/// cluster rises by itself to what its members read.
+/// The levels of a cluster that begins with a backup: the lowest at which the store can be written with its history.
+/// The cluster rises by itself to what its members read.
 const LEVELS: Levels = Levels { library: 1, machine: 1 };
 
 /// A file in the data directory for as long as it is incomplete. A member does not start beside it.
 const UNFINISHED: &str = "restore.unfinished";
 
-/// What the file says to those who look at it.
-const NOTE: &str = "The restore of a backup into this directory has not finished. Delete the directory and restore again.\n";
+/// The content of that file, for operators.
+const NOTE: &str = "The restore of a backup into this directory has not finished. Delete the directory and restore \
+    again.\n";
 
 /// Founds one member of a new cluster from a backup.
 ///
 /// # Errors
-/// The flags are wrong, the backup cannot be used, the data directory is not empty, or it cannot be written. What was written is
-/// removed again.
+/// The flags are wrong, the backup cannot be used, the data directory is not empty, or it cannot be written. What was
+/// written is removed again.
 pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let config = config(flags)?;
     check_flags(flags, &config)?;
@@ -153,13 +154,13 @@ pub(crate) fn unfinished(data_dir: &Path) -> Result<(), Failure> {
 /// The data directory to write.
 struct Target {
     dir: PathBuf,
-    /// Whether it was there before.
+    /// Whether the directory existed before the restore.
     existed: bool,
 }
 
 impl Target {
     /// # Errors
-    /// There is something already. Nothing is ever overwritten.
+    /// The directory is not empty, or cannot be read. Nothing is ever overwritten.
     fn check(dir: &Path) -> Result<Self, Failure> {
         unfinished(dir)?;
         let is_empty = fs::read_dir(dir).map(|mut entries| entries.next().is_none());
@@ -190,7 +191,7 @@ impl Target {
         sync(parent(&self.dir))
     }
 
-    /// Everything below the directory is durable.
+    /// Removes the mark. Call it when all files below the directory are durable.
     fn finish(&self) -> Result<(), Failure> {
         sync(&self.dir)?;
         let note = self.dir.join(UNFINISHED);

@@ -30,8 +30,8 @@ const CHECKSUM: usize = 32;
 /// Saves a backup of a member's state.
 ///
 /// # Errors
-/// The member does not answer, breaks off, or sends what is no backup; or the file cannot be written. A file that was there
-/// before is then unchanged.
+/// The member does not answer, breaks off, or sends what is no backup; or the file cannot be written. A file that was
+/// there before is then unchanged.
 pub(crate) fn save(flags: &SaveFlags) -> Result<(), Failure> {
     let url = url(flags)?;
     let part = Part::create(&flags.file)?;
@@ -78,7 +78,7 @@ async fn connect(url: &str, flags: &SaveFlags) -> Result<Channel, Failure> {
         Err(error) => Err(unreachable(error)),
     };
     match url.strip_prefix("https://") {
-        // tonic takes `https` for an order to use TLS of its own.
+        // With `https` in the URL, tonic would use its own TLS.
         Some(rest) => {
             let connector = Connector::new(flags)?;
             endpoint(format!("http://{rest}"))?.connect_with_connector(connector).await
@@ -99,7 +99,8 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let parts = client.snapshot(SnapshotRequest {}).await;
     let parts = parts.map_err(|status| {
-        refused(status).help("make sure that --endpoints is a client URL of the member and not a peer URL; then save it again")
+        refused(status).help("make sure that --endpoints is a client URL of the member and not a peer URL; then save \
+            it again")
     });
     let mut parts = parts?.into_inner();
     let (mut version, mut progress) = (String::new(), Progress::new());
@@ -127,9 +128,9 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
     Ok(version)
 }
 
-/// The backup while it is incomplete: a file beside its place, which only its owner can read. Removed if it is not finished.
+/// An incomplete backup: a file beside the target, which only its owner can read. It is removed unless it is finished.
 ///
-/// Locked, because another process that writes to the same file would damage it, also after it has got its name.
+/// The file is locked, because a second writer would damage it, even after the rename.
 struct Part {
     file: File,
     path: PathBuf,
@@ -144,7 +145,7 @@ impl Part {
         let file = options.open(&path).map_err(failed)?;
         // Any other error means that the file system has no locks.
         let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        // The other process may have finished it between the two calls: it is a backup now.
+        // Another process may have renamed the file between the open and the lock. It is then a finished backup.
         if is_locked || !is_at(&file, &path) {
             let error = format!("another process is saving a backup to {}", target.display());
             let help = "wait until it has ended, or give another file";
@@ -170,7 +171,7 @@ impl Part {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        // If it has its name, another process may have begun a new one.
+        // After the rename, another process may have created a new file at this path.
         if is_at(&self.file, &self.path) {
             drop(fs::remove_file(&self.path));
         }
@@ -191,7 +192,7 @@ fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
         .help("give a file in a directory that has room and that you may write to")
 }
 
-/// How much has come, on a terminal alone.
+/// A progress bar, shown only on a terminal.
 struct Progress {
     shown: Option<Instant>,
     on: bool,
@@ -213,13 +214,13 @@ impl Progress {
         let total = len.saturating_add(remaining);
         let done = (len.saturating_mul(30) / total.max(1)) as usize;
         let bar = format!("{}{}", "#".repeat(done), ".".repeat(30 - done));
-        crate::say(&format!("\r[{bar}] {} of {}  ", size(len), size(total)));
+        crate::print_stderr(&format!("\r[{bar}] {} of {}  ", size(len), size(total)));
     }
 
     /// Clears the line.
     fn end(&mut self) {
         if self.shown.take().is_some() {
-            crate::say("\r\x1b[K");
+            crate::print_stderr("\r\x1b[K");
         }
     }
 }

@@ -31,7 +31,8 @@ impl Connector {
             (Some(ca), false) => Some(ca.as_path()),
             (None, false) => {
                 return usage(
-                    "the member's certificate needs a CA: give --cacert, or --insecure-skip-tls-verify to trust anybody",
+                    "the member's certificate needs a CA: give --cacert, or --insecure-skip-tls-verify to \
+                     trust anybody",
                 );
             }
         };
@@ -58,7 +59,7 @@ fn with_certificate(
         None => options.trust_anybody(),
     };
     let dialler = Tls::load(options)?.dialler();
-    dialler.map_or_else(|| anonymous_dialler(ca), Ok) // there is one, since it is said whom to trust
+    dialler.map_or_else(|| anonymous_dialler(ca), Ok) // the options say whom to trust, so a dialler exists
 }
 
 impl Service<Uri> for Connector {

@@ -31,7 +31,8 @@ pub(crate) fn status(flags: &StatusFlags) -> Result<(), Failure> {
     let status = backup::status(&file).map_err(|error| refused(&error, &flags.file))?;
     if !status.has_checksum {
         log::warn!(
-            "{} has no checksum, so it may be damaged: only a database copied from the data directory of a stopped etcd has none",
+            "{} has no checksum, so it may be damaged: only a database copied from the data directory of a stopped \
+             etcd has none",
             flags.file.display()
         );
     }

@@ -23,15 +23,15 @@ mod verify;
 pub(crate) use verify::verify;
 
 /// The exit code of a tool that found something to do, but no other damage.
-const FOUND: u8 = 1;
+const EXIT_FOUND: u8 = 1;
 
 /// The directories of a log and of its snapshots.
-struct Place {
+struct LogDirs {
     log: PathBuf,
     snapshots: PathBuf,
 }
 
-impl Place {
+impl LogDirs {
     /// The log of the member with this data directory, or the directory itself if it is a log.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use oarlock_wal::{
     snapshot::{SnapshotId, SnapshotReader},
 };
 
-use super::{FOUND, Place, print, print_json};
+use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
     cli::RepairFlags,
     exit::{Failure, Kind},
@@ -16,13 +16,13 @@ use crate::{
 };
 
 /// The warning with the better alternative.
-const INSTEAD: &str = "if this member is one of several: do NOT repair it, for a voter that forgets what it has acknowledged \
-     can make the whole cluster lose committed writes; remove it (etcdctl member remove), empty its --data-dir, and add it \
-     again (etcdctl member add). If it is the only copy there is, --accept-loss cuts it";
+const REPLACE_INSTEAD: &str = "if this member is one of several: do NOT repair it, for a voter that forgets what it \
+    has acknowledged can make the whole cluster lose committed writes; remove it (etcdctl member remove), empty its \
+    --data-dir, and add it again (etcdctl member add). If it is the only copy there is, --accept-loss cuts it";
 
 /// What to do if nothing can be kept.
-const NOTHING: &str = "keep the directory for inspection; if this member is one of several: remove it (etcdctl member remove), \
-     empty its --data-dir, and add it again (etcdctl member add); for the only member, restore a copy";
+const NO_REMEDY_HELP: &str = "keep the directory for inspection; if this member is one of several: remove it (etcdctl \
+    member remove), empty its --data-dir, and add it again (etcdctl member add); for the only member, restore a copy";
 
 /// Shows how a log can be repaired, and repairs it on request.
 ///
@@ -30,7 +30,7 @@ const NOTHING: &str = "keep the directory for inspection; if this member is one 
 /// No repair is possible, or only with a loss that was not accepted (exit 65); the log is in use (75); the disk failed
 /// (74).
 pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
-    let Place { log: dir, snapshots } = Place::of(&flags.place)?;
+    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.place)?;
     let plan = Options::new().plan_repair(&dir).map_err(|error| fault::log(&error, &dir))?;
     if flags.json {
         print_json(&plan)?;
@@ -51,7 +51,7 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
             };
             print(&format!("nothing was changed: {flags} does it\n"))?;
         }
-        return Ok(ExitCode::from(FOUND));
+        return Ok(ExitCode::from(EXIT_FOUND));
     }
     let mut how = ApplyOptions::new().accept_loss(flags.accept_loss);
     if let Some(copy) = &flags.copy_to {
@@ -67,7 +67,8 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
         print(&format!("done: the log ends with {}{copy}\n", done.last))?;
         if plan.weight() > Weight::Nothing {
             print(
-                "this member has forgotten what it may have acknowledged: never let it back among members that remember\n",
+                "this member has forgotten what it may have acknowledged: never let it back among members that \
+                 remember\n",
             )?;
         }
     }
@@ -82,15 +83,15 @@ fn check_snapshot(front: &DropFront, snapshots: &Path) -> Result<(), Failure> {
     checked.map(drop).map_err(|error| {
         fault::snapshot_file(&error)
             .context("nothing can be done without the snapshot that covers the damaged segment")
-            .help(NOTHING)
+            .help(NO_REMEDY_HELP)
     })
 }
 
 fn refused(plan: &Plan, error: &RepairError) -> Failure {
     let dir = &plan.dir;
     let failure = match error {
-        RepairError::Loss { .. } => Failure::from_error(Kind::Damaged, error).help(INSTEAD),
-        RepairError::NoRemedy => Failure::from_error(Kind::Damaged, error).help(NOTHING),
+        RepairError::Loss { .. } => Failure::from_error(Kind::Damaged, error).help(REPLACE_INSTEAD),
+        RepairError::NoRemedy => Failure::from_error(Kind::Damaged, error).help(NO_REMEDY_HELP),
         RepairError::Changed => Failure::from_error(Kind::InUse, error).help("run it again"),
         RepairError::CopyExists { .. } => {
             Failure::from_error(Kind::Usage, error).help("give a --copy-to that does not exist yet")

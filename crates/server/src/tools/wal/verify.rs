@@ -13,7 +13,7 @@ use oarlock_wal::{
 };
 use serde::Serialize;
 
-use super::{FOUND, Place, print, print_json};
+use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
     cli::VerifyFlags,
     exit::{Failure, Kind},
@@ -25,14 +25,14 @@ use crate::{
 /// # Errors
 /// There is no log, or something is damaged or missing (exit 65, with file and offset).
 pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
-    let Place { log: dir, snapshots } = Place::of(&flags.place)?;
+    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.place)?;
     let terminal = io::stderr().is_terminal();
     let shown = AtomicU64::new(u64::MAX);
     let progress = move |progress: Progress| {
         let percent = progress.done * 100 / progress.total.max(1);
         if terminal && shown.swap(percent, Ordering::Relaxed) != percent {
             let end = if progress.done < progress.total { "" } else { "\r\x1b[K" };
-            crate::say(&format!("\r{percent:>3}% of {} MiB{end}", progress.total >> 20));
+            crate::print_stderr(&format!("\r{percent:>3}% of {} MiB{end}", progress.total >> 20));
         }
     };
     let found = Options::new().examine(&dir, Some(&snapshots), progress);
@@ -54,7 +54,7 @@ pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
         return Err(Failure::new(Kind::Damaged, error).at(snapshots, None).help(fault::REPLACE));
     }
     Ok(match log.end {
-        End::Torn { .. } => ExitCode::from(FOUND),
+        End::Torn { .. } => ExitCode::from(EXIT_FOUND),
         _ => ExitCode::SUCCESS,
     })
 }
@@ -71,14 +71,15 @@ fn words(found: &Examination, dir: &str) -> String {
             let state = match log.end {
                 End::BeingWritten { at } => format!("ok, the batch at {at} is being written"),
                 End::Torn { at, bytes } => format!(
-                    "torn at {at}: {bytes} bytes of which none is known to have been durable; the next start sets them aside"
+                    "torn at {at}: {bytes} bytes of which none is known to have been durable; the next start sets \
+                     them aside"
                 ),
                 _ => "ok".to_owned(),
             };
             writeln!(
                 text,
-                "{dir}: {state}\n  entries {first} to {}, the last of term {}; {hard_state}; proven durable up to {proven}; \
-                 {segments} segments, {mib} MiB",
+                "{dir}: {state}\n  entries {first} to {}, the last of term {}; {hard_state}; proven durable up to \
+                 {proven}; {segments} segments, {mib} MiB",
                 last.index, last.term
             )
         }

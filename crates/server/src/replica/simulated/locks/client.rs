@@ -26,12 +26,12 @@ use crate::{
 
 /// The length of every lease, in seconds: a few election timeouts.
 const TTL: i64 = 4;
-/// How much of that a client counts on, by its own clock, if the leader's may be a third faster.
+/// The part of the TTL that a client relies on, by its own clock. The leader's clock may be a third faster.
 const COUNTED: Duration = Duration::from_millis(2900);
-/// What the lock protects.
+/// The key that the lock protects.
 pub(super) const GUARDED: &[u8] = b"guarded";
-/// Further lease ids of one client are so far apart.
-const CLIENTS: i64 = 100;
+/// The distance between successive lease ids of one client.
+const LEASE_ID_STEP: i64 = 100;
 
 /// A request whose answer has not arrived. Dropping it ends the call, as when a connection is lost.
 struct Call<T> {
@@ -57,7 +57,7 @@ impl<T: Send + 'static> Call<T> {
         Some(Self { asked: now, answer, task })
     }
 
-    /// When it was asked, and the answer, once there is one. An error stands for an outcome that nobody knows.
+    /// Takes the time of the request and its answer, once there is one. An error means that the outcome is unknown.
     fn take(
         call: &mut Option<Self>,
         now: Duration,
@@ -81,19 +81,19 @@ pub(super) struct Client {
     pub(super) has_lease: bool,
     /// An index of the log at which the lease was there.
     pub(super) granted: u64,
-    /// Until when it knows the lease to be alive, in simulated time.
+    /// Until when the client knows its lease to be alive, in simulated time.
     alive: Duration,
-    /// What was asked before does not count: a leader's clock has jumped since.
+    /// The time of the last jump of a leader's clock. Earlier requests prove nothing.
     doubted: Duration,
     pub(super) holds: bool,
-    /// Its key when it got the lock last, and the revision that had created the key.
+    /// The key with which the client last got the lock, and the key's create revision.
     turn: Option<(Bytes, i64)>,
-    /// It is gone without a word, until then.
+    /// The client does nothing until this time.
     silent: Duration,
     grant: Option<Call<()>>,
     renewal: Option<Call<i64>>,
     lock: Option<Call<i64>>,
-    /// Something that it gives up. Afterwards nothing is left of it, or the lease has another id.
+    /// An unlock or a revocation. If it fails, the client takes another lease id.
     end: Option<Call<()>>,
     counts: Rc<Counts>,
 }
@@ -117,12 +117,12 @@ impl Client {
         }
     }
 
-    /// Whether it knows its lease to be alive.
+    /// Whether the client knows its lease to be alive.
     pub(super) fn is_sure(&self, now: Duration) -> bool {
         self.has_lease && now < self.alive
     }
 
-    /// What it was answered until now may be wrong.
+    /// Stops relying on the answers so far.
     pub(super) fn doubt(&mut self, now: Duration) {
         (self.alive, self.doubted) = (Duration::ZERO, now);
     }
@@ -134,19 +134,20 @@ impl Client {
         }
     }
 
-    /// It counts on its lease no more.
+    /// Stops relying on the lease.
     fn lose(&mut self) {
         (self.has_lease, self.holds) = (false, false);
         (self.renewal, self.lock) = (None, None);
     }
 
-    /// Nobody knows what becomes of the present lease, so the next one has another id.
+    /// Takes another id for the next lease, because the fate of the present lease is unknown.
     fn take_another_id(&mut self) {
         self.lose();
-        self.lease += CLIENTS;
+        self.lease += LEASE_ID_STEP;
     }
 
-    /// Hears what has been answered, by a member that has applied the log up to `applied`. Whether it has got the lock.
+    /// Takes the answers of a member that has applied the log up to `applied`. Returns whether the client has got the
+    /// lock.
     pub(super) fn hear(&mut self, now: Duration, applied: u64) -> bool {
         if let Some((asked, granted)) = Call::take(&mut self.grant, now, PATIENCE * 2) {
             match granted {
@@ -181,13 +182,13 @@ impl Client {
         }
     }
 
-    /// Does what comes next, at the member that it is connected to.
+    /// Makes the client's next call to the server `at`.
     pub(super) fn act(&mut self, rng: &mut Rng, at: &Server, now: Duration) {
         if now < self.silent {
             return;
         }
         if let Some(turn) = self.turn.clone().filter(|_| rng.u8(..4) == 0) {
-            // It may have been paused since it got the lock, and still take itself for the holder.
+            // The client may have been paused since it got the lock, and still believe that it holds the lock.
             drop(at.spawn(write(at, turn)));
         }
         if self.grant.is_some() || self.end.is_some() {
@@ -262,7 +263,7 @@ fn unlock(at: &Server, lease: i64) -> impl Future<Output = Result<(), Status>> +
     async move { api.unlock(Request::new(UnlockRequest { key: key(lease) })).await.map(drop) }
 }
 
-/// Writes what the lock protects, if the key that got the lock is still there.
+/// Writes the protected key, if the key that got the lock still exists.
 fn write(at: &Server, (key, created): (Bytes, i64)) -> impl Future<Output = ()> + use<> {
     let api = at.api.clone();
     let is_held = Compare {

@@ -1,4 +1,5 @@
-//! What the server runs on a simulated member: the API, the ends of leases, and the answers to other members' questions.
+//! What the server runs on a simulated member: the API, the ends of leases, and the answers to other members'
+//! questions.
 //!
 //! All of that is the server's own code. Only the node and the clock are the simulator's.
 
@@ -52,7 +53,7 @@ pub(super) struct Server {
     pub(super) node: SimNode,
     pub(super) api: Api<SimNode>,
     runtime: Runtime,
-    /// The time of its last turn.
+    /// The time of the last call of `run`.
     last: Moment,
     _running: watch::Sender<bool>,
 }
@@ -66,7 +67,7 @@ impl Server {
             published: on.machine.published(),
             cluster: Arc::new(Cluster::new(1)),
             vitals: Mutex::default(),
-            wishes: Mutex::default(),
+            node_calls: Mutex::default(),
             binds,
         }));
         let (running, stopping) = watch::channel(false);
@@ -78,7 +79,7 @@ impl Server {
         Self { start: on.start, node, api, runtime, last: at, _running: running }
     }
 
-    /// Does all that can be done at this time. Returns by how much its clock has jumped since the last turn.
+    /// Runs the tasks that are ready. Returns by how much the member's clock has jumped since the last call.
     pub(super) fn run(&mut self, on: &Running<'_, KvMachine>, at: Moment) -> Duration {
         let known = &on.vitals;
         *self.node.0.vitals.lock() = Vitals {
@@ -101,18 +102,18 @@ impl Server {
         shown.saturating_sub(fastest)
     }
 
-    /// Whether it holds the ends of leases for `term`.
+    /// Whether the server tracks the deadlines of leases for `term`.
     pub(super) fn ends_leases_in(&self, term: u64) -> bool {
         self.node.vitals().is_leader() && self.node.leases().has_begun(term)
     }
 
-    /// Whether it led a later term than `term` when it was looked at last.
+    /// Whether the member led a later term than `term` when it last ran.
     pub(super) fn leads_after(&self, term: u64) -> bool {
         let vitals = self.node.vitals();
         vitals.is_leader() && vitals.term > term
     }
 
-    /// Begins something on behalf of a client.
+    /// Spawns a client's call.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
         call: impl Future<Output = T> + Send + 'static,
@@ -133,17 +134,17 @@ impl Server {
         });
     }
 
-    /// What the server wants of its node by now.
-    pub(super) fn wishes(&self) -> Vec<Wish> {
-        std::mem::take(&mut self.node.0.wishes.lock())
+    /// Takes the calls that the server has made to its node.
+    pub(super) fn node_calls(&self) -> Vec<NodeCall> {
+        std::mem::take(&mut self.node.0.node_calls.lock())
     }
 }
 
-/// What a server wants of its node.
-pub(super) enum Wish {
+/// A call of the server to its node.
+pub(super) enum NodeCall {
     Confirmation(Outcome<u64>),
     Proposal {
-        /// Whether it ends a lease whose time is over.
+        /// Whether the command revokes an expired lease.
         is_end: bool,
         term: Option<u64>,
         command: Bytes,
@@ -166,18 +167,18 @@ struct Inner {
     published: Published,
     cluster: Arc<Cluster>,
     vitals: Mutex<Vitals>,
-    wishes: Mutex<Vec<Wish>>,
+    node_calls: Mutex<Vec<NodeCall>>,
     binds: bool,
 }
 
 impl SimNode {
-    /// Asks the node for something.
-    fn wish<T>(
+    /// Queues a call to the node, and returns the receiver of its outcome.
+    fn node_call<T>(
         &self,
-        wish: impl FnOnce(Outcome<T>) -> Wish,
+        node_call: impl FnOnce(Outcome<T>) -> NodeCall,
     ) -> oneshot::Receiver<Result<T, Error>> {
         let (sender, receiver) = oneshot::channel();
-        self.0.wishes.lock().push(wish(sender));
+        self.0.node_calls.lock().push(node_call(sender));
         receiver
     }
 
@@ -191,8 +192,8 @@ impl SimNode {
 
 impl Backend for SimNode {
     async fn propose(&self, command: Bytes) -> Result<Reply, Error> {
-        let propose = |outcome| Wish::Proposal { is_end: false, term: None, command, outcome };
-        self.bounded(self.wish(propose)).await
+        let propose = |outcome| NodeCall::Proposal { is_end: false, term: None, command, outcome };
+        self.bounded(self.node_call(propose)).await
     }
 
     fn propose_many(&self, _: Vec<(u64, Bytes)>, _: &Arc<crate::batch::Queue>) {
@@ -205,8 +206,8 @@ impl Backend for SimNode {
         command: Bytes,
     ) -> impl Future<Output = Result<Reply, Error>> + Send {
         let only = self.0.binds.then_some(term);
-        let propose = |outcome| Wish::Proposal { is_end: true, term: only, command, outcome };
-        let outcome = self.wish(propose);
+        let propose = |outcome| NodeCall::Proposal { is_end: true, term: only, command, outcome };
+        let outcome = self.node_call(propose);
         async move {
             let outcome = outcome.await.unwrap_or(Err(Error::TimedOut));
             // Without O32 only the end of the term makes the outcome known.
@@ -218,7 +219,7 @@ impl Backend for SimNode {
     }
 
     async fn confirm_leadership(&self) -> Result<u64, Error> {
-        self.bounded(self.wish(Wish::Confirmation)).await
+        self.bounded(self.node_call(NodeCall::Confirmation)).await
     }
 
     async fn ask_leader(&self, question: Bytes) -> Result<Bytes, Error> {
@@ -226,17 +227,17 @@ impl Backend for SimNode {
         if of == 0 {
             return Err(Error::NoLeader);
         }
-        self.bounded(self.wish(|outcome| Wish::Answer { question, of, outcome })).await
+        self.bounded(self.node_call(|outcome| NodeCall::Answer { question, of, outcome })).await
     }
 
-    /// By an entry that changes nothing. The simulator's own clients try the rounds of reads.
+    /// Proposes an entry that changes nothing. The simulator's own clients test the real read index.
     async fn read_index(&self) -> Result<(), Error> {
         self.propose(command::encode(Op::Txn(TxnRequest::default()))?).await.map(drop)
     }
 
     async fn need_machine_level(&self, _: u32) -> Result<(), Error> {
         match self.kv().with(Store::level) {
-            Level::Latest => Err(Error::Level("too low".into())),
+            Level::Latest => Err(oarlock_kv::Refusal::LevelTooLow.into()),
             _ => Ok(()),
         }
     }
@@ -261,7 +262,7 @@ impl Backend for SimNode {
         *self.0.vitals.lock()
     }
 
-    async fn complaints(&self) -> Vec<String> {
+    async fn problems(&self) -> Vec<String> {
         Vec::new()
     }
 

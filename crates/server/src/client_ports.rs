@@ -10,32 +10,32 @@ use crate::{
     api::Api,
     backend::Backend,
     batch::{self, Queue},
-    clients::{Clients, Places},
+    clients::{Clients, ConnectionSlots},
     config::Config,
     connections::{self, Service},
     exit::{Failure, Kind},
     listen::{Open, listen},
     loops::Loops,
     room::{self, Room},
-    tls::{Certificates, Door, Refusals, SecureClients},
+    tls::{Acceptor, Certificates, Refusals, SecureClients},
 };
 
 /// The number of connections that `--listen-metrics-urls` can always have, however many clients there are.
-const WATCHERS: usize = 64;
+const MONITOR_CONNECTIONS: usize = 64;
 
 /// The open ports for clients.
-pub(crate) struct Doors {
+pub(crate) struct ClientPorts {
     clients: Vec<Open>,
-    /// Those that serve only health and metrics.
-    watchers: Vec<Open>,
-    places: Places,
+    /// The ports that serve only health and metrics.
+    monitors: Vec<Open>,
+    places: ConnectionSlots,
     tls: Option<Tls>,
 }
 
 /// What the ports serve.
 pub(crate) struct Served<B> {
     pub(crate) to_clients: Router,
-    pub(crate) to_watchers: Router,
+    pub(crate) to_monitors: Router,
     /// Carries out calls for clients together.
     pub(crate) api: Api<B>,
 }
@@ -43,22 +43,22 @@ pub(crate) struct Served<B> {
 /// The tasks that serve the ports.
 #[derive(Default)]
 pub(crate) struct Tasks {
-    /// These end after a stop, when the requests in progress are answered.
+    /// The tasks of the ports. They end after a stop, when the requests in progress are answered.
     pub(crate) ports: JoinSet<()>,
-    /// These carry out calls together, and end only by a panic.
+    /// The tasks that carry out batches of calls. They end only by a panic.
     pub(crate) batches: JoinSet<()>,
 }
 
-impl Doors {
-    /// Listens on all URLs for clients. They wait until [`serve`](Self::serve).
+impl ClientPorts {
+    /// Listens on all URLs for clients. Connections wait until [`serve`](Self::serve) is called.
     ///
     /// # Errors
     /// A certificate cannot be used, or a port not be opened.
-    pub(crate) fn open(config: &Config, places: Places) -> Result<Self, Failure> {
+    pub(crate) fn open(config: &Config, places: ConnectionSlots) -> Result<Self, Failure> {
         Ok(Self {
             tls: config.client_certificates.as_ref().map(Certificates::load).transpose()?,
             clients: listen("--listen-client-urls", &config.listen_client)?,
-            watchers: listen("--listen-metrics-urls", &config.listen_metrics)?,
+            monitors: listen("--listen-metrics-urls", &config.listen_metrics)?,
             places,
         })
     }
@@ -75,36 +75,37 @@ impl Doors {
         stopping: &watch::Receiver<bool>,
     ) -> Result<Tasks, Failure> {
         let (mut tasks, workers) = (Tasks::default(), Handle::current());
-        let (mut to_clients, mut to_watchers) = (Vec::new(), Vec::new());
+        let (mut to_clients, mut to_monitors) = (Vec::new(), Vec::new());
         for thread in loops.handles() {
             let (queue, app) = (Arc::new(Queue::default()), served.to_clients.clone());
             let batches =
                 batch::serve(served.api.clone(), Arc::clone(&queue), app.clone(), workers.clone());
             tasks.batches.spawn_on(batches, thread);
             to_clients.push(Service { app, calls: Some(queue), workers: workers.clone() });
-            let app = served.to_watchers.clone();
-            to_watchers.push(Service { app, calls: None, workers: workers.clone() });
+            let app = served.to_monitors.clone();
+            to_monitors.push(Service { app, calls: None, workers: workers.clone() });
         }
-        let few = if self.watchers.is_empty() { 0 } else { WATCHERS };
-        let few = Places::new(self.places.set_aside(few) as u64);
+        let monitor_slots = if self.monitors.is_empty() { 0 } else { MONITOR_CONNECTIONS };
+        let monitor_slots = ConnectionSlots::new(self.places.set_aside(monitor_slots) as u64);
         let failed = |error| Failure::new(Kind::Io, error).context("cannot listen for clients");
-        for (ports, services, places) in
-            [(&self.clients, to_clients, &self.places), (&self.watchers, to_watchers, &few)]
-        {
+        for (ports, services, places) in [
+            (&self.clients, to_clients, &self.places),
+            (&self.monitors, to_monitors, &monitor_slots),
+        ] {
             let room = Room::new(room::Bounds::default());
             for port in ports {
                 let tls = self.tls.clone().filter(|_| port.accepts != Accepts::PlainText);
-                let door = tls.map(|tls| {
+                let acceptor = tls.map(|tls| {
                     let (places, refusals) = (places.clone(), refusals.clone());
-                    Arc::new(Door::new(port.accepts, tls, places, refusals, services.len()))
+                    Arc::new(Acceptor::new(port.accepts, tls, places, refusals, services.len()))
                 });
                 for (thread, service) in loops.handles().zip(services.iter().cloned()) {
                     let _sockets_of_this_thread = thread.enter();
                     let listener = port.listener.try_clone().map_err(failed)?;
                     let (room, stopping) = (room.clone(), stopping.clone());
-                    if let Some(door) = door.clone() {
-                        let clients =
-                            SecureClients::new(listener, door, workers.clone()).map_err(failed)?;
+                    if let Some(acceptor) = acceptor.clone() {
+                        let clients = SecureClients::new(listener, acceptor, workers.clone())
+                            .map_err(failed)?;
                         let served = connections::serve(clients, service, room, stopping);
                         tasks.ports.spawn_on(served, thread);
                     } else {

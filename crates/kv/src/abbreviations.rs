@@ -1,20 +1,19 @@
-//! A search among sorted names that reads few of them.
+//! Speeds up the binary search in sorted names by abbreviating them. It knows nothing of versions or revisions.
 
 use bytes::Bytes;
 
-/// Eight bytes of each of a sorted list of names, after what all of them begin with.
+/// For each name of a sorted list, the eight bytes after the prefix that all names share.
 ///
-/// Reading a name that was not read lately takes longer than all the rest of a search, so it happens only where these bytes do
-/// not decide.
+/// A cache miss on a name takes longer than the rest of a search, so a name is read only if these bytes are equal.
 #[derive(Debug, Default)]
-pub(crate) struct Guide {
+pub(crate) struct Abbreviations {
     prefix: Bytes,
-    /// As numbers, which order as the names do.
+    /// The eight bytes as big-endian numbers, which sort like the names.
     parts: Vec<u64>,
 }
 
-impl Guide {
-    /// A guide to `names`.
+impl Abbreviations {
+    /// Abbreviates `names`, which are sorted.
     pub(crate) fn new<'a>(names: impl DoubleEndedIterator<Item = &'a Bytes> + Clone) -> Self {
         let Some((first, last)) = names.clone().next().zip(names.clone().next_back()) else {
             return Self::default();
@@ -42,7 +41,8 @@ impl Guide {
         low
     }
 
-    /// Adds `added` at the position `at`. Whether it begins as the others do: if not, nothing was added, and a new guide is due.
+    /// Inserts `added` at the position `at`. Returns false, and inserts nothing, if `added` lacks the common prefix.
+    /// The caller then has to abbreviate all names again.
     pub(crate) fn insert(&mut self, at: usize, added: &Bytes) -> bool {
         let fits = added.starts_with(&self.prefix);
         if fits {
@@ -57,12 +57,12 @@ impl Guide {
     }
 }
 
-/// How many bytes `a` and `b` begin with in common.
+/// The length of the common prefix of `a` and `b`.
 fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// The eight bytes of `name` from `from` on, zeros where it has none.
+/// The eight bytes of `name` from `from` on, padded with zeros.
 fn part(name: &[u8], from: usize) -> u64 {
     let rest = name.get(from..).unwrap_or_default();
     let mut bytes = [0; 8];
