@@ -30,7 +30,8 @@ fn generate(root: &Path, name: &str, files: &[&str], check: bool) -> Result<(), 
     if name == "server" {
         fs::write(fresh.join("schema.rs"), schema::tables(&descriptors)?)?;
     }
-    let mut builder = tonic_prost_build::configure().bytes(".");
+    // With default methods, a new call does not break programs that implement a released service.
+    let mut builder = tonic_prost_build::configure().bytes(".").generate_default_stubs(true);
     if name != "kv" {
         builder = builder.extern_path(".oarlockkv", "::oarlock_kv::pb"); // the messages of `kv.proto`
     }

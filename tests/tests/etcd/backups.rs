@@ -156,7 +156,7 @@ fn a_backup_of_etcd_comes_back_as_it_was() {
         assert_same(&first, &saved)?;
 
         let mut file = Cursor::new(Vec::new());
-        saved.write_backup(Origin { version: "3.5.0".into(), ..Default::default() }, &mut file)?;
+        saved.write_backup(Origin::new("3.5.0"), &mut file)?;
         let back = scratch.path().join("back.db");
         fs::write(&back, file.into_inner())?;
         assert_same(&restore(scratch, &etcd, &ctl, &back, "back")?, &expected)

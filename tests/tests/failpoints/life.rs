@@ -1,6 +1,6 @@
 //! A cluster that is killed again and again, and what it acknowledged.
 
-use crate::points::{Place, Point, Stir};
+use crate::points::{Place, Point, Trigger};
 use oarlock_tests::{
     Cluster, Failure, Ledger, Member, Outcome, Process, Writers, eventually, http_get,
 };
@@ -121,11 +121,11 @@ impl FailpointCluster {
     ) -> Outcome<ExitStatus> {
         let set = format!("{}={}", point.name, cause.actions());
         // A point that is passed during the start is armed before it; the others while the member serves.
-        let at_start = match point.stir {
-            Stir::Restart => point.name.starts_with("boot"),
-            Stir::Election => self.place == Place::Alone,
-            Stir::Install => self.place == Place::Follower,
-            Stir::Writes | Stir::Change => false,
+        let at_start = match point.trigger {
+            Trigger::Restart => point.name.starts_with("boot"),
+            Trigger::Election => self.place == Place::Alone,
+            Trigger::Install => self.place == Place::Follower,
+            Trigger::Writes | Trigger::Change => false,
         };
         if at_start {
             self.cluster.members[victim].flags.failpoints = set;
@@ -134,16 +134,16 @@ impl FailpointCluster {
         }
         let deadline = Instant::now() + SOON;
         loop {
-            match point.stir {
-                Stir::Writes => self.restore_role(victim)?,
-                Stir::Restart if !at_start => {
+            match point.trigger {
+                Trigger::Writes => self.restore_role(victim)?,
+                Trigger::Restart if !at_start => {
                     self.cluster.members[victim].process()?.terminate()?;
                 }
-                Stir::Restart => self.cluster.members[victim].spawn().map(drop)?,
-                Stir::Election if at_start => self.cluster.members[victim].spawn().map(drop)?,
-                Stir::Election => self.move_leadership(victim),
-                Stir::Install => self.fall_behind(victim, writers)?,
-                Stir::Change => self.change_members(victim)?,
+                Trigger::Restart => self.cluster.members[victim].spawn().map(drop)?,
+                Trigger::Election if at_start => self.cluster.members[victim].spawn().map(drop)?,
+                Trigger::Election => self.move_leadership(victim),
+                Trigger::Install => self.fall_behind(victim, writers)?,
+                Trigger::Change => self.change_members(victim)?,
             }
             let process = self.cluster.members[victim].process()?;
             if let Ok(status) = eventually("its end", RETRIGGER_AFTER, || process.ended()) {

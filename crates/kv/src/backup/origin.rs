@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 /// The cluster that a backup is taken from. etcd's tools show some of it, and a restored cluster has none of it.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Origin {
     /// The members, ascending by id.
     pub members: Vec<Member>,

@@ -8,7 +8,7 @@ use oarlock_kv::{
     },
     prefix_end,
 };
-use tonic::{Code, Request, Response, Status, async_trait};
+use tonic::{Code, Request, Response, Status, async_trait, codegen::BoxStream};
 
 use super::{
     Answer, Api,
@@ -30,8 +30,6 @@ use crate::{
 
 #[async_trait]
 impl<B: Backend> Election for Api<B> {
-    type ObserveStream = Items<LeaderResponse>;
-
     async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
         let caller = Caller::of(&request);
         let lease = self.lease_for(&request, request.get_ref().lease).await.map_err(lock_status)?;
@@ -64,17 +62,17 @@ impl<B: Backend> Election for Api<B> {
         Ok(Response::new(LeaderResponse { header: Some(header), kv: Some(leader) }))
     }
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Items<LeaderResponse>> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> Answer<BoxStream<LeaderResponse>> {
         self.require_voter().map_err(lock_status)?;
         self.require_leader(&request).map_err(lock_status)?;
-        Ok(Response::new(Items::of(Observer {
+        Ok(Response::new(Box::pin(Items::of(Observer {
             api: self.clone(),
             caller: Caller::of(&request),
             prefix: prefix(&request.get_ref().name),
             revision: 0,
             changes: None,
             has_leader: false,
-        })))
+        }))))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Answer<ResignResponse> {

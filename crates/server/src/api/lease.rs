@@ -15,7 +15,10 @@ use oarlock_kv::{
     pb::{Grant, Revoke, command::Op},
 };
 use parking_lot::Mutex;
-use tonic::{Request, Response, Status, Streaming, async_trait, codegen::tokio_stream::Stream};
+use tonic::{
+    Request, Response, Status, Streaming, async_trait, codegen::BoxStream,
+    codegen::tokio_stream::Stream,
+};
 
 use super::{
     Answer, Api, Error,
@@ -43,8 +46,6 @@ const KEY_OVERHEAD: usize = 32;
 
 #[async_trait]
 impl<B: Backend> Lease for Api<B> {
-    type LeaseKeepAliveStream = Items<LeaseKeepAliveResponse>;
-
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Answer<LeaseGrantResponse> {
         self.require_voter()?;
         self.require_leader(&request)?;
@@ -77,16 +78,16 @@ impl<B: Backend> Lease for Api<B> {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Answer<Items<LeaseKeepAliveResponse>> {
+    ) -> Answer<BoxStream<LeaseKeepAliveResponse>> {
         self.require_voter()?;
         self.require_leader(&request)?;
-        Ok(Response::new(Items::of(KeepAlive {
+        Ok(Response::new(Box::pin(Items::of(KeepAlive {
             api: self.clone(),
             ended: Box::pin(self.ends.ended(requires_leader(&request))),
             requests: request.into_inner(),
             answers: VecDeque::new(),
             failed: None,
-        })))
+        }))))
     }
 
     async fn lease_time_to_live(

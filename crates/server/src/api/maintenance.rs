@@ -1,15 +1,16 @@
 //! `etcdserverpb.Maintenance`: status, alarms, hashes, backups, and the transfer of leadership.
 
 use oarlock_kv::{Fingerprint, Store};
-use tonic::{Request, Response, async_trait};
+use tonic::{Request, Response, async_trait, codegen::BoxStream};
 
-use super::{Answer, Api, Error, kv::retry_read_once, snapshot::Parts};
+use super::{Answer, Api, Error, kv::retry_read_once};
 use crate::{
     backend::Backend,
     pb::etcdserverpb::{
         AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, HashKvRequest,
         HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
-        SnapshotRequest, StatusRequest, StatusResponse, maintenance_server::Maintenance,
+        SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+        maintenance_server::Maintenance,
     },
     quota, replica,
 };
@@ -84,11 +85,12 @@ impl<B: Backend> Maintenance for Api<B> {
         }))
     }
 
-    type SnapshotStream = Parts;
-
     /// Learners send backups too, as in etcd.
-    async fn snapshot(&self, request: Request<SnapshotRequest>) -> Answer<Parts> {
-        Ok(Response::new(self.send_snapshot(&request)?))
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotRequest>,
+    ) -> Answer<BoxStream<SnapshotResponse>> {
+        Ok(Response::new(Box::pin(self.send_snapshot(&request)?)))
     }
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Answer<MoveLeaderResponse> {

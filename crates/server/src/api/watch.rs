@@ -20,7 +20,10 @@ use oarlock_kv::{
 };
 use prost::Message;
 use tokio::sync::Notify;
-use tonic::{Request, Response, Status, Streaming, async_trait, codegen::tokio_stream::Stream};
+use tonic::{
+    Request, Response, Status, Streaming, async_trait, codegen::BoxStream,
+    codegen::tokio_stream::Stream,
+};
 
 pub(crate) use connection::ConnectionWatches;
 
@@ -37,14 +40,15 @@ pub(super) const GATHER: Duration = Duration::from_millis(1);
 
 #[async_trait]
 impl<B: Backend> Watch for Api<B> {
-    type WatchStream = Responses;
-
-    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Answer<Responses> {
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> Answer<BoxStream<WatchResponse>> {
         self.require_voter()?;
         self.require_leader(&request)?;
         let mut session = self.session(&request);
         session.requests = Some(request.into_inner());
-        Ok(Response::new(session.responses()))
+        Ok(Response::new(Box::pin(session.responses())))
     }
 }
 

@@ -640,7 +640,9 @@ pub mod kv_server {
         ) -> std::result::Result<
             tonic::Response<::oarlock_kv::pb::RangeResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Writes one key.
         async fn put(
             &self,
@@ -648,7 +650,9 @@ pub mod kv_server {
         ) -> std::result::Result<
             tonic::Response<::oarlock_kv::pb::PutResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Deletes one key or a range of keys.
         async fn delete_range(
             &self,
@@ -656,7 +660,9 @@ pub mod kv_server {
         ) -> std::result::Result<
             tonic::Response<::oarlock_kv::pb::DeleteRangeResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Checks conditions, and executes one of two lists of operations at one revision.
         async fn txn(
             &self,
@@ -664,7 +670,9 @@ pub mod kv_server {
         ) -> std::result::Result<
             tonic::Response<::oarlock_kv::pb::TxnResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Forgets the history before a revision.
         async fn compact(
             &self,
@@ -672,7 +680,9 @@ pub mod kv_server {
         ) -> std::result::Result<
             tonic::Response<super::CompactionResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Reads and writes of keys.
     #[derive(Debug)]
@@ -1130,20 +1140,16 @@ pub mod watch_server {
     /// Generated trait containing gRPC methods that should be implemented for use with WatchServer.
     #[async_trait]
     pub trait Watch: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Watch method.
-        type WatchStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<
-                    ::oarlock_kv::pb::WatchResponse,
-                    tonic::Status,
-                >,
-            >
-            + std::marker::Send
-            + 'static;
         /// Begins and ends watches, and sends what changes. One stream carries many watches.
         async fn watch(
             &self,
             request: tonic::Request<tonic::Streaming<::oarlock_kv::pb::WatchRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<::oarlock_kv::pb::WatchResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Changes of keys, as they are made.
     #[derive(Debug)]
@@ -1230,7 +1236,7 @@ pub mod watch_server {
                     > tonic::server::StreamingService<::oarlock_kv::pb::WatchRequest>
                     for WatchSvc<T> {
                         type Response = ::oarlock_kv::pb::WatchResponse;
-                        type ResponseStream = T::WatchStream;
+                        type ResponseStream = BoxStream<::oarlock_kv::pb::WatchResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
@@ -1540,7 +1546,9 @@ pub mod lease_server {
         ) -> std::result::Result<
             tonic::Response<super::LeaseGrantResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Ends a lease, and deletes its keys.
         async fn lease_revoke(
             &self,
@@ -1548,21 +1556,19 @@ pub mod lease_server {
         ) -> std::result::Result<
             tonic::Response<super::LeaseRevokeResponse>,
             tonic::Status,
-        >;
-        /// Server streaming response type for the LeaseKeepAlive method.
-        type LeaseKeepAliveStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::LeaseKeepAliveResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Renews leases: one answer for each request, in their order.
         async fn lease_keep_alive(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseKeepAliveRequest>>,
         ) -> std::result::Result<
-            tonic::Response<Self::LeaseKeepAliveStream>,
+            tonic::Response<BoxStream<super::LeaseKeepAliveResponse>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Tells how long a lease has left, and which keys it has.
         async fn lease_time_to_live(
             &self,
@@ -1570,7 +1576,9 @@ pub mod lease_server {
         ) -> std::result::Result<
             tonic::Response<super::LeaseTimeToLiveResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Lists the leases.
         async fn lease_leases(
             &self,
@@ -1578,7 +1586,9 @@ pub mod lease_server {
         ) -> std::result::Result<
             tonic::Response<super::LeaseLeasesResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Leases, which end unless they are renewed, and take their keys with them.
     #[derive(Debug)]
@@ -1751,7 +1761,7 @@ pub mod lease_server {
                     > tonic::server::StreamingService<super::LeaseKeepAliveRequest>
                     for LeaseKeepAliveSvc<T> {
                         type Response = super::LeaseKeepAliveResponse;
-                        type ResponseStream = T::LeaseKeepAliveStream;
+                        type ResponseStream = BoxStream<super::LeaseKeepAliveResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
@@ -2147,7 +2157,9 @@ pub mod cluster_server {
         ) -> std::result::Result<
             tonic::Response<super::MemberAddResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Removes a member for good. Its id can never be used again.
         async fn member_remove(
             &self,
@@ -2155,7 +2167,9 @@ pub mod cluster_server {
         ) -> std::result::Result<
             tonic::Response<super::MemberRemoveResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Replaces a member's peer URLs.
         async fn member_update(
             &self,
@@ -2163,7 +2177,9 @@ pub mod cluster_server {
         ) -> std::result::Result<
             tonic::Response<super::MemberUpdateResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Lists the members.
         async fn member_list(
             &self,
@@ -2171,7 +2187,9 @@ pub mod cluster_server {
         ) -> std::result::Result<
             tonic::Response<super::MemberListResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Makes a learner that has caught up a voter.
         async fn member_promote(
             &self,
@@ -2179,7 +2197,9 @@ pub mod cluster_server {
         ) -> std::result::Result<
             tonic::Response<super::MemberPromoteResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Changes of the membership.
     #[derive(Debug)]
@@ -2784,12 +2804,16 @@ pub mod maintenance_server {
         async fn alarm(
             &self,
             request: tonic::Request<super::AlarmRequest>,
-        ) -> std::result::Result<tonic::Response<super::AlarmResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::AlarmResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns the status of the member.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Frees what was compacted away in the member's memory. There is nothing else to defragment.
         async fn defragment(
             &self,
@@ -2797,28 +2821,33 @@ pub mod maintenance_server {
         ) -> std::result::Result<
             tonic::Response<super::DefragmentResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns a hash of the member's keys, leases and alarms.
         async fn hash(
             &self,
             request: tonic::Request<super::HashRequest>,
-        ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns a hash of the member's keys at a revision.
         async fn hash_kv(
             &self,
             request: tonic::Request<super::HashKvRequest>,
-        ) -> std::result::Result<tonic::Response<super::HashKvResponse>, tonic::Status>;
-        /// Server streaming response type for the Snapshot method.
-        type SnapshotStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::SnapshotResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        ) -> std::result::Result<tonic::Response<super::HashKvResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Sends a backup of the member's keys, leases and alarms.
         async fn snapshot(
             &self,
             request: tonic::Request<super::SnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<Self::SnapshotStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::SnapshotResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Transfers leadership to another voter. Only the leader can do this.
         async fn move_leader(
             &self,
@@ -2826,7 +2855,9 @@ pub mod maintenance_server {
         ) -> std::result::Result<
             tonic::Response<super::MoveLeaderResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Status, alarms, hashes and the transfer of leadership.
     #[derive(Debug)]
@@ -3134,7 +3165,7 @@ pub mod maintenance_server {
                     > tonic::server::ServerStreamingService<super::SnapshotRequest>
                     for SnapshotSvc<T> {
                         type Response = super::SnapshotResponse;
-                        type ResponseStream = T::SnapshotStream;
+                        type ResponseStream = BoxStream<super::SnapshotResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,

@@ -35,10 +35,10 @@ pub mod mvccpb {
 #[rustfmt::skip]
 pub(crate) mod schema;
 
-/// What the log holds.
-pub mod oarlockpb {
-    pub use oarlock_kv::pb::{Command, command};
-}
+pub mod oarlockpb;
+
+#[cfg(test)]
+mod released;
 
 /// The API's package `v3lockpb`.
 #[allow(

@@ -308,7 +308,9 @@ pub mod election_server {
         ) -> std::result::Result<
             tonic::Response<super::CampaignResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Publishes a new value of the leader.
         async fn proclaim(
             &self,
@@ -316,28 +318,33 @@ pub mod election_server {
         ) -> std::result::Result<
             tonic::Response<super::ProclaimResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns the leader's latest value.
         async fn leader(
             &self,
             request: tonic::Request<super::LeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaderResponse>, tonic::Status>;
-        /// Server streaming response type for the Observe method.
-        type ObserveStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::LeaderResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        ) -> std::result::Result<tonic::Response<super::LeaderResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Sends the leader's value, and every new one.
         async fn observe(
             &self,
             request: tonic::Request<super::LeaderRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ObserveStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::LeaderResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Gives leadership up.
         async fn resign(
             &self,
             request: tonic::Request<super::ResignRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResignResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::ResignResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Elections of a leader among clients, each of which leads as long as its lease lives.
     #[derive(Debug)]
@@ -553,7 +560,7 @@ pub mod election_server {
                     > tonic::server::ServerStreamingService<super::LeaderRequest>
                     for ObserveSvc<T> {
                         type Response = super::LeaderResponse;
-                        type ResponseStream = T::ObserveStream;
+                        type ResponseStream = BoxStream<super::LeaderResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,

@@ -171,12 +171,16 @@ pub mod lock_server {
         async fn lock(
             &self,
             request: tonic::Request<super::LockRequest>,
-        ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Releases a lock.
         async fn unlock(
             &self,
             request: tonic::Request<super::UnlockRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Locks that are held as long as a lease lives.
     #[derive(Debug)]
