@@ -1,0 +1,144 @@
+//! Serves clients, with a thread for each connection. Every member takes every call.
+
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use oarlock_raftnode::membership::{Change, Member};
+use oarlock_raftnode::sessions::{Request, SessionError};
+use oarlock_raftnode::{ChangeMembersError, ReadError};
+
+use crate::Failure;
+use crate::copy::{Files, View};
+use crate::member::Node;
+use crate::protocol::{Call, Reply, receive, send};
+use crate::sql::Database;
+
+const MAX_CONNECTIONS: usize = 256;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const COMPACT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Never returns.
+pub fn serve(listener: &TcpListener, node: &Node, files: Files) {
+    let files = Arc::new(files); // each connection holds a clone, so the clones count the connections
+    loop {
+        let accepted = listener.accept().and_then(|(stream, _)| {
+            if Arc::strong_count(&files) > MAX_CONNECTIONS {
+                return send(&stream, &Reply::Retry("too many connections".into()));
+            }
+            let handler = Handler {
+                node: node.clone(),
+                files: Arc::clone(&files),
+                reader: None,
+                backup: None,
+            };
+            thread::Builder::new()
+                .name("sql-client".into())
+                .spawn(move || handler.run(&stream))
+                .map(drop)
+        });
+        if let Err(error) = accepted {
+            log::warn!("cannot accept a client: {error}");
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+struct Handler {
+    node: Node,
+    files: Arc<Files>,
+    /// Opened at the first query.
+    reader: Option<Database>,
+    /// The file that follows the next reply.
+    backup: Option<File>,
+}
+
+impl Handler {
+    fn run(mut self, mut stream: &TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
+        stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
+        let mut lines = BufReader::new(stream);
+        loop {
+            let call = match receive(&mut lines) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return send(stream, &Reply::Failed(error.to_string()));
+                }
+                call => call?,
+            };
+            send(stream, &self.answer(call).unwrap_or_else(reply_to_error))?;
+            if let Some(mut file) = self.backup.take() {
+                io::copy(&mut file, &mut stream)?;
+            }
+        }
+    }
+
+    fn answer(&mut self, call: Call) -> Result<Reply, Failure> {
+        let node = &self.node;
+        Ok(match call {
+            Call::Open => Reply::Opened(node.open_session().wait()?.client()),
+            Call::Close(client) => node.close_session(client).wait().map(|()| Reply::Done)?,
+            Call::Execute { client, sequence, statements } => {
+                let finished = sequence.saturating_sub(1);
+                let request =
+                    Request::new(client, sequence, finished, serde_json::to_vec(&statements)?);
+                Reply::Answer(node.propose_once(&request).wait()?.output)
+            }
+            Call::Query(statement) => {
+                node.read_index().wait()?; // the database now has every write that was acknowledged before
+                let reader = match &mut self.reader {
+                    Some(reader) => reader,
+                    none => none.insert(Database::reader(&self.files.database())?),
+                };
+                Reply::Answer(reader.run(&[statement])?)
+            }
+            Call::Backup => {
+                node.read_index().wait()?;
+                let file = View::open(&self.files)?.to_file()?;
+                let bytes = file.metadata()?.len();
+                self.backup = Some(file);
+                Reply::Backup { bytes }
+            }
+            Call::Add { peer_url } => add(node, &peer_url)?,
+            Call::Remove { peer_url } => remove(node, &peer_url)?,
+            Call::Compact => {
+                node.compact_log(node.read_index().wait()?, COMPACT_TIMEOUT).wait()?;
+                Reply::Done
+            }
+            Call::Status => Reply::Status(serde_json::to_value(node.status())?),
+        })
+    }
+}
+
+fn add(node: &Node, peer_url: &str) -> Result<Reply, Failure> {
+    node.read_index().wait()?; // an earlier attempt may have succeeded
+    if node.cluster().member_by_peer_url(peer_url).is_none() {
+        // The time is part of the id. In milliseconds, so that a member that is replaced at once gets another id.
+        let now = UNIX_EPOCH.elapsed()?.as_millis().try_into()?;
+        node.add_voter(Member::joining([peer_url], now)).wait()?;
+    }
+    Ok(Reply::Done)
+}
+
+fn remove(node: &Node, peer_url: &str) -> Result<Reply, Failure> {
+    node.read_index().wait()?;
+    let (cluster, links) = (node.cluster(), node.status().links);
+    if let Some(member) = cluster.member_by_peer_url(peer_url) {
+        let is_connected =
+            |id| links.iter().any(|link| link.id == id && link.connected_ms.is_some());
+        cluster
+            .ready_to_remove(member.id, |other| other.id == node.id() || is_connected(other.id))?;
+        node.change_members(Change::Remove(member.id)).wait()?;
+    }
+    Ok(Reply::Done)
+}
+
+fn reply_to_error(error: Failure) -> Reply {
+    let may_retry = error.is::<ReadError>()
+        || error.downcast_ref().is_some_and(SessionError::may_retry)
+        || matches!(error.downcast_ref(), Some(ChangeMembersError::Propose(_)));
+    if may_retry { Reply::Retry(error.to_string()) } else { Reply::Failed(error.to_string()) }
+}
