@@ -2,7 +2,7 @@
 //!
 //! The leader proposes an entry that begins a comparison. Each member takes a fingerprint of its state between that
 //! entry and the next one, and proposes it as an entry, too. So every member sees the same fingerprints in the same
-//! order, and comes to the same judgement, whoever leads.
+//! order, and comes to the same judgement, whichever member leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +58,7 @@ pub(crate) struct Fingerprints {
 }
 
 impl Fingerprints {
-    /// What is known to callers.
+    /// The comparison as callers see it.
     pub(crate) const fn known(&self) -> &Comparison {
         &self.known
     }

@@ -34,11 +34,11 @@ pub(crate) fn reached(name: &str, id: u64) -> bool {
         fail::fail_point!(name, Some);
         None
     };
-    let told = evaluate(name).or_else(|| evaluate(&format!("{name}@{id:x}")));
-    if told.as_ref().is_some_and(|what| what.as_deref() == Some("abort")) {
+    let action = evaluate(name).or_else(|| evaluate(&format!("{name}@{id:x}")));
+    if action.as_ref().is_some_and(|what| what.as_deref() == Some("abort")) {
         std::process::abort();
     }
-    told.is_some()
+    action.is_some()
 }
 
 /// The error of an operation that is made to fail.

@@ -1,4 +1,4 @@
-//! Numbers that a seed decides, the same with every build.
+//! A seeded random number generator whose output is the same in every build.
 
 /// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014). It is written out here
 /// so that a recorded seed outlives every release of a crate of generators.

@@ -24,10 +24,10 @@ use crate::{convert, levels};
 const MAGIC: [u8; 8] = *b"OARSNAP1";
 /// Begins a head without content. An older version refuses the file, instead of restoring an empty state from it.
 const BARE_MAGIC: [u8; 8] = *b"OARHEAD1";
-/// Without levels.
-const FIRST: u32 = 1;
-/// With levels.
-const LEVELED: u32 = 2;
+/// The version of a head without levels.
+const VERSION_1: u32 = 1;
+/// The version of a head with levels.
+const VERSION_2: u32 = 2;
 
 /// Everything that a node needs to continue after a snapshot, except the state machine's own bytes.
 #[derive(Clone, Debug, PartialEq)]
@@ -141,7 +141,7 @@ impl SnapshotHead {
         let births = self.births.iter().map(|(&member, &birth)| Birth { member, birth });
         let levels = self.cluster.levels();
         let record = Record {
-            version: if levels == Levels::ZERO { FIRST } else { LEVELED },
+            version: if levels == Levels::ZERO { VERSION_1 } else { VERSION_2 },
             index: self.mark.index,
             term: self.mark.term,
             conf_state: Some(convert::conf_state_to_record(&self.mark.conf_state)),
@@ -164,11 +164,11 @@ impl SnapshotHead {
             return Err(SnapshotHeadError::TooLarge { len: bytes.len() as u64 });
         }
         let record = Record::decode(bytes).map_err(malformed)?;
-        if record.version != FIRST && record.version != LEVELED {
+        if record.version != VERSION_1 && record.version != VERSION_2 {
             return Err(SnapshotHeadError::Version(record.version));
         }
         let levels = Levels { library: record.library_level, machine: record.machine_level };
-        if (record.version == LEVELED) != (levels.library > 0) {
+        if (record.version == VERSION_2) != (levels.library > 0) {
             return Err(SnapshotHeadError::Inconsistent(format!(
                 "version {} at level {levels}",
                 record.version

@@ -257,14 +257,18 @@ macro_rules! debug {
 }
 
 debug!(Vitals { ids leader; lists; rest term role commit applied });
-debug!(PeerStatus { ids id; lists; rest matched next state recently_active inflight inflight_bytes snapshot promise_ms stuck_ms });
+debug!(PeerStatus {
+    ids id;
+    lists;
+    rest matched next state recently_active inflight inflight_bytes snapshot promise_ms stuck_ms
+});
 debug!(LinkStatus { ids id; lists; rest connected_ms refused max_frame });
 debug!(HeldBack { ids id; lists; rest reads });
 debug!(Status {
     ids cluster_id id vote leader transferee;
     lists voters voters_outgoing learners;
-    rest term role commit applied durable first_index last_index snapshot_index log_bytes apply_backlog peers links levels promise_ms
-        leased quarantined disk_stalled handshake_skipped comparison stats
+    rest term role commit applied durable first_index last_index snapshot_index log_bytes apply_backlog peers
+        links levels promise_ms leased quarantined disk_stalled handshake_skipped comparison stats
 });
 
 #[cfg(test)]

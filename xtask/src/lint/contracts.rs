@@ -26,11 +26,12 @@ pub(super) fn contracts(root: &Path) -> Report {
     let scenarios = files.iter().filter(|file| file.starts_with(SCENARIOS));
     let scenarios = scenarios.filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned()));
     let bugs = report.check(planted::names(root)).unwrap_or_default();
-    report.faults.extend(untrue(&page, &functions, &scenarios.collect()));
-    report.faults.extend(unbroken(&page, &bugs));
-    report.faults.extend(unplayed(&page));
+    report.faults.extend(reference_faults(&page, &functions, &scenarios.collect()));
+    report.faults.extend(planted_bug_faults(&page, &bugs));
+    report.faults.extend(scenario_faults(&page));
     let sources = files.iter().filter(|file| file.starts_with(FAILPOINTS));
-    for point in sources.filter_map(|file| read(root, file).ok()).flat_map(|text| points_in(&text))
+    for point in
+        sources.filter_map(|file| read(root, file).ok()).flat_map(|text| failpoints_in(&text))
     {
         if !page.contains(&format!("`{point}`")) {
             report.faults.push(format!("{PAGE}: the failpoint `{point}` is not in its table"));
@@ -48,17 +49,21 @@ fn numbers() -> impl Iterator<Item = String> {
 }
 
 /// Whether a contract needs a bug that breaks it: those about order, levels, data and watches do.
-fn is_broken(contract: &str) -> bool {
+fn needs_planted_bug(contract: &str) -> bool {
     contract.starts_with(['O', 'L', 'K', 'E', 'T', 'D', 'C'])
 }
 
 /// Whether a contract needs a scenario: those about order and about levels do.
-fn is_played(contract: &str) -> bool {
+fn needs_scenario(contract: &str) -> bool {
     contract.starts_with(['O', 'L'])
 }
 
-/// What the page says that is not so.
-fn untrue(page: &str, functions: &BTreeSet<String>, scenarios: &BTreeSet<String>) -> Vec<String> {
+/// Missing, repeated and unknown contracts, and names of tests and scenarios that do not exist.
+fn reference_faults(
+    page: &str,
+    functions: &BTreeSet<String>,
+    scenarios: &BTreeSet<String>,
+) -> Vec<String> {
     let missing = numbers().filter_map(|contract| {
         let heading = format!("### {contract}:");
         let count = page.lines().filter(|line| line.starts_with(&heading)).count();
@@ -72,46 +77,46 @@ fn untrue(page: &str, functions: &BTreeSet<String>, scenarios: &BTreeSet<String>
             "{PAGE}: `numbers` in xtask/src/lint/contracts.rs does not know {name}: count it there"
         )
     });
-    let tests = named(page, "- Tests:").filter(|name| !functions.contains(*name));
+    let tests = names_after(page, "- Tests:").filter(|name| !functions.contains(*name));
     let tests = tests.map(|name| format!("{PAGE}: no function is called `{name}`"));
-    let scripts = named(page, "- Scenarios:").filter(|name| !scenarios.contains(*name));
+    let scripts = names_after(page, "- Scenarios:").filter(|name| !scenarios.contains(*name));
     let scripts = scripts.map(|name| format!("{PAGE}: there is no {SCENARIOS}/{name}.txt"));
     missing.chain(uncounted).chain(tests).chain(scripts).collect()
 }
 
-/// Bugs that nobody planted, and contracts that no bug breaks.
-fn unbroken(page: &str, bugs: &BTreeSet<String>) -> Vec<String> {
-    let unknown = named(page, "- Mutations:").filter(|name| !bugs.contains(*name));
+/// Named bugs that are in no list, and contracts that no bug breaks.
+fn planted_bug_faults(page: &str, bugs: &BTreeSet<String>) -> Vec<String> {
+    let unknown = names_after(page, "- Mutations:").filter(|name| !bugs.contains(*name));
     let unknown = unknown.map(|name| format!("{PAGE}: no list in {BUGS} has `{name}`"));
     let sections = page.split("\n### ").skip(1).filter_map(|section| section.split_once(':'));
     let unproved = sections.filter(|(contract, text)| {
-        is_broken(contract) && named(text, "- Mutations:").next().is_none()
+        needs_planted_bug(contract) && names_after(text, "- Mutations:").next().is_none()
     });
     let unproved =
         unproved.map(|(contract, _)| format!("{PAGE}: {contract} names no bug that breaks it"));
     unknown.chain(unproved).collect()
 }
 
-/// Contracts about order that no scenario shows, and nobody says why.
-fn unplayed(page: &str) -> Vec<String> {
+/// Contracts about order or levels that have neither a scenario nor a reason for having none, or have both.
+fn scenario_faults(page: &str) -> Vec<String> {
     let sections = page.split("\n### ").skip(1).filter_map(|section| section.split_once(':'));
-    let unplayed = sections.filter(|(contract, text)| {
+    let scenario_faults = sections.filter(|(contract, text)| {
         let excused = text.lines().any(|line| line.starts_with("- No scenario: "));
-        is_played(contract) && excused == named(text, "- Scenarios:").next().is_some()
+        needs_scenario(contract) && excused == names_after(text, "- Scenarios:").next().is_some()
     });
     let text = "has neither scenarios nor `- No scenario: why`, or both";
-    unplayed.map(|(contract, _)| format!("{PAGE}: {contract} {text}")).collect()
+    scenario_faults.map(|(contract, _)| format!("{PAGE}: {contract} {text}")).collect()
 }
 
 /// The names of the failpoints in a source file.
-fn points_in(source: &str) -> Vec<String> {
+fn failpoints_in(source: &str) -> Vec<String> {
     let calls = source.split("fail_point!(").skip(1);
     let names = calls.filter_map(|call| call.trim_start().strip_prefix('"')?.split_once('"'));
     names.map(|(name, _)| name.to_owned()).collect()
 }
 
-/// What stands in backticks on the lines that begin with `label`.
-fn named<'a>(page: &'a str, label: &'a str) -> impl Iterator<Item = &'a str> {
+/// The names in backticks on the lines that begin with `label`.
+fn names_after<'a>(page: &'a str, label: &'a str) -> impl Iterator<Item = &'a str> {
     let lines = page.lines().filter_map(move |line| line.strip_prefix(label));
     lines.flat_map(|line| line.split('`').skip(1).step_by(2))
 }
@@ -132,14 +137,17 @@ mod tests {
     #[test]
     fn a_true_page_passes() {
         let functions = functions_in("#[test]\nfn kept() {}").collect();
-        assert_eq!(untrue(&page("`kept`"), &functions, &BTreeSet::new()), Vec::<String>::new());
+        assert_eq!(
+            reference_faults(&page("`kept`"), &functions, &BTreeSet::new()),
+            Vec::<String>::new()
+        );
     }
 
     #[test]
     fn a_test_that_does_not_exist_is_seen() {
         let functions = functions_in("fn kept() {}").collect();
         assert_eq!(
-            untrue(&page("`kept`, `lost`"), &functions, &BTreeSet::new()).len(),
+            reference_faults(&page("`kept`, `lost`"), &functions, &BTreeSet::new()).len(),
             numbers().count()
         );
     }
@@ -149,43 +157,52 @@ mod tests {
         let functions = functions_in("fn kept() {}").collect();
         let scenarios = BTreeSet::from(["shown".to_owned()]);
         let page = page("`kept`\n- Scenarios: `shown`, `gone`");
-        assert_eq!(untrue(&page, &functions, &scenarios).len(), numbers().count());
+        assert_eq!(reference_faults(&page, &functions, &scenarios).len(), numbers().count());
     }
 
     #[test]
     fn a_contract_that_is_missing_or_there_twice_is_seen() {
         let functions = functions_in("fn kept() {}").collect();
         let page = page("`kept`").replace("### O7:", "### O8:");
-        assert_eq!(untrue(&page, &functions, &BTreeSet::new()).len(), 2);
+        assert_eq!(reference_faults(&page, &functions, &BTreeSet::new()).len(), 2);
     }
 
     #[test]
     fn a_contract_that_nobody_counts_is_seen() {
         let functions = functions_in("fn kept() {}").collect();
         let page = page("`kept`") + "### O99: a new promise\n- Tests: `kept`\n";
-        assert_eq!(untrue(&page, &functions, &BTreeSet::new()).len(), 1);
+        assert_eq!(reference_faults(&page, &functions, &BTreeSet::new()).len(), 1);
     }
 
     #[test]
     fn a_bug_that_nobody_planted_and_a_contract_without_one_are_seen() {
         let page = "\n### O1: a\n- Mutations: `late`\n### O2: b\n- Tests: `x`\n### W1: c\n";
         let bugs = BTreeSet::from(["late".to_owned()]);
-        assert_eq!(unbroken(page, &bugs), ["docs/contracts.md: O2 names no bug that breaks it"]);
-        assert_eq!(unbroken(page, &BTreeSet::new()).len(), 2);
+        assert_eq!(
+            planted_bug_faults(page, &bugs),
+            ["docs/contracts.md: O2 names no bug that breaks it"]
+        );
+        assert_eq!(planted_bug_faults(page, &BTreeSet::new()).len(), 2);
     }
 
     #[test]
     fn a_contract_without_a_scenario_and_without_a_reason_is_seen() {
         let page =
             "\n### O1: a\n- Scenarios: `shown`\n### O2: b\n- No scenario: no clock\n### W1: c\n";
-        assert_eq!(unplayed(page), Vec::<String>::new());
-        assert_eq!(unplayed(&page.replace("- No scenario: no clock", "- Tests: `x`")).len(), 1);
-        assert_eq!(unplayed(&page.replace("- Scenarios: `shown`", "- Scenarios: none")).len(), 1);
+        assert_eq!(scenario_faults(page), Vec::<String>::new());
+        assert_eq!(
+            scenario_faults(&page.replace("- No scenario: no clock", "- Tests: `x`")).len(),
+            1
+        );
+        assert_eq!(
+            scenario_faults(&page.replace("- Scenarios: `shown`", "- Scenarios: none")).len(),
+            1
+        );
     }
 
     #[test]
     fn failpoints_are_found_in_the_source() {
         let source = concat!("fail_point!(", "\"one\", id);\n fail_point!(", "\n  \"two\",\n id)");
-        assert_eq!(points_in(source), ["one", "two"]);
+        assert_eq!(failpoints_in(source), ["one", "two"]);
     }
 }

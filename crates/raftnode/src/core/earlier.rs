@@ -11,7 +11,7 @@ impl Core {
     /// raft-rs never answers such candidates, and answers leaders only with pre-vote or check-quorum, because it
     /// expects this node to campaign instead. But a learner never campaigns, and neither does a node that has not
     /// applied its own addition yet.
-    pub(super) fn answers_earlier(&mut self, message: &Message) -> bool {
+    pub(super) fn answer_earlier_term(&mut self, message: &Message) -> bool {
         let kind = match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => MessageType::MsgAppendResponse,
             // Not a refusal of the vote. That would count if the candidate has reached this term by itself meanwhile.

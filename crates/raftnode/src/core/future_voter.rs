@@ -14,7 +14,7 @@ use crate::wire::{Forward, ForwardKind};
 
 #[derive(Debug, Default)]
 pub(super) struct FutureVoter {
-    /// The highest commit index in a leader's append. raft-rs's own ends where this member's log does.
+    /// The highest commit index in a leader's append. raft-rs's own commit index ends where this member's log does.
     leader_commit: u64,
     /// The index that ends the present round, and the ticks since its beginning.
     round: Option<(u64, usize)>,

@@ -67,12 +67,12 @@ struct Window {
     /// The index that the last question was about.
     asked: Option<u64>,
     /// A probe was sent without its entries, because there was no room for them or they were under way already.
-    hollow: bool,
+    is_probe_empty: bool,
     /// The index before the entries of the last probe, while these are in flight as far as is known.
     probed: Option<u64>,
     /// A message was lost since the last rejection. If it was a question, the next rejection answers a later one than
     /// it seems to, and may mean that the probe is lost.
-    doubt: bool,
+    has_lost_message: bool,
 }
 
 /// An append message that was not answered.
@@ -97,9 +97,9 @@ impl Default for Window {
             stuck: None,
             heard: 0,
             asked: None,
-            hollow: false,
+            is_probe_empty: false,
             probed: None,
-            doubt: false,
+            has_lost_message: false,
         }
     }
 }
@@ -145,8 +145,8 @@ impl Window {
             None => {}
         }
         let under_way = |prev: &u64| self.sent.iter().any(|s| s.bytes > 0 && s.prev == *prev);
-        self.probed = self.probed.filter(|prev| !self.doubt && under_way(prev));
-        self.doubt = false;
+        self.probed = self.probed.filter(|prev| !self.has_lost_message && under_way(prev));
+        self.has_lost_message = false;
     }
 
     fn drop_through(&mut self, end: usize) {
@@ -162,8 +162,8 @@ impl Window {
         self.heard >= if last.is_some() && self.asked == last { patience } else { 1 }
     }
 
-    /// Whether a probe in flight may be asked after once more. Some questions may be lost with it, unnoticed; but they
-    /// must not pile up behind a probe that takes its time.
+    /// Whether to send another question about a probe in flight. Earlier questions may have been lost with the probe,
+    /// but questions must not pile up behind a slow probe.
     fn may_ask_again(&self, patience: u32) -> bool {
         let asked = self.sent.back().filter(|sent| sent.bytes == 0).map_or(0, |sent| sent.times);
         asked < patience || self.heard >= patience
@@ -214,7 +214,7 @@ impl Inflight {
 }
 
 impl Core {
-    /// How many times sending to a follower was paused because the most that may be was in flight to it
+    /// How many times sending to a follower was paused at the limit of data in flight
     /// ([`Config::max_inflight_bytes`](crate::Config::max_inflight_bytes) or
     /// [`max_inflight_msgs`](crate::Config::max_inflight_msgs)).
     #[must_use]
@@ -237,16 +237,16 @@ impl Core {
                 if message.reject {
                     window.refused(index);
                 } else {
-                    // Entries up to its commit index a follower does not compare; after a snapshot it names no commit
+                    // A follower does not compare entries up to its commit index; after a snapshot it names no commit
                     // index.
-                    let looked = (1..index).contains(&message.commit);
-                    window.accepted(index, looked && index > progress.matched);
+                    let was_compared = (1..index).contains(&message.commit);
+                    window.accepted(index, was_compared && index > progress.matched);
                 }
                 // Otherwise raft-rs would send all that its own window allows at once.
                 let all_sent = progress.state == ProgressState::Replicate
                     && progress.next_idx > raft.raft_log.last_index();
                 if !all_sent {
-                    self.shut(from);
+                    self.close_window(from);
                 }
             }
             _ => {}
@@ -285,11 +285,11 @@ impl Core {
     /// A message to this follower was lost, perhaps its probe: the next one takes its entries along.
     pub(super) fn forget_probe(&mut self, to: u64) {
         if let Some(window) = self.inflight.windows.get_mut(&to) {
-            (window.probed, window.hollow, window.doubt) = (None, false, true);
+            (window.probed, window.is_probe_empty, window.has_lost_message) = (None, false, true);
         }
     }
 
-    fn shut(&mut self, to: u64) {
+    fn close_window(&mut self, to: u64) {
         if let Some(window) = self.inflight.windows.get_mut(&to)
             && window.open
         {
@@ -328,7 +328,7 @@ impl Core {
         let question = if full || (repeated && matches) { self.question(to) } else { None };
         let patience = self.inflight.patience;
         let Some(window) = self.inflight.windows.get_mut(&to) else { return true };
-        window.hollow = full || (repeated && question.is_some());
+        window.is_probe_empty = full || (repeated && question.is_some());
         if (full && question.is_some() && !window.may_ask(patience))
             || (repeated && !window.may_ask_again(patience))
         {
@@ -358,14 +358,14 @@ impl Core {
             let (state, next, open) = (progress.state, progress.next_idx, window.open);
             let full = self.inflight.is_full(window);
             match state {
-                ProgressState::Snapshot => return self.shut(to),
+                ProgressState::Snapshot => return self.close_window(to),
                 ProgressState::Probe => {
-                    self.shut(to);
+                    self.close_window(to);
                     return self.fill_probe(to, full);
                 }
                 ProgressState::Replicate if full => {
                     self.inflight.pauses += u64::from(open);
-                    self.shut(to);
+                    self.close_window(to);
                     return self.ask(to);
                 }
                 ProgressState::Replicate => {
@@ -394,7 +394,7 @@ impl Core {
         if let Some(window) = self.inflight.windows.get_mut(&to)
             && !window.open
         {
-            (window.open, window.asked, window.hollow) = (true, None, false);
+            (window.open, window.asked, window.is_probe_empty) = (true, None, false);
             self.raw.raft.adjust_max_inflight_msgs(to, self.inflight.max_messages);
         }
     }
@@ -402,11 +402,11 @@ impl Core {
     /// Sends the entries of a probe that had to leave without them, if there is room now and they are not under way.
     fn fill_probe(&mut self, to: u64, full: bool) {
         if let Some(window) = self.inflight.windows.get_mut(&to)
-            && window.hollow
+            && window.is_probe_empty
             && window.probed.is_none()
             && !full
         {
-            window.hollow = false;
+            window.is_probe_empty = false;
             if let Some(progress) = self.raw.raft.mut_prs().get_mut(to) {
                 progress.resume();
             }
@@ -426,7 +426,7 @@ impl Core {
         if let Some(question) = self.question(to) {
             self.raw.raft.msgs.push(question);
         } else {
-            // The log begins later by now. raft-rs knows what to do: it takes a snapshot.
+            // The log begins later by now. raft-rs then sends a snapshot.
             self.raw.raft.adjust_max_inflight_msgs(to, self.inflight.max_messages);
             self.raw.raft.send_append(to);
             self.raw.raft.adjust_max_inflight_msgs(to, 0);

@@ -57,32 +57,32 @@ pub(super) struct Lease {
     /// The time, as last set by [`Core::set_time`].
     now: Duration,
     /// The newest try of a round of reads, while its answers come in.
-    asked: Option<Asked>,
+    asked: Option<LeaseRound>,
     /// The lease in force, if it has not run out.
-    held: Option<Terms>,
+    held: Option<Conditions>,
     /// The term in which a transfer of leadership was last started.
     transfer: u64,
     /// The number of ticks for which this node still votes only for its leader.
     bound: u32,
-    /// The number of ticks until all promises of earlier incarnations have ended, and whether the log records a longer
-    /// promise than this incarnation gives.
+    /// The number of ticks until all promises of earlier incarnations have ended.
     inherited: u32,
-    outlived: bool,
+    /// Whether the log records a longer promise than this incarnation gives.
+    has_longer_record: bool,
     /// The promises in the last answers of other members.
     promises: BTreeMap<u64, Duration>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct LeaseRound {
     context: Vec<u8>,
-    terms: Terms,
+    conditions: Conditions,
     /// Voters whose answers promised enough.
     answered: BTreeSet<u64>,
 }
 
 /// The conditions under which a round began; a lease ends when one of them no longer holds.
 #[derive(Clone, Copy, Debug)]
-struct Terms {
+struct Conditions {
     term: u64,
     /// The index of the newest conf change that was applied when the round began.
     change: u64,
@@ -110,7 +110,7 @@ impl Lease {
             transfer: 0,
             bound: inherited,
             inherited,
-            outlived: recovered.promised > promise,
+            has_longer_record: recovered.promised > promise,
             promises: BTreeMap::new(),
         }
     }
@@ -136,7 +136,7 @@ impl Lease {
         self.bound = self.bound.saturating_sub(1);
         let last = self.inherited == 1;
         self.inherited = self.inherited.saturating_sub(1);
-        (last && self.outlived).then_some(self.promise)
+        (last && self.has_longer_record).then_some(self.promise)
     }
 
     /// The number of ticks for which this node must not campaign, and must vote only for its leader.
@@ -203,12 +203,12 @@ impl Core {
     /// ([`handle_read`](Self::handle_read)), which may start the next lease: so always without
     /// [`Config::lease_reads`](crate::Config::lease_reads), on followers, and while no majority promises enough.
     pub fn lease_read(&mut self) -> Option<u64> {
-        let terms = self.lease.held?;
+        let conditions = self.lease.held?;
         if !self.is_leased() {
             self.lease.held = None;
             return None;
         }
-        if self.lease.now.saturating_sub(terms.from) >= self.lease.length / 2 {
+        if self.lease.now.saturating_sub(conditions.from) >= self.lease.length / 2 {
             self.reads.renew(); // half of it is over: renew in time, so that a steady stream of reads never waits
         }
         Some(self.raw.raft.raft_log.committed)
@@ -216,38 +216,45 @@ impl Core {
 
     pub(super) fn is_leased(&self) -> bool {
         let Lease { held, now, length, .. } = &self.lease;
-        held.is_some_and(|terms| now.saturating_sub(terms.from) < *length && self.hold(&terms))
+        held.is_some_and(|conditions| {
+            now.saturating_sub(conditions.from) < *length && self.conditions_hold(&conditions)
+        })
     }
 
     /// Whether the conditions under which the round began still hold.
-    fn hold(&self, terms: &Terms) -> bool {
+    fn conditions_hold(&self, conditions: &Conditions) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader
             && self.is_driven()
-            && raft.term == terms.term
+            && raft.term == conditions.term
             && raft.term != self.lease.transfer
-            && self.change_applied() == terms.change
+            && self.change_applied() == conditions.change
             && !raft.has_pending_conf()
             && !self.configuration.is_joint()
     }
 
     /// A try of a round of reads is sent.
     pub(super) fn lease_asked(&mut self, context: &[u8]) {
-        let terms =
-            Terms { term: self.raw.raft.term, change: self.change_applied(), from: self.lease.now };
-        let asks = self.lease.is_on() && self.hold(&terms);
+        let conditions = Conditions {
+            term: self.raw.raft.term,
+            change: self.change_applied(),
+            from: self.lease.now,
+        };
+        let asks = self.lease.is_on() && self.conditions_hold(&conditions);
         let (context, answered) = (context.to_vec(), BTreeSet::new());
-        self.lease.asked = asks.then_some(Asked { context, terms, answered });
+        self.lease.asked = asks.then_some(LeaseRound { context, conditions, answered });
         self.lease_answered(); // a sole voter needs no answers
     }
 
     /// Starts a lease once a majority of the voters has promised enough in answer to the newest try.
     fn lease_answered(&mut self) {
-        let Some(Asked { terms, answered, .. }) = &self.lease.asked else { return };
+        let Some(LeaseRound { conditions, answered, .. }) = &self.lease.asked else { return };
         let voters = self.configuration.voters();
         let agreed = |id: &&u64| **id == self.lease.id || answered.contains(*id);
-        if voters.iter().filter(agreed).count() * 2 > voters.len() && self.hold(terms) {
-            self.lease.held = Some(*terms);
+        if voters.iter().filter(agreed).count() * 2 > voters.len()
+            && self.conditions_hold(conditions)
+        {
+            self.lease.held = Some(*conditions);
             self.lease.asked = None;
         }
     }
@@ -262,11 +269,11 @@ impl Core {
         {
             return;
         }
-        let Lease { promise: takes, asked, promises, .. } = &mut self.lease;
+        let Lease { promise: required, asked, promises, .. } = &mut self.lease;
         let promise = wire::promise(message);
-        let enough = promise >= *takes;
+        let enough = promise >= *required;
         let before = promises.insert(from, promise);
-        if before.is_none_or(|before| before >= *takes) != enough {
+        if before.is_none_or(|before| before >= *required) != enough {
             self.events.push_back(Event::Promise { by: from, promise, enough });
         }
         if enough

@@ -85,8 +85,8 @@ impl Core {
         self.priorities.note_answer(&message);
         self.update_priority(Some(&message));
         self.note_answer(&message);
-        self.tell_view();
-        if self.answers_earlier(&message) {
+        self.note_unstable_entries();
+        if self.answer_earlier_term(&message) {
             return Ok(());
         }
         Ok(self.raw.step(message)?)
@@ -95,7 +95,7 @@ impl Core {
     /// Tells the log view whether raft-rs holds entries that the view has not seen. Call it before anything that may
     /// make raft-rs count unapplied conf changes (campaigning, and votes that carry a commit index): the view answers
     /// that from a list of its own.
-    pub(super) fn tell_view(&mut self) {
+    pub(super) fn note_unstable_entries(&mut self) {
         let more = !self.raw.raft.raft_log.unstable.entries.is_empty();
         self.raw.mut_store().set_more(more);
     }

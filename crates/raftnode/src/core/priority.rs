@@ -34,7 +34,7 @@ impl Priorities {
     pub(super) fn note_answer(&mut self, message: &Message) {
         match (message.get_msg_type(), message.priority) {
             (MessageType::MsgHeartbeatResponse, CANNOT_LEAD) => {
-                _ = self.unable.insert(message.from)
+                self.unable.insert(message.from);
             }
             (MessageType::MsgHeartbeatResponse, _) => _ = self.unable.remove(&message.from),
             _ => {}

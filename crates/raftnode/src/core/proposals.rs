@@ -24,7 +24,7 @@ mod outcome;
 mod places;
 mod promotion;
 use forwarded::Forwarded;
-use forwards::{Memory, reason_of};
+use forwards::{SeenForwards, reason_of};
 use places::{Place, Places};
 pub(crate) use promotion::has_caught_up;
 
@@ -46,7 +46,7 @@ pub(super) struct Proposals {
     waiting: VecDeque<Queued>,
     /// Always empty between calls; kept to reuse its memory.
     batch: Vec<Queued>,
-    /// The same for conf changes: they are appended one at a time, and must not hold up the others.
+    /// The waiting conf changes. They are appended one at a time, and must not hold up the others.
     changes: VecDeque<Queued>,
     forwarded: Forwarded,
     /// Whether some of the waiting proposals may be bound to a term.
@@ -58,9 +58,9 @@ pub(super) struct Proposals {
     /// The term of the last entry that is known to be committed.
     committed_term: u64,
     /// Proposals that were forwarded to this node.
-    seen: Memory,
+    seen: SeenForwards,
     /// The same for conf changes, because the window does not detect their duplicates.
-    seen_changes: Memory,
+    seen_changes: SeenForwards,
     /// The demotion of this leader for which it transfers leadership, and the term in which it does.
     own_demotion: Option<(ProposalId, u64)>,
 }
@@ -69,7 +69,7 @@ pub(super) struct Proposals {
 struct Queued {
     /// The member that forwarded it; 0 for this node.
     from: u64,
-    /// Whether this node appends it as the leader of the term that it names, or nobody does (O22, O32).
+    /// Whether only this node may append the proposal, as the leader of the term that the proposal names (O22, O32).
     bound: bool,
     forward: Forward,
 }
@@ -99,13 +99,13 @@ impl Proposals {
             deposed: (0, 0),
             places: Places::default(),
             committed_term: 0,
-            seen: Memory::new(MAX_SEEN),
-            seen_changes: Memory::new(MAX_SEEN_CHANGES),
+            seen: SeenForwards::new(MAX_SEEN),
+            seen_changes: SeenForwards::new(MAX_SEEN_CHANGES),
             own_demotion: None,
         }
     }
 
-    const fn memory(&mut self, kind: ForwardKind) -> &mut Memory {
+    const fn memory(&mut self, kind: ForwardKind) -> &mut SeenForwards {
         match kind {
             ForwardKind::Normal => &mut self.seen,
             ForwardKind::ConfChange | ForwardKind::ConfChangeV2 => &mut self.seen_changes,

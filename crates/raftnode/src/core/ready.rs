@@ -2,19 +2,25 @@
 //!
 //! # What may be in flight at once
 //!
-//! | while persist stages are in flight | |
-//! |---|---|
-//! | further Readies, any number | allowed: stages are written and reported in order, several with one sync |
-//! | ticks, messages, proposals, reads | allowed |
-//! | applying what is durable | allowed, and it may lag behind (O3) |
-//! | a leader's messages | leave at once, unless its own term is among what is in flight (O4, O15); asserted |
-//! | a follower's or candidate's messages | wait until their stage is durable and raft-rs has been told so (O7, O16): [`Held`](super::Held) |
-//! | overwriting entries in flight | allowed: the overwritten stage counts only together with the one that overwrites it |
-//! | a new term | allowed: its votes and entries wait for its stage like any others |
-//! | becoming leader with entries in flight | forbidden, and asserted by raft-rs. Votes come only after the log was durable (O7), and an only voter waits (`would_win_too_early`) |
-//! | installing a snapshot | forbidden: it waits until every stage has completed and everything committed is applied (O17); asserted |
-//! | while a snapshot is being installed | ticks wait (O17); a second snapshot is refused, and sent again; further stages are allowed |
-//! | while a committed conf change is not applied | a follower's messages wait for it (O7); the next change is not appended (O8); no campaigns (raft-rs) |
+//! While persist stages are in flight:
+//!
+//! * **Further Readies, any number**: allowed. Stages are written and reported in order, several with one sync.
+//! * **Ticks, messages, proposals, reads**: allowed.
+//! * **Applying what is durable**: allowed, and it may lag behind (O3).
+//! * **A leader's messages**: leave at once, unless its own term is among what is in flight (O4, O15); asserted.
+//! * **A follower's or candidate's messages**: wait until their stage is durable and raft-rs has been told so (O7,
+//!   O16): [`Held`](super::Held).
+//! * **Overwriting entries in flight**: allowed. The overwritten stage counts only together with the one that
+//!   overwrites it.
+//! * **A new term**: allowed. Its votes and entries wait for its stage like any others.
+//! * **Becoming leader with entries in flight**: forbidden, and asserted by raft-rs. Votes come only after the log was
+//!   durable (O7), and an only voter waits (`would_win_too_early`).
+//! * **Installing a snapshot**: forbidden. It waits until every stage has completed and everything committed is applied
+//!   (O17); asserted.
+//! * **While a snapshot is being installed**: ticks wait (O17); a second snapshot is refused, and sent again; further
+//!   stages are allowed.
+//! * **While a committed conf change is not applied**: a follower's messages wait for it (O7); the next change is not
+//!   appended (O8); no campaigns (raft-rs).
 
 use std::sync::Arc;
 

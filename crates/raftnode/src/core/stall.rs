@@ -78,7 +78,7 @@ impl Core {
     /// longest log, then the lowest id. `None` if there is none, or this node does not lead.
     ///
     /// Once per election timeout check-quorum makes raft-rs forget who is active, until the next heartbeats are
-    /// answered. Meanwhile those count that were active before.
+    /// answered. Meanwhile the members that were active before count as active.
     #[must_use]
     pub fn successor(&self) -> Option<u64> {
         let raft = &self.raw.raft;

@@ -14,7 +14,7 @@ use crate::Config;
 
 /// The number of election timeouts without an accepted entry after which a follower counts as stuck. One large entry on
 /// a slow connection may take several.
-const PATIENCE: u32 = 5;
+const STUCK_AFTER_TIMEOUTS: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Stuck {
@@ -36,7 +36,7 @@ impl Stuck {
     pub(super) fn new(config: &Config) -> Self {
         Self {
             tick: config.heartbeat_interval,
-            patience: config.election_ticks.saturating_mul(PATIENCE),
+            patience: config.election_ticks.saturating_mul(STUCK_AFTER_TIMEOUTS),
             followers: BTreeMap::new(),
         }
     }
@@ -62,8 +62,9 @@ impl Core {
             // Sending a snapshot may take any time, and its end is reported.
             let lacks = progress.matched < raft.raft_log.last_index()
                 && progress.state != ProgressState::Snapshot;
-            let stands = lacks && progress.matched == matched;
-            let ticks = if stands && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };
+            let has_no_progress = lacks && progress.matched == matched;
+            let ticks =
+                if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };
             self.stuck.followers.insert(*id, Watch { matched: progress.matched, ticks });
             let since = self.stuck.since(*id);
             if was_stuck != since.is_some() {

@@ -97,7 +97,7 @@ impl Core {
             raft.election_elapsed = raft.election_elapsed.min(timeout - 2);
         }
         if !self.would_win_too_early() {
-            self.tell_view();
+            self.note_unstable_entries();
             self.update_priority(None);
             self.note_active();
             self.raw.tick();
@@ -127,7 +127,7 @@ impl Core {
             && self.raw.raft.promotable()
             && !self.would_win_too_early()
         {
-            self.tell_view();
+            self.note_unstable_entries();
             self.update_priority(None);
             let _ = self.raw.campaign(); // its only errors are about messages from elsewhere
         }

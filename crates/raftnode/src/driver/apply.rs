@@ -63,14 +63,14 @@ fn apply_steps<S: StateMachine>(
 ) -> Result<(), ApplyError> {
     loop {
         let step = apply.step();
-        if let Some(asked) = apply.take_asked() {
+        if let Some(asked) = apply.take_fingerprint_request() {
             batch.end(machine, apply)?; // the fingerprint covers every entry before it
-            follow(machine, level, asked.machine_level);
+            report_level(machine, level, asked.machine_level);
             if let Some(fingerprint) = machine.fingerprint() {
                 compare::answer(apply.shared(), asked.index, fingerprint); // O30
             }
         }
-        follow(machine, level, apply.machine_level()); // L8: before what is written in it
+        report_level(machine, level, apply.machine_level()); // L8: before what is written in it
         match step {
             Some(Step::Command(command)) => batch.add(machine, apply, command)?,
             Some(Step::Members(cluster)) => machine.members_changed(&cluster),
@@ -125,7 +125,7 @@ impl<S: StateMachine> Batch<S> {
 }
 
 /// Tells the machine that `now` is its level, if it was told another one last.
-fn follow(machine: &mut impl StateMachine, told: &mut u32, now: u32) {
+fn report_level(machine: &mut impl StateMachine, told: &mut u32, now: u32) {
     if *told != now {
         *told = now;
         machine.level_changed(now);

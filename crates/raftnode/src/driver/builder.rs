@@ -230,7 +230,7 @@ impl NodeBuilder {
                 Ok(handle)
             }
             Err(error) => {
-                handle.shutdown(); // which its queue, gone with the closure, has already told it
+                handle.shutdown(); // the node is already ending, because its queue was dropped with the closure
                 Err(StartError::Thread(error))
             }
         }

@@ -7,14 +7,14 @@
 //! `oarlock-wal` does the same for threads that wait for its log; PostgreSQL's `commit_delay` is a fixed time with the
 //! same purpose.
 //!
-//! Patience is a fraction of what a sync takes, so nothing gets slower by more than that fraction, and on a fast disk
-//! there is none. It is halved each time callers do not come in time, and reset now and then. A lone caller never
-//! waits, nor does anything that other members wait for; the writer knows what that is.
+//! Patience, the longest wait, is a fraction of a sync's duration, so nothing gets slower by more than that fraction,
+//! and on a fast disk there is none. It is halved each time callers do not come in time, and reset now and then. A lone
+//! caller never waits, nor does a write that other members wait for; the writer recognises those writes.
 
 use std::time::Duration;
 
 /// Patience is what a sync takes, divided by this.
-const SHARE: u32 = 8;
+const SYNC_TIME_DIVISOR: u32 = 8;
 
 /// Patience is at most this: callers do not take longer to come back because the disk is slower.
 const LONGEST: Duration = Duration::from_millis(20);
@@ -23,10 +23,10 @@ const LONGEST: Duration = Duration::from_millis(20);
 const SHORTEST: Duration = Duration::from_micros(200);
 
 /// Syncs after which patience is tried in full again.
-const ANEW: u32 = 64;
+const RESET_AFTER_SYNCS: u32 = 64;
 
 /// The number of halvings after which no patience is left.
-const MOST_HALVINGS: u32 = 16;
+const MAX_HALVINGS: u32 = 16;
 
 /// Decides from the last syncs how long the next one waits. It has no clock; the caller passes the durations.
 #[derive(Debug, Default)]
@@ -41,10 +41,10 @@ pub(super) struct Gather {
 }
 
 impl Gather {
-    /// How much longer to wait with the next sync, when `there` entries are waiting and the last sync ended `since`
+    /// How much longer to wait with the next sync, when `waiting` entries are waiting and the last sync ended `since`
     /// ago; `None` to start it now.
-    pub(super) fn wait(&self, there: usize, since: Duration) -> Option<Duration> {
-        if there >= self.expected {
+    pub(super) fn wait(&self, waiting: usize, since: Duration) -> Option<Duration> {
+        if waiting >= self.expected {
             return None;
         }
         self.patience().checked_sub(since).filter(|left| !left.is_zero())
@@ -53,13 +53,13 @@ impl Gather {
     /// Uses the faster of the last two syncs, so that a single slow one does not count.
     fn patience(&self) -> Duration {
         let usual = self.took[0].min(self.took[1]);
-        let patience = (usual / SHARE).min(LONGEST) / (1 << self.halved);
+        let patience = (usual / SYNC_TIME_DIVISOR).min(LONGEST) / (1 << self.halved);
         if patience < SHORTEST { Duration::ZERO } else { patience }
     }
 
     /// The patience ended before all expected entries arrived.
-    pub(super) fn in_vain(&mut self) {
-        self.halved = (self.halved + 1).min(MOST_HALVINGS);
+    pub(super) fn note_timeout(&mut self) {
+        self.halved = (self.halved + 1).min(MAX_HALVINGS);
     }
 
     /// A sync of `covered` entries has ended that took this long; `behind` more arrived meanwhile.
@@ -68,7 +68,7 @@ impl Gather {
             self.halved = self.halved.saturating_sub(1);
         }
         self.syncs = self.syncs.wrapping_add(1);
-        if self.syncs.is_multiple_of(ANEW) {
+        if self.syncs.is_multiple_of(RESET_AFTER_SYNCS) {
             self.halved = 0;
         }
         self.expected = covered + behind;
@@ -113,8 +113,12 @@ mod tests {
     #[test]
     fn patience_is_a_share_of_what_a_sync_takes_and_bounded() {
         assert_eq!(after(64, 0, Duration::from_secs(5)).wait(1, AT_ONCE), Some(LONGEST));
-        assert_eq!(after(64, 0, SHORTEST * SHARE).wait(1, AT_ONCE), Some(SHORTEST));
-        assert_eq!(after(64, 0, SHORTEST * SHARE / 2).wait(1, AT_ONCE), None, "a fast disk");
+        assert_eq!(after(64, 0, SHORTEST * SYNC_TIME_DIVISOR).wait(1, AT_ONCE), Some(SHORTEST));
+        assert_eq!(
+            after(64, 0, SHORTEST * SYNC_TIME_DIVISOR / 2).wait(1, AT_ONCE),
+            None,
+            "a fast disk"
+        );
     }
 
     #[test]
@@ -134,13 +138,13 @@ mod tests {
         let mut patience = PATIENCE;
         for _ in 0..4 {
             assert_eq!(gather.wait(64, AT_ONCE), Some(patience));
-            gather.in_vain();
+            gather.note_timeout();
             gather.ended(64, 64, SLOW);
             patience /= 2;
         }
-        (0..8).for_each(|_| gather.in_vain());
+        (0..8).for_each(|_| gather.note_timeout());
         assert_eq!(gather.wait(64, AT_ONCE), None, "nothing is left of it");
-        while !gather.syncs.is_multiple_of(ANEW) {
+        while !gather.syncs.is_multiple_of(RESET_AFTER_SYNCS) {
             gather.ended(64, 64, SLOW);
         }
         assert_eq!(gather.wait(64, AT_ONCE), Some(PATIENCE));
@@ -149,7 +153,7 @@ mod tests {
     #[test]
     fn patience_grows_again_when_all_came_back() {
         let mut gather = after(64, 0, SLOW);
-        gather.in_vain();
+        gather.note_timeout();
         gather.ended(60, 4, SLOW);
         assert_eq!(gather.wait(4, AT_ONCE), Some(PATIENCE / 2));
         gather.ended(64, 0, SLOW);

@@ -231,7 +231,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Campaigns now instead of waiting for the election timeout. Does nothing on a leader or a node that cannot lead,
     /// nor, with [lease reads](crate::Config::lease_reads), while the leader's lease may be in force.
     pub fn campaign(&self) {
-        let _ = self.shared().inbox.data(Data::Campaign); // a node too busy for it has no need of it
+        let _ = self.shared().inbox.data(Data::Campaign); // best effort: the node is busy, or has ended
     }
 
     /// Lets `ticks` heartbeat intervals pass at once. Does nothing, with [lease reads](crate::Config::lease_reads),

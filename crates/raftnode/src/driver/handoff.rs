@@ -25,7 +25,7 @@ use crate::waiter::after;
 use crate::{Applied, ApplyError, Config, NodeError};
 
 mod compare;
-pub(super) use compare::Asked;
+pub(super) use compare::FingerprintRequest;
 
 mod due;
 mod snapshot;
@@ -80,7 +80,7 @@ pub(super) enum Job {
 ///                     apply.answer(&command, state.len()); // to the caller that proposed it here
 ///                 }
 ///                 Step::Members(cluster) => println!("{} members", cluster.members().count()),
-///                 Step::Snapshot { .. } => state.clear(), // in earnest: read its content to the end
+///                 Step::Snapshot { .. } => state.clear(), // real code reads the content to the end
 ///             }
 ///         }
 ///         apply.done(); // a loop that writes transactions commits one here first
@@ -115,7 +115,7 @@ pub struct ApplyQueue<R> {
     pub(super) shared: Arc<Shared>,
     waiters: Arc<Waiters<R>>,
     answers: Answers<R>,
-    look: Spin,
+    spin: Spin,
     /// How many entries the last job held.
     last_count: usize,
     stop: Arc<AtomicBool>,
@@ -123,7 +123,7 @@ pub struct ApplyQueue<R> {
     /// Steps to be returned before anything else.
     upcoming: VecDeque<Step>,
     /// Whether a follower needs a newer snapshot than the present ones.
-    wanted: bool,
+    follower_needs_snapshot: bool,
     /// The indexes that callers want a snapshot to cover.
     requested: BTreeSet<u64>,
     /// Whether the newest snapshot has content that no member needs.
@@ -142,7 +142,7 @@ pub struct ApplyQueue<R> {
     /// The last entry of the log at the start. Comparisons up to there were judged before.
     compared: u64,
     /// The last comparison that was pulled and not taken, with the machine's level at its entry.
-    asked: Option<Asked>,
+    fingerprint_request: Option<FingerprintRequest>,
     snapshot_index: u64,
     bytes_since_snapshot: u64,
     /// Whether a snapshot was begun that followers cannot get yet. Until they can, they request another one.
@@ -245,7 +245,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         let job = if let Some(job) = self.next_job.take() {
             Ok(job)
         } else if self.shared.writes_inline.load(Ordering::Relaxed) {
-            self.look.wait(self.last_count, || self.jobs.try_recv().ok().map(Ok), sleep)
+            self.spin.wait(self.last_count, || self.jobs.try_recv().ok().map(Ok), sleep)
         } else {
             sleep()
         };
@@ -257,7 +257,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.work = Work::Entries { rest: entries.into_iter(), bytes, count };
             }
             Ok(Job::Restore(restore)) => self.work = Work::Restore(restore),
-            Ok(Job::Snapshot) => self.wanted = true,
+            Ok(Job::Snapshot) => self.follower_needs_snapshot = true,
             Ok(Job::SnapshotEnded(written)) => self.snapshot_ended(written),
             Ok(Job::SnapshotFailed) => {
                 self.requested.clear();
@@ -319,13 +319,13 @@ impl<R> ApplyQueue<R> {
             settings: shared.config.clone(),
             shared,
             answers: Answers::new(Arc::clone(&waiters)),
-            look: Spin::new(),
+            spin: Spin::new(),
             last_count: 0,
             waiters,
             stop,
             work: Work::Nothing,
             upcoming: VecDeque::new(),
-            wanted: false,
+            follower_needs_snapshot: false,
             requested: BTreeSet::new(),
             has_spare_content: false,
             applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
@@ -335,7 +335,7 @@ impl<R> ApplyQueue<R> {
             members,
             fingerprints: Fingerprints::default(),
             compared: recovered.last_index,
-            asked: None,
+            fingerprint_request: None,
             snapshot_index: recovered.applied(),
             bytes_since_snapshot: 0,
             writing: false,

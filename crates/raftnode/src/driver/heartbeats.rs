@@ -8,20 +8,21 @@ use std::time::{Duration, Instant};
 pub(super) struct Heartbeats {
     last: BTreeMap<u64, Instant>,
     /// When late heartbeats to each peer were last logged.
-    said: BTreeMap<u64, Instant>,
+    logged_at: BTreeMap<u64, Instant>,
 }
 
 impl Heartbeats {
     /// The pause between two log lines about the same peer, because a slow disk causes many late heartbeats.
-    const QUIET: Duration = Duration::from_secs(10);
+    const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
     /// Whether to log a late heartbeat to this peer now.
-    pub(super) fn is_news(&mut self, to: u64, now: Instant) -> bool {
-        let news = self.said.get(&to).is_none_or(|said| now - *said > Self::QUIET);
-        if news {
-            self.said.insert(to, now);
+    pub(super) fn should_log(&mut self, to: u64, now: Instant) -> bool {
+        let is_due =
+            self.logged_at.get(&to).is_none_or(|logged_at| now - *logged_at > Self::LOG_INTERVAL);
+        if is_due {
+            self.logged_at.insert(to, now);
         }
-        news
+        is_due
     }
 
     /// Starts over, after a change of role.

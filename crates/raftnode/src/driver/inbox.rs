@@ -17,18 +17,18 @@ const MAX_MESSAGES: usize = 4096;
 /// The limit for the size of these messages: as much as a transport's lane holds. A single message may be larger.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// Arrivals closer together than this belong to one burst.
-const SOON: Duration = Duration::from_micros(3);
+const BURST_GAP: Duration = Duration::from_micros(3);
 /// The longest wait for the end of a burst.
 const LINGER: Duration = Duration::from_micros(150);
 /// A burst of this many is taken at once.
-const ENOUGH: usize = 384;
+const FULL_BURST: usize = 384;
 
 #[derive(Debug)]
 pub(crate) struct Inbox {
     queues: Mutex<Queues>,
     arrived: Condvar,
     /// How many items wait; read without the lock, so it may be out of date.
-    there: AtomicUsize,
+    queued: AtomicUsize,
     max_requests: usize,
 }
 
@@ -68,23 +68,23 @@ impl Queues {
 /// next call.
 #[derive(Debug, Default)]
 pub(crate) struct Bursts {
-    alone: u32,
+    single_arrivals: u32,
 }
 
 impl Bursts {
     /// After this many single arrivals the next is expected to be single too.
-    const ENOUGH_ALONE: u32 = 8;
+    const SINGLE_ARRIVALS_LIMIT: u32 = 8;
 
     const fn taken(&mut self, callers: usize) {
         match callers {
             0 => {} // reports and acknowledgements say nothing about callers
-            1 => self.alone = self.alone.saturating_add(1),
-            _ => self.alone = 0,
+            1 => self.single_arrivals = self.single_arrivals.saturating_add(1),
+            _ => self.single_arrivals = 0,
         }
     }
 
     const fn expected(&self) -> bool {
-        self.alone < Self::ENOUGH_ALONE
+        self.single_arrivals < Self::SINGLE_ARRIVALS_LIMIT
     }
 }
 
@@ -98,7 +98,7 @@ pub(crate) enum NotTaken {
 impl Inbox {
     pub(crate) fn new(max_requests: usize) -> Self {
         let (queues, arrived) = (Mutex::default(), Condvar::new());
-        Self { queues, arrived, there: AtomicUsize::new(0), max_requests }
+        Self { queues, arrived, queued: AtomicUsize::new(0), max_requests }
     }
 
     /// Adds a report. Dropped, with any resolver in it, once the node thread has ended.
@@ -163,7 +163,7 @@ impl Inbox {
 
     /// Updates the count, with the lock held, and wakes the node thread.
     fn arrived(&self, queues: &Queues) {
-        self.there.store(queues.control.len() + queues.data.len(), Ordering::Relaxed);
+        self.queued.store(queues.control.len() + queues.data.len(), Ordering::Relaxed);
         self.arrived.notify_one();
     }
 
@@ -187,7 +187,7 @@ impl Inbox {
         queues.requests = 0;
         queues.messages = 0;
         queues.message_bytes = 0;
-        self.there.store(0, Ordering::Relaxed);
+        self.queued.store(0, Ordering::Relaxed);
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
         drop(queues);
@@ -207,26 +207,26 @@ impl Inbox {
 
     /// Whether the inbox seems to be empty, without taking the lock.
     pub(crate) fn is_empty(&self) -> bool {
-        self.there.load(Ordering::Relaxed) == 0
+        self.queued.load(Ordering::Relaxed) == 0
     }
 
     /// Waits while more keeps arriving every few microseconds: what is taken together becomes one message, one write
-    /// and one sync. When nothing more has arrived, it does not wait for what might.
+    /// and one sync. Returns after the first [`BURST_GAP`] without an arrival.
     fn linger(&self) {
-        let mut there = self.there.load(Ordering::Relaxed);
-        let mut look = Instant::now();
-        let give_up = look + LINGER;
-        while there > 0 && there < ENOUGH && look < give_up {
-            let next = look + SOON;
-            while look < next {
+        let mut queued = self.queued.load(Ordering::Relaxed);
+        let mut now = Instant::now();
+        let give_up = now + LINGER;
+        while queued > 0 && queued < FULL_BURST && now < give_up {
+            let next = now + BURST_GAP;
+            while now < next {
                 std::thread::yield_now();
-                look = Instant::now();
+                now = Instant::now();
             }
-            let now = self.there.load(Ordering::Relaxed);
-            if now == there {
+            let latest = self.queued.load(Ordering::Relaxed);
+            if latest == queued {
                 return;
             }
-            there = now;
+            queued = latest;
         }
     }
 
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn bursts_are_expected_until_all_have_come_alone_for_a_while() {
         let mut bursts = Bursts::default();
-        for _ in 0..Bursts::ENOUGH_ALONE {
+        for _ in 0..Bursts::SINGLE_ARRIVALS_LIMIT {
             assert!(bursts.expected());
             bursts.taken(1);
             bursts.taken(0);
@@ -342,11 +342,11 @@ mod tests {
         assert!(bursts.expected(), "one that came while another was served");
     }
 
-    /// On a busy machine each look for company gives the processor away for milliseconds.
+    /// On a busy machine each wait for more arrivals yields the processor for milliseconds.
     #[test]
     fn the_answers_of_two_followers_are_no_company() {
         let (inbox, mut bursts) = (Inbox::new(2), Bursts::default());
-        for _ in 0..Bursts::ENOUGH_ALONE {
+        for _ in 0..Bursts::SINGLE_ARRIVALS_LIMIT {
             inbox.data(read()).expect("there is room");
             inbox.messages([2, 3].map(|from| Data::Message { from, message: Box::default() }));
             inbox.take(Instant::now(), &mut bursts, &mut VecDeque::new(), &mut VecDeque::new());

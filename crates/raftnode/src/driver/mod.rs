@@ -1,17 +1,19 @@
 //! The threads that carry out the core's decisions.
 //!
-//! | thread | owns | waits for |
-//! |---|---|---|
-//! | `oarlock-node` | the core | its inbox, until the next tick |
-//! | `oarlock-writer` | the log | jobs of the node thread |
-//! | `oarlock-reader`, once a follower lacks what memory does not hold | nothing | reads that the node thread asks for; the disk |
-//! | `oarlock-apply`, or the owner of an [`ApplyQueue`] | the state machine | jobs of the node thread; its answer to a conf change |
-//! | `oarlock-answers`, if the owner answers questions | nothing | the owner's handler |
-//! | `oarlock-snapshot` | a view, while it is written | the disk |
-//! | `oarlock-purge` | nothing, while it removes older snapshots | the disk |
-//! | `oarlock-welcome`, after a start with others, and its `oarlock-ask` | nothing | the first answer of another member |
-//! | `oarlock-search`, while no leader is known, and its `oarlock-ask` | nothing | the answers of the other members |
-//! | `oarlock-watch`, while a node starts with a restore, or the node thread writes | nothing | the end of that, for an election timeout |
+//! * `oarlock-node`: owns the core; waits for its inbox, until the next tick.
+//! * `oarlock-writer`: owns the log; waits for jobs of the node thread.
+//! * `oarlock-reader`, once a follower lacks entries that are not in memory: waits for reads that the node thread asks
+//!   for, and for the disk.
+//! * `oarlock-apply`, or the owner of an [`ApplyQueue`]: owns the state machine; waits for jobs of the node thread, and
+//!   for that thread's answer to a conf change.
+//! * `oarlock-answers`, if the owner answers questions: waits for the owner's handler.
+//! * `oarlock-compare`: owns a fingerprint, while it is computed; waits for the fingerprint's entry in the log.
+//! * `oarlock-snapshot`: owns a view, while it is written; waits for the disk.
+//! * `oarlock-purge`, while older snapshots are removed: waits for the disk.
+//! * `oarlock-welcome`, after a start with others, and its `oarlock-ask`: waits for the first answer of another member.
+//! * `oarlock-search`, while no leader is known, and its `oarlock-ask`: waits for the answers of the other members.
+//! * `oarlock-watch`, while a node starts with a restore, or the node thread writes: waits for the end of the restore
+//!   or write, for an election timeout.
 //!
 //! The node thread never waits for another of these threads, so no two can wait for each other. It does not wait for a
 //! disk either, except that a sole member has no writer thread, so its node thread writes.

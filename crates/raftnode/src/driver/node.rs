@@ -21,7 +21,7 @@ use super::requests::{Reads, Transfers};
 use super::search::Search;
 use super::shared::Shared;
 use super::shared::watch::Watcher;
-use super::snapshots::Wanted;
+use super::snapshots::SnapshotRequests;
 use super::spin::Spin;
 use super::ticker::Ticker;
 use super::waiters::WaiterTable;
@@ -105,13 +105,13 @@ pub(super) struct Node {
     apply_watch: ApplyWatch,
     early_election: Option<Instant>,
     /// Followers that need a newer snapshot than the present ones.
-    wanted: Wanted,
+    snapshot_requests: SnapshotRequests,
     log_sizes: LogSizes,
     far_behind: bool,
     publisher: Publisher,
     /// When this node, if it leads then, begins the next comparison of states.
     next_comparison: Instant,
-    /// When to look after the questions that wait.
+    /// When to send or expire the waiting questions next.
     next_questions: Instant,
     /// Set while the node stops with a transfer of leadership: stop when that is done, or at this time.
     leaving: Option<Instant>,
@@ -143,7 +143,7 @@ impl Node {
         let others = contacts.iter().any(|member| member.id != shared.id);
         let shorten = others && shared.config.initial_tick_advance && !interval.is_zero();
         let (own, transport) = (shared.id, Arc::clone(out.transport()));
-        out.known.add(own, &*transport, contacts.into_iter());
+        out.peers.add(own, &*transport, contacts.into_iter());
         let mut node = Self {
             reads: Reads::new(shared.config.max_waiting_proposals),
             transfers: Transfers::new(shared.config.max_waiting_proposals),
@@ -163,7 +163,7 @@ impl Node {
             ticker: Ticker::new(interval, now),
             apply_watch: ApplyWatch::new(now),
             early_election: shorten.then_some(now + EARLY_ELECTION),
-            wanted: Wanted::default(),
+            snapshot_requests: SnapshotRequests::default(),
             log_sizes: LogSizes::default(),
             far_behind: false,
             publisher: Publisher::new(now),
@@ -211,7 +211,7 @@ impl Node {
 
     fn serve(&mut self) -> Result<NodeEnd, NodeError> {
         let (mut control, mut data) = (VecDeque::new(), VecDeque::new());
-        let (mut look, mut bursts, mut done) = (Spin::new(), Bursts::default(), 0);
+        let (mut spin, mut bursts, mut done) = (Spin::new(), Bursts::default(), 0);
         loop {
             self.poll()?;
             if let Some(end) = self.ending.take() {
@@ -219,7 +219,7 @@ impl Node {
             }
             let (inbox, wake) = (&self.shared.inbox, self.next_wake());
             if self.threads.writer.is_inline() {
-                look.wait(done, || (!inbox.is_empty()).then_some(()), || inbox.sleep(wake));
+                spin.wait(done, || (!inbox.is_empty()).then_some(()), || inbox.sleep(wake));
             }
             let taken = inbox.take(wake, &mut bursts, &mut control, &mut data);
             done = data.len();
@@ -264,12 +264,12 @@ impl Node {
 
     /// The work that follows one or more ticks.
     pub(super) fn after_ticks(&mut self) {
-        self.count();
+        self.publish_counters();
         self.raise_levels();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
         self.drop_unneeded_content();
         self.compaction.is_due = true;
-        let peers = self.shared.connected(&self.out.known.ids().collect());
+        let peers = self.shared.connected(&self.out.peers.ids().collect());
         self.shared.subscribers.update(|now| now.peers = peers);
     }
 
@@ -426,7 +426,7 @@ impl Node {
         self.unsynced / 2 > self.settings.max_unsynced_bytes
     }
 
-    pub(super) fn not_handed_on(&self) -> ProposeError {
+    pub(super) fn unsent_proposal_error(&self) -> ProposeError {
         if self.core.vitals().leader == 0 {
             ProposeError::NoLeader
         } else {
@@ -444,7 +444,7 @@ pub(super) fn status(core: &Core, shared: &Shared, out: &Outbox, unapplied: u64)
     status.log_bytes = shared.log_bytes.load(Ordering::Relaxed);
     status.apply_backlog = unapplied;
     status.handshake_skipped = shared.handshake_skipped.load(Ordering::Relaxed);
-    status.links = shared.links.status(out.known.ids(), &**out.transport());
+    status.links = shared.links.status(out.peers.ids(), &**out.transport());
     status.stats = shared.counters.stats();
     status.levels = shared.level_status();
     status.comparison = shared.read(|published| published.comparison.clone());

@@ -8,7 +8,7 @@ use oarlock_transport::{Envelope, Transport};
 use raft::eraftpb::{Message, MessageType};
 
 use super::heartbeats::Heartbeats;
-use super::peers::Known;
+use super::peers::TransportPeers;
 use super::shared::Shared;
 use super::snapshots::Sending;
 use crate::core::prune_messages;
@@ -18,7 +18,7 @@ use crate::wire::{self, Forward, ForwardReply, WireError};
 pub(super) struct Outbox {
     shared: Arc<Shared>,
     transport: Arc<dyn Transport>,
-    pub(super) known: Known,
+    pub(super) peers: TransportPeers,
     pub(super) sending: Sending,
     pub(super) heartbeats: Heartbeats,
     /// Forwarded proposals and answers to them, until [`flush`](Self::flush).
@@ -30,7 +30,7 @@ impl Outbox {
         Self {
             shared,
             transport,
-            known: Known::default(),
+            peers: TransportPeers::default(),
             sending: Sending::default(),
             heartbeats: Heartbeats::default(),
             forwards: Vec::new(),
@@ -102,7 +102,7 @@ impl Outbox {
     }
 
     /// Reports a heartbeat that is sent later than twice its interval, because the node thread is overloaded or was
-    /// blocked (O11). Each one counts; the log has one line for each member in [`Heartbeats::QUIET`].
+    /// blocked (O11). Each one counts; the log has one line for each member in [`Heartbeats::LOG_INTERVAL`].
     fn observe_heartbeat(&mut self, to: u64) {
         let interval = self.shared.config.heartbeat_interval;
         if interval.is_zero() {
@@ -112,8 +112,8 @@ impl Outbox {
         if let Some(late) = self.heartbeats.observe(to, now, expected) {
             self.shared.counters.heartbeats_late.add(1);
             self.shared.observer.heartbeat_late(to, late);
-            if self.heartbeats.is_news(to, now) {
-                let name = self.shared.called(to);
+            if self.heartbeats.should_log(to, now) {
+                let name = self.shared.member_label(to);
                 log::warn!(
                     id:% = Hex(self.shared.id), to:% = Hex(to), interval:?, expected:?, late:?;
                     "a heartbeat to member {name} left {late:?} late: they are due every {interval:?} and expected \

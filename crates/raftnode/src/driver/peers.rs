@@ -70,7 +70,9 @@ impl PeerHandler {
         }
         let is_member = cluster.member(peer.id).is_some();
         admission::judge_levels(peer, is_member, &mut self.shared.gate.lock())?;
-        self.shared.links.heard(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
+        self.shared
+            .links
+            .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
         self.compare_with_memory(hello.term, memory);
         Ok(memory)
     }
@@ -231,13 +233,13 @@ impl Handler for PeerHandler {
 
 /// The peers that were added to the transport, with their URLs.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct TransportPeers {
     peers: BTreeMap<u64, Vec<String>>,
     /// This member's own URLs, as last applied.
     own_urls: Vec<String>,
 }
 
-impl Known {
+impl TransportPeers {
     pub(super) fn ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.peers.keys().copied()
     }
@@ -327,7 +329,7 @@ mod tests {
         let [a, b, c] =
             ["a", "b", "c"].map(|name| cluster.member_by_name(name).expect("listed").id);
         let transport = MemNetwork::new(1).endpoint(Identity::new(1, 7));
-        let mut known = Known::default();
+        let mut known = TransportPeers::default();
         let own = Member { id: 7, peer_urls: vec!["http://h2:1".into()], ..Member::default() };
         known.add(7, &transport, cluster.members().cloned().chain([own]));
         cluster.apply(&Change::Remove(c)).expect("it is there");

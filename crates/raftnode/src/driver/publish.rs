@@ -49,9 +49,9 @@ impl Attributes {
 
 /// The attributes that the owner wants to publish, and when the node begins to compare them.
 #[derive(Debug)]
-pub(crate) struct Wanted(Mutex<(Option<Attributes>, Instant)>);
+pub(crate) struct DesiredAttributes(Mutex<(Option<Attributes>, Instant)>);
 
-impl Wanted {
+impl DesiredAttributes {
     pub(super) fn new(attributes: Option<Attributes>) -> Self {
         let grace = if attributes.is_some() { Duration::ZERO } else { GRACE };
         Self(Mutex::new((attributes, Instant::now() + grace)))

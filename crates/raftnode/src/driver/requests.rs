@@ -7,7 +7,7 @@ use crate::waiter::Resolver;
 use crate::{Busy, ReadError, TransferError};
 
 /// The interval at which the deadlines of reads are checked. A read may end this much after its deadline.
-const GRAIN: Duration = Duration::from_millis(50);
+const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 
 /// Reads, from the request until this node has applied their index (O24), and callers who have this node's leadership
 /// confirmed, which takes the same (O31).
@@ -107,7 +107,7 @@ impl Reads {
 
     /// When to check deadlines again.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        (!self.waiting.is_empty()).then_some(now + GRAIN)
+        (!self.waiting.is_empty()).then_some(now + DEADLINE_GRAIN)
     }
 
     pub(super) fn refuse_all(&mut self, error: &ReadError) {

@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::inbox::Inbox;
 use super::padded::Padded;
-use super::publish::{Attributes, Wanted};
+use super::publish::{Attributes, DesiredAttributes};
 use super::watch::InlineWrite;
 use crate::bootstrap::Recovered;
 use crate::hex::Hex;
@@ -77,17 +77,17 @@ pub(crate) struct Shared {
     /// A snapshot of a leader that was received and that raft has not accepted yet: its id and its length.
     pub(super) received: Mutex<Option<(SnapshotId, u64)>>,
     /// The attributes that this member publishes.
-    pub(crate) attributes: Wanted,
+    pub(crate) attributes: DesiredAttributes,
     /// The profile that this member publishes; `None` leaves the published one as it is.
     pub(crate) profile: Mutex<Option<Profile>>,
-    /// This owner's questions to the leader's.
+    /// Questions of this node's service to the leader's service.
     pub(super) questions: Questions,
-    /// Questions to this owner.
+    /// Questions to this node's service.
     pub(super) answers: Answers,
     sequence: Padded<AtomicU64>,
     published: Mutex<Published>,
     changed: Condvar,
-    /// Wakes those who wait for the end of the node alone, which is the only change that they need to hear of.
+    /// Wakes the threads that wait only for the end of the node, so that other changes do not wake them.
     ended: Condvar,
     /// Futures that wait for the end of the node. Locked before `published`.
     end_waiters: Mutex<Vec<Resolver<NodeEnd, WaitError>>>,
@@ -158,7 +158,7 @@ impl Shared {
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
             received: Mutex::default(),
-            attributes: Wanted::new(attributes),
+            attributes: DesiredAttributes::new(attributes),
             profile: Mutex::default(),
             questions: Questions::default(),
             answers: Answers::default(),
@@ -244,7 +244,7 @@ impl Shared {
     }
 
     /// The name of a member for log lines: its name and id, if they are known.
-    pub(crate) fn called(&self, id: u64) -> String {
+    pub(crate) fn member_label(&self, id: u64) -> String {
         match self.cluster().member(id) {
             Some(member) if !member.name.is_empty() => format!("{} ({})", member.name, Hex(id)),
             _ => Hex(id).to_string(),
@@ -252,8 +252,8 @@ impl Shared {
     }
 
     /// The name of this member for log lines.
-    pub(crate) fn me(&self) -> String {
-        self.called(self.id)
+    pub(crate) fn own_label(&self) -> String {
+        self.member_label(self.id)
     }
 
     pub(crate) fn vitals(&self) -> Vitals {

@@ -18,7 +18,7 @@ mod wanted;
 mod write;
 pub(super) use receive::receive;
 pub(super) use send::Sending;
-pub(super) use wanted::Wanted;
+pub(super) use wanted::SnapshotRequests;
 pub(super) use write::write;
 
 /// Each attempt to write or send a snapshot processes the whole state. The pause after a failure, which doubles after

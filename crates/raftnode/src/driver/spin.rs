@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 /// the processor to other threads, and does better with larger batches anyway. Each turn of the spin yields.
 #[derive(Debug)]
 pub(super) struct Spin {
-    /// Short waits in a row. One says nothing: a short wait for apply and a long one for a client may take turns.
+    /// Short waits in a row. A single one predicts nothing: a short wait for apply and a long one for a client may take
+    /// turns.
     short_waits: u8,
 }
 
@@ -18,25 +19,25 @@ impl Spin {
     /// The longest spin.
     const LONGEST: Duration = Duration::from_micros(200);
     /// Pieces of work since the last wait that still count as little to do.
-    const LITTLE: usize = 8;
+    const MAX_LIGHT_WORK: usize = 8;
 
     pub(super) const fn new() -> Self {
         Self { short_waits: 0 }
     }
 
-    /// Waits for something, `done` pieces of work after the last wait: polls `look`, and falls back to `sleep`.
+    /// Waits for something, `done` pieces of work after the last wait: polls `poll`, and falls back to `sleep`.
     pub(super) fn wait<T>(
         &mut self,
         done: usize,
-        mut look: impl FnMut() -> Option<T>,
+        mut poll: impl FnMut() -> Option<T>,
         sleep: impl FnOnce() -> T,
     ) -> T {
         let began = Instant::now();
-        let mut found = look();
-        let patient = self.short_waits >= 2 && done <= Self::LITTLE;
-        while found.is_none() && patient && began.elapsed() < Self::LONGEST {
+        let mut found = poll();
+        let may_spin = self.short_waits >= 2 && done <= Self::MAX_LIGHT_WORK;
+        while found.is_none() && may_spin && began.elapsed() < Self::LONGEST {
             std::thread::yield_now();
-            found = look();
+            found = poll();
         }
         let found = found.unwrap_or_else(sleep);
         let was_short = began.elapsed() < Self::LONGEST;
@@ -51,18 +52,18 @@ mod tests {
 
     #[test]
     fn only_after_two_short_waits_and_little_work_it_looks_twice() {
-        let mut look = Spin::new();
+        let mut spin = Spin::new();
         let mut wait = |done: usize, sleeps: Duration| {
-            let mut looks = 0;
-            look.wait(
+            let mut polls = 0;
+            spin.wait(
                 done,
                 || {
-                    looks += 1;
+                    polls += 1;
                     None
                 },
                 || std::thread::sleep(sleeps),
             );
-            looks
+            polls
         };
         // A busy machine can make any wait a long one, so the spin is looked for in many rounds.
         let has_spun = (0..1000).any(|_| {

@@ -20,11 +20,11 @@ use crate::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vitals};
 const STALE_DEADLINES: usize = 1024;
 
 /// After this time the node thread delivers the answers that the apply thread is holding back.
-const LATE: Duration = Duration::from_millis(1);
+const TAKE_OVER_AFTER: Duration = Duration::from_millis(1);
 
 /// The number of deadlines that are handled at once. Very many may pass at the same time, and ticks must not wait for
 /// all.
-const LATE_AT_ONCE: usize = 4096;
+const MAX_EXPIRED_AT_ONCE: usize = 4096;
 
 /// The waiting callers, by proposal. Callers register, the apply thread answers, and the node thread refuses and
 /// expires.
@@ -46,7 +46,7 @@ pub(crate) struct Waiters<R> {
 
 #[derive(Debug)]
 struct Table<R> {
-    waiting: HashMap<u64, Waiting<R>, BuildHasherDefault<Neighbours>>,
+    waiting: HashMap<u64, Waiting<R>, BuildHasherDefault<SequenceHasher>>,
     /// May include deadlines of proposals that were answered.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
     /// The sum over all waiting proposals, which are in memory somewhere until they are answered.
@@ -66,9 +66,9 @@ struct Waiting<R> {
 /// no protection from collisions is needed, and those that are answered together share cache lines. The top seven bits,
 /// which the hash table compares first, differ too.
 #[derive(Default)]
-struct Neighbours(u64);
+struct SequenceHasher(u64);
 
-impl Hasher for Neighbours {
+impl Hasher for SequenceHasher {
     fn finish(&self) -> u64 {
         self.0 ^ (self.0 << 57)
     }
@@ -132,7 +132,7 @@ struct Held<R> {
 
 impl<R> Answers<R> {
     /// The largest number of answers that are held back.
-    const MOST: usize = 256;
+    const MAX_HELD: usize = 256;
     /// The approximate time for which they are held back while more arrive. At most twice as long.
     const LONGEST: Duration = Duration::from_micros(100);
 
@@ -154,8 +154,8 @@ impl<R> Answers<R> {
         held.answers.push((id.sequence, applied));
         let count = held.answers.len();
         // Look at the clock only after 1, 2, 4, ... answers: that may cost as much as applying an entry.
-        let due =
-            count >= Self::MOST || count.is_power_of_two() && held.since.elapsed() > Self::LONGEST;
+        let due = count >= Self::MAX_HELD
+            || count.is_power_of_two() && held.since.elapsed() > Self::LONGEST;
         drop(held);
         if due {
             self.flush();
@@ -356,7 +356,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
 
     fn give_late(&self, now: Instant) {
         let mut held = self.held.lock();
-        if held.answers.is_empty() || now.saturating_duration_since(held.since) < LATE {
+        if held.answers.is_empty() || now.saturating_duration_since(held.since) < TAKE_OVER_AFTER {
             return;
         }
         let mut answers = std::mem::take(&mut held.answers);
@@ -371,7 +371,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         let Self { origin, incarnation, .. } = *self;
         let mut expired = Vec::new();
         let mut table = self.table.lock();
-        for _ in 0..LATE_AT_ONCE {
+        for _ in 0..MAX_EXPIRED_AT_ONCE {
             let Some(Reverse((deadline, sequence))) = table.deadlines.peek().copied() else {
                 break;
             };
@@ -430,6 +430,7 @@ mod tests {
     use super::*;
     use crate::waiter::pending;
 
+    const MAX_BYTES: usize = 9;
     const ID: ProposalId = ProposalId { origin: 1, incarnation: 1, sequence: 1 };
 
     fn waiters<R>() -> Waiters<R> {
@@ -440,7 +441,7 @@ mod tests {
     fn a_proposal_is_answered_once() {
         let waiters = Arc::new(waiters());
         let (resolver, answer) = pending();
-        waiters.register(ID, Instant::now(), (1, 9), Waiter::Apply(resolver));
+        waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         let applied = Applied { index: 5, term: 2, output: "a" };
         let mut answers = Answers::new(Arc::clone(&waiters));
         answers.give(ID, applied);
@@ -454,7 +455,7 @@ mod tests {
     fn the_same_number_of_another_member_or_start_is_another_proposal() {
         let waiters = Arc::new(waiters());
         let (resolver, answer) = pending();
-        waiters.register(ID, Instant::now(), (1, 9), Waiter::Apply(resolver));
+        waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         let applied = Applied { index: 5, term: 2, output: "a" };
         let mut answers = Answers::new(Arc::clone(&waiters));
         answers.give(ProposalId { origin: 2, ..ID }, applied);
@@ -468,7 +469,7 @@ mod tests {
         let waiters: Waiters<()> = waiters();
         assert!(!waiters.is_awaited(ID), "nobody registered");
         let (resolver, answer) = pending();
-        waiters.register(ID, Instant::now(), (1, 9), Waiter::Apply(resolver));
+        waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         assert!(waiters.is_awaited(ID));
         assert!(!waiters.is_awaited(ProposalId { origin: 2, ..ID }));
         assert!(!waiters.is_awaited(ProposalId { incarnation: 2, ..ID }));
@@ -482,7 +483,7 @@ mod tests {
         let waiters: Waiters<()> = waiters();
         let (resolver, answer) = pending();
         let now = Instant::now();
-        waiters.register(ID, now + Duration::from_secs(1), (1, 9), Waiter::Apply(resolver));
+        waiters.register(ID, now + Duration::from_secs(1), (1, MAX_BYTES), Waiter::Apply(resolver));
         assert!(waiters.expired(now).is_empty());
         assert!(waiters.next_deadline().is_some_and(|next| next <= now + Duration::from_secs(1)));
         assert_eq!(waiters.expired(now + Duration::from_secs(1)), [ID]);
@@ -496,11 +497,11 @@ mod tests {
     fn many_deadlines_are_looked_at_in_pieces() {
         let waiters: Waiters<()> = waiters();
         let now = Instant::now();
-        for sequence in 0..LATE_AT_ONCE as u64 + 1 {
+        for sequence in 0..MAX_EXPIRED_AT_ONCE as u64 + 1 {
             let id = ProposalId { sequence, ..ID };
-            waiters.register(id, now, (0, 9), Waiter::Apply(pending().0));
+            waiters.register(id, now, (0, MAX_BYTES), Waiter::Apply(pending().0));
         }
-        assert_eq!(waiters.expired(now).len(), LATE_AT_ONCE);
+        assert_eq!(waiters.expired(now).len(), MAX_EXPIRED_AT_ONCE);
         assert!(waiters.next_deadline().is_some_and(|next| next <= now), "the others wait");
         assert_eq!(waiters.expired(now).len(), 1);
         assert_eq!(waiters.next_deadline(), None);
@@ -511,11 +512,11 @@ mod tests {
         let waiters: Waiters<()> = waiters();
         let late = Instant::now() + Duration::from_secs(60);
         let (resolver, _stays) = pending();
-        waiters.register(ID, late, (1, 9), Waiter::Apply(resolver));
+        waiters.register(ID, late, (1, MAX_BYTES), Waiter::Apply(resolver));
         for sequence in 2..10 * STALE_DEADLINES as u64 {
             let (resolver, answer) = pending();
             let id = ProposalId { sequence, ..ID };
-            waiters.register(id, late, (1, 9), Waiter::Apply(resolver));
+            waiters.register(id, late, (1, MAX_BYTES), Waiter::Apply(resolver));
             waiters.refuse(id, ProposeError::NoLeader);
             assert!(answer.is_ready());
         }
@@ -527,11 +528,11 @@ mod tests {
     fn whoever_waits_when_the_node_ends_is_told_that_the_outcome_is_unknown() {
         let waiters: Waiters<()> = waiters();
         let (resolver, answer) = pending();
-        waiters.register(ID, Instant::now(), (1, 9), Waiter::Apply(resolver));
+        waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         waiters.close();
         assert_eq!(answer.wait(), Err(ProposeError::OutcomeUnknown(Unknown::Stopped)));
         let (resolver, answer) = pending();
-        waiters.register(ID, Instant::now(), (1, 9), Waiter::Apply(resolver));
+        waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         assert_eq!(answer.wait(), Err(ProposeError::Stopped));
     }
 
@@ -544,7 +545,7 @@ mod tests {
             waiters.register(id(sequence), Instant::now(), (bytes, 100), Waiter::Apply(resolver));
             answer
         };
-        let _large = register(1, 200); // alone it has its chance
+        let _large = register(1, 200); // a single one may exceed the limit
         let busy = Err(ProposeError::Busy(Busy::Requests));
         assert_eq!(register(2, 1).wait(), busy);
         waiters.refuse(id(1), ProposeError::NoLeader);

@@ -46,7 +46,7 @@ impl InlineWrite {
     }
 
     /// The node thread will not write any more.
-    pub(super) fn is_over(&self) {
+    pub(super) fn stop_watching(&self) {
         self.state.lock().over = true;
         self.wake.notify_one();
     }
@@ -161,7 +161,7 @@ mod tests {
                 assert!(!write.is_stalled());
             }
             write.begins();
-            write.is_over();
+            write.stop_watching();
             assert_eq!(stalls.recv_timeout(100 * TIMEOUT), Err(RecvTimeoutError::Disconnected));
         });
     }

@@ -18,9 +18,9 @@ use super::shared::Shared;
 use crate::bootstrap::{Place, Recovered, Unwelcome, ask_all, check_birth, check_welcome};
 
 /// How long one member may take to answer.
-const ANSWER: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions, at first and at most.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
 /// The questions, and the members to ask.
 #[derive(Debug)]
@@ -55,11 +55,11 @@ impl Welcome {
 
     fn wait_for_answer(&self, shared: &Shared) -> Result<(), Unwelcome> {
         let Some(transport) = shared.transport.get() else { return Ok(()) };
-        let (mut pause, longest) = AGAIN;
+        let (mut pause, longest) = RETRY_PAUSES;
         loop {
             let unsupported = AtomicBool::new(false);
             let answers = ask_all(&self.others, |(id, urls)| {
-                let answer = transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), ANSWER);
+                let answer = transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT);
                 if matches!(answer, Err(QueryError::Unsupported)) {
                     unsupported.store(true, Ordering::Relaxed);
                 }

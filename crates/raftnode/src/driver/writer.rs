@@ -32,7 +32,8 @@ pub(super) enum Job {
     /// Marks a snapshot of this node's own state in the log. What it covers may be released once the mark is durable
     /// (O6).
     Mark { mark: SnapshotMark, announcement: Bytes },
-    /// No longer promise than this is in force. The record may be lost in a crash, so it is written with the next sync.
+    /// Records the longest promise that can still be in force. The record may be lost in a crash, so it is written with
+    /// the next sync.
     Promised(Duration),
     /// Entries below this index may be released.
     Release(u64),
@@ -207,7 +208,7 @@ impl WriterHandle {
         let (jobs, queue) = channel();
         let (finished, done) = channel();
         writer.shared.writes_inline.store(false, Ordering::Relaxed);
-        writer.shared.inline_write.is_over();
+        writer.shared.inline_write.stop_watching();
         thread::Builder::new().name("oarlock-writer".into()).spawn(move || {
             serve(*writer, &queue);
             drop(finished);
@@ -317,7 +318,7 @@ impl Group {
         {
             match queue.recv_timeout(wait) {
                 Ok(job) => self.add(job),
-                Err(RecvTimeoutError::Timeout) => gather.in_vain(),
+                Err(RecvTimeoutError::Timeout) => gather.note_timeout(),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             self.fill(queue);

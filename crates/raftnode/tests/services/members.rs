@@ -6,8 +6,13 @@ use oarlock_raftnode::{Busy, ChangeMembersError, Levels, ProposeError, Role};
 use crate::support::sim::{Sim, elected};
 use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
 
+/// The election timeout of a [`Sim`].
+pub(crate) const ELECTION_TICKS: usize = 10;
+/// The id of a member that joins a [`TestCluster`].
+const JOINER: u64 = 9;
+
 /// Lets ticks pass on all members, and does what the driver does after each.
-pub(crate) fn pass(sim: &mut Sim, ticks: usize) {
+pub(crate) fn pass_ticks(sim: &mut Sim, ticks: usize) {
     for _ in 0..ticks {
         for id in Vec::from_iter(sim.nodes.keys().copied()) {
             sim.tick(id);
@@ -35,7 +40,7 @@ fn refusal(sim: &mut Sim, request: ChangeRequest) -> Option<ChangeError> {
 fn a_future_voter_is_promoted_under_a_later_leader_and_only_once_it_runs() {
     let mut sim = elected(3);
     sim.change(1, ChangeRequest::add_future_voter(member(4)));
-    pass(&mut sim, 50);
+    pass_ticks(&mut sim, 5 * ELECTION_TICKS);
     assert_eq!(voters(&sim, 1), [1, 2, 3]);
     for id in 1..=3 {
         sim.snapshot(id);
@@ -43,7 +48,7 @@ fn a_future_voter_is_promoted_under_a_later_leader_and_only_once_it_runs() {
     }
     sim.cut.push(1);
     sim.join(4, 2);
-    pass(&mut sim, 100);
+    pass_ticks(&mut sim, 10 * ELECTION_TICKS);
     assert_eq!(voters(&sim, 2), [1, 2, 3, 4], "the wish was forgotten");
     assert!(!sim.core(2).cluster().awaits_promotion(4));
 }
@@ -63,7 +68,7 @@ fn a_future_voter_that_has_the_log_and_does_not_apply_it_stays_a_learner() {
         sim.tick(2);
         sim.core(2).propose_awaited_promotion(|| panic!("promoted before it has applied its log"));
     }
-    pass(&mut sim, 3);
+    pass_ticks(&mut sim, 3);
     assert_eq!(voters(&sim, 1), [1, 2]);
 }
 
@@ -108,7 +113,7 @@ fn a_leader_whose_successor_does_not_take_over_stays_a_voter() {
     let mut sim = elected(3);
     sim.cut.push(2);
     let id = sim.change(1, ChangeRequest::demote(1));
-    pass(&mut sim, 15);
+    pass_ticks(&mut sim, 3 * ELECTION_TICKS / 2);
     assert_eq!(sim.node(1).refused, [(id, ProposeError::Busy(Busy::NoSuccessor))]);
     assert_eq!(voters(&sim, 1), [1, 2, 3]);
 }
@@ -120,8 +125,8 @@ fn a_member_that_is_elected_before_its_demotion_is_applied_steps_down() {
     sim.change(1, ChangeRequest::demote(2));
     sim.deliver_and_write(); // only member 2 has the entry, so only it can follow member 1
     sim.cut = vec![1];
-    for _ in 0..60 {
-        pass(&mut sim, 1);
+    for _ in 0..6 * ELECTION_TICKS {
+        pass_ticks(&mut sim, 1);
         let status = sim.core(2).status();
         assert!(status.role != Role::Leader || status.voters.contains(&2), "a learner leads");
     }
@@ -129,7 +134,7 @@ fn a_member_that_is_elected_before_its_demotion_is_applied_steps_down() {
     assert_eq!(voters(&sim, 2), [1, 3]);
 
     sim.cut.clear();
-    pass(&mut sim, 60);
+    pass_ticks(&mut sim, 6 * ELECTION_TICKS);
     assert!(matches!(sim.leader(), Some(1 | 3)));
 }
 
@@ -137,19 +142,23 @@ fn a_member_that_is_elected_before_its_demotion_is_applied_steps_down() {
 fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
     let capped = TestCluster::new(1, config());
     let node = capped.handle(capped.ids()[0]);
-    match node.add_voter(member(9)).wait() {
+    match node.add_voter(member(JOINER)).wait() {
         Err(ChangeMembersError::Level(error)) => assert_eq!(error.held_back_by[0].id, node.id()),
         other => panic!("proposed below its level: {other:?}"),
     }
     let order =
-        node.request_change(ChangeEntry::new(Change::Remove(9)).ordered_by_rescue(1)).wait();
+        node.request_change(ChangeEntry::new(Change::Remove(JOINER)).ordered_by_rescue(1)).wait();
     assert!(matches!(order, Err(ChangeMembersError::RescueOrder)));
 
     let mut rising = TestCluster::new(1, config().max_levels(Levels::ALL));
     let founder = rising.ids()[0];
-    rising.handle(founder).add_voter(member(9)).wait().expect("added once the level has risen");
-    rising.join(&member(9));
-    assert_eq!(rising.handle(9).until_voter(9, PATIENCE).wait(), Ok(9));
+    rising
+        .handle(founder)
+        .add_voter(member(JOINER))
+        .wait()
+        .expect("added once the level has risen");
+    rising.join(&member(JOINER));
+    assert_eq!(rising.handle(JOINER).until_voter(JOINER, PATIENCE).wait(), Ok(JOINER));
 }
 
 #[test]

@@ -4,10 +4,9 @@ use oarlock_raftnode::membership::Profile;
 use oarlock_raftnode::wire::{Forward, ForwardKind};
 use oarlock_raftnode::{AttributeUpdate, Busy, Payload, Role};
 
-use crate::members::pass;
+use crate::members::{ELECTION_TICKS, pass_ticks};
 use crate::support::sim::Sim;
 
-const ELECTION_TICKS: usize = 10;
 const PREFERRED: u64 = 3;
 
 /// Three members, of which the first leads.
@@ -32,7 +31,7 @@ fn an_election_prefers_the_higher_priority() {
     for seed in 0..20 {
         let mut sim = cluster(seed);
         sim.cut.push(1);
-        pass(&mut sim, 3 * ELECTION_TICKS);
+        pass_ticks(&mut sim, 3 * ELECTION_TICKS);
         assert!(leads(&sim, PREFERRED), "seed {seed}");
     }
 }
@@ -89,7 +88,7 @@ fn a_preferred_follower_that_could_not_lead_is_no_successor() {
     let mut sim = cluster(1);
     for (pressure, successor) in [(Some(Busy::ApplyLag), 2), (None, PREFERRED)] {
         sim.core(PREFERRED).set_pressure(pressure);
-        pass(&mut sim, 1);
+        pass_ticks(&mut sim, 1);
         assert_eq!(sim.core(1).successor(), Some(successor));
     }
 }

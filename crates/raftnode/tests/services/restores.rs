@@ -6,15 +6,25 @@ use oarlock_raftnode::Config;
 use oarlock_raftnode::raft::eraftpb::MessageType;
 
 use crate::database::{Disk, Service};
-use crate::members::pass;
+use crate::members::{ELECTION_TICKS, pass_ticks};
 use crate::support::sim::{Packet, Sim, elected};
 use crate::support::{PATIENCE, config, wait_for};
 
+const SNAPSHOT_COUNT: usize = 10;
+const WRITES_BEFORE_JOIN: usize = 2 * SNAPSHOT_COUNT;
+const WRITES_DURING_RESTORE: usize = 30 * SNAPSHOT_COUNT;
+
 /// How many snapshots a member needs whose restore lasts for 30 compactions of its leader.
 fn restores_needed(config: Config) -> usize {
-    let mut service = Service::in_memory(config.snapshot_count(10).snapshot_catchup_entries(0));
+    let mut service = Service::in_memory(
+        config.snapshot_count(SNAPSHOT_COUNT as u64).snapshot_catchup_entries(0),
+    );
     let founder = service.found();
-    founder.node().compact_log(founder.write(20), PATIENCE).wait().expect("compacted");
+    founder
+        .node()
+        .compact_log(founder.write(WRITES_BEFORE_JOIN), PATIENCE)
+        .wait()
+        .expect("compacted");
     service.config = service.config.max_apply_backlog(1); // so the member takes no entries while it restores
     let disk = Arc::<Disk>::default();
     let restore = disk.restores.lock.lock();
@@ -23,15 +33,15 @@ fn restores_needed(config: Config) -> usize {
     wait_for("the end of the transfer", || {
         (founder.node().stats().snapshots_sent > 0).then_some(())
     });
-    let first = founder.write(10);
+    let first = founder.write(SNAPSHOT_COUNT);
     wait_for("the member to fill up", || (joiner.node().status().apply_backlog > 0).then_some(()));
-    founder.write(290);
+    founder.write(WRITES_DURING_RESTORE - SNAPSHOT_COUNT);
     founder.node().snapshot_now(PATIENCE).wait().expect("taken");
     let voters = founder.node().cluster().voters().count();
     joiner.node().reconfigure(joiner.node().config().max_apply_backlog(1 << 20)).expect("allowed");
     drop(restore);
     assert_eq!(voters, 1, "promoted while it restores");
-    joiner.wait_for_count(320);
+    joiner.wait_for_count((WRITES_BEFORE_JOIN + WRITES_DURING_RESTORE) as u64);
     wait_for("the kept log to be freed", || {
         (founder.node().status().first_index > first + 200).then_some(())
     });
@@ -62,7 +72,10 @@ fn sending_a_copy() -> Sim {
     sim.core(1).handle_compact(u64::MAX).expect("compacted");
     sim.cut.clear();
     sim.tick(1);
-    let is_snapshot = |packet: &Packet| matches!(packet, Packet::Raft(message) if message.get_msg_type() == MessageType::MsgSnapshot);
+    let is_snapshot = |packet: &Packet| match packet {
+        Packet::Raft(message) => message.get_msg_type() == MessageType::MsgSnapshot,
+        Packet::Forward(_) | Packet::Reply(_) => false,
+    };
     let sent = (0..10).any(|_| {
         sim.deliver_and_write();
         sim.net.iter().any(|(.., packet)| is_snapshot(packet))
@@ -86,10 +99,11 @@ fn a_copy_outlasts_a_short_outage_of_its_receiver() {
     let mut sim = sending_a_copy();
     sim.core(1).handle_snapshot_sent(3, false);
     let timeouts = (1..100).find(|_| {
-        pass(&mut sim, 10);
+        pass_ticks(&mut sim, ELECTION_TICKS);
         sim.core(1).handle_unreachable(3);
         sim.core(1).withdraw_unneeded_content().is_some()
     });
+    // The leader waits for `COPY_WAITS_TIMEOUTS`, 60, after it has noticed that the member is inactive.
     assert!(matches!(timeouts, Some(60..=63)), "withdrawn after {timeouts:?} election timeouts");
 }
 
@@ -102,7 +116,7 @@ fn with_own_data_the_log_is_kept_for_a_follower_that_lags() {
     sim.settle();
     sim.core(1).handle_bare_head_ready(held + 1);
     assert_eq!(sim.core(1).kept_for_restores(|_| true), Some(held));
-    pass(&mut sim, 30);
+    pass_ticks(&mut sim, 3 * ELECTION_TICKS);
     assert_eq!(sim.core(1).kept_for_restores(|_| true), Some(held + 1), "the follower is gone");
 }
 

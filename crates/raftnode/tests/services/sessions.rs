@@ -12,6 +12,9 @@ use oarlock_raftnode::{Committed, Levels, SnapshotId, StateMachine};
 use crate::database::{Database, Disk, Service};
 use crate::support::{PATIENCE, config, wait_for};
 
+/// The token of the sessions that these tests open.
+const TOKEN: u64 = 7;
+
 /// A state machine without a node.
 struct Replica {
     machine: Sessions<Database>,
@@ -39,7 +42,7 @@ impl Replica {
     }
 
     fn open(&mut self) -> Session {
-        let Outcome::Opened(client) = self.apply(&SessionCommand::Open(7)) else {
+        let Outcome::Opened(client) = self.apply(&SessionCommand::Open(TOKEN)) else {
             panic!("not opened")
         };
         assert_eq!(client.index, self.index);
@@ -102,6 +105,7 @@ fn a_finished_request_is_never_carried_out_again() {
 
 #[test]
 fn a_forgotten_session_is_never_taken_for_a_new_one() {
+    /// The bytes of a count, and the overhead of each answer.
     const ANSWER: u64 = 8 + 64;
     for limits in [Limits::new(2, 8, 1 << 20), Limits::new(8, 8, 2 * ANSWER)] {
         let mut replica = Replica::in_memory();
@@ -133,7 +137,7 @@ fn sessions_are_the_same_after_a_restore_and_from_a_store() {
     let [mut running, mut restored, mut stored] = [(); 3].map(|()| Replica::in_memory());
     let mut repeated = 0;
     for index in 1..3000_u64 {
-        let client = ClientId::new(index.saturating_sub(random.u64(..20)), 7);
+        let client = ClientId::new(index.saturating_sub(random.u64(..20)), TOKEN);
         let command = match random.u8(..20) {
             0 => SessionCommand::Limits(Limits::new(
                 random.u64(..8),
@@ -141,7 +145,7 @@ fn sessions_are_the_same_after_a_restore_and_from_a_store() {
                 random.u64(..900),
             )),
             1 => SessionCommand::Close(client),
-            2..7 => SessionCommand::Open(7),
+            2..7 => SessionCommand::Open(TOKEN),
             _ => SessionCommand::Request(Request::new(
                 client,
                 random.u64(1..4),
@@ -191,7 +195,7 @@ fn below_their_level_sessions_change_no_command_and_no_snapshot() {
         machine: Sessions::from_level(Database::open(&disk, false), 1).expect("new"),
         index: 0,
     };
-    assert_eq!(replica.apply(&SessionCommand::Open(7)), Outcome::Applied(1));
+    assert_eq!(replica.apply(&SessionCommand::Open(TOKEN)), Outcome::Applied(1));
     assert_eq!(image(&mut replica.machine), image(&mut Database::open(&disk, false)));
     replica.machine.level_changed(replica.machine.max_level());
     replica.open();
@@ -199,7 +203,7 @@ fn below_their_level_sessions_change_no_command_and_no_snapshot() {
 
 #[test]
 fn commands_and_records_of_sessions_keep_their_bytes() {
-    let client = ClientId::new(2, 7);
+    let client = ClientId::new(2, TOKEN);
     assert_eq!(ClientId::new(10, 255).to_string().parse(), Ok(ClientId::new(10, 255)));
     assert!("10".parse::<ClientId>().is_err());
     let commands = [

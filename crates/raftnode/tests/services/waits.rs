@@ -10,6 +10,9 @@ use oarlock_raftnode::{Busy, ConfigError, NodeEnd, ProposeError, WaitError};
 
 use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
 
+/// The id of a member that joins.
+const JOINER: u64 = 9;
+
 const SHORT: Duration = Duration::from_millis(50);
 
 /// An executor that polls only when it is woken.
@@ -89,18 +92,18 @@ fn a_learner_that_was_awaited_can_be_promoted() {
     for line in 0..30 {
         leader.propose(format!("{line}")).wait().expect("applied");
     }
-    leader.change_members(Change::AddLearner(member(9))).wait().expect("added");
-    assert_eq!(leader.until_caught_up(9, SHORT).wait(), Err(WaitError::TimedOut));
-    let caught_up = leader.until_caught_up(9, PATIENCE);
-    cluster.join(&member(9));
+    leader.change_members(Change::AddLearner(member(JOINER))).wait().expect("added");
+    assert_eq!(leader.until_caught_up(JOINER, SHORT).wait(), Err(WaitError::TimedOut));
+    let caught_up = leader.until_caught_up(JOINER, PATIENCE);
+    cluster.join(&member(JOINER));
     caught_up.wait().expect("caught up");
     assert!(matches!(
-        cluster.handle(9).until_caught_up(9, PATIENCE).wait(),
+        cluster.handle(JOINER).until_caught_up(JOINER, PATIENCE).wait(),
         Err(WaitError::NotLeader { .. })
     ));
-    leader.change_members(Change::Promote(9)).wait().expect("promoted");
-    leader.change_members(Change::Remove(9)).wait().expect("removed");
-    assert_eq!(leader.until_voter(9, PATIENCE).wait(), Err(WaitError::Removed { id: 9 }));
+    leader.change_members(Change::Promote(JOINER)).wait().expect("promoted");
+    leader.change_members(Change::Remove(JOINER)).wait().expect("removed");
+    assert_eq!(leader.until_voter(JOINER, PATIENCE).wait(), Err(WaitError::Removed { id: JOINER }));
 }
 
 #[test]

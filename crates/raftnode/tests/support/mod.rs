@@ -33,9 +33,9 @@ pub(crate) const PATIENCE: Duration =
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Journal {
     pub(crate) lines: Arc<Mutex<Vec<String>>>,
-    /// Whoever holds this holds up the line "wait".
+    /// Applying the line "wait" blocks while this lock is held.
     pub(crate) gate: Arc<Mutex<()>>,
-    /// The lines of which nobody on this member got the output.
+    /// The lines that this member applied without an output.
     pub(crate) unheard: Arc<Mutex<Vec<String>>>,
 }
 
@@ -326,7 +326,7 @@ impl TestCluster {
     }
 }
 
-/// A thread that only sleeps, as a measure of what a busy machine does to all the others.
+/// A thread that only sleeps, to measure how long a busy machine delays threads.
 pub(crate) struct Machine {
     latest: Arc<Mutex<Duration>>,
     stop: Arc<AtomicBool>,

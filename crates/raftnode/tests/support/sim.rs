@@ -17,9 +17,9 @@ use oarlock_raftnode::{
 };
 
 /// Few bytes in memory, so that entries are read back from the log too.
-const COLD: u64 = 1024;
+const SMALL_CACHE_BYTES: u64 = 1024;
 
-/// What is on its way.
+/// A message on the network.
 #[derive(Clone, Debug)]
 pub(crate) enum Packet {
     Raft(Box<Message>),
@@ -40,7 +40,7 @@ pub(crate) struct SimNode {
     incarnation: u64,
     sequence: u64,
     held: Held,
-    /// Appended to the store or not, in order; the flag says which.
+    /// The unsynced persist stages in order, each with whether it was appended to the store.
     writes: VecDeque<(Persist, bool)>,
     jobs: VecDeque<Job>,
     window: Window,
@@ -55,17 +55,17 @@ pub(crate) struct SimNode {
     pub(crate) roles: Vec<(u64, Role)>,
     /// How many times a leader was seen after another one or none.
     pub(crate) leader_changes: u64,
-    /// Followers that take no entries, or take them again, as often as that was said.
+    /// Each `Event::FollowerStuck`: the follower, and for how long it has taken no entries.
     pub(crate) stuck: Vec<(u64, Option<Duration>)>,
     pub(crate) quarantined: bool,
     pub(crate) removed: bool,
-    /// Who promised less than a lease takes, or enough again, as often as that was said.
+    /// Each `Event::Promise`: the voter, and whether its promise is enough for a lease.
     pub(crate) promises: Vec<(u64, bool)>,
     /// Messages that left before the write of their own Ready was durable.
     pub(crate) early: Vec<Message>,
     /// Reads that are under way.
     pub(crate) fetches: VecDeque<Fetch>,
-    /// Those that were made.
+    /// Reads that were made and are not reported yet.
     pub(crate) fetched: VecDeque<(Fetch, Result<Vec<Entry>, LogError>)>,
 }
 
@@ -74,17 +74,17 @@ pub(crate) struct Sim {
     pub(crate) config: Config,
     /// Bytes of entries in memory.
     cache: u64,
-    /// Of those who start with another configuration from now on.
+    /// Configurations that replace `config` for single members, from their next start on.
     pub(crate) configs: BTreeMap<u64, Config>,
     pub(crate) founders: Cluster,
     pub(crate) nodes: BTreeMap<u64, SimNode>,
     pub(crate) net: VecDeque<(u64, u64, Packet)>,
-    /// Whoever is cut off neither sends nor receives.
+    /// The members that are cut off: they neither send nor receive.
     pub(crate) cut: Vec<u64>,
     /// Every entry that was ever applied anywhere, by index: none may change (no divergence, nothing lost).
     pub(crate) history: BTreeMap<u64, (u64, Vec<u8>)>,
     snapshot_catchup: u64,
-    /// Whether those who start make durable what they promise.
+    /// Whether starting members make their promises durable.
     pub(crate) writes_promises: bool,
     /// Reads wait until they are [made](Sim::read).
     pub(crate) slow_reads: bool,
@@ -117,7 +117,7 @@ impl Sim {
         seed: u64,
         configure: impl FnOnce(Config) -> Config,
     ) -> Self {
-        Self::with_cache(count, seed, COLD, configure)
+        Self::with_cache(count, seed, SMALL_CACHE_BYTES, configure)
     }
 
     /// With so many bytes of entries in memory.
@@ -208,7 +208,7 @@ impl Sim {
         &mut self.nodes.get_mut(&id).expect("a node").core
     }
 
-    /// Takes out of the core whatever it wants done, without doing any of the slow parts.
+    /// Queues the core's effects, without writing, applying or delivering them.
     pub(crate) fn poll(&mut self, id: u64) {
         loop {
             let node = self.nodes.get_mut(&id).expect("a node");
@@ -324,7 +324,7 @@ impl Sim {
         true
     }
 
-    /// Reports one of those that were made.
+    /// Reports a finished read to the core.
     pub(crate) fn report(&mut self, id: u64, at: usize) -> bool {
         let node = self.nodes.get_mut(&id).expect("a node");
         let Some((fetch, entries)) = node.fetched.remove(at) else { return false };

@@ -119,7 +119,7 @@ type Kept = (SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone);
 pub(crate) struct Spy {
     pub(crate) inner: MemTransport,
     pub(crate) trace: Trace,
-    /// Snapshots that nobody has heard of yet, in either direction.
+    /// Snapshots that are held back: neither delivered, nor reported to the sender.
     pub(crate) kept: Mutex<Vec<Kept>>,
     pub(crate) keeps: bool,
     /// A peer whose append lane takes nothing, and what waits in it.
@@ -147,7 +147,7 @@ impl Spy {
         )
     }
 
-    /// What waits arrives, and what is sent from now on.
+    /// Delivers the blocked messages, and opens the lane again.
     pub(crate) fn unblock(&self) {
         let mut slow = self.slow.lock();
         self.inner.send(std::mem::take(&mut *self.lane.lock()));

@@ -153,7 +153,8 @@ impl Client {
         Ok(self.kv.range(all()).await?.into_inner().kvs.len())
     }
 
-    /// Reads all keys as of one revision, `limit` at a time, as Kubernetes' apiserver does. Returns how many there were.
+    /// Reads all keys as of one revision, `limit` at a time, as Kubernetes' apiserver does. Returns how many there
+    /// were.
     pub(crate) async fn list(&mut self, limit: i64) -> Result<usize> {
         let (mut request, mut count) = (RangeRequest { limit, ..all() }, 0);
         loop {
@@ -167,7 +168,7 @@ impl Client {
         }
     }
 
-    /// Forgets what was before the latest revision. Returns when the memory or the space is free again.
+    /// Compacts the history before the latest revision. Returns when the memory or the space is free again.
     pub(crate) async fn compact(&mut self) -> Result<()> {
         let revision = self.first_key().await?.header.ok_or("no header")?.revision;
         self.kv.compact(CompactionRequest { revision, physical: true }).await?;

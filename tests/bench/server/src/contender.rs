@@ -53,7 +53,7 @@ impl Contender {
         Ok(all)
     }
 
-    /// The first line of what it says of its version.
+    /// The first line of the program's version output.
     pub(crate) fn version(&self) -> String {
         let output = Command::new(&self.program).arg("--version").output();
         let output = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
@@ -81,7 +81,8 @@ impl Member {
         Ok(Self::cluster_with(contender, dir, 1, |_| {})?.remove(0))
     }
 
-    /// A new cluster of `count` members, each with a second port that has TLS, with this certificate and key. The leader is the first.
+    /// A new cluster of `count` members, each with a second port that has TLS, with this certificate and key. The
+    /// leader is the first.
     pub(crate) fn secure(
         contender: &Contender,
         dir: &Path,
@@ -154,8 +155,8 @@ impl Member {
         self.flags.secure_client_url().ok_or_else(|| "it has no certificate".into())
     }
 
-    /// Stops the member as an operator would, and starts it again. Returns how long the start took, up to the answer to a
-    /// linearizable read.
+    /// Stops the member as an operator would, and starts it again. Returns how long the start took, up to the answer to
+    /// a linearizable read.
     pub(crate) fn restart(&mut self) -> Result<Duration> {
         self.process.terminate().map_err(failed)?;
         self.process.wait(PATIENCE).map_err(failed)?;

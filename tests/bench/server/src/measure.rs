@@ -30,7 +30,7 @@ pub(crate) fn cells(row: &mut Row, rounds: &Rounds<'_>) {
     }
 }
 
-/// Checks what we took as a multiple of what `other` took, if that took part.
+/// Checks the figure of `oarlock` as a multiple of that of `other`, if `other` took part.
 pub(crate) fn check(row: &mut Row, what: &str, rounds: &Rounds<'_>, other: &str, most: f64) {
     check_pair(row, what, rounds, (OURS, other), most);
 }
@@ -48,7 +48,7 @@ pub(crate) fn check_pair(
     }
 }
 
-/// What one took as a multiple of what another one took: the median of the ratios of all rounds, so that noise that lasts
+/// One contender's time as a multiple of another's: the median of the ratios of all rounds, so that noise that lasts
 /// longer than a round does not count.
 pub(crate) fn ratio(rounds: &Rounds<'_>, (one, other): (&str, &str)) -> Option<f64> {
     let find = |name| rounds.iter().find(|(found, _)| *found == name).map(|(_, samples)| *samples);

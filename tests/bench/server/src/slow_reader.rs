@@ -12,7 +12,8 @@ use crate::client::Client;
 /// How often the answers' next bytes are let through.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Reads all keys again and again, over a connection that lets `rate` bytes a second through. Ends when this is dropped.
+/// Reads all keys again and again, over a connection that lets `rate` bytes a second through. Ends when this is
+/// dropped.
 pub(crate) struct SlowReader {
     reading: JoinHandle<()>,
     narrow: JoinHandle<()>,

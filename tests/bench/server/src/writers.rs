@@ -21,7 +21,7 @@ pub(crate) struct Writers {
     call: Call,
 }
 
-/// What they did.
+/// The measurements of one run of the clients.
 #[derive(Default)]
 pub(crate) struct Wrote {
     /// From the first put to the last answer.
@@ -57,19 +57,19 @@ impl Writers {
         Ok(Self { clients, data, call })
     }
 
-    /// All of them put random keys for `time`.
+    /// All clients put random keys for `time`.
     pub(crate) async fn run_for(&self, time: Duration) -> Result<Wrote> {
         let end = Instant::now() + time;
         self.run(move |_| Instant::now() < end).await
     }
 
-    /// All of them put random keys, so many times together.
+    /// All clients put random keys, so many times together.
     pub(crate) async fn run_times(&self, puts: usize) -> Result<Wrote> {
         let each = puts / self.clients.len();
         self.run(move |done| done < each).await
     }
 
-    /// All of them put random keys while `goes_on` says so of the number of puts that a client has done.
+    /// All clients put random keys while `goes_on` returns true for the number of puts that a client has done.
     pub(crate) async fn run(
         &self,
         goes_on: impl Fn(usize) -> bool + Clone + Send + 'static,

@@ -14,14 +14,14 @@ use crate::{Busy, ProposeError, Unknown};
 /// The outcome of proposals that other members forwarded to this leader, so that a repeated one gets the same answer
 /// and is not appended again (O29).
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(super) struct SeenForwards {
     max: usize,
     /// The term for which each was forwarded, and the answer, if there is one.
     answers: BTreeMap<ProposalId, (u64, Option<ForwardReply>)>,
     order: VecDeque<ProposalId>,
 }
 
-impl Memory {
+impl SeenForwards {
     pub(super) const fn new(max: usize) -> Self {
         Self { max, answers: BTreeMap::new(), order: VecDeque::new() }
     }

@@ -32,7 +32,7 @@ pub(super) struct Places {
 
 impl Places {
     /// The minimal number of marked places before they are removed.
-    const MANY: usize = 1024;
+    const MIN_SWEEP: usize = 1024;
 
     pub(super) fn is_empty(&self) -> bool {
         self.places.is_empty()
@@ -79,7 +79,7 @@ impl Places {
             return;
         }
         self.forgotten.insert(id);
-        if self.forgotten.len() >= Self::MANY.max(self.places.len() / 2) {
+        if self.forgotten.len() >= Self::MIN_SWEEP.max(self.places.len() / 2) {
             let forgotten = std::mem::take(&mut self.forgotten);
             self.places.retain(|place| !forgotten.contains(&place.forward.id));
         }
@@ -150,8 +150,8 @@ mod tests {
         assert!(places.is_empty());
         // Forgetting proposals without a place leaves nothing behind.
         places.insert(place(5000, 5000));
-        (0..4 * Places::MANY as u64).for_each(|n| places.forget(forward(n + 9000).id));
-        assert!(places.forgotten.len() < Places::MANY);
+        (0..4 * Places::MIN_SWEEP as u64).for_each(|n| places.forget(forward(n + 9000).id));
+        assert!(places.forgotten.len() < Places::MIN_SWEEP);
         assert_eq!(sequences(places.remove(5000)), [5000]);
     }
 }

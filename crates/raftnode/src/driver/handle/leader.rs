@@ -16,7 +16,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// member leads.
     ///
     /// Another member may lead in a later term as soon as this resolves. So do not act on the term alone: give it to
-    /// [`propose_in_term`](Self::propose_in_term), or let whoever receives orders refuse those of an earlier term.
+    /// [`propose_in_term`](Self::propose_in_term), or let the receivers of orders refuse orders of an earlier term.
     ///
     /// Fails with [`ReadError::NotLeader`] at once on a member that does not lead, and as soon as a leader loses the
     /// leadership. Calls that wait together share one round.

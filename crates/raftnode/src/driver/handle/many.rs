@@ -39,7 +39,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// fn serve(node: &NodeHandle<u64>, requests: Vec<(u64, Vec<u8>)>) {
     ///     let (sender, answers) = mpsc::channel();
     ///     let results: Arc<dyn Results<u64>> = Arc::new(ToConnections(sender));
-    ///     let (mut left, proposals) = (requests.len(), requests.into_iter().map(|(number, data)| (number, data.into())));
+    ///     let mut left = requests.len();
+    ///     let proposals = requests.into_iter().map(|(number, data)| (number, data.into()));
     ///     node.propose_many(proposals, &results);
     ///     while left > 0
     ///         && let Ok(batch) = answers.recv()

@@ -54,8 +54,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// proposed (O8).
     ///
     /// Add a member with [`add_voter`](Self::add_voter), or as a learner that you promote after
-    /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it
-    /// is far behind or was never started, and this method does not check that. To make etcd's checks, first call
+    /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it is far behind or was
+    /// never started, and this method does not check that. To make etcd's checks, first call
     /// [`Cluster::ready_to_promote`], [`ready_to_remove`](Cluster::ready_to_remove) and
     /// [`ready_to_add_voter`](Cluster::ready_to_add_voter).
     #[doc(alias("conf_change", "propose_conf_change", "ConfChange"))]

@@ -10,7 +10,7 @@ use crate::proposal::ComparisonStep;
 
 /// A comparison for which the state machine is to give a fingerprint.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::driver) struct Asked {
+pub(in crate::driver) struct FingerprintRequest {
     /// The entry that began it.
     pub(in crate::driver) index: u64,
     /// The machine's level at this entry. It may have risen since, without a step between.
@@ -27,7 +27,7 @@ impl<R> ApplyQueue<R> {
             ComparisonStep::Begin => {
                 if index > self.state_applied {
                     let machine_level = self.machine_level;
-                    self.asked = Some(Asked { index, machine_level });
+                    self.fingerprint_request = Some(FingerprintRequest { index, machine_level });
                 }
                 self.fingerprints.begin(index, term, &self.members.cluster)
             }
@@ -56,8 +56,10 @@ impl<R> ApplyQueue<R> {
 impl<R> Apply<'_, R> {
     /// The comparison that was pulled since the last call, if any: the state is that of its entry until the step that
     /// was pulled with it is carried out.
-    pub(in crate::driver) const fn take_asked(&mut self) -> Option<Asked> {
-        self.queue.asked.take()
+    pub(in crate::driver) const fn take_fingerprint_request(
+        &mut self,
+    ) -> Option<FingerprintRequest> {
+        self.queue.fingerprint_request.take()
     }
 
     pub(in crate::driver) const fn shared(&self) -> &Arc<Shared> {
@@ -75,7 +77,8 @@ fn report(shared: &Shared, difference: &Difference) {
              or the state machine is not deterministic"
         );
     } else {
-        let names: Vec<String> = members.iter().map(|member| shared.called(*member)).collect();
+        let names: Vec<String> =
+            members.iter().map(|member| shared.member_label(*member)).collect();
         let names = names.join(", ");
         log::error!(
             id:%, index, members:? = ids;

@@ -21,7 +21,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
         let enough = self.is_log_long()
             && has_grown(state_bytes, last, since, self.settings.small_state_bytes);
         let compacts = (enough || self.is_requested()) && !self.has_bare_heads();
-        (compacts && self.applied.0 != self.written.index || self.wanted_now()) && self.may_write()
+        (compacts && self.applied.0 != self.written.index || self.is_content_awaited())
+            && self.may_write()
     }
 
     /// Writes a view of the state to a snapshot on another thread, while this loop continues, and then compacts the
@@ -30,7 +31,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
     /// contain some of its steps.
     pub fn snapshot(&mut self, view: Box<dyn SnapshotView>) {
         if self.may_write() {
-            self.wanted = false;
+            self.follower_needs_snapshot = false;
             self.write(Some(view));
         }
     }
@@ -41,7 +42,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
     #[must_use]
     pub fn flush_due(&self) -> Option<u64> {
         let is_due = self.is_log_long() || self.is_requested() || self.has_spare_content;
-        (is_due && !self.wanted_now() && self.has_bare_heads() && self.may_write())
+        (is_due && !self.is_content_awaited() && self.has_bare_heads() && self.may_write())
             .then_some(self.applied.0)
     }
 
@@ -53,9 +54,11 @@ impl<R: Send + 'static> ApplyQueue<R> {
         }
     }
 
-    /// Whether a follower waits for content that is still to be written. A head must not go first, again and again.
-    const fn wanted_now(&self) -> bool {
-        self.wanted && (self.applied.0 != self.written.index || self.written.len == 0)
+    /// Whether a follower waits for content that is still to be written. Heads without content wait meanwhile, or they
+    /// could delay the content for ever.
+    const fn is_content_awaited(&self) -> bool {
+        self.follower_needs_snapshot
+            && (self.applied.0 != self.written.index || self.written.len == 0)
     }
 
     fn has_bare_heads(&self) -> bool {
@@ -102,7 +105,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
     pub(super) fn snapshot_ended(&mut self, written: Option<Written>) {
         self.writing = false;
         // Followers that still need a snapshot will ask again, except after a head, which was not for them.
-        self.wanted &= written.is_some_and(|written| written.len == 0);
+        self.follower_needs_snapshot &= written.is_some_and(|written| written.len == 0);
         // A newer snapshot may have been installed meanwhile.
         if let Some(written) = written.filter(|new| new.index >= self.written.index) {
             (self.written, self.has_spare_content) = (written, false);

@@ -25,7 +25,7 @@ use crate::{Levels, NodeError, ProposeError, SnapshotMark, Unknown};
 /// How often a thread that waits for the node thread's answer checks whether the node is stopping.
 const STOP_POLL: Duration = Duration::from_millis(50);
 
-/// The content of the present [`Apply`].
+/// The content of the present [`Apply`](super::Apply).
 #[derive(Debug)]
 pub(super) enum Work {
     Nothing,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::Node;
-use crate::driver::shared::questions::GRAIN;
+use crate::driver::shared::questions::DEADLINE_GRAIN;
 use crate::{NodeEnd, ProposeError, ReadError, Role, Unknown};
 
 /// How long a removed node keeps running, so that its last messages and the answers to them arrive, as in etcd.
@@ -40,7 +40,7 @@ impl Node {
 
     pub(super) fn on_time(&mut self, now: Instant) {
         self.on_tick(now);
-        self.watch_others(now);
+        self.check_stalls(now);
         self.propose_at_level(now);
         self.expire_proposals(now);
         self.conditions.expire(now);
@@ -53,7 +53,7 @@ impl Node {
         }
         self.transfers.expire(now);
         if now >= self.next_questions && self.shared.questions.any() {
-            self.carry_questions(now);
+            self.send_due_questions(now);
         }
         for to in self.out.sending.due(now) {
             self.core.handle_snapshot_sent(to, false); // O10
@@ -77,10 +77,10 @@ impl Node {
         }
     }
 
-    /// Asks the present leader what it was not asked yet (O33).
-    pub(super) fn carry_questions(&mut self, now: Instant) {
-        self.next_questions = now + GRAIN;
-        self.shared.carry_questions(now);
+    /// Sends the waiting questions that are due to the present leader (O33).
+    pub(super) fn send_due_questions(&mut self, now: Instant) {
+        self.next_questions = now + DEADLINE_GRAIN;
+        self.shared.send_due_questions(now);
     }
 
     /// Ends proposals whose deadline has passed, a bounded number per turn of the loop, so that ticks do not wait for
@@ -94,7 +94,7 @@ impl Node {
         let certain = self.core.cancel(&expired);
         for id in expired {
             let error = match certain.binary_search(&id) {
-                Ok(_) => self.not_handed_on(),
+                Ok(_) => self.unsent_proposal_error(),
                 Err(_) => ProposeError::OutcomeUnknown(Unknown::Deadline),
             };
             self.refuse(id, error);
@@ -135,7 +135,7 @@ impl Node {
     }
 
     /// Publishes counters once per tick, because they change too often to publish every change.
-    pub(super) fn count(&mut self) {
+    pub(super) fn publish_counters(&mut self) {
         let core = &self.core;
         let now = (core.read_retries(), core.ticks_skipped(), core.inflight_pauses());
         let counters = &self.shared.counters;

@@ -17,7 +17,7 @@ use crate::{NodeError, SnapshotHead, SnapshotMark, WaitError};
 pub(super) struct Compaction {
     /// The index that the settings allow after the newest snapshot, or that a caller has asked for.
     target: u64,
-    /// Whether to try now. What other members hold back is tried again at each tick.
+    /// Whether to try now. A compaction that other members hold back is tried again at each tick.
     pub(super) is_due: bool,
     /// Snapshots below this index are removed.
     purged: u64,
@@ -51,14 +51,15 @@ impl Node {
         } else if self.core.takes_mark(mark.index) {
             self.submit(Job::Mark { mark, announcement })?;
         } else {
-            self.wanted = snapshots::Wanted::default(); // followers that waited for this one have to ask again
+            // Followers that waited for this one have to ask again.
+            self.snapshot_requests = snapshots::SnapshotRequests::default();
             self.tell_apply(handoff::Job::SnapshotEnded(None));
         }
         Ok(())
     }
 
     pub(super) fn snapshot_failed(&mut self) {
-        self.wanted.failed(Instant::now());
+        self.snapshot_requests.failed(Instant::now());
         let covered = self.core.snapshot_index();
         self.conditions.answer(|goal| match goal {
             Goal::Snapshot(index) | Goal::Compacted(index) if index > covered => {
@@ -83,7 +84,7 @@ impl Node {
         } else {
             log::info!(id:%, index, bytes = len; "a snapshot of the state at entry {index} is complete: {len} bytes");
             self.core.handle_snapshot_ready(mark, announcement); // O9
-            self.wanted.offered();
+            self.snapshot_requests.offered();
         }
         // For a follower that lacks more than the snapshot's size, the snapshot is faster (O26).
         let most = self.settings.snapshot_catchup_bytes.max(len);

@@ -75,7 +75,7 @@ impl Node {
                 // It has room for the answer; an error means that the transport no longer waits.
                 let _ = reply.try_send(taken);
             }
-            Control::Answers(answers) => self.meet(&answers),
+            Control::Answers(answers) => self.add_discovered_peers(&answers),
             Control::Unwelcome(reason) => {
                 log::error!(
                     "member {:x} stops, because the other members object: {reason}",

@@ -23,7 +23,7 @@ impl Node {
                 Data::Propose { proposal, deadline } => {
                     proposed += 1;
                     if deadline <= now {
-                        self.refuse(proposal.id(), self.not_handed_on());
+                        self.refuse(proposal.id(), self.unsent_proposal_error());
                     } else {
                         self.propose(proposal, deadline);
                     }
@@ -132,7 +132,7 @@ impl Node {
                     self.refused_logged.is_none_or(|last| now - last > Duration::from_secs(60));
                 if refused.is_fault() && due {
                     self.refused_logged = Some(now);
-                    let sender = self.shared.called(from);
+                    let sender = self.shared.member_label(from);
                     log::warn!(
                         id:% = Hex(self.shared.id), from:% = Hex(from), refused:%;
                         "a message from member {sender} was refused: {refused} (logged at most once a minute)"
@@ -155,7 +155,7 @@ impl Node {
         if self.removed_until.is_none()
             && admission::ends_by(refusal, peer, &self.core, &self.shared.config)
         {
-            let (me, witness) = (self.shared.me(), self.shared.called(peer));
+            let (me, witness) = (self.shared.own_label(), self.shared.member_label(peer));
             log::warn!(
                 id:% = Hex(self.shared.id), peer:% = Hex(peer);
                 "member {witness} reports that this member, {me}, was removed from the cluster, so this node stops"

@@ -26,7 +26,7 @@ impl Node {
                     fail_point!("raftAfterAnswerChange", self.shared.id);
                 }
                 Event::MembersChanged => self.members_changed()?,
-                Event::Promise { by, promise, enough } => self.promise_heard(by, promise, enough),
+                Event::Promise { by, promise, enough } => self.log_promise(by, promise, enough),
                 Event::FollowerStuck { id, since } => self.follower_stuck(id, since),
                 Event::PromisesKept { longest } => {
                     log::info!(
@@ -36,8 +36,8 @@ impl Node {
                     self.submit(Job::Promised(longest))?;
                 }
                 Event::SnapshotWanted(wish) => {
-                    if self.wanted.by(wish.to, Instant::now()) {
-                        let to = self.shared.called(wish.to);
+                    if self.snapshot_requests.request(wish.to, Instant::now()) {
+                        let to = self.shared.member_label(wish.to);
                         log::info!(
                             id:% = Hex(self.shared.id), to:%;
                             "member {to} needs a newer snapshot than there is; one is written"
@@ -47,7 +47,7 @@ impl Node {
                 }
                 Event::Quarantined(quarantine) => {
                     let (me, Quarantine { commit, last_index, .. }) =
-                        (self.shared.me(), quarantine);
+                        (self.shared.own_label(), quarantine);
                     log::error!(
                         id:% = Hex(self.shared.id), commit, last_index;
                         "the log of member {me} ends at entry {last_index}, and it had acknowledged entry {commit}: \
@@ -58,7 +58,7 @@ impl Node {
                     self.reads.refuse_all(&ReadError::Quarantined);
                 }
                 Event::Removed => {
-                    let me = self.shared.me();
+                    let me = self.shared.own_label();
                     log::warn!(
                         id:% = Hex(self.shared.id);
                         "this member, {me}, was removed from the cluster, so its node stops"
@@ -75,8 +75,8 @@ impl Node {
         Ok(())
     }
 
-    fn promise_heard(&self, by: u64, promise: Duration, enough: bool) {
-        let (id, voter, by) = (self.shared.id, self.shared.called(by), Hex(by));
+    fn log_promise(&self, by: u64, promise: Duration, enough: bool) {
+        let (id, voter, by) = (self.shared.id, self.shared.member_label(by), Hex(by));
         let takes = self.shared.config.promise();
         if enough {
             log::info!(
@@ -96,7 +96,7 @@ impl Node {
     /// Either large packets to the follower are lost, or its disk hangs. No other cause stops entries but not
     /// heartbeats.
     fn follower_stuck(&self, id: u64, since: Option<Duration>) {
-        let name = self.shared.called(id);
+        let name = self.shared.member_label(id);
         match since {
             Some(since) => log::warn!(
                 "member {name} answers heartbeats and has taken no entries for {since:.0?}; without a majority that \
@@ -130,8 +130,8 @@ impl Node {
         let transport = Arc::clone(self.out.transport());
         let births = self.core.births().clone();
         let gone = self.core.gone().clone();
-        self.out.known.follow(self.shared.id, &*transport, &cluster, &gone);
-        self.shared.links.keep(|id| self.out.known.contains(id));
+        self.out.peers.follow(self.shared.id, &*transport, &cluster, &gone);
+        self.shared.links.keep(|id| self.out.peers.contains(id));
         // Not by the known members, because a peer may be connected before its addition is applied on this node.
         self.shared.gate.lock().forget(&gone);
         self.shared.publish(|published| {
@@ -150,8 +150,8 @@ impl Node {
         }
         self.out.heartbeats.reset();
         let (id, term, leader) = (self.shared.id, vitals.term, vitals.leader);
-        let (me, role) = (self.shared.me(), vitals.role);
-        let who = if leader == 0 { "nobody".to_owned() } else { self.shared.called(leader) };
+        let (me, role) = (self.shared.own_label(), vitals.role);
+        let who = if leader == 0 { "nobody".to_owned() } else { self.shared.member_label(leader) };
         log::info!(
             id:% = Hex(id), term, leader:% = Hex(leader), role:?;
             "member {me} is {role:?} in term {term}; {who} leads"
@@ -162,15 +162,15 @@ impl Node {
                 published.stuck.clear();
             }
         });
-        let doubts = |published: &Published| published.comparison.difference.is_some();
-        if vitals.role == Role::Leader && self.shared.read(doubts) {
+        let has_difference = |published: &Published| published.comparison.difference.is_some();
+        if vitals.role == Role::Leader && self.shared.read(has_difference) {
             self.next_comparison = Instant::now(); // the last leader may not have acted on it (O30)
         }
         self.shared.observer.role_changed(&vitals);
         self.transfers.leader(leader);
         self.reads.note_leadership(self.core.leads_in(), leader); // O31
         if self.shared.questions.any() {
-            self.carry_questions(Instant::now());
+            self.send_due_questions(Instant::now());
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::driver::events::Control;
 use crate::driver::search::newcomers;
 
 /// How long one member may take to answer.
-const ANSWER: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Asks the other members for peers, on a new thread, while no leader is known.
@@ -33,22 +33,22 @@ impl Node {
         let ask = move || {
             let Some(transport) = shared.transport.get() else { return };
             let answers = ask_all(&others, |(id, urls)| {
-                transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), ANSWER)
+                transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT)
             });
             shared.inbox.control(Control::Answers(answers.into_iter().flatten().collect()));
         };
-        // Without a thread there is no answer, and the next round comes.
+        // If no thread can be started, the next round tries again.
         let _ = thread::Builder::new().name("oarlock-search".into()).spawn(ask);
     }
 
     /// Dials the peers that only other members knew.
-    pub(super) fn meet(&mut self, answers: &[Cluster]) {
+    pub(super) fn add_discovered_peers(&mut self, answers: &[Cluster]) {
         let (own, gone) = (self.shared.id, self.core.gone());
-        let is_known = |id| id == own || self.out.known.contains(id) || gone.contains(&id);
+        let is_known = |id| id == own || self.out.peers.contains(id) || gone.contains(&id);
         let found = newcomers(self.core.cluster().id(), answers, is_known);
         if !found.is_empty() {
             let transport = Arc::clone(self.out.transport());
-            self.out.known.add(own, &*transport, found.into_iter());
+            self.out.peers.add(own, &*transport, found.into_iter());
         }
     }
 }

@@ -25,7 +25,7 @@ impl Node {
         let Some(to) = self.core.successor() else { return false };
         let begun = self.core.handle_transfer(to).is_ok();
         if begun {
-            let name = self.shared.called(to);
+            let name = self.shared.member_label(to);
             log::info!(
                 id:% = Hex(self.shared.id), to:% = Hex(to);
                 "handing leadership over to member {name} before stopping"
@@ -83,7 +83,7 @@ impl Node {
         }
         self.reads.refuse_all(&ReadError::Stopped);
         self.waiters.close();
-        let me = self.shared.me();
+        let me = self.shared.own_label();
         match &end {
             NodeEnd::Failed(error) => {
                 let error = Chain(&**error);

@@ -11,7 +11,7 @@ impl Node {
     /// If a write is older than an election timeout, the leader steps down (O12), and so it does for a read without
     /// which no more entries can be applied. A stalled state machine is only reported. Most likely it is stalled on
     /// every member, because all apply the same entries.
-    pub(super) fn watch_others(&mut self, now: Instant) {
+    pub(super) fn check_stalls(&mut self, now: Instant) {
         let timeout = self.shared.config.election_timeout();
         if timeout.is_zero() {
             return; // time does not pass by itself

@@ -12,7 +12,7 @@ use crate::wire::Abilities;
 use crate::{LinkStatus, RefusalStatus};
 
 /// The limit of remembered peers. Known members are few, but any process can dial and claim any id.
-const MOST: usize = 256;
+const MAX_LINKS: usize = 256;
 
 /// The results of the last handshakes, by peer.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ struct Link {
     max_frame: u64,
     /// Which start of the peer was admitted last: [`Memory::life`](crate::driver::memory::Memory).
     life: u64,
-    /// Whether the peer reads questions, as the hello of its incarnation (first) says.
+    /// The peer's newest incarnation, and whether its hello says that it reads questions.
     questions: Option<(u64, bool)>,
 }
 
@@ -40,13 +40,13 @@ struct Refused {
 impl Links {
     fn with<T>(&self, peer: u64, change: impl FnOnce(&mut Link) -> T) -> Option<T> {
         let mut links = self.0.lock();
-        let room = links.len() < MOST || links.contains_key(&peer);
+        let room = links.len() < MAX_LINKS || links.contains_key(&peer);
         room.then(|| change(links.entry(peer).or_default()))
     }
 
-    /// Takes note of what a peer has said in a handshake. These run in parallel, so one of an earlier incarnation may
+    /// Records the abilities in a peer's hello. Handshakes run in parallel, so one of an earlier incarnation may
     /// come last.
-    pub(in crate::driver) fn heard(&self, peer: &PeerInfo, abilities: Abilities) {
+    pub(in crate::driver) fn record_abilities(&self, peer: &PeerInfo, abilities: Abilities) {
         self.with(peer.id, |link| {
             if link.questions.is_none_or(|(incarnation, _)| incarnation <= peer.incarnation) {
                 link.questions = Some((peer.incarnation, abilities.questions));
@@ -125,12 +125,12 @@ impl Shared {
     /// configuration, and a member never gets past an entry that is too long for it.
     pub(in crate::driver) fn link_admitted(&self, peer: u64, max_frame: usize, life: u64) {
         let max_frame = max_frame as u64;
-        let news = self.links.with(peer, |link| {
+        let has_changed = self.links.with(peer, |link| {
             link.life = life;
             std::mem::replace(&mut link.max_frame, max_frame) != max_frame
         });
         let largest = self.config.largest_message();
-        if news == Some(true) && max_frame < largest {
+        if has_changed == Some(true) && max_frame < largest {
             let peer = Hex(peer);
             log::warn!(
                 "member {peer} reads messages of at most {max_frame} bytes, and this one may send {largest}: what is \

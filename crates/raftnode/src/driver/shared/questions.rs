@@ -20,7 +20,7 @@ use crate::{AskError, Busy};
 pub(in crate::driver) const MAX_BYTES: usize = 16 << 20;
 
 /// How often deadlines and missing answers are looked for.
-pub(in crate::driver) const GRAIN: Duration = Duration::from_millis(50);
+pub(in crate::driver) const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 
 /// The shortest time without an answer after which a question is sent again.
 const LEAST_PATIENCE: Duration = Duration::from_millis(100);
@@ -64,7 +64,7 @@ impl Table {
         Some(waiting)
     }
 
-    /// Removes those that wait in vain: their deadline has passed, or their caller has gone. Returns them with the
+    /// Removes the questions whose deadline has passed, or whose caller has gone. Returns them with the
     /// reason.
     fn expire(&mut self, now: Instant, leader: u64) -> Vec<(Waiting, AskError)> {
         let over = |(sequence, waiting): (&u64, &Waiting)| {
@@ -182,13 +182,13 @@ impl Shared {
         }
         let (resolver, pending) = pending();
         self.questions.register(data, deadline, self.config.max_waiting_proposals, resolver);
-        self.carry_questions(Instant::now());
+        self.send_due_questions(Instant::now());
         pending.by(deadline)
     }
 
-    /// Sends the questions that this leader has not been asked yet, or has not answered for too long, and ends those
-    /// that wait in vain.
-    pub(in crate::driver) fn carry_questions(self: &std::sync::Arc<Self>, now: Instant) {
+    /// Sends the questions that this leader has not been asked yet, or has not answered for too long, and ends the
+    /// expired ones.
+    pub(in crate::driver) fn send_due_questions(self: &std::sync::Arc<Self>, now: Instant) {
         let (leader, term) =
             self.read(|published| (published.vitals.leader, published.vitals.term));
         let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
@@ -259,7 +259,7 @@ mod tests {
             answer
         };
         let busy = Err(AskError::Busy(Busy::Requests));
-        let large = ask(MAX_BYTES + 1); // alone it has its chance
+        let large = ask(MAX_BYTES + 1); // a single one may exceed the limit
         assert_eq!(ask(1).wait(), busy);
         questions.table.lock().take(1);
         assert!(large.is_ready(), "it was dropped");

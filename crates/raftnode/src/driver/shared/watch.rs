@@ -18,7 +18,7 @@ pub(in crate::driver) struct Watcher(Arc<Shared>);
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.0.inline_write.is_over();
+        self.0.inline_write.stop_watching();
     }
 }
 
@@ -33,7 +33,7 @@ impl Shared {
                         shared.report_stall(Stalled::Disk, timeout);
                     }));
                     if let Err(panic) = told {
-                        let error = panicked("oarlock-watch", &*panic); // the observer's
+                        let error = panicked("oarlock-watch", &*panic); // a panic of the observer
                         shared.inbox.control(Control::Failed(error));
                     }
                 }
@@ -62,7 +62,7 @@ impl Shared {
                 thread::Builder::new().name("oarlock-watch".into()).spawn_scoped(scope, watch)?;
             let restored = restore();
             drop(done);
-            let _ = watch.join(); // a panic would be the observer's, whom nothing obliges to be told
+            let _ = watch.join(); // only the observer can panic there, which does not fail the start
             Ok(restored)
         })
     }
@@ -72,7 +72,7 @@ impl Shared {
             Stalled::Disk => self.counters.disk_stalls.add(1),
             Stalled::Apply => self.counters.apply_stalls.add(1),
         }
-        let (id, me) = (Hex(self.id), self.me());
+        let (id, me) = (Hex(self.id), self.own_label());
         let who = match what {
             Stalled::Disk => "the disk",
             Stalled::Apply => "the state machine",

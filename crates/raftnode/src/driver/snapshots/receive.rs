@@ -24,7 +24,7 @@ use crate::{SnapshotError, SnapshotHead, SnapshotHeadError, SnapshotId, Snapshot
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The pause between two offers of a waiting snapshot to raft. It also limits how long a stopping node waits.
-const STEP: Duration = Duration::from_millis(50);
+const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Stores a snapshot that `from` sends, and offers it to raft. After it is stored, blocks until raft has accepted it,
 /// for at most [`PATIENCE`]. A snapshot that is stored already, because raft did not accept it in time at the last
@@ -37,7 +37,7 @@ pub(in crate::driver) fn receive(
     content: &mut dyn Read,
 ) -> Result<(), Refusal> {
     let id = snapshot_id(&message);
-    let (index, sender) = (id.index, shared.called(from));
+    let (index, sender) = (id.index, shared.member_label(from));
     let (commit, gone) =
         shared.read(|published| (published.vitals.commit, published.gone.contains(&from)));
     if gone {
@@ -59,7 +59,7 @@ pub(in crate::driver) fn receive(
     let deadline = Instant::now() + PATIENCE;
     while !offer(shared, from, &message)? {
         // Earlier entries are being applied (O17). After a refusal, the leader would send the whole snapshot again.
-        thread::sleep(STEP);
+        thread::sleep(OFFER_INTERVAL);
         if !wait_applied(shared, deadline) {
             return Err(Refusal::rejected(format!(
                 "entries before snapshot {index} are still being applied"
@@ -87,7 +87,7 @@ fn offer(shared: &Shared, from: u64, message: &Message) -> Result<bool, Refusal>
 /// Waits until everything committed is applied. Returns whether it is. Ends early if the node stops.
 fn wait_applied(shared: &Shared, deadline: Instant) -> bool {
     while Instant::now() < deadline && !shared.inbox.is_closed() {
-        let applied = shared.wait(Some(STEP), |published| {
+        let applied = shared.wait(Some(OFFER_INTERVAL), |published| {
             (published.vitals.applied >= published.vitals.commit).then_some(())
         });
         if applied.is_some() {

@@ -33,7 +33,7 @@ struct Failed {
     /// How many in a row.
     times: u32,
     /// When to report the last failure to raft, if it is not reported yet.
-    tell: Option<Instant>,
+    report_at: Option<Instant>,
 }
 
 impl Sending {
@@ -57,18 +57,20 @@ impl Sending {
             self.failed.remove(&to);
             return true;
         }
-        let failed = self.failed.entry(to).or_insert(Failed { times: 0, tell: None });
-        failed.tell = (failed.times > 0).then(|| now + pause(failed.times));
+        let failed = self.failed.entry(to).or_insert(Failed { times: 0, report_at: None });
+        failed.report_at = (failed.times > 0).then(|| now + pause(failed.times));
         failed.times = failed.times.saturating_add(1);
-        failed.tell.is_none()
+        failed.report_at.is_none()
     }
 
     /// The members whose failed snapshots have to be reported to raft now.
     pub(in crate::driver) fn due(&mut self, now: Instant) -> Vec<u64> {
-        let due =
-            self.failed.iter_mut().filter(|(_, failed)| failed.tell.is_some_and(|at| at <= now));
+        let due = self
+            .failed
+            .iter_mut()
+            .filter(|(_, failed)| failed.report_at.is_some_and(|at| at <= now));
         due.map(|(to, failed)| {
-            failed.tell = None;
+            failed.report_at = None;
             *to
         })
         .collect()
@@ -76,7 +78,7 @@ impl Sending {
 
     /// When the next one is due.
     pub(in crate::driver) fn next_due(&self) -> Option<Instant> {
-        self.failed.values().filter_map(|failed| failed.tell).min()
+        self.failed.values().filter_map(|failed| failed.report_at).min()
     }
 
     fn forget(&mut self, index: u64) {
@@ -96,12 +98,12 @@ impl Sending {
         transport: &dyn Transport,
         message: &Message,
     ) {
-        let (to, name) = (message.to, shared.called(message.to));
+        let (to, name) = (message.to, shared.member_label(message.to));
         let index = message.get_snapshot().get_metadata().index;
         let term = message.get_snapshot().get_metadata().term;
         let room = self.begin(index);
         if let Some(failed) = self.failed.get_mut(&to) {
-            failed.tell = None; // raft waits for the new one
+            failed.report_at = None; // raft waits for the new one
         }
         let mut report = Report { shared: Arc::clone(shared), to, index, ok: false };
         if !shared.gate.lock().may_carry(message) {

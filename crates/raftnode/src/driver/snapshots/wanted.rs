@@ -8,17 +8,17 @@ use super::pause;
 /// The followers that need a newer snapshot than the present ones. raft-rs asks again each time such a follower
 /// answers, and one snapshot is enough for all of them.
 #[derive(Debug, Default)]
-pub(in crate::driver) struct Wanted {
-    by: BTreeSet<u64>,
+pub(in crate::driver) struct SnapshotRequests {
+    followers: BTreeSet<u64>,
     /// How often writing one has failed in a row, and until when no other is written for a follower.
     failed: Option<(u32, Instant)>,
 }
 
-impl Wanted {
+impl SnapshotRequests {
     /// raft-rs has no snapshot for `follower`. Returns whether to write one now, which is false if one is already being
     /// written for it.
-    pub(in crate::driver) fn by(&mut self, follower: u64, now: Instant) -> bool {
-        self.failed.is_none_or(|(_, until)| now >= until) && self.by.insert(follower)
+    pub(in crate::driver) fn request(&mut self, follower: u64, now: Instant) -> bool {
+        self.failed.is_none_or(|(_, until)| now >= until) && self.followers.insert(follower)
     }
 
     /// A snapshot is offered to all followers. A member that was added later is not in its configuration, and asks
@@ -30,7 +30,7 @@ impl Wanted {
     /// The snapshot that was being written has failed.
     pub(in crate::driver) fn failed(&mut self, now: Instant) {
         let times = self.failed.map_or(0, |(times, _)| times) + 1;
-        *self = Self { by: BTreeSet::new(), failed: Some((times, now + pause(times))) };
+        *self = Self { followers: BTreeSet::new(), failed: Some((times, now + pause(times))) };
     }
 }
 
@@ -42,20 +42,20 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_written_once_for_all_who_ask_and_more_rarely_when_that_fails() {
-        let (mut wanted, start) = (Wanted::default(), Instant::now());
+        let (mut wanted, start) = (SnapshotRequests::default(), Instant::now());
         let at = |secs| start + Duration::from_secs(secs);
-        assert!(wanted.by(2, start) && wanted.by(3, start));
-        assert!(!wanted.by(2, start) && !wanted.by(3, at(100)), "it is being written");
+        assert!(wanted.request(2, start) && wanted.request(3, start));
+        assert!(!wanted.request(2, start) && !wanted.request(3, at(100)), "it is being written");
         wanted.offered();
-        assert!(wanted.by(2, start), "it was not named in that one");
+        assert!(wanted.request(2, start), "it was not named in that one");
         wanted.failed(start);
-        assert!(!wanted.by(2, start), "this soon it would fail again");
-        assert!(wanted.by(2, at(1)));
+        assert!(!wanted.request(2, start), "this soon it would fail again");
+        assert!(wanted.request(2, at(1)));
         wanted.failed(at(1));
-        assert!(!wanted.by(2, at(2)) && wanted.by(2, at(3)), "the pause doubles");
+        assert!(!wanted.request(2, at(2)) && wanted.request(2, at(3)), "the pause doubles");
         (0..100).for_each(|_| wanted.failed(at(3)));
-        assert!(!wanted.by(2, at(62)) && wanted.by(2, at(63)), "and has a bound");
+        assert!(!wanted.request(2, at(62)) && wanted.request(2, at(63)), "and has a bound");
         wanted.offered();
-        assert!(wanted.by(2, at(63)));
+        assert!(wanted.request(2, at(63)));
     }
 }

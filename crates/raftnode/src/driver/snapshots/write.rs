@@ -28,10 +28,12 @@ pub(in crate::driver) fn write(
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             write_file(worker.id, &*worker.snapshots, &head, view.as_mut())
         }));
-        let is_bare = view.is_none(); drop(view);
+        let is_bare = view.is_none();
+        drop(view);
         match outcome {
             Ok(Ok(len)) => {
-                let announcement = head.announce(if is_bare { 0 } else { len }); worker.counters.bare_heads.add(is_bare.into());
+                let announcement = head.announce(if is_bare { 0 } else { len });
+                worker.counters.bare_heads.add(is_bare.into());
                 worker.counters.snapshots_taken.add(1);
                 worker.inbox.control(Control::SnapshotTaken { mark: head.mark, announcement });
             }

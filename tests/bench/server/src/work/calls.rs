@@ -21,9 +21,9 @@ const TAIL: f64 = 0.6;
 pub(super) const ONE: Work = Work {
     name: "one",
     title: "Puts of 128 B to one member",
-    notes: "Time for a call, all clients together. Each client waits for its answer before it calls again; more than 100 \
-            clients share 100 connections. Each case has new servers. CPU is the processor time of all members during the \
-            whole case, also between their turns, divided by the calls.",
+    notes: "Time for a call, all clients together. Each client waits for its answer before it calls again; more than \
+            100 clients share 100 connections. Each case has new servers. CPU is the processor time of all members \
+            during the whole case, also between their turns, divided by the calls.",
     run: |setting, report| {
         let cases = [(1, 1.5, 0.75), (64, 2.0, 0.3), (1000, 1.8, 0.25)];
         run(ONE.name, cases.map(|targets| Case::puts(1, targets)), setting, report)
@@ -33,7 +33,8 @@ pub(super) const ONE: Work = Work {
 pub(super) const THREE: Work = Work {
     name: "three",
     title: "Puts of 128 B to three members",
-    notes: "Measured as with one member. The connections are spread evenly over the members; a single client calls the leader.",
+    notes: "Measured as with one member. The connections are spread evenly over the members; a single client calls the \
+            leader.",
     run: |setting, report| {
         let cases = [(1, 1.5, 0.6), (64, 3.0, 0.27), (1000, 2.5, 0.25)];
         run(THREE.name, cases.map(|targets| Case::puts(3, targets)), setting, report)
@@ -43,8 +44,8 @@ pub(super) const THREE: Work = Work {
 pub(super) const READS: Work = Work {
     name: "reads",
     title: "Linearizable reads of one key with 128 B",
-    notes: "Measured as puts are. Each read finds one of 100,000 keys. The members are restarted after the keys are written, \
-            because etcd 3.4 reads several times more slowly after a burst of writes.",
+    notes: "Measured as puts are. Each read finds one of 100,000 keys. The members are restarted after the keys are \
+            written, because etcd 3.4 reads several times more slowly after a burst of writes.",
     run: |setting, report| {
         let cases =
             [(1, 1, 2.0), (1, 64, 8.0), (1, 1000, 8.0), (3, 1, 2.0), (3, 64, 4.0), (3, 1000, 4.0)];

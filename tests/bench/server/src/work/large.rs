@@ -21,9 +21,9 @@ pub(super) const SETTLE: Duration = Duration::from_secs(5);
 pub(super) const LARGE: Work = Work {
     name: "large",
     title: "A million keys of 100 B with values of 256 B",
-    notes: "The keys were written 100 to a transaction, and 16,000 puts followed, so that there are snapshots and the log in \
-            memory is short. Memory: resident, 5 s after the last put. Start: from the start of the process after an orderly \
-            stop to the answer to its first linearizable read.",
+    notes: "The keys were written 100 to a transaction, and 16,000 puts followed, so that there are snapshots and the \
+            log in memory is short. Memory: resident, 5 s after the last put. Start: from the start of the process \
+            after an orderly stop to the answer to its first linearizable read.",
     run: |setting, report| {
         let keys = setting.args.scaled(1_000_000) as u64;
         let data = Data { keys, key_len: 100, value_len: 256 };
@@ -42,7 +42,7 @@ pub(super) const LARGE: Work = Work {
     },
 };
 
-/// What the members take now; ours as a multiple of etcd's at most `most`.
+/// Measures the members' memory. `oarlock` may take at most `most` times as much as etcd.
 pub(super) fn memory(
     work: &'static str,
     case: &str,
@@ -60,7 +60,7 @@ pub(super) fn memory(
     Ok(row)
 }
 
-/// How long the members take to start again; ours as a multiple of etcd's at most `most`.
+/// How long the members take to start again. `oarlock` may take at most `most` times as long as etcd.
 pub(super) fn starts(
     work: &'static str,
     members: &mut [Member],

@@ -32,9 +32,9 @@ const PATIENCE: Duration = Duration::from_secs(240);
 pub(super) const LEASES: Work = Work {
     name: "leases",
     title: "100,000 leases granted, kept alive and ended",
-    notes: "1,000 clients grant leases of 45 s one by one. Then each of 100 streams renews its share of them once, and nobody \
-            renews them again. A lease is late by the time from 45 s after the answer to its renewal until a list of leases \
-            lacks it. All together: the grants, the renewals, and how late the last lease is.",
+    notes: "1,000 clients grant leases of 45 s one by one. Then each of 100 streams renews its share of them once, and \
+            nobody renews them again. A lease is late by the time from 45 s after the answer to its renewal until a \
+            list of leases lacks it. All together: the grants, the renewals, and how late the last lease is.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let count = setting.args.scaled(100_000);

@@ -16,8 +16,8 @@ const PUTS_A_SECOND: u32 = 1000;
 pub(super) const LISTS: Work = Work {
     name: "lists",
     title: "A list of 100,000 keys of 256 B in pages of 500, while 1,000 puts a second go on",
-    notes: "From the first request to the last answer. All pages are read as of the revision of the first, as Kubernetes' \
-            apiserver does it.",
+    notes: "From the first request to the last answer. All pages are read as of the revision of the first, as \
+            Kubernetes' apiserver does it.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let mut clients = Vec::new();

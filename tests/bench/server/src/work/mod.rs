@@ -23,11 +23,11 @@ use crate::measure::Rounds;
 pub(crate) const BENCH: Bench = Bench {
     name: "server",
     title: "oarlock beside etcd",
-    about: "Each server is a process with its data on the same disk, started with the same flags (`--snapshot-count=10000`, \
-            `--quota-backend-bytes=8589934592`). One client program calls them by turns over gRPC, and shares the \
-            machine's cores with them, so figures include its own work. p50 is the median of the medians of nine blocks. \
-            Only ratios within one run mean anything. What falls short of its target is shown as it is; the \
-            [README](README.md) says why.",
+    about: "Each server is a process with its data on the same disk, started with the same flags \
+            (`--snapshot-count=10000`, `--quota-backend-bytes=8589934592`). One client program calls them by turns \
+            over gRPC, and shares the machine's cores with them, so figures include its own work. p50 is the median of \
+            the medians of nine blocks. Only ratios within one run mean anything. What falls short of its target is \
+            shown as it is; the [README](README.md) says why.",
     works: &[
         calls::ONE,
         calls::THREE,

@@ -15,7 +15,8 @@ pub(super) const PUTS: Work = Work {
     name: "puts",
     title: "Puts of 256 B",
     notes: "Time for a put, all clients together. Each client waits for its answer before it puts again; more than 100 \
-            clients share 100 connections. \"oarlock, earlier\" is the server of an earlier commit, built with `--release`.",
+            clients share 100 connections. \"oarlock, earlier\" is the server of an earlier commit, built with \
+            `--release`.",
     run: |setting, report| {
         let contenders = Contender::all(setting.args)?;
         let members = members(&contenders, setting.dir)?;

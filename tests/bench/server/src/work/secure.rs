@@ -26,8 +26,9 @@ const ETCD_SECURE: &str = "etcd, TLS";
 pub(super) const SECURE: Work = Work {
     name: "secure",
     title: "TLS on the clients' port",
-    notes: "Puts of 256 B by 64 clients, and new connections, 64 at a time, to the leader of three members: TCP, TLS with an ECDSA certificate on P-256, and HTTP/2's \
-            settings. The servers' certificates are of the same kind, and clients have none. The client's own work is in the figures.",
+    notes: "Puts of 256 B by 64 clients, and new connections, 64 at a time, to the leader of three members: TCP, TLS \
+            with an ECDSA certificate on P-256, and HTTP/2's settings. The servers' certificates are of the same kind, \
+            and clients have none. The client's own work is in the figures.",
     run: |setting, report| {
         let files = certificates(setting.dir)?;
         let contenders = Contender::both(setting.args)?;

@@ -24,9 +24,9 @@ const PAIRS: usize = 5;
 pub(super) const SLOW: Work = Work {
     name: "slow",
     title: "Puts beside a watch that is never read and a slow reader of all keys",
-    notes: "The 99th percentile of the time for a put of 256 B, of 16 clients. In every second turn a client watches all keys \
-            and reads none of its events, and another one reads all 100,000 keys at 1 MiB a second. The ratio is the median \
-            of those of five pairs of turns.",
+    notes: "The 99th percentile of the time for a put of 256 B, of 16 clients. In every second turn a client watches \
+            all keys and reads none of its events, and another one reads all 100,000 keys at 1 MiB a second. The ratio \
+            is the median of those of five pairs of turns.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let time = Duration::from_secs(setting.args.repeats() as u64);

@@ -25,8 +25,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const WATCH: Work = Work {
     name: "watch",
     title: "One watch of all keys, 64 clients that put 256 B",
-    notes: "Events: from the first put to the arrival of the last event, divided by the events. Delay: the 99th percentile, in \
-            each turn, of the time from the start of a put to the arrival of its event.",
+    notes: "Events: from the first put to the arrival of the last event, divided by the events. Delay: the 99th \
+            percentile, in each turn, of the time from the start of a put to the arrival of its event.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let mut watched = Vec::new();
@@ -88,9 +88,9 @@ const CONNECTIONS: usize = 100;
 pub(super) const WATCHERS: Work = Work {
     name: "watchers",
     title: "Memory with 10,000 watches of a key each, 64 clients that put 256 B",
-    notes: "Resident memory of a new server, after 10,000 watches were created over 100 connections and 100,000 puts to the \
-            watched keys have arrived as events. The watches of a connection share one stream, as those of one client of \
-            etcd's do, or have one each.",
+    notes: "Resident memory of a new server, after 10,000 watches were created over 100 connections and 100,000 puts \
+            to the watched keys have arrived as events. The watches of a connection share one stream, as those of one \
+            client of etcd's do, or have one each.",
     run: |setting, report| {
         let contenders = Contender::both(setting.args)?;
         let puts = setting.args.scaled(100_000);
