@@ -8,6 +8,8 @@ use bytes::Bytes;
 use super::Check;
 use crate::{ApplyError, Committed, SnapshotId, SnapshotView, StateMachine};
 
+mod own_data;
+
 /// How the suite makes a state machine and looks at its state.
 pub trait MachineFixture {
     /// The machine under test.
@@ -23,6 +25,19 @@ pub trait MachineFixture {
 
     /// The view of a machine's state.
     fn state(&self, machine: &Self::Machine) -> Self::State;
+
+    /// For a machine that [keeps its own data](StateMachine::keeps_own_data): closes it without a flush, and opens its
+    /// data again. Defaults to `None`, which skips the checks that need this.
+    fn reopen(&mut self, machine: Self::Machine) -> Option<Self::Machine> {
+        drop(machine);
+        None
+    }
+
+    /// As [`reopen`](Self::reopen), after a power cut: the data has lost the commits that were not synced.
+    fn crash(&mut self, machine: Self::Machine) -> Option<Self::Machine> {
+        drop(machine);
+        None
+    }
 }
 
 /// Checks everything that [`StateMachine`] promises, as far as it can be seen from outside.
@@ -57,6 +72,11 @@ pub fn state_machine_checks<F: MachineFixture>() -> Vec<Check<F>> {
         Check::new("a view passes on its writer's error", a_view_passes_on_its_writer_s_error),
         Check::new("it never claims what it was not given", it_never_claims_what_it_was_not_given),
         Check::new("batches may end anywhere", batches_may_end_anywhere),
+        Check::new("a flush stores its index", own_data::a_flush_stores_its_index),
+        Check::new("flushed data survives a crash", own_data::flushed_data_survives_a_crash),
+        Check::new("data and index are committed together", own_data::commits_have_their_index),
+        Check::new("a restore stores its index", own_data::a_restore_stores_its_index),
+        Check::new("a restore is one atomic step", own_data::a_restore_is_one_atomic_step),
     ]
 }
 

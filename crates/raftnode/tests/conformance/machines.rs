@@ -223,5 +223,7 @@ fn a_machine_without_a_bug_passes() {
 
 #[test]
 fn each_check_of_a_machine_catches_what_breaks_its_promise() {
-    each_check_catches_its_bug(&state_machine_checks(), &BUGS, Fixture);
+    let mut checks = state_machine_checks();
+    checks.retain(|check| !crate::own_data::covers(check));
+    each_check_catches_its_bug(&checks, &BUGS, Fixture);
 }

@@ -6,6 +6,7 @@ use oarlock_raftnode::testing::Check;
 
 mod logs;
 mod machines;
+mod own_data;
 mod snapshots;
 
 /// Runs each check on an implementation without a bug, which it must let pass, and on the one that was made to break its

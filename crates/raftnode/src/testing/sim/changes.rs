@@ -49,7 +49,9 @@ impl<M: StateMachine> World<'_, M> {
         let missing: Vec<u64> = cluster
             .members()
             .map(|member| member.id)
-            .filter(|id| !self.members.contains_key(id))
+            .filter(|id| {
+                !self.members.contains_key(id) && !self.features.requests.absent.contains(id)
+            })
             .collect();
         if missing.is_empty() {
             return;
@@ -108,16 +110,21 @@ impl<M: StateMachine> World<'_, M> {
         self.trace.say(leader, || format!("is to change the members: {change:?}"));
         self.act(life, |member, around| {
             if let Some(life) = &mut member.life {
-                life.propose(member.id, Asked::Change, None, Err(change));
+                life.propose(member.id, Asked::Change, None, Err(change.into()));
             }
             member.pump(around);
         });
     }
 
+    /// Whether a member may be added to so many.
+    pub(super) const fn has_room_beside(&self, members: usize) -> bool {
+        members < MAX_MEMBERS && self.used < MAX_ID
+    }
+
     fn one_change(&mut self, configuration: &Configuration, random: &mut Random) -> Option<Change> {
         let voters: Vec<u64> = configuration.voters().iter().copied().collect();
         let learners: Vec<u64> = configuration.learners().iter().copied().collect();
-        let has_room = configuration.ids().len() < MAX_MEMBERS && self.used < MAX_ID;
+        let has_room = self.has_room_beside(configuration.ids().len());
         match random.below(6) {
             0..=2 if has_room => {
                 self.used += 1;

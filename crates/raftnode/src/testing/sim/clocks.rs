@@ -158,6 +158,7 @@ impl<M: StateMachine> World<'_, M> {
                 stalls
             });
             self.outcome.stalls += u64::from(stalls == Some(true));
+            self.tick_features(life);
             self.search_leader(life);
             self.dial_peers(life);
             self.raise_levels(life);

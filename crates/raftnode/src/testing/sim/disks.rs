@@ -2,8 +2,9 @@
 
 use oarlock_wal::testing::{Fault as DiskFault, Op, Unsynced};
 
+use super::coverage::Met;
 use super::faults::Fault;
-use super::member::{Around, Member};
+use super::member::{Around, DataSource, Member};
 use super::random::Random;
 use super::world::{Happening, Life, World};
 use crate::StateMachine;
@@ -100,7 +101,7 @@ impl<M: StateMachine> World<'_, M> {
             return member.disk.cut_power_after(changes);
         }
         self.trace.say(id, || format!("loses power: {left:?}"));
-        member.disk = member.disk.reboot(left);
+        member.reboot(left, &mut self.features);
         member.kill();
         self.after(delay, Happening::Starts(id));
     }
@@ -126,6 +127,7 @@ impl<M: StateMachine> World<'_, M> {
         let crashes = self.faults.contains(&Fault::Crash) && random.one_in(8);
         let program = self.upgrades.program(id);
         let answers = self.answers_for(id);
+        let wrong_data = self.wrong_data(id);
         let Some(member) = self.members.get_mut(&id) else { return };
         if member.gone || member.is_refused {
             return;
@@ -133,18 +135,31 @@ impl<M: StateMachine> World<'_, M> {
         member.program = program;
         // A new process; on a machine that lost power, with what that left.
         let capacity = member.disk.capacity().filter(|_| member.disk_is_full);
-        member.disk =
-            if member.disk.is_off() { member.disk.reboot(left) } else { member.disk.kill() };
+        if member.disk.is_off() {
+            member.reboot(left, &mut self.features);
+        } else {
+            member.disk = member.disk.kill();
+        }
         member.disk.set_capacity(capacity);
         if crashes {
             member.disk.cut_power_after(random.below(40));
         }
         let mut sent = Vec::new();
-        let (witness, trace) = (&mut self.witness, &mut self.trace);
+        let Self { witness, trace, features, .. } = self;
         let sync = self.simulation.sync;
-        let machine = (self.simulation.machine)();
-        let mut around = Around { witness, trace, sent: &mut sent };
+        let (machine, source) = match (&self.simulation.open_data, &wrong_data) {
+            (None, _) => ((self.simulation.machine)(), DataSource::Log),
+            (Some(open), None) => (open(member.data.clone()), DataSource::OwnFile),
+            (Some(open), Some(wrong)) => (open(wrong.clone()), DataSource::WrongFile),
+        };
+        member.data_source = source;
+        let mut around = Around { witness, trace, features, sent: &mut sent };
         member.start(machine, &self.config, sync, &answers, &mut around);
+        // After a refusal the operator puts the right data back.
+        if let Some(data) = wrong_data.filter(|_| member.life.is_some()) {
+            member.data = data;
+            self.features.coverage.count(Met::DataRebuilt);
+        }
         let (rescued, is_too_old) = (member.rescued.take(), member.is_too_old);
         if let Some(rescued) = rescued {
             self.take_back(&rescued);

@@ -36,7 +36,13 @@ impl<M: StateMachine> World<'_, M> {
             Fault::OneWay => self.cut_one_way(id, random),
             Fault::Jump => self.jump(id, random),
             Fault::Pause => self.pause(id, random),
+            Fault::Transfer if self.features.are_on && random.coin() => {
+                self.transfer_to_preferred()
+            }
             Fault::Transfer => self.transfer(id),
+            Fault::Members if self.features.are_on && !random.one_in(4) => {
+                self.request_change(id, random)
+            }
             Fault::Members => self.change_members(random),
             Fault::Levels => self.change_version(id, random),
             // These are at work all the time.

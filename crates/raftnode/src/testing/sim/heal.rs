@@ -13,6 +13,7 @@ impl<M: StateMachine> World<'_, M> {
     pub(super) fn heal(&mut self) {
         self.trace.say(0, || "everything heals".into());
         self.faults.clear();
+        self.features.cuts_power = false;
         self.network.heal();
         self.go_on_all();
         self.end_drift();
@@ -37,6 +38,7 @@ impl<M: StateMachine> World<'_, M> {
                 self.clients.tries.insert(number, id);
             }
         }
+        self.tidy_members();
     }
 
     /// Who has to write at the end, and to come to the same state: the members that the leader knows.
@@ -52,13 +54,15 @@ impl<M: StateMachine> World<'_, M> {
         if expected.is_empty() || !expected.is_subset(&self.wrote) {
             return Ok(false);
         }
-        if !self.have_risen(&expected) {
+        if !self.have_risen(&expected) || self.unfinished_work().is_some() {
             return Ok(false);
         }
         let mut states = BTreeSet::new();
         for id in expected {
             let life = self.members.get_mut(&id).and_then(|member| member.life.as_mut());
-            let Some(life) = life else { return Ok(false) };
+            let Some(life) = life.filter(|life| !life.replica.is_data_ahead()) else {
+                return Ok(false);
+            };
             let digest = life.replica.whole_digest(id, &mut self.trace.states)?;
             states.insert((life.replica.applied, digest));
         }
@@ -86,7 +90,7 @@ impl<M: StateMachine> World<'_, M> {
                 life.core.durable_index()
             )
         };
-        lives.map(line).collect()
+        lives.map(line).chain(self.unfinished_work().map(|work| format!("\n{work}"))).collect()
     }
 
     /// Whether nobody who still takes part can be elected, for want of those who were removed and have stopped: what told the

@@ -5,14 +5,19 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oarlock_membership::{ChangeEntry, EntryKind, Levels, ProposalId};
+use oarlock_membership::{ChangeRequest, EntryKind, Levels, Profile, ProposalId};
 use oarlock_transport::{Envelope, Lane};
+use oarlock_wal::testing::SimDisk;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::clients::Reply;
+use super::compaction::{Compaction, Notice};
 use super::contacts::Contacts;
+use super::coverage::Met;
+use super::events::Events;
 use super::member::Around;
-use super::replica::Replica;
+use super::recipients::Recipients;
+use super::replica::{Replica, is_compared};
 use crate::bootstrap::forget_promises;
 use crate::core::{Core, Effects, Event, Held, Persist, Restore, StepError, prune_messages};
 use crate::testing::witness::{Shadow, text};
@@ -44,6 +49,12 @@ pub(super) struct Packet {
 pub(super) struct Life<M: StateMachine> {
     pub(super) core: Core,
     pub(super) contacts: Contacts,
+    pub(super) disk: SimDisk,
+    pub(super) compaction: Compaction,
+    pub(super) recipients: Recipients,
+    pub(super) events: Events,
+    /// The profile to publish, in runs with all features.
+    pub(super) profile: Option<Profile>,
     pub(super) held: Held,
     pub(super) store: WalStore,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
@@ -127,6 +138,7 @@ pub(super) enum Job {
     Entry(Entry),
     Restore(Restore),
     Snapshot,
+    Notice(Notice),
 }
 
 impl Packet {
@@ -147,6 +159,7 @@ impl<M: StateMachine> Life<M> {
     ) -> Result<(), String> {
         for _ in 0..10_000 {
             self.feel_pressure();
+            self.recipients.follow(&self.core);
             self.release(id, durable, around);
             let mut idle = true;
             while let Some(stage) = self.core.poll_apply() {
@@ -164,6 +177,9 @@ impl<M: StateMachine> Life<M> {
             if idle {
                 self.fetches.extend(std::iter::from_fn(|| self.core.poll_fetch()));
                 self.answer_reads(id, around);
+                if around.features.are_on {
+                    self.events.publish(&self.core, self.replica.applied.1, around);
+                }
                 return Ok(());
             }
         }
@@ -242,6 +258,10 @@ impl<M: StateMachine> Life<M> {
             };
             match packet {
                 Ok(mut packet) => {
+                    if packet.content.is_some() {
+                        let index = message.get_snapshot().get_metadata().index;
+                        self.recipients.sending_began(message.to, index);
+                    }
                     packet.levels = self.contacts.needed_for(&message);
                     around.sent.push(packet);
                 }
@@ -304,6 +324,7 @@ impl<M: StateMachine> Life<M> {
             }
             Event::SnapshotWanted(wish) => {
                 around.trace.say(id, || format!("needs a snapshot for {}", wish.to));
+                self.recipients.wanted_by(wish.to);
                 self.jobs.push_back(Job::Snapshot);
             }
             Event::Quarantined(quarantine) => {
@@ -321,10 +342,34 @@ impl<M: StateMachine> Life<M> {
         Ok(())
     }
 
-    pub(super) fn apply(
+    /// Applies an entry. With all features, the waiting entries up to the next comparison of states join its batch.
+    pub(super) fn apply_batch(
+        &mut self,
+        id: u64,
+        first: Entry,
+        durable: &MemStore,
+        around: &mut Around<'_>,
+    ) -> Result<(), String> {
+        let (mut last, mut batch) = (first.index, vec![first]);
+        while around.features.are_on
+            && !is_compared(last)
+            && let Some(Job::Entry(next)) = self.jobs.front()
+        {
+            last = next.index;
+            batch.push(next.clone());
+            self.jobs.pop_front();
+        }
+        around.features.coverage.count_if(Met::LongBatch, batch.len() > 1);
+        batch
+            .iter()
+            .try_for_each(|entry| self.apply(id, entry, entry.index == last, durable, around))
+    }
+
+    fn apply(
         &mut self,
         id: u64,
         entry: &Entry,
+        ends_batch: bool,
         durable: &MemStore,
         around: &mut Around<'_>,
     ) -> Result<(), String> {
@@ -332,13 +377,20 @@ impl<M: StateMachine> Life<M> {
         let trace = &mut *around.trace;
         trace.applying =
             trace.is_read().then(|| format!("{id} was applying {}", text::entry(entry)));
+        let before = around.features.are_on.then(|| Arc::clone(self.core.cluster()));
         let done = self.replica.apply(entry, &mut self.core, |id| waiting.contains_key(id))?;
+        if ends_batch {
+            self.replica.end_batch()?;
+        }
+        if let Some(before) = before {
+            self.check_request(id, entry, &before, around);
+        }
         if let Some(members) = &self.replica.members {
             around.witness.members(id, entry.index, members);
         }
-        let digest = self.replica.digest(id, &mut around.trace.states)?;
+        around.witness.may_apply(id, entry, durable);
+        self.replica.show_state(id, around)?;
         around.trace.applying = None;
-        around.witness.applied_entry(id, entry, digest, durable);
         if let Some((proposal, output)) = done {
             around.witness.took_effect(id, proposal);
             if let Some(asked) = self.waiting.remove(&proposal) {
@@ -361,17 +413,19 @@ impl<M: StateMachine> Life<M> {
         if on_disk.map(|mark| mark.id()) != Some(mark.id()) {
             return Err(format!("restores {} before its mark is on disk (O5)", mark.index));
         }
+        self.gap(Met::CutBeforeRestore, around)?;
         let head = self.replica.restore(&*self.snapshots, mark.id())?;
         around.trace.say(id, || format!("restores snapshot {}", text::head(&head)));
-        let digest = self.replica.digest(id, &mut around.trace.states)?;
-        around.witness.state(id, mark.index, digest);
+        self.replica.show_state(id, around)?;
         if let Some(members) = &self.replica.members {
             around.witness.members(id, mark.index, members);
         }
         let index = mark.index;
         self.core.handle_restored(mark, head, announcement);
         self.contacts.follow(&self.core);
-        self.store.release(index + 1).map_err(|error| error.to_string())
+        self.compaction.restored(index);
+        self.store.release(index + 1).map_err(|error| error.to_string())?;
+        self.gap(Met::CutAfterRestore, around)
     }
 
     pub(super) const fn next_id(&mut self, origin: u64) -> ProposalId {
@@ -385,7 +439,7 @@ impl<M: StateMachine> Life<M> {
         origin: u64,
         asked: Asked,
         term: Option<u64>,
-        what: Result<Bytes, ChangeEntry>,
+        what: Result<Bytes, ChangeRequest>,
     ) -> ProposalId {
         let id = self.next_id(origin);
         let (kind, data) = match what {
@@ -441,7 +495,11 @@ impl<M: StateMachine> Life<M> {
     }
 
     /// Something arrives; `Some` if it was a snapshot: whether it was taken.
-    pub(super) fn receive(&mut self, packet: Packet) -> Result<Option<bool>, String> {
+    pub(super) fn receive(
+        &mut self,
+        packet: Packet,
+        around: &mut Around<'_>,
+    ) -> Result<Option<bool>, String> {
         let from = packet.from;
         if let Some(content) = packet.content {
             let message = wire::decode_snapshot(packet.head).map_err(|error| error.to_string())?;
@@ -451,6 +509,7 @@ impl<M: StateMachine> Life<M> {
                 let mut sink = self.snapshots.create(id).map_err(|error| error.to_string())?;
                 sink.write_all(&content).map_err(|error| error.to_string())?;
                 sink.commit().map_err(|error| error.to_string())?; // before raft hears of it (O25)
+                self.gap(Met::CutAfterReceipt, around)?;
             }
             let taken = self.core.handle_snapshot(from, message);
             return Ok(Some(matches!(taken, Ok(()) | Err(StepError::Stale))));

@@ -97,6 +97,7 @@ impl<M: StateMachine> World<'_, M> {
             let asked = member.life.as_ref().is_some_and(|life| {
                 life.waiting.values().any(|asked| *asked == Asked::Change)
                     || life.core.configuration().is_joint()
+                    || self.members.keys().any(|id| life.core.cluster().awaits_promotion(*id))
                     || life.log.from(committed + 1).iter().any(is_change)
             });
             let first = member.durable.first_index().max(committed + 1);

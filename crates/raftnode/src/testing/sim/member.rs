@@ -4,24 +4,31 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use oarlock_membership::Cluster;
-use oarlock_wal::testing::SimDisk;
+use oarlock_wal::testing::{SimDisk, Unsynced};
 
+use super::compaction::Compaction;
 use super::contacts::Contacts;
+use super::coverage::Met;
+use super::data_file::DataFile;
+use super::events::Events;
+use super::features::Features;
 use super::fetches::Found;
 use super::life::{Job, Life, Packet, Write};
 use super::losses::{Loss, begin};
+use super::recipients::Recipients;
 use super::refusal::Refusal;
 use super::replica::Replica;
-use super::rescue::{Rescued, rehearse};
+use super::requests::draw_profile;
+use super::rescue::{Rescued, rehearse, rescue_boot};
 use super::trace::Trace;
 use super::upgrade::Program;
-use crate::bootstrap::{Boot, Standalone, boot, is_initialised};
+use crate::bootstrap::{Boot, Standalone, boot, is_initialised, record_own_data};
 use crate::core::{Core, Held};
 use crate::driver::admission;
 use crate::testing::witness::{Shadow, Witness, text};
 use crate::{
-    Config, Fetch, LogBatch, LogError, LogReader, LogStore, MemStore, SnapshotMark, StateMachine,
-    WalOptions, WalStore,
+    Config, Fetch, LogBatch, LogError, LogReader, LogStore, MemStore, SnapshotMark, StartError,
+    StateMachine, WalOptions, WalStore,
 };
 
 /// Bytes of entries in memory: few, so that the log itself is read, too.
@@ -35,6 +42,17 @@ pub(super) struct Around<'a> {
     pub(super) witness: &'a mut Witness,
     pub(super) sent: &'a mut Vec<Packet>,
     pub(super) trace: &'a mut Trace,
+    pub(super) features: &'a mut Features,
+}
+
+/// Where a starting state machine gets its data from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DataSource {
+    /// The snapshot and the log alone.
+    Log,
+    OwnFile,
+    /// An empty file, or an older copy of its own.
+    WrongFile,
 }
 
 pub(super) struct Member<M: StateMachine> {
@@ -42,6 +60,9 @@ pub(super) struct Member<M: StateMachine> {
     pub(super) disk: SimDisk,
     /// What the disk holds for certain: everything that was synced.
     pub(super) durable: MemStore,
+    /// The own data of its state machine.
+    pub(super) data: DataFile,
+    pub(super) data_source: DataSource,
     pub(super) how: Boot,
     pub(super) life: Option<Life<M>>,
     /// The life that a failing disk has just ended: the witness has still to see what it did last.
@@ -145,6 +166,8 @@ impl<M: StateMachine> Member<M> {
             id,
             disk: SimDisk::new(),
             durable: MemStore::new(),
+            data: DataFile::new(),
+            data_source: DataSource::Log,
             how,
             life: None,
             ended: None,
@@ -163,6 +186,13 @@ impl<M: StateMachine> Member<M> {
             gone: false,
             half_booted: false,
         }
+    }
+
+    /// The power fails, if it is still on, and comes back. The log and the own data lose unsynced writes independently.
+    pub(super) fn reboot(&mut self, left: Unsynced, features: &mut Features) {
+        self.disk = self.disk.reboot(left);
+        let has_lost = features.are_on && self.data.cut_power(&mut features.random);
+        features.coverage.count_if(Met::CommitsLost, has_lost);
     }
 
     /// Opens the log on what the disk holds, and starts. If the disk fails meanwhile it does not start, and can be started
@@ -191,6 +221,10 @@ impl<M: StateMachine> Member<M> {
             self.half_booted = true;
         } else if self.loss.is_some_and(|loss| refusal.is_right_after(loss)) {
             self.is_refused = true;
+        } else if self.data_source == DataSource::WrongFile
+            && matches!(refusal, Refusal::Start(StartError::StateMachineBehind { .. }))
+        {
+            around.features.coverage.count(Met::DataRefused);
         } else if self.is_too_old {
             // the operator gives it a newer program
         } else if around.witness.was_removed(self.id) {
@@ -214,11 +248,12 @@ impl<M: StateMachine> Member<M> {
         self.is_whole &= self.compare(&store, around)?;
         let snapshots = store.snapshots();
         let initialised = is_initialised(&store)?;
+        let applied = (self.data_source != DataSource::Log).then(|| machine.applied_index());
         let how = match self.rescue {
             _ if !initialised => begin(&self.how, self.loss, answers)?,
             Some(rescue) => {
-                self.rescued = rehearse(self.id, &self.disk, rescue, around)?;
-                Boot::Standalone(rescue)
+                self.rescued = rehearse(self.id, &self.disk, rescue, applied, around)?;
+                rescue_boot(rescue, applied)
             }
             None => Boot::Restart,
         };
@@ -232,12 +267,21 @@ impl<M: StateMachine> Member<M> {
         let gate = admission::gate(reads, config, &recovered.rises);
         self.is_too_old = gate.is_err();
         let gate = gate?;
+        let mut replica = Replica::new(machine, applied);
+        if let Some(applied) = applied {
+            recovered.check_applied(applied)?;
+            around
+                .features
+                .coverage
+                .count_if(Met::DataAhead, applied > recovered.hard_state.commit);
+        }
+        if replica.has_own_data {
+            record_own_data(&mut store)?;
+        }
         self.durable = copy(&store)?;
-        let mut replica = Replica::new(machine);
         if let Some(id) = recovered.snapshot_id() {
             replica.restore(&*snapshots, id)?;
-            let digest = replica.digest(self.id, &mut around.trace.states)?;
-            around.witness.state(self.id, id.index, digest);
+            replica.show_state(self.id, around)?;
         }
         let view = recovered.view(store.reader(), CACHE)?;
         let core = Core::new(config, &recovered, view)?;
@@ -253,6 +297,11 @@ impl<M: StateMachine> Member<M> {
         Ok(Life {
             core,
             contacts: Contacts::new(&recovered, gate, self.program.is_first_release()),
+            disk: self.disk.clone(),
+            compaction: Compaction::new(config.clone(), &recovered),
+            recipients: Recipients::default(),
+            events: Events::default(),
+            profile: around.features.are_on.then(|| draw_profile(&mut around.features.random)),
             held: Held::default(),
             log: Shadow::of(&store),
             store,
@@ -312,6 +361,7 @@ impl<M: StateMachine> Member<M> {
     pub(super) fn end(&mut self) {
         if let Some(mut life) = self.life.take() {
             self.in_doubt = std::mem::take(&mut life.wrote);
+            life.events.close();
             self.ended = Some(life);
         }
     }
@@ -334,7 +384,7 @@ impl<M: StateMachine> Member<M> {
     }
 
     /// Whether a snapshot may not have been written, which the node survives.
-    fn may_lack_snapshot(&self) -> bool {
+    pub(super) fn may_lack_snapshot(&self) -> bool {
         self.may_fail() && !self.disk.is_off()
     }
 
@@ -409,6 +459,11 @@ impl<M: StateMachine> Member<M> {
                     life.core.handle_persisted(persist.number);
                     life.release(self.id, &self.durable, around);
                 }
+                Write::Mark(mark, announcement) if around.features.are_on => {
+                    if let Err(error) = life.snapshot_marked(mark, announcement, around) {
+                        return self.fail(&error, around);
+                    }
+                }
                 Write::Mark(mark, announcement) => {
                     around.trace.say(self.id, || format!("has a snapshot at {}", mark.index));
                     life.core.handle_snapshot_ready(mark, announcement);
@@ -437,12 +492,20 @@ impl<M: StateMachine> Member<M> {
         let Some(life) = &mut self.life else { return };
         let Some(job) = life.jobs.pop_front() else { return };
         let done = match job {
-            Job::Entry(entry) => life.apply(self.id, &entry, &self.durable, around),
+            Job::Entry(entry) => life.apply_batch(self.id, entry, &self.durable, around),
             Job::Restore(restore) => {
                 let index = restore.mark.index;
                 let restored = life.restore(self.id, restore, around);
                 let released = self.durable.release(index + 1).map_err(|error| error.to_string());
                 restored.and(released)
+            }
+            Job::Notice(notice) => {
+                life.compaction.take_notice(notice);
+                Ok(())
+            }
+            Job::Snapshot if around.features.are_on => {
+                life.compaction.is_wanted = true;
+                Ok(())
             }
             Job::Snapshot => match life.replica.take_snapshot(&*life.snapshots) {
                 Ok(taken) => {
@@ -455,6 +518,13 @@ impl<M: StateMachine> Member<M> {
                 Err(error) => Err(error),
             },
         };
+        let Some(life) = &mut self.life else { return };
+        let done = done.and_then(|()| life.snapshot_if_due(around));
+        self.go_on_after(done, around);
+    }
+
+    /// Does what follows from a step, or ends the member if the step has failed.
+    pub(super) fn go_on_after(&mut self, done: Result<(), String>, around: &mut Around<'_>) {
         match done {
             Ok(()) => self.pump(around),
             Err(error) => self.fail(&error, around),
@@ -481,7 +551,7 @@ impl<M: StateMachine> Member<M> {
     /// Something arrives. What a snapshot came to is for its sender.
     pub(super) fn receive(&mut self, packet: Packet, around: &mut Around<'_>) -> Option<bool> {
         let is_snapshot = packet.content.is_some();
-        let outcome = self.life.as_mut()?.receive(packet);
+        let outcome = self.life.as_mut()?.receive(packet, around);
         let taken = match outcome {
             Ok(taken) => taken,
             Err(_) if is_snapshot && self.may_lack_snapshot() => Some(false), // it is sent again

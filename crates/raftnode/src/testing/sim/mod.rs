@@ -111,12 +111,17 @@ mod case;
 mod changes;
 mod clients;
 mod clocks;
+mod compaction;
 mod connections;
 mod contacts;
+mod coverage;
+mod data_file;
 mod disks;
 mod disturb;
+mod events;
 mod failure;
 mod faults;
+mod features;
 mod fetches;
 mod heal;
 mod judge;
@@ -133,8 +138,10 @@ mod panics;
 mod pressure;
 mod queue;
 mod random;
+mod recipients;
 mod refusal;
 mod replica;
+mod requests;
 mod rescue;
 mod search;
 mod services;
@@ -148,6 +155,7 @@ mod world;
 
 pub use case::{Case, CaseError};
 pub use clocks::clock;
+pub use data_file::DataFile;
 pub use failure::Failure;
 pub use faults::Fault;
 pub use judge::{Clients, Turn};
@@ -170,6 +178,8 @@ const LAST_LINES: usize = 80;
 pub struct Simulation<M> {
     case: Case,
     sync: bool,
+    has_all_features: bool,
+    open_data: Option<Box<dyn Fn(DataFile) -> M>>,
     machine: Box<dyn Fn() -> M>,
     clients: Box<dyn Fn() -> Box<dyn Notebook<M>>>,
     subscribers: Option<Box<MakeSubscribers<M>>>,
@@ -228,6 +238,8 @@ impl<M: StateMachine> Simulation<M> {
         Self {
             case: case.into(),
             sync: true,
+            has_all_features: false,
+            open_data: None,
             machine: Box::new(machine),
             clients: Box::new(clients),
             subscribers: None,
@@ -249,6 +261,27 @@ impl<M: StateMachine> Simulation<M> {
     pub fn services<S: Services<M>>(mut self, make: impl Fn(u64) -> S + 'static) -> Self {
         self.services = Some(Box::new(move |seed| Box::new(make(seed))));
         self
+    }
+
+    /// Lets the cluster use the features of library level 3 as well: future voters, changes that expect certain
+    /// members, demotions, priorities and labels. Members apply batches of several entries, restore slowly, change
+    /// their settings, and compact in separate steps, with power cuts in between. [`Outcome::counts`] says how often.
+    ///
+    /// A seed gives another run with this option than without it.
+    #[must_use]
+    pub const fn all_features(mut self) -> Self {
+        self.has_all_features = true;
+        self
+    }
+
+    /// For a state machine that [keeps its own data](StateMachine::keeps_own_data): at each start of a member, `open`
+    /// makes the state machine from the member's [`DataFile`]. Includes [`all_features`](Self::all_features).
+    ///
+    /// Members flush at different entries, and their snapshots are compared. So leave the stored index out of snapshots.
+    #[must_use]
+    pub fn own_data(mut self, open: impl Fn(DataFile) -> M + 'static) -> Self {
+        self.open_data = Some(Box::new(open));
+        self.all_features()
     }
 
     /// These kinds of faults instead of those that the seed chose.
@@ -381,6 +414,7 @@ fn live<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
     }
     world.outcome.time = Duration::from_millis(world.trace.now);
     world.outcome.healed_in = Duration::from_millis(world.trace.now - end);
+    world.outcome.coverage = world.features.are_on.then_some(world.features.coverage);
     world.outcome.committed = world.witness.committed();
     world.outcome.trace = world.trace.number();
     Ok(())

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::coverage::Coverage;
+
 /// What a run came to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -56,10 +58,12 @@ pub struct Outcome {
     pub healed_in: Duration,
     /// 1 if those who were left could not go on without those who were removed (O19).
     pub stranded: u64,
+    /// Only in runs with all features.
+    pub(super) coverage: Option<Coverage>,
 }
 
 impl Outcome {
-    /// What a search adds up over its seeds, with names.
+    /// The named counts that a search adds up. Runs with [all features](super::Simulation::all_features) have more.
     #[must_use]
     pub fn counts(&self) -> Vec<(&'static str, u64)> {
         // Without `..`, so that nobody forgets a new count.
@@ -89,8 +93,9 @@ impl Outcome {
             replaced,
             healed_in: _,
             stranded,
+            coverage,
         } = *self;
-        vec![
+        let mut counts = vec![
             ("events", events),
             ("entries committed", committed),
             ("commands answered", acknowledged),
@@ -113,6 +118,8 @@ impl Outcome {
             ("forced standalone restarts", rescues),
             ("members replaced after their disks had lost something", replaced),
             ("clusters that needed a removed member (O19)", stranded),
-        ]
+        ];
+        counts.extend(coverage.into_iter().flat_map(Coverage::named));
+        counts
     }
 }

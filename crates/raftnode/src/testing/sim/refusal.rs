@@ -66,6 +66,8 @@ impl Refusal {
                 )
                 | Self::Boot(BootError::AlreadyStarted { .. }),
             ) => true,
+            // The state machine's own data has entries that the older log lacks.
+            (Loss::Older, Self::Start(StartError::StateMachineAhead { .. })) => true,
             // An older copy is a whole log. It starts, and the other members see what it lacks.
             (Loss::Disk | Loss::Older, _) => false,
         }

@@ -1,23 +1,48 @@
 //! A user's state machine as a member applies to it: in the order of the log, each proposal once.
 
-use std::io::Write;
-
 use oarlock_membership::{Cluster, ProposalId};
 use raft::eraftpb::{Entry, EntryType};
 
+use super::member::Around;
 use super::states::States;
 use crate::core::{Core, MembersApplied};
 use crate::testing::state_machine::end_batch;
 use crate::{
-    Committed, Payload, SnapshotHead, SnapshotId, SnapshotMark, SnapshotStore, StateMachine,
-    Verdict, Window,
+    Committed, Payload, SnapshotHead, SnapshotId, SnapshotMark, SnapshotStore, SnapshotView,
+    StateMachine, Verdict, Window,
 };
 
 /// States are compared at each index that this divides: a comparison writes the whole state out.
 const COMPARED: u64 = 8;
 
+pub(super) const fn is_compared(index: u64) -> bool {
+    index.is_multiple_of(COMPARED)
+}
+
+/// Writes the file of a snapshot; without a view, a head without content. Returns the length to announce: 0 for a head.
+pub(super) fn write_file(
+    snapshots: &dyn SnapshotStore,
+    head: &SnapshotHead,
+    mut view: Option<Box<dyn SnapshotView>>,
+) -> Result<u64, String> {
+    let mut sink = snapshots.create(head.id()).map_err(|error| error.to_string())?;
+    let written = match &mut view {
+        Some(view) => head.write_to(&mut *sink).and_then(|()| view.write_to(&mut *sink)),
+        None => head.write_bare(&mut *sink),
+    };
+    written.map_err(|error| error.to_string())?;
+    let len = sink.commit().map_err(|error| error.to_string())?;
+    Ok(view.map_or(0, |_| len))
+}
+
 pub(super) struct Replica<M> {
     pub(super) machine: M,
+    /// Whether the machine keeps its own data, and has a file for it.
+    pub(super) has_own_data: bool,
+    /// The index up to which the machine's file contained every command at the start.
+    data_index: u64,
+    /// The index of the last command in the open batch.
+    batch: Option<u64>,
     /// What the machine was told last.
     level: u32,
     /// Index and term of what was applied last.
@@ -35,9 +60,13 @@ pub(super) type Done<O> = (ProposalId, Option<O>);
 pub(super) type Taken = (SnapshotMark, bytes::Bytes);
 
 impl<M: StateMachine> Replica<M> {
-    pub(super) fn new(mut machine: M) -> Self {
+    /// `data_index` is the applied index in the machine's file, if it has a file.
+    pub(super) fn new(mut machine: M, data_index: Option<u64>) -> Self {
         machine.level_changed(0);
         Self {
+            has_own_data: data_index.is_some() && machine.keeps_own_data(),
+            data_index: data_index.unwrap_or(0),
+            batch: None,
             machine,
             level: 0,
             applied: (0, 0),
@@ -78,6 +107,9 @@ impl<M: StateMachine> Replica<M> {
             return Ok(None); // a duplicate, or too old (O22)
         }
         match payload {
+            Payload::Application { id, .. } if entry.index <= self.data_index => {
+                Ok(Some((id, None)))
+            }
             Payload::Application { id, data } => {
                 let committed = Committed { index: entry.index, term: entry.term, data: &data };
                 let output = if is_awaited(&id) {
@@ -85,8 +117,7 @@ impl<M: StateMachine> Replica<M> {
                 } else {
                     self.machine.apply_without_output(&committed).map(|()| None)
                 };
-                let output = output
-                    .and_then(|output| end_batch(&mut self.machine, entry.index).map(|()| output));
+                self.batch = Some(entry.index);
                 let output = output.map_err(|error| {
                     format!("the state machine failed at index {}: {error}", entry.index)
                 })?;
@@ -106,12 +137,26 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A hash of the state of member `id`, at the indexes at which states are compared; 0 at others.
-    pub(super) fn digest(&mut self, id: u64, states: &mut States) -> Result<u64, String> {
-        if !self.applied.0.is_multiple_of(COMPARED) {
-            return Ok(0);
+    /// Ends the open batch, if there is one (O34).
+    pub(super) fn end_batch(&mut self) -> Result<(), String> {
+        let Some(index) = self.batch.take() else { return Ok(()) };
+        end_batch(&mut self.machine, index)
+            .map_err(|error| format!("the state machine failed at index {index}: {error}"))
+    }
+
+    /// Whether the machine's own data contains entries that this life has not reached yet.
+    pub(super) const fn is_data_ahead(&self) -> bool {
+        self.data_index > self.applied.0
+    }
+
+    /// Shows the witness a hash of the state of member `id`; 0 at indexes at which states are not compared.
+    pub(super) fn show_state(&mut self, id: u64, around: &mut Around<'_>) -> Result<(), String> {
+        if !self.is_data_ahead() {
+            let (index, states) = (self.applied.0, &mut around.trace.states);
+            let digest = if is_compared(index) { self.whole_digest(id, states)? } else { 0 };
+            around.witness.state(id, index, digest);
         }
-        self.whole_digest(id, states)
+        Ok(())
     }
 
     /// A hash of what a snapshot would hold.
@@ -127,26 +172,24 @@ impl<M: StateMachine> Replica<M> {
         &mut self,
         snapshots: &dyn SnapshotStore,
     ) -> Result<Option<Taken>, String> {
-        let (index, term) = self.applied;
-        let Some(members) = &self.members else { return Ok(None) };
-        if index == self.snapshot || members.conf_state.get_voters().is_empty() {
+        let Some(head) = self.head().filter(|head| head.mark.index != self.snapshot) else {
             return Ok(None);
-        }
-        let head = SnapshotHead {
+        };
+        let view = self.machine.snapshot().map_err(|error| error.to_string())?;
+        let announcement = head.announce(write_file(snapshots, &head, Some(view))?);
+        self.snapshot = head.mark.index;
+        Ok(Some((head.mark, announcement)))
+    }
+
+    /// The head for a snapshot of the present state; `None` while there is no voter.
+    pub(super) fn head(&self) -> Option<SnapshotHead> {
+        let ((index, term), members) = (self.applied, self.members.as_ref()?);
+        (!members.conf_state.get_voters().is_empty()).then(|| SnapshotHead {
             mark: SnapshotMark { index, term, conf_state: members.conf_state.clone() },
             cluster: (*members.cluster).clone(),
             window: self.window.clone(),
             births: members.births.clone(),
-        };
-        let mut view = self.machine.snapshot().map_err(|error| error.to_string())?;
-        let mut sink =
-            snapshots.create(SnapshotId { index, term }).map_err(|error| error.to_string())?;
-        head.write_to(&mut *sink).map_err(|error| error.to_string())?;
-        view.write_to(&mut *sink as &mut dyn Write).map_err(|error| error.to_string())?;
-        let len = sink.commit().map_err(|error| error.to_string())?;
-        self.snapshot = index;
-        let announcement = head.announce(len);
-        Ok(Some((head.mark, announcement)))
+        })
     }
 
     /// Becomes what a snapshot holds; never an older one than what is applied (O23).
@@ -159,13 +202,20 @@ impl<M: StateMachine> Replica<M> {
             return Err(format!("snapshot {id} is restored over {} (O23)", self.applied.0));
         }
         let mut source = snapshots.open(id).map_err(|error| error.to_string())?;
-        let head =
-            SnapshotHead::read_from(&mut source.content).map_err(|error| error.to_string())?;
+        let (head, has_content) =
+            SnapshotHead::read_any(&mut source.content).map_err(|error| error.to_string())?;
         if head.id() != id {
             return Err(format!("snapshot {id} says that it is {}", head.id()));
         }
         self.follow_level(&head.cluster);
-        self.machine.restore(id, &mut *source.content).map_err(|error| error.to_string())?;
+        if self.data_index < id.index {
+            if !has_content {
+                return Err(format!(
+                    "the state needs snapshot {id}, which has no content (O37, O38)"
+                ));
+            }
+            self.machine.restore(id, &mut *source.content).map_err(|error| error.to_string())?;
+        }
         self.machine.members_changed(&head.cluster);
         self.applied = (id.index, id.term);
         self.snapshot = id.index;

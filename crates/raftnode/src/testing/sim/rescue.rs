@@ -5,11 +5,13 @@ use oarlock_transport::PeerInfo;
 use oarlock_wal::testing::SimDisk;
 use raft::eraftpb::Entry;
 
+use super::coverage::Met;
+use super::features::switch_off;
 use super::member::{Around, Member, options};
 use super::random::Random;
 use super::refusal::Refusal;
 use super::world::{Happening, World};
-use crate::bootstrap::{Boot, Standalone, boot};
+use crate::bootstrap::{Boot, Standalone, boot, plan_standalone};
 use crate::{LogReader, LogStore, StateMachine};
 
 impl<M: StateMachine> World<'_, M> {
@@ -38,6 +40,9 @@ impl<M: StateMachine> World<'_, M> {
         self.operator.left_over = others.filter_map(|other| self.introduce(other, id)).collect();
         self.trace.say(id, || "is rescued: the majority is lost for good".into());
         for member in self.members.values_mut() {
+            if self.features.are_on {
+                switch_off(&member.disk); // the log loses its newest commit index
+            }
             member.kill();
             (member.gone, member.copy) = (member.id != id, None);
         }
@@ -72,12 +77,18 @@ pub(super) struct Rescued {
     pub(super) lost: Vec<Entry>,
 }
 
+/// How a member is rescued. `applied` is the index of its own data, if it has any.
+pub(super) fn rescue_boot(rescue: Standalone, applied: Option<u64>) -> Boot {
+    applied.map_or(Boot::Standalone(rescue), |applied| Boot::StandaloneWithData { rescue, applied })
+}
+
 /// What the log will hold after a rescue is committed by decree, so the witness has to know it before the member runs: from a
 /// rescue of a copy of the disk.
 pub(super) fn rehearse(
     id: u64,
     disk: &SimDisk,
     rescue: Standalone,
+    applied: Option<u64>,
     around: &mut Around<'_>,
 ) -> Result<Option<Rescued>, Refusal> {
     let mut store = options(id, disk.fork()).open()?;
@@ -85,7 +96,7 @@ pub(super) fn rehearse(
     // What is known to be committed stays in any case. The end of the log may be another than what the majority committed.
     let log = store.reader();
     let is_committed = |index: &u64| log.term(*index).ok() == around.witness.committed_term(*index);
-    let known = held.hard_state.commit;
+    let known = held.hard_state.commit.max(applied.unwrap_or(0)); // O38
     let kept = match rescue.tail {
         UncommittedTail::Keep => {
             let last = held.last_index.min(around.witness.committed());
@@ -94,12 +105,22 @@ pub(super) fn rehearse(
         UncommittedTail::Discard => known,
     };
     let snapshots = store.snapshots();
-    let recovered = boot(&mut store, &*snapshots, &Boot::Standalone(rescue))?;
+    let is_data_at_risk = known > held.hard_state.commit && rescue.tail == UncommittedTail::Discard;
+    if is_data_at_risk
+        && let Ok(Some(plan)) = plan_standalone(&store, &*snapshots, rescue)
+        && plan.discarded.is_some()
+    {
+        around
+            .witness
+            .violation(format!("a rescue of {id} discards without the applied index (O38)"));
+    }
+    let recovered = boot(&mut store, &*snapshots, &rescue_boot(rescue, applied))?;
     if recovered.rescued.is_none() {
         return Ok(None);
     }
     let log = store.reader();
     let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?;
+    around.features.coverage.count_if(Met::RescueKeptData, is_data_at_risk);
     let before = around.witness.ledger().to_vec();
     let common = around.witness.rescued(id, recovered.cluster.id(), &entries, Some(kept));
     around.trace.states.forget_after(common);

@@ -103,12 +103,12 @@ impl Summary {
             Ok(outcome) => {
                 self.time += outcome.time;
                 self.healed_in = self.healed_in.max(outcome.healed_in);
-                let counts = outcome.counts();
-                if self.counts.is_empty() {
-                    self.counts = counts;
-                } else {
-                    self.counts.iter_mut().zip(counts).for_each(|(sum, (_, count))| sum.1 += count);
-                }
+                let mut counts = outcome.counts().into_iter();
+                self.counts
+                    .iter_mut()
+                    .zip(&mut counts)
+                    .for_each(|(sum, (_, count))| sum.1 += count);
+                self.counts.extend(counts);
                 false
             }
             Err(failure) => {

@@ -62,7 +62,7 @@ impl<M: StateMachine> Member<M> {
         }
         let Some(own) = life.core.cluster().member(self.id) else { return };
         let update = Attributes::unpublished(None, own, life.contacts.birth, &life.core);
-        let Some(update) = update else { return };
+        let Some(update) = update.or_else(|| life.unpublished_profile(self.id)) else { return };
         life.publishes_in = PUBLISHED_AGAIN;
         let id = life.next_id(self.id);
         let data = Payload::Attributes { id, update }.encode();

@@ -7,9 +7,11 @@ use oarlock_membership::{Change, Cluster};
 use super::changes::entrant;
 use super::clients::Callers;
 use super::clocks::{self, Clocks};
+use super::compaction::Task;
 use super::connections::{Connections, Handshake};
 use super::disks::Disks;
 use super::faults::Fault;
+use super::features::Features;
 use super::fetches::Found;
 use super::levels;
 use super::life::{Job, Packet};
@@ -39,6 +41,8 @@ pub(super) enum Happening {
     Writes(Life),
     Syncs(Life, bool),
     Applies(Life),
+    /// Another thread of a member does a step of a compaction.
+    Compacts(Life, Task),
     Starts(u64),
     /// The log is read for the core of a member, which hears of it later.
     Fetches(Life, Fetch),
@@ -88,6 +92,7 @@ impl Happening {
             | Self::Writes((id, _))
             | Self::Syncs((id, _), _)
             | Self::Applies((id, _))
+            | Self::Compacts((id, _), _)
             | Self::Fetches((id, _), _)
             | Self::Fetched((id, _), ..)
             | Self::Reads((id, _), ..)
@@ -144,6 +149,7 @@ pub(super) struct World<'a, M: StateMachine> {
     pub(super) subscribers: Option<Box<dyn Subscribers<M>>>,
     pub(super) services: Option<Box<dyn Services<M>>>,
     pub(super) operator: Operator,
+    pub(super) features: Features,
     /// When an applier gets to its work.
     appliers: Random,
     /// How long reads of the log take.
@@ -151,8 +157,6 @@ pub(super) struct World<'a, M: StateMachine> {
     queue: Queue<Happening>,
     /// Ids that were ever given to a member.
     pub(super) used: u64,
-    /// Entries between two snapshots of a member.
-    snapshot_every: u64,
     pub(super) outcome: Outcome,
     /// Members that have written since the faults ended.
     pub(super) wrote: BTreeSet<u64>,
@@ -179,12 +183,19 @@ impl<'a, M: StateMachine> World<'a, M> {
         let snapshot_every = if faults.contains(&Fault::Snapshots) { often } else { 2_000 };
         let machine_level = (simulation.machine)().max_level();
         let are_mixed = faults.contains(&Fault::Levels);
-        let upgrades = Upgrades::new(seed.named("upgrades"), machine_level, are_mixed);
+        let mut upgrades = Upgrades::new(seed.named("upgrades"), machine_level, are_mixed);
+        let has_crashes = faults.contains(&Fault::Crash);
+        let features =
+            Features::new(seed.named("features"), simulation.has_all_features, has_crashes);
+        if features.are_on {
+            upgrades.name_all_levels();
+        }
         let subscribers = simulation.make_subscribers(case.seed);
         let services = simulation.services.as_ref().map(|make| make(case.seed));
         Self {
             simulation,
-            config,
+            config: config.snapshot_count(snapshot_every),
+            features,
             members: BTreeMap::new(),
             witness: Witness::default(),
             trace: Trace::new(lines),
@@ -205,7 +216,6 @@ impl<'a, M: StateMachine> World<'a, M> {
             readers: seed.named("readers"),
             queue: Queue::new(),
             used: founders,
-            snapshot_every,
             outcome: Outcome::default(),
             wrote: BTreeSet::new(),
         }
@@ -271,13 +281,20 @@ impl<'a, M: StateMachine> World<'a, M> {
             Happening::Applies(life) => self.apply(life),
             Happening::Fetches(life, fetch) => self.fetch(life, fetch),
             Happening::Fetched(life, fetch, found) => self.end_fetch(life, fetch, found),
+            Happening::Compacts(life, task) => self.do_task(life, task),
             Happening::Starts(id) => self.start(id),
             Happening::Sent((from, to), taken) => {
                 self.outcome.snapshots += u64::from(taken);
-                self.core(from, |core| core.handle_snapshot_sent(to, taken));
+                self.notify(from, |life| {
+                    life.recipients.sending_ended(to, taken);
+                    life.core.handle_snapshot_sent(to, taken);
+                });
             }
             Happening::Unreachable((from, to)) => {
-                self.core(from, |core| core.handle_unreachable(to));
+                self.notify(from, |life| {
+                    life.recipients.forget(to);
+                    life.core.handle_unreachable(to);
+                });
             }
             Happening::Asks => self.ask(),
             Happening::Reads(life, known, call) => self.begin_read(life, known, call),
@@ -307,10 +324,15 @@ impl<'a, M: StateMachine> World<'a, M> {
     }
 
     pub(super) fn core(&mut self, id: u64, act: impl FnOnce(&mut crate::core::Core)) {
+        self.notify(id, |life| act(&mut life.core));
+    }
+
+    /// Tells a member something, if it runs, and lets it do what follows.
+    fn notify(&mut self, id: u64, act: impl FnOnce(&mut super::life::Life<M>)) {
         if let Some(life) = self.life_of(id) {
             self.act(life, |member, around| {
                 if let Some(life) = &mut member.life {
-                    act(&mut life.core);
+                    act(life);
                 }
                 member.pump(around);
             });
@@ -331,8 +353,8 @@ impl<'a, M: StateMachine> World<'a, M> {
         member.life.as_mut()?.core.set_time(shown);
         clocks::show(shown);
         let mut sent = Vec::new();
-        let (witness, trace) = (&mut self.witness, &mut self.trace);
-        let done = act(member, &mut Around { witness, trace, sent: &mut sent });
+        let Self { witness, trace, features, .. } = self;
+        let done = act(member, &mut Around { witness, trace, features, sent: &mut sent });
         self.look_after(id, sent);
         Some(done)
     }
@@ -355,11 +377,14 @@ impl<'a, M: StateMachine> World<'a, M> {
             let answers = std::mem::take(&mut life.answers);
             let confirmed = std::mem::take(&mut life.confirmed);
             let fetches = std::mem::take(&mut life.fetches);
+            let tasks = std::mem::take(&mut life.compaction.tasks);
+            let extra_time = self.features.extra_time(life.jobs.front().filter(|_| applies));
+            tasks.into_iter().for_each(|task| self.begin_task(key, task));
             if writes {
                 self.begin_write(key);
             }
             if applies {
-                let delay = self.appliers.below(2);
+                let delay = self.appliers.below(2) + extra_time;
                 self.after(delay, Happening::Applies(key));
             }
             fetches.into_iter().for_each(|fetch| self.begin_fetch(key, fetch));
@@ -419,13 +444,14 @@ impl<'a, M: StateMachine> World<'a, M> {
 
     /// A member applies what comes next, and takes a snapshot if it is time for one.
     fn apply(&mut self, life: Life) {
-        let every = self.snapshot_every;
+        let every = self.config.snapshot_count;
         self.act(life, |member, around| {
             member.apply(around);
             let Some(life) = &mut member.life else { return };
             life.applying = false;
             let applied = life.replica.applied.0;
-            if applied.is_multiple_of(every) && applied > life.replica.snapshot {
+            let is_due = applied.is_multiple_of(every) && applied > life.replica.snapshot;
+            if is_due && !around.features.are_on {
                 life.jobs.push_front(Job::Snapshot);
             }
         });

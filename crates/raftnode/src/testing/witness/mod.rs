@@ -4,9 +4,10 @@
 //! scenarios of this workspace and `sim` share it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
-use oarlock_membership::{ChangeEntry, Cluster, Configuration, ProposalId};
+use oarlock_membership::{ChangeEntry, ChangeRequest, Cluster, Configuration, ProposalId};
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
 
 use crate::core::{Core, MembersApplied};
@@ -35,8 +36,21 @@ pub struct Seen<'a> {
     pub wiped: &'a dyn Fn(u64) -> bool,
 }
 
-/// Sees everything, forgets nothing, and complains.
-#[derive(Default)]
+impl fmt::Debug for Seen<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Seen")
+            .field("id", &self.id)
+            .field("commit", &self.commit)
+            .field("led", &self.led)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Records the history of a cluster, and collects violations of its invariants.
+///
+/// Call [`found`](Self::found) first. Report what each member does, [`observe`](Self::observe) the member after each of
+/// its steps, and then call [`take_violations`](Self::take_violations).
+#[derive(Debug, Default)]
 pub struct Witness {
     /// Who led a term.
     leaders: BTreeMap<u64, u64>,
@@ -64,7 +78,7 @@ pub struct Witness {
     violations: Vec<String>,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum End {
     TookEffect,
     RefusedForGood,
@@ -111,10 +125,10 @@ fn after(
         };
         return updated.is_ok().then(|| (cluster, configuration.clone()));
     }
-    let change = ChangeEntry::read(&convert::entry_view(entry)).ok().flatten()?;
+    let request = ChangeRequest::read(&convert::entry_view(entry)).ok().flatten()?;
     let mut cluster = cluster.clone();
-    let applied = cluster.apply_entry(configuration, &change).ok()?;
-    Some((cluster, applied.configuration))
+    let configuration = cluster.apply_request(configuration, &request).ok()?;
+    Some((cluster, configuration))
 }
 
 impl Witness {
@@ -370,6 +384,12 @@ impl Witness {
 
     /// A node has applied an entry: it was committed, it is on the node's own disk, and all nodes agree on it.
     pub fn applied_entry(&mut self, id: u64, entry: &Entry, digest: u64, store: &MemStore) {
+        self.may_apply(id, entry, store);
+        self.state(id, entry.index, digest);
+    }
+
+    /// As [`applied_entry`](Self::applied_entry), without a comparison of states.
+    pub(super) fn may_apply(&mut self, id: u64, entry: &Entry, store: &MemStore) {
         let (term, index) = (entry.term, entry.index);
         let committed = self.ledger.get(index as usize - 1).is_some_and(|committed| {
             committed.term == term
@@ -391,7 +411,6 @@ impl Witness {
         self.expect(bound.is_none_or(|bound| bound == term), || {
             format!("{id} applies {term}/{index}, which is bound to term {bound:?} (O32)")
         });
-        self.state(id, index, digest);
     }
 
     /// A proposal is meant for one term: no entry of another one may hold it (O32).
@@ -402,12 +421,18 @@ impl Witness {
     /// A node is told that it leads a term, as a round that began when `asked_at` was applied has confirmed (O31). `led`
     /// is the latest term that any node led when it was asked.
     pub fn leadership(&mut self, id: u64, term: u64, led: u64) {
-        let leader = self.leaders.get(&term).copied();
+        let leader = self.leader_of(term);
         self.expect(leader == Some(id) && term >= led, || {
             format!(
                 "{id} is told that it leads term {term}: {leader:?} did, and {led} had begun (O31)"
             )
         });
+    }
+
+    /// The node that was seen to lead a term.
+    #[must_use]
+    pub fn leader_of(&self, term: u64) -> Option<u64> {
+        self.leaders.get(&term).copied()
     }
 
     /// The latest term in which any node was seen to lead.
