@@ -80,7 +80,8 @@ impl AsRef<Map> for Wrong {
     }
 }
 
-/// With faults, many calls have no answer, and transactions join their keys: a search through all orders would take too long.
+/// With faults, many calls have no answer, and transactions join their keys: a search through all orders would take too
+/// long.
 #[test]
 fn a_lost_write_is_shown_with_its_read_whatever_else_fails() {
     let machine = || Wrong { bug: Bug::LostWrite, map: Map::default(), before: Map::default() };

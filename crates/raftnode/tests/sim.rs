@@ -1,4 +1,4 @@
-//! The simulated cluster: it repeats itself, it finds planted bugs, and it finds none in what is there.
+//! The simulated cluster: runs are repeatable, deliberate bugs are found, and the real code passes.
 #![cfg(feature = "wal")]
 #![expect(clippy::print_stdout, reason = "counts are for whoever started it")]
 
@@ -87,7 +87,7 @@ fn simulation(case: impl Into<Case>) -> Simulation<Map> {
     Simulation::judged(case, Map::default, MapClients)
 }
 
-/// A number that whoever starts the tests may set.
+/// A number from the environment.
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
 }
@@ -135,7 +135,7 @@ fn what_failed_once_passes() {
     }
 }
 
-/// An only member has nobody to get a lost write back from.
+/// The only member of a cluster cannot get a lost write back from a peer.
 #[test]
 fn an_only_member_loses_no_answered_write() {
     for seed in 0..number("OARLOCK_SEEDS", 8) {
@@ -168,7 +168,8 @@ fn traces() {
     simulation(20).run_in_words().0.iter().for_each(|line| println!("trace {line}"));
 }
 
-/// Neither the folder, the environment, the number of threads nor the keys of the standard library's hash maps change a run.
+/// Neither the folder, the environment, the number of threads nor the keys of the standard library's hash maps change a
+/// run.
 #[test]
 fn another_process_has_the_same_traces() {
     let program = std::env::current_exe().expect("this test");
@@ -270,8 +271,8 @@ fn subscribers_follow_each_member_to_the_end_and_what_they_find_fails_the_run() 
     assert_eq!(reason(u64::MAX), "3 members end");
 }
 
-/// One or two partitions of three members are enough, and a report names no other disturbance. Where the leader's writes came late,
-/// more of them may be needed: so the shortest report of several seeds counts.
+/// One or two partitions of three members are enough, and a report names no other disturbance. Where the leader's
+/// writes came late, more of them may be needed: so the shortest report of several seeds counts.
 #[test]
 fn disturbances_that_do_not_matter_are_left_out() {
     let fails_in_term_3 = || Registers { panics_in_term: 3, ..Registers::default() };
@@ -305,8 +306,8 @@ fn a_leader_that_stood_still_answers_nothing_stale() {
     assert!(pauses > 30 && leased > 30, "{pauses} pauses, {leased} reads by lease");
 }
 
-/// Members have their leadership confirmed, and decide something for that term, some of them long after: while they stand still, or
-/// are cut off, others lead.
+/// Members have their leadership confirmed, and decide something for that term, some of them long after: while they
+/// stand still, or are cut off, others lead.
 #[test]
 fn what_a_leader_decides_counts_in_its_term_or_never() {
     let (mut confirmed, mut decided, mut overruled) = (0, 0, 0);
@@ -324,7 +325,8 @@ fn what_a_leader_decides_counts_in_its_term_or_never() {
     );
 }
 
-/// Members of different versions side by side: some are upgraded, some are taken back, and some programs turn out to be too old.
+/// Members of different versions side by side: some are upgraded, some are taken back, and some programs turn out to be
+/// too old.
 #[test]
 fn levels_rise_while_members_run_different_versions() {
     let (mut upgrades, mut rises, mut too_old) = (0, 0, 0);
@@ -341,7 +343,7 @@ fn levels_rise_while_members_run_different_versions() {
     );
 }
 
-/// What faults of one kind come to in eight runs. Faults that no run meets would be tested by nobody.
+/// The sum of a count over eight runs with one kind of fault. It shows that runs really meet that fault.
 fn sum(fault: Fault, count: fn(&Outcome) -> u64) -> u64 {
     let run = |seed| simulation(seed).members(3).faults([fault]).run();
     (0..8).map(|seed| count(&run(seed).unwrap_or_else(|failure| panic!("{failure}")))).sum()

@@ -20,8 +20,8 @@
 //! log_store(&mut InMemory);
 //! ```
 //!
-//! [`linearizability`] checks what clients of a whole cluster were told.
-//! With feature `wal`, `sim` runs a whole cluster of a [`StateMachine`](crate::StateMachine) in one thread, under faults.
+//! [`linearizability`] checks what clients of a whole cluster were told. With feature `wal`, `sim` runs a whole cluster
+//! of a [`StateMachine`](crate::StateMachine) in one thread, under faults.
 //!
 //! The suites themselves are tested as well: for each check there is an implementation that fails it
 //! (`tests/conformance`).

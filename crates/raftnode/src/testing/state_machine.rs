@@ -303,8 +303,8 @@ fn a_view_passes_on_its_writer_s_error<F: MachineFixture>(fixture: &mut F) {
     let len = snapshot(&mut machine).len();
     for room in [0, len / 2, len.saturating_sub(1)] {
         let mut view = machine.snapshot().expect("a view");
-        let said = view.write_to(&mut Full(room));
-        assert!(said.is_err(), "{room} bytes were taken of {len}, and it says that all were");
+        let result = view.write_to(&mut Full(room));
+        assert!(result.is_err(), "{room} bytes were taken of {len}, and it says that all were");
     }
 }
 

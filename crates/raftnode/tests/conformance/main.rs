@@ -9,8 +9,8 @@ mod machines;
 mod own_data;
 mod snapshots;
 
-/// Runs each check on an implementation without a bug, which it must let pass, and on the one that was made to break its
-/// promise, which it must not.
+/// Runs each check on an implementation without a bug, which it must let pass, and on the one that was made to break
+/// its promise, which it must not.
 fn each_check_catches_its_bug<F, B: Copy + std::fmt::Debug>(
     checks: &[Check<F>],
     bugs: &[(&str, B)],

@@ -212,7 +212,8 @@ fn a_contradiction_reads_well() {
     history.push(read(2, None, at(1, 2)));
     assert_eq!(
         contradiction(&history).to_string(),
-        "not linearizable: no order explains the answers of these 2 calls, whatever came of 1 other writes to the same keys\
+        "not linearizable: no order explains the answers of these 2 calls, \
+         whatever came of 1 other writes to the same keys\
          \n  client 0, 0.000 to 1.000 ms: Write([(1, Some(1))]) -> Written\
          \n  client 0, 4.000 to 5.000 ms: Read([1]) -> Read([None])"
     );

@@ -121,7 +121,8 @@ impl Repeaters {
 
 impl Services<Machine> for Repeaters {
     fn work(&mut self, _: &Running<'_, Machine>, at: Moment) -> Result<Vec<sim::Request>, String> {
-        if at.now < self.next_attempt {
+        let is_pause = at.now.as_secs() % 3 == 2; // together with the simulator's own clients
+        if is_pause || at.now < self.next_attempt {
             return Ok(Vec::new());
         }
         self.next_attempt = at.now + Duration::from_millis(self.random.u64(..150));

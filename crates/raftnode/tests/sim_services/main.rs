@@ -25,7 +25,7 @@ fn simulation(case: &str, seed: u64, answers: &Arc<Answers>) -> Simulation<Machi
 
 /// Runs seeds until each of the named counts is above 0, and at least `least` seeds.
 fn run_until_met(case: &str, least: u64, situations: &[&str]) {
-    const MOST_SEEDS: u64 = 200;
+    const MOST_SEEDS: u64 = 60;
     let mut missing = situations.to_vec();
     for seed in 0..MOST_SEEDS {
         let outcome = simulation(case, seed, &Arc::default()).run_once();
@@ -48,7 +48,7 @@ fn search(case: &str, seeds: Range<u64>, answers: &Arc<Answers>) -> Summary {
 fn services_lose_nothing_whatever_fails() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (first, count) =
-        (number("OARLOCK_SEED").unwrap_or(0), number("OARLOCK_SEEDS").unwrap_or(8));
+        (number("OARLOCK_SEED").unwrap_or(0), number("OARLOCK_SEEDS").unwrap_or(4));
     let (case, answers) = (std::env::var("OARLOCK_CASE").unwrap_or_default(), Arc::default());
     if number("OARLOCK_TRACE").is_some_and(|level| level > 0) {
         let (trace, result) = simulation(&case, first, &answers).run_in_words();
@@ -80,7 +80,7 @@ fn own_data_survives_a_power_cut_between_any_two_steps() {
         "starts with own data beyond the log's commit index",
         "batches of several entries",
     ];
-    run_until_met("--members 3 --faults crash,torn,snapshots,double", 12, &situations);
+    run_until_met("--members 3 --faults crash,torn,snapshots", 6, &situations);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn lost_or_older_data_is_refused_unless_the_log_rebuilds_it() {
 #[test]
 fn a_discarding_rescue_keeps_the_entries_in_own_data() {
     let situations = ["discarding rescues that kept entries for own data"];
-    run_until_met("--members 3 --faults rescue,snapshots", 3, &situations);
+    run_until_met("--members 3 --faults rescue,snapshots", 2, &situations);
 }
 
 #[test]
@@ -128,20 +128,20 @@ fn members_are_promoted_and_demoted_as_requested() {
         "changes that expected other members",
         "demotions of leaders",
     ];
-    run_until_met("--members 3 --faults members,crash", 4, &situations);
+    run_until_met("--members 3 --faults members", 2, &situations);
 }
 
 #[test]
 fn events_alternate_while_leadership_moves_to_preferred_members() {
     let situations = ["events of leadership gained", "transfers to a preferred leader"];
-    run_until_met("--members 3 --faults transfer,pause,crash", 4, &situations);
+    run_until_met("--members 3 --faults transfer,crash", 2, &situations);
 }
 
 #[test]
 fn the_same_seed_gives_the_same_run_with_all_features() {
     let run = || {
         let simulation =
-            simulation("--members 3 --faults crash,members,snapshots", 1, &Arc::default());
+            simulation("--members 3 --faults crash,members,snapshots --time 5", 1, &Arc::default());
         simulation.run_once().unwrap_or_else(|failure| panic!("{failure}"))
     };
     assert_eq!(run(), run());

@@ -13,10 +13,10 @@ const SHOWN: usize = 50;
 /// One attempt to leave calls out may take this part of the time left, and of the configurations.
 const ATTEMPTS: u32 = 50;
 
-/// An answer is compared with about so many calls to see whether it says much.
+/// The approximate number of calls with which an answer is compared to decide whether it is vague.
 const SAMPLE: usize = 64;
 
-/// So many calls that an answer may come from are too many to look at first.
+/// With this many possible causes of an answer, the causes are not tried first.
 const CAUSES: usize = 8;
 
 /// Calls whose answers no order explains, whenever the other calls take effect, or if they never do.
@@ -36,7 +36,7 @@ impl fmt::Display for Contradiction {
     }
 }
 
-/// Finds them in a part of the history that cannot be explained up to the answer of `wrong`.
+/// Finds the contradicting calls in a part of the history that cannot be explained up to the answer of `wrong`.
 pub(super) fn contradiction<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],
@@ -47,7 +47,7 @@ pub(super) fn contradiction<M: SequentialModel>(
     find(model, history, part, (wrong, &[]), limits, true)
 }
 
-/// Looks for them around an answer that does not fit a known order. `None` proves nothing.
+/// Looks for contradicting calls around an answer that does not fit a known order. `None` proves nothing.
 pub(super) fn near<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],
@@ -58,7 +58,7 @@ pub(super) fn near<M: SequentialModel>(
     find(model, history, part, (misfit.call, &misfit.causes), limits, false)
 }
 
-/// Finds them around the answer of `wrong`, which should perhaps have come from `ignored`.
+/// Finds the contradicting calls around the answer of `wrong`, which should perhaps have come from `ignored`.
 fn find<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],
@@ -69,14 +69,14 @@ fn find<M: SequentialModel>(
 ) -> Option<Contradiction> {
     let begun = Instant::now();
     let at = history[wrong].answered.as_ref().map_or(Duration::MAX, |(at, _)| *at);
-    // What was called later has no say; but it may explain a later answer to what was called before.
+    // A later call cannot affect the wrong answer, but it may explain a later answer to an earlier call.
     let asked = |call: &&Part| call.called <= at && call.answered.is_some();
     let end = part.iter().filter(asked).filter_map(|call| call.answered).max().unwrap_or(at);
     let before: Vec<Part> = part.iter().filter(|call| call.called <= end).copied().collect();
     let mut answered: Vec<usize> = before.iter().filter(asked).map(|call| call.call).collect();
     answered.sort_by_key(|&call| history[call].answered.as_ref().map(|(at, _)| *at));
 
-    // Mostly it is the wrong answer, what it comes from, and the last few others.
+    // Most contradictions consist of the wrong answer, its causes, and the last few other calls.
     let clues = Clues { model, history, part: &before };
     let mut causes = clues.causes(wrong);
     causes.extend(ignored);
@@ -137,10 +137,10 @@ struct Reduction<'a, M: SequentialModel> {
 impl<M: SequentialModel> Reduction<'_, M> {
     /// Whether no order explains the answers of `kept`, whatever came of the other writes.
     ///
-    /// An answer that is forgotten leaves a call that may take effect at any later time, or never. What cannot be explained
-    /// without it does not depend on it.
+    /// An answer that is forgotten leaves a call that may take effect at any later time, or never. What cannot be
+    /// explained without it does not depend on it.
     fn contradicts(&mut self, kept: &[usize]) -> bool {
-        // Some attempts take much longer than others; none may take all there is.
+        // Some attempts take much longer than others, so none gets the whole budget.
         let time = self.limits.time.saturating_sub(self.begun.elapsed()) / ATTEMPTS;
         if time < Duration::from_millis(1) {
             self.shortest = false;

@@ -3,11 +3,11 @@
 use super::misfit::{Misfit, follow};
 use super::{Call, CheckError, Contradiction, Limits, SequentialModel, check, explain, parts};
 
-/// As [`check`], for a history of which `order` probably explains every answer: the order of a replicated log, for example,
-/// with each read where its state was. It lists places in the history.
+/// As [`check`], for a history of which `order` probably explains every answer: the order of a replicated log, for
+/// example, with each read where its state was. It lists places in the history.
 ///
-/// A right guess takes linear time, however many calls were made at once or never answered. A wrong guess never changes the
-/// result: the calls around the first one that it does not explain are looked at first, and then everything.
+/// A right guess takes linear time, however many calls were made at once or never answered. A wrong guess never changes
+/// the result: the calls around the first one that it does not explain are looked at first, and then everything.
 ///
 /// # Errors
 /// As for [`check`].
@@ -24,7 +24,8 @@ pub fn check_guess<M: SequentialModel>(
     )
 }
 
-/// The fewest calls that no order explains, looked for around a call that does not fit the known one. `None` proves nothing.
+/// The fewest calls that no order explains, looked for around a call that does not fit the known one. `None` proves
+/// nothing.
 pub(crate) fn around<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],

@@ -36,14 +36,14 @@ pub enum MapOperation<K, V> {
     Write(Vec<(K, Option<V>)>),
     /// Writes or deletes keys if others, or the same, hold what is expected.
     Swap {
-        /// What must be there.
+        /// The expected values.
         expect: Vec<(K, Option<V>)>,
-        /// What is written then.
+        /// The values to write if all expected values are there.
         write: Vec<(K, Option<V>)>,
     },
 }
 
-/// What it is told.
+/// The answer to a [`MapOperation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MapAnswer<V> {
     /// What the keys of a read hold, in its order.

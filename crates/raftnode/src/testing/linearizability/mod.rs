@@ -57,17 +57,17 @@
 //! - A read takes effect as soon as the state explains its answer.
 //! - A write that is overwritten at once may have happened or not; both are followed as one.
 //! - A call without an answer whose effect nobody saw is left out.
-//! - Of two configurations with the same state, one that has used up fewer calls, and still has to explain fewer, makes the
-//!   other needless.
+//! - Of two configurations with the same state, one that has used up fewer calls, and still has to explain fewer, makes
+//!   the other needless.
 //!
-//! The worst case remains exponential in the number of concurrent calls on keys that belong together. [`Limits`] bound it: a
-//! check that reaches them ends as [`CheckError::OutOfTime`] or [`CheckError::OutOfMemory`], and says nothing about the
-//! history. The 5000 calls of sixteen clients take less than a second if transactions join at most two keys, even if a tenth
-//! of the calls has no answer (`tests/linearizability`, unoptimised). If transactions join four keys, so many unanswered calls
-//! can leave 2500 calls undecided.
+//! The worst case remains exponential in the number of concurrent calls on keys that belong together. [`Limits`] bound
+//! it: a check that reaches them ends as [`CheckError::OutOfTime`] or [`CheckError::OutOfMemory`], and says nothing
+//! about the history. The 5000 calls of sixteen clients take less than a second if transactions join at most two keys,
+//! even if a tenth of the calls has no answer (`tests/linearizability`, unoptimised). If transactions join four keys,
+//! so many unanswered calls can leave 2500 calls undecided.
 //!
-//! Who knows the order in which a system says that it did everything, such as that of a log, gives it to [`check_guess`]: if it
-//! explains all answers, the check takes linear time.
+//! If the system reports an order of its own, such as that of a log, pass it to [`check_guess`]. If that order explains
+//! all answers, the check takes linear time.
 //!
 //! The calls that contradict each other are found by forgetting the answers of the others.
 
@@ -99,7 +99,7 @@ pub trait SequentialModel {
     type State: Clone + Eq + Hash;
     /// What a client asks for.
     type Operation: fmt::Debug;
-    /// What it is told.
+    /// The answer to an operation.
     type Answer: fmt::Debug;
     /// What [`keys`](Self::keys) names; `()` if the state has no parts.
     type Key: Eq + Hash;
@@ -128,22 +128,23 @@ pub trait SequentialModel {
 
     /// The parts of the state that `operation` reads or writes. None, as by default, means all of it.
     ///
-    /// Calls that have no key in common, not even by way of others, are checked apart from each other, each group from the
-    /// initial state: that is much faster. So an operation must neither read nor change what it does not name here.
+    /// Calls that have no key in common, not even by way of others, are checked apart from each other, each group from
+    /// the initial state: that is much faster. So an operation must neither read nor change what it does not name here.
     fn keys(&self, operation: &Self::Operation) -> Vec<Self::Key> {
         let _ = operation;
         Vec::new()
     }
 
-    /// Whether `operation`, if this is its answer, leaves *every* state as it is: a read, or a compare-and-swap that was
-    /// refused. To say false is never wrong, but makes the search longer.
+    /// Whether `operation`, if this is its answer, leaves *every* state as it is: a read, or a compare-and-swap that
+    /// was refused. To say false is never wrong, but makes the search longer.
     fn only_reads(&self, operation: &Self::Operation, answer: Option<&Self::Answer>) -> bool {
         let _ = (operation, answer);
         false
     }
 
-    /// What `earlier` means for `later`, in whatever state. [`Precedence::Seen`], as by default, is never wrong. What a model
-    /// knows better here keeps long histories with many writes at once, or without an answer, from taking exponential time.
+    /// What `earlier` means for `later`, in whatever state. [`Precedence::Seen`], as by default, is never wrong. What a
+    /// model knows better here keeps long histories with many writes at once, or without an answer, from taking
+    /// exponential time.
     fn precedence(
         &self,
         earlier: Done<'_, Self::Operation, Self::Answer>,
@@ -164,14 +165,14 @@ pub type Done<'a, O, A> = (&'a O, Option<&'a A>);
 pub enum Precedence {
     /// Perhaps the later one gets its answer only because of the earlier one.
     Seen,
-    /// The later one can have its answer without the earlier one, too, whatever else happened. But right after each other,
-    /// their order may decide about the state, or about the answer of the earlier one.
+    /// The later one can have its answer without the earlier one, too, whatever else happened. But right after each
+    /// other, their order may decide about the state, or about the answer of the earlier one.
     Ordered,
-    /// As `Ordered`; and if both are possible right after each other, they are in the other order too, and lead to the same
-    /// state.
+    /// As `Ordered`; and if both are possible right after each other, they are in the other order too, and lead to the
+    /// same state.
     Independent,
-    /// As `Ordered`; and right after the earlier one, the later one leads to the state to which it leads alone. The earlier
-    /// one is possible in every state, or has no answer.
+    /// As `Ordered`; and right after the earlier one, the later one leads to the state to which it leads alone. The
+    /// earlier one is possible in every state, or has no answer.
     Overwritten,
 }
 
@@ -185,21 +186,22 @@ impl Precedence {
 /// One operation, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call<O, A> {
-    /// Who called; for the report alone.
+    /// The client; used only in reports.
     pub client: u64,
     /// What was asked for.
     pub operation: O,
-    /// When, or earlier: read the clock before the request leaves. All times are of one clock, since any instant.
+    /// The time of the call, or an earlier one: read the clock before the request leaves. All times are of one clock,
+    /// with any origin.
     pub called: Duration,
-    /// When the answer was there, or later, and what it was. `None` if the client does not know whether the operation
-    /// happened: no answer, a timeout, a lost connection. What is known not to have happened does not belong in a history.
+    /// The time of the answer, or a later one, and the answer. `None` if the client does not know whether the operation
+    /// happened: no answer, a timeout, a lost connection. Leave out calls that certainly had no effect.
     pub answered: Option<(Duration, A)>,
 }
 
 /// How much a check may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// For the search; and again to find the fewest calls of a contradiction.
+    /// The time for the search. Finding the fewest calls of a contradiction may take as long again.
     pub time: Duration,
     /// Configurations to remember at once: each takes about 200 bytes, and states of the model besides.
     pub configurations: usize,
@@ -216,10 +218,10 @@ impl Default for Limits {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckError {
-    /// It is not.
+    /// The history is not linearizable.
     #[error("{0}")]
     Contradiction(Contradiction),
-    /// Nobody knows: the time was not enough. Check fewer calls at once, or spread them over more keys.
+    /// Undecided: the time ran out. Check fewer calls at once, or spread them over more keys.
     #[error(
         "undecided: {calls} calls on keys that belong together were not checked within {time:?}"
     )]
@@ -229,7 +231,7 @@ pub enum CheckError {
         /// The limit.
         time: Duration,
     },
-    /// Nobody knows: there were too many configurations. What helps is the same.
+    /// Undecided: there were too many configurations. Check fewer calls at once, or spread them over more keys.
     #[error(
         "undecided: {calls} calls on keys that belong together have more than {configurations} configurations"
     )]
@@ -239,7 +241,7 @@ pub enum CheckError {
         /// The limit.
         configurations: usize,
     },
-    /// The history cannot be: this call was answered before it was made.
+    /// The history is invalid: this call was answered before it was made.
     #[error("call {call} was answered before it was made: its times are not of one clock")]
     Times {
         /// Its place in the history.
@@ -247,8 +249,8 @@ pub enum CheckError {
     },
 }
 
-/// Checks that some order of the calls explains every answer: an order in which a call that was answered before another was
-/// made comes first. The history may be in any order.
+/// Checks that some order of the calls explains every answer: an order in which a call that was answered before another
+/// was made comes first. The history may be in any order.
 ///
 /// # Errors
 /// If there is none, or if that could not be found out within `limits`.

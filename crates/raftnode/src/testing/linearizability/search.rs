@@ -20,7 +20,7 @@ pub(super) struct Part {
 pub(super) enum End {
     /// There is an order.
     Explained,
-    /// There is none, and not even up to the answer of this place in the history; up to the one before, there is.
+    /// No order explains the answers up to that of this place in the history. The answers before it can be explained.
     Contradiction {
         call: usize,
     },
@@ -30,8 +30,8 @@ pub(super) enum End {
 
 /// Where the search is: every answer before the one at `next` is explained.
 ///
-/// A call that is in neither list may take effect later, and need not: it was overwritten at once. Of two configurations
-/// with the same place and state, the one with fewer calls in both lists can do all that the other can.
+/// A call that is in neither list may take effect later, and need not: it was overwritten at once. Of two
+/// configurations with the same place and state, the one with fewer calls in both lists can do all that the other can.
 #[derive(Clone, Debug)]
 struct Configuration {
     /// Place in `answers`.
@@ -71,7 +71,7 @@ pub(super) struct Search<'a, M: SequentialModel> {
     helpers: Vec<Option<Rc<[u32]>>>,
     states: Vec<Rc<M::State>>,
     numbers: HashMap<Rc<M::State>, u32>,
-    /// What the model said of a state and a call: it is asked the same again and again.
+    /// A cache of the model's steps, by state and call.
     steps: HashMap<(u32, u32), Option<u32>>,
     /// The lists `must` and `used` with which a place and a state were visited.
     visited: HashMap<(usize, u32), Vec<Lists>>,
@@ -106,7 +106,7 @@ impl<'a, M: SequentialModel> Search<'a, M> {
         let mut rank = vec![usize::MAX; calls.len()];
         answers.iter().enumerate().for_each(|(at, &call)| rank[call as usize] = at);
 
-        // Of a call and an answer at the same time nobody knows which was first, so they overlap.
+        // A call and an answer at the same time have no known order, so they overlap.
         let first_after =
             |called: Duration| answers.partition_point(|call| time(call) < Some(called));
         let mut open = vec![Vec::new(); answers.len()];
@@ -213,8 +213,8 @@ impl<'a, M: SequentialModel> Search<'a, M> {
         }
     }
 
-    /// The calls that can take effect here and may have to before the next answer, that one first. Each other has a use for
-    /// one of them: everything else can as well come later.
+    /// The calls that can take effect here and may have to before the next answer, that one first. Each other has a use
+    /// for one of them: everything else can as well come later.
     fn needed(&mut self, from: &Configuration, next: u32) -> Vec<u32> {
         let mut needed = vec![next];
         let mut looked = 0;
@@ -343,8 +343,7 @@ impl<'a, M: SequentialModel> Search<'a, M> {
     }
 }
 
-/// Those of the calls without an answer that somebody saw, directly or by way of others. The rest may as well never have
-/// happened.
+/// The unanswered calls whose effect another call saw, directly or indirectly. The rest count as never having happened.
 fn seen<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],
@@ -373,7 +372,7 @@ fn done<'a, O, A>(history: &'a [Call<O, A>], part: &Part) -> Done<'a, O, A> {
     (&call.operation, answer.map(|(_, answer)| answer))
 }
 
-/// Whether a sorted list has nothing that the other has not.
+/// Whether one sorted list is a subset of another.
 fn is_subset(one: &[u32], other: &[u32]) -> bool {
     let mut rest = other.iter();
     one.len() <= other.len() && one.iter().all(|call| rest.by_ref().any(|other| other == call))

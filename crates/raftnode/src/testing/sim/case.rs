@@ -11,10 +11,10 @@ use super::random::Random;
 /// The most founders that a cluster has.
 const MAX_FOUNDERS: u64 = 7;
 
-/// How long faults strike unless it is said.
+/// The default for [`Case::time`].
 const TIME: Duration = Duration::from_secs(15);
 
-/// Everything that a run depends on, beside the program. What is `None` is as the seed decides.
+/// Everything that a run depends on, beside the program. The seed decides the fields that are `None`.
 ///
 /// As text it is what `cargo xtask sim` takes, and what a [`Failure`](super::Failure) names:
 ///
@@ -36,9 +36,9 @@ pub struct Case {
     pub members: Option<u64>,
     /// The kinds of faults that may strike.
     pub faults: Option<BTreeSet<Fault>>,
-    /// Disturbances that are left out, by number. The others stay what they are.
+    /// Disturbances that are left out, by number. The others do not change.
     pub without: BTreeSet<u64>,
-    /// How long faults strike, in simulated time. 15 seconds unless it is said.
+    /// How long faults strike, in simulated time. Defaults to 15 seconds.
     pub time: Option<Duration>,
 }
 
@@ -97,7 +97,7 @@ fn refused(option: &'static str, value: &str, allowed: impl Into<String>) -> Cas
 
 impl Case {
     /// The same run, with nothing left for the seed to decide.
-    pub(super) fn with_all_that_the_seed_decides(&self) -> Self {
+    pub(super) fn resolved(&self) -> Self {
         let founders = || Random::new(self.seed).named("members").choice(&[1, 3, 3, 5, 5, 7, 2, 4]);
         Self {
             members: self.members.or_else(founders).map(|members| members.clamp(1, MAX_FOUNDERS)),

@@ -6,7 +6,7 @@ use oarlock_membership::{Change, ChangeEntry, Cluster, Configuration, Member as 
 use super::life::Asked;
 use super::member::Member;
 use super::random::Random;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::bootstrap::Boot;
 use crate::{Role, StateMachine};
 
@@ -35,7 +35,7 @@ impl<M: StateMachine> World<'_, M> {
     /// The leader is asked to hand over to `id`.
     pub(super) fn transfer(&mut self, id: u64) {
         if let Some(leader) = self.leader() {
-            self.trace.say(leader, || format!("is to hand over to {id}"));
+            self.trace.log(leader, || format!("is to hand over to {id}"));
             self.core(leader, |core| drop(core.handle_transfer(id))); // refused unless it votes
         }
     }
@@ -61,7 +61,7 @@ impl<M: StateMachine> World<'_, M> {
             let how = Boot::Join { id, cluster: cluster.clone() };
             self.members.insert(id, Member::new(id, how));
             self.install_first(id);
-            self.after(10, Happening::Starts(id));
+            self.after(10, SimEvent::Starts(id));
         }
     }
 
@@ -107,12 +107,12 @@ impl<M: StateMachine> World<'_, M> {
 
     pub(super) fn propose_change(&mut self, leader: u64, change: ChangeEntry) {
         let Some(life) = self.life_of(leader) else { return };
-        self.trace.say(leader, || format!("is to change the members: {change:?}"));
-        self.act(life, |member, around| {
+        self.trace.log(leader, || format!("is to change the members: {change:?}"));
+        self.act(life, |member, context| {
             if let Some(life) = &mut member.life {
                 life.propose(member.id, Asked::Change, None, Err(change.into()));
             }
-            member.pump(around);
+            member.pump(context);
         });
     }
 

@@ -7,26 +7,27 @@ use oarlock_membership::ProposalId;
 use raft::eraftpb::Entry;
 
 use super::faults::Fault;
-use super::judge::Notebook;
+use super::judge::CallRecorder;
 use super::life::Asked;
 use super::random::Random;
 use super::rescue::Rescued;
-use super::world::{Happening, Life, World};
+use super::world::{Life, SimEvent, World};
 use crate::{Payload, StateMachine};
 
-/// So many clients take turns; each may have several calls under way.
+/// The number of clients. Each may have several calls in flight.
 const CLIENTS: u64 = 6;
 
-/// Clients read so often at the end, when all members have the same state: an acknowledged write that is gone shows.
+/// The number of reads at the end, when all members have the same state. They reveal a lost acknowledged write.
 const LAST_READS: u64 = 16;
 
 /// The clients of a run.
 pub(super) struct Callers<M> {
     /// When clients ask, and which members.
     random: Random,
-    /// What they ask for, and what they hear: apart, so that clients of another kind ask at the same times.
+    /// Draws operations and lost answers. It is a separate generator, so that all kinds of clients ask at the same
+    /// times.
     choices: Random,
-    notebook: Box<dyn Notebook<M>>,
+    recorder: Box<dyn CallRecorder<M>>,
     /// The calls behind proposals.
     proposals: BTreeMap<ProposalId, u64>,
     /// The reads that were answered, with the index of the last entry in the state that each of them saw.
@@ -34,39 +35,39 @@ pub(super) struct Callers<M> {
     /// The time of the last call or answer: no two are at the same time, so their order is known.
     clock: Duration,
     /// When clients give up, by call, in milliseconds since the start.
-    patience: BTreeMap<u64, u64>,
-    /// What leaders decide, and when.
+    deadlines: BTreeMap<u64, u64>,
+    /// Draws the times at which leaders and services act.
     pub(super) leaders: Random,
     /// The calls by which leaders decide something for their term.
     pub(super) decisions: BTreeSet<u64>,
-    /// The calls by which members show after the faults that they can write, with who proposed them.
+    /// The calls by which members show after the faults that they can write, each with its member.
     pub(super) tries: BTreeMap<u64, u64>,
 }
 
-/// What a client is told, and an operator who changes the members.
+/// The answer to a client's command, or to an operator's change of the members.
 pub(super) enum Reply<O> {
     /// The command was applied, with this output.
     Applied(O),
     /// The members were changed.
     Changed,
-    /// It is certain that it never takes effect.
+    /// The proposal certainly never takes effect.
     Refused,
-    /// Nobody knows whether it takes effect.
+    /// The proposal may or may not take effect.
     Unknown,
 }
 
 impl<M: StateMachine> Callers<M> {
-    pub(super) fn new(random: Random, notebook: Box<dyn Notebook<M>>) -> Self {
+    pub(super) fn new(random: Random, recorder: Box<dyn CallRecorder<M>>) -> Self {
         Self {
             choices: random.named("choices"),
             leaders: random.named("leaders"),
             decisions: BTreeSet::new(),
             random,
-            notebook,
+            recorder,
             proposals: BTreeMap::new(),
             reads: Vec::new(),
             clock: Duration::ZERO,
-            patience: BTreeMap::new(),
+            deadlines: BTreeMap::new(),
             tries: BTreeMap::new(),
         }
     }
@@ -85,7 +86,10 @@ impl<M: StateMachine> World<'_, M> {
     /// A client writes, or reads, at some member that runs.
     pub(super) fn ask(&mut self) {
         let delay = self.clients.random.within(10..150);
-        self.after(delay, Happening::Asks);
+        self.after(delay, SimEvent::Asks);
+        if self.features.clients_pause(self.trace.now) {
+            return;
+        }
         self.ask_who_leads();
         let running: Vec<Life> = self.members.keys().filter_map(|id| self.life_of(*id)).collect();
         let random = &mut self.clients.random;
@@ -102,20 +106,20 @@ impl<M: StateMachine> World<'_, M> {
     /// A client reads at one member, so many times. If the member stands still, the questions wait.
     pub(super) fn read(&mut self, life: Life, times: u64) {
         let (client, at) = (self.clients.client(), self.clients.time(self.trace.now));
-        let call = self.clients.notebook.read(client, at, &mut self.clients.choices);
-        self.be_patient(call);
-        self.after(0, Happening::Reads(life, self.witness.applied(), call));
+        let call = self.clients.recorder.read(client, at, &mut self.clients.choices);
+        self.set_timeout(call);
+        self.after(0, SimEvent::Reads(life, self.witness.applied(), call));
         if times > 1 {
             let delay = self.clients.random.within(20..100);
-            self.after(delay, Happening::ReadsOn(life, times - 1));
+            self.after(delay, SimEvent::ReadsOn(life, times - 1));
         }
     }
 
-    /// A read, asked when clients could know of what was applied up to `known`, reaches its member.
+    /// A read reaches its member. `known` is the highest index that was applied anywhere when the client asked.
     pub(super) fn begin_read(&mut self, life: Life, known: u64, call: u64) {
-        let leased = self.act(life, |member, around| {
+        let leased = self.act(life, |member, context| {
             let leased = member.life.as_mut().is_some_and(|life| life.read(known, call));
-            member.pump(around);
+            member.pump(context);
             leased
         });
         self.outcome.leased += u64::from(leased == Some(true));
@@ -126,22 +130,22 @@ impl<M: StateMachine> World<'_, M> {
         self.write_in(life, None)
     }
 
-    /// The same. If a term is given, it counts in that term alone.
+    /// As `write`. With a term, the command counts in that term alone.
     pub(super) fn write_in(&mut self, life: Life, term: Option<u64>) -> u64 {
         let (client, at) = (self.clients.client(), self.clients.time(self.trace.now));
-        let (call, command) = self.clients.notebook.write(client, at, &mut self.clients.choices);
-        self.be_patient(call);
-        let proposal = self.act(life, |member, around| {
+        let (call, command) = self.clients.recorder.write(client, at, &mut self.clients.choices);
+        self.set_timeout(call);
+        let proposal = self.act(life, |member, context| {
             let asked = Asked::Command(call);
             let life = member.life.as_mut();
             let id = life.map(|life| life.propose(member.id, asked, term, Ok(command)));
             if let Some((id, term)) = id.zip(term).filter(|_| member.is_whole) {
-                around.witness.binds(id, term);
+                context.witness.binds(id, term);
             }
-            member.pump(around);
+            member.pump(context);
             id
         });
-        // A member with an older copy of its disk gives ids again that it gave before. It is in quarantine: they come to nothing.
+        // A member with an older copy of its disk reuses proposal ids. It is in quarantine, so these have no effect.
         if self.members.get(&life.0).is_some_and(|member| member.is_whole) {
             self.clients.proposals.extend(proposal.flatten().map(|proposal| (proposal, call)));
         }
@@ -149,17 +153,17 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     /// While there are faults, a client waits for an answer for some time only. Then the outcome is unknown.
-    fn be_patient(&mut self, call: u64) {
+    fn set_timeout(&mut self, call: u64) {
         if !self.faults.is_empty() {
             let longest = self.clients.choices.choice(&[100, 1_000, 10_000]).unwrap_or(0);
             let until = self.trace.now + self.clients.choices.within(1..longest);
-            self.clients.patience.insert(call, until);
+            self.clients.deadlines.insert(call, until);
         }
     }
 
     /// Whether an answer reaches its client, and in time.
     fn is_heard(&mut self, call: u64) -> bool {
-        let until = self.clients.patience.remove(&call);
+        let until = self.clients.deadlines.remove(&call);
         let is_lost = self.faults.contains(&Fault::Loss) && self.clients.choices.one_in(16);
         !is_lost && until.is_none_or(|until| until >= self.trace.now)
     }
@@ -173,7 +177,7 @@ impl<M: StateMachine> World<'_, M> {
         let Some(member) = self.members.get(&id) else { return };
         let Some(life) = member.life.as_ref().or(member.ended.as_ref()) else { return };
         let at = self.clients.time(self.trace.now);
-        self.clients.notebook.is_read(call, at, &life.replica.machine);
+        self.clients.recorder.is_read(call, at, &life.replica.machine);
         self.clients.reads.push((life.replica.applied.0, call));
     }
 
@@ -188,13 +192,13 @@ impl<M: StateMachine> World<'_, M> {
                 self.wrote.extend(self.clients.tries.get(&call));
                 if self.is_heard(call) {
                     let at = self.clients.time(self.trace.now);
-                    self.clients.notebook.is_written(call, at, output);
+                    self.clients.recorder.is_written(call, at, output);
                 }
             }
             (Asked::Command(call), Reply::Refused) => {
                 self.outcome.refused += 1;
                 self.outcome.overruled += u64::from(self.clients.decisions.contains(&call));
-                self.clients.notebook.is_refused(call);
+                self.clients.recorder.is_refused(call);
             }
             (Asked::Change, Reply::Applied(_) | Reply::Changed) => self.outcome.changes += 1,
             (Asked::Service(number), reply) => self.tell_service(life, number, reply),
@@ -202,9 +206,10 @@ impl<M: StateMachine> World<'_, M> {
         }
     }
 
-    /// A rescue has taken back what only the lost majority held. Answers that rest on it count no more; all others still do.
-    pub(super) fn take_back(&mut self, rescued: &Rescued) {
-        let Callers { proposals, reads, notebook, .. } = &mut self.clients;
+    /// A rescue has undone the entries that only the lost majority held. Excludes the answers that depend on them from
+    /// the judgement.
+    pub(super) fn exclude_undone_calls(&mut self, rescued: &Rescued) {
+        let Callers { proposals, reads, recorder, .. } = &mut self.clients;
         let calls = |entries: &[Entry]| -> BTreeSet<u64> {
             let ids = entries.iter().filter_map(|entry| Payload::of(entry).ok()?.id());
             ids.filter_map(|id| proposals.get(&id).copied()).collect()
@@ -212,26 +217,26 @@ impl<M: StateMachine> World<'_, M> {
         let ledger = self.witness.ledger();
         let (before, after) = ledger.split_at(rescued.common.min(ledger.len() as u64) as usize);
         let kept = calls(before);
-        // What the rescue commits may have been answered otherwise, or refused.
-        let decreed = calls(after);
-        for call in decreed.difference(&kept) {
-            notebook.is_unknown(*call);
+        // A call that the rescue commits may have had another answer, or a refusal.
+        let forced = calls(after);
+        for call in forced.difference(&kept) {
+            recorder.is_unknown(*call);
         }
         for call in calls(&rescued.lost).difference(&kept) {
-            if !decreed.contains(call) {
-                notebook.is_refused(*call);
+            if !forced.contains(call) {
+                recorder.is_refused(*call);
             }
         }
         reads.retain(|(index, call)| {
             let holds = *index <= rescued.common;
             if !holds {
-                notebook.is_refused(*call);
+                recorder.is_refused(*call);
             }
             holds
         });
     }
 
-    /// Whether the answers that clients had in this run are those of one copy of the state, to which the log happened.
+    /// Checks that the clients' answers are those of a single state machine that applies the log.
     pub(super) fn judge(&mut self) -> Result<(), String> {
         // A leader that was removed leads until the others know, and its state may be behind theirs.
         let same = self.expected();
@@ -240,12 +245,12 @@ impl<M: StateMachine> World<'_, M> {
         if let Some(asked) = asked.filter(|_| self.outcome.stranded == 0) {
             for _ in 0..LAST_READS {
                 let (client, at) = (self.clients.client(), self.clients.time(self.trace.now));
-                let call = self.clients.notebook.read(client, at, &mut self.clients.choices);
+                let call = self.clients.recorder.read(client, at, &mut self.clients.choices);
                 self.answer_read(asked, call);
             }
         }
         let order = self.order_of_the_log();
-        let judged = self.clients.notebook.judge(&order, self.trace.is_read());
+        let judged = self.clients.recorder.judge(&order, self.trace.is_read());
         judged.map_err(|error| format!("clients are answered wrongly\n{error}"))
     }
 

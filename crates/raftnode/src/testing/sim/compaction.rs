@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::coverage::Met;
 use super::life::{Job, Life, Write};
-use super::member::{Around, Member};
+use super::member::{Member, StepContext};
 use super::replica::write_file;
-use super::world::{self, Happening, World};
+use super::world::{self, SimEvent, World};
 use crate::bootstrap::Recovered;
 use crate::core::entry_bytes;
 use crate::state_machine::flush_checked;
@@ -105,9 +105,9 @@ impl<M: StateMachine> Life<M> {
     }
 
     /// Begins a snapshot or a head, if one is due. To be called after each job of the apply loop.
-    pub(super) fn snapshot_if_due(&mut self, around: &mut Around<'_>) -> Result<(), String> {
+    pub(super) fn snapshot_if_due(&mut self, context: &mut StepContext<'_>) -> Result<(), String> {
         let (state, index) = (&self.compaction, self.replica.applied.0);
-        if !around.features.are_on || state.is_writing || self.replica.is_data_ahead() {
+        if !context.features.are_on || state.is_writing || self.replica.is_data_ahead() {
             return Ok(());
         }
         let is_wanted =
@@ -116,9 +116,9 @@ impl<M: StateMachine> Life<M> {
         let is_due = is_wanted || is_log_long || state.has_spare_content;
         let Some(head) = is_due.then(|| self.replica.head()).flatten() else { return Ok(()) };
         if self.replica.has_own_data {
-            self.gap(Met::CutBeforeFlush, around)?;
+            self.gap(Met::CutBeforeFlush, context)?;
             flush_checked(&mut self.replica.machine, index).map_err(|error| error.to_string())?;
-            self.gap(Met::CutAfterFlush, around)?;
+            self.gap(Met::CutAfterFlush, context)?;
         }
         let view = (is_wanted || !self.has_bare_heads()).then(|| self.replica.machine.snapshot());
         let view = view.transpose().map_err(|error| error.to_string())?;
@@ -134,14 +134,14 @@ impl<M: StateMachine> Life<M> {
         &mut self,
         head: SnapshotHead,
         len: u64,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<(), String> {
         let announcement = head.announce(len);
         if self.core.has_mark(head.mark.index) {
-            self.gap(Met::CutAfterReplacement, around)?;
-            return self.snapshot_marked(head.mark, announcement, around);
+            self.gap(Met::CutAfterReplacement, context)?;
+            return self.snapshot_marked(head.mark, announcement, context);
         }
-        self.gap(if len == 0 { Met::CutAfterHead } else { Met::CutAfterContent }, around)?;
+        self.gap(if len == 0 { Met::CutAfterHead } else { Met::CutAfterContent }, context)?;
         if self.core.takes_mark(head.mark.index) {
             self.writes.push_back(Write::Mark(head.mark, announcement));
         } else {
@@ -155,26 +155,26 @@ impl<M: StateMachine> Life<M> {
         &mut self,
         mark: SnapshotMark,
         announcement: Bytes,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<(), String> {
         let index = mark.index;
         let has_content = SnapshotHead::announced_len(announcement.clone()).unwrap_or(0) > 0;
         let kind = if has_content { "snapshot" } else { "head without content" };
-        around.trace.say(self.contacts.identity.id, || format!("has a {kind} at {index}"));
-        self.gap(Met::CutAfterMark, around)?;
+        context.trace.log(self.contacts.identity.id, || format!("has a {kind} at {index}"));
+        self.gap(Met::CutAfterMark, context)?;
         if has_content {
             self.core.handle_snapshot_ready(mark, announcement);
         } else {
             self.core.handle_bare_head_ready(index);
-            around.features.coverage.count(Met::BareHead);
+            context.features.coverage.count(Met::BareHead);
         }
         self.compaction.target = self.compaction.target.max(self.core.superseded(None));
         self.jobs.push_back(Job::Notice(Notice::Ended(Some(Written { index, has_content }))));
-        self.compact(around)
+        self.compact(context)
     }
 
     /// Compacts the log towards its target, and removes the files that are no longer needed.
-    pub(super) fn compact(&mut self, around: &mut Around<'_>) -> Result<(), String> {
+    pub(super) fn compact(&mut self, context: &mut StepContext<'_>) -> Result<(), String> {
         let target = self.compaction.target.min(self.core.snapshot_index());
         let (first, sent) = (self.core.log_bounds().0, self.recipients.oldest_sent());
         if target >= first {
@@ -183,10 +183,13 @@ impl<M: StateMachine> Life<M> {
                 entries.map(entry_bytes).sum::<u64>() <= self.compaction.settings.restore_log_bytes
             };
             let kept = self.core.kept_for_restores(fits);
-            around.features.coverage.count_if(Met::LogKept, kept.is_some_and(|kept| kept < target));
+            context
+                .features
+                .coverage
+                .count_if(Met::LogKept, kept.is_some_and(|kept| kept < target));
             let index = [kept, sent].into_iter().flatten().fold(target, u64::min);
             if index >= first {
-                self.recipients.check_compaction(&self.core, index, fits, around.witness);
+                self.recipients.check_compaction(&self.core, index, fits, context.witness);
                 let compacted =
                     self.core.handle_compact(index).map_err(|error| error.to_string())?;
                 self.compaction.tasks.push(Task::Release(compacted + 1));
@@ -202,27 +205,30 @@ impl<M: StateMachine> Life<M> {
     }
 
     /// Gives up the copy of the state machine's own data once no member needs it (O37).
-    pub(super) fn drop_unneeded_content(&mut self, around: &mut Around<'_>) -> Result<(), String> {
+    pub(super) fn drop_unneeded_content(
+        &mut self,
+        context: &mut StepContext<'_>,
+    ) -> Result<(), String> {
         if self.has_bare_heads()
             && self.recipients.oldest_sent().is_none()
             && let Some(index) = self.core.withdraw_unneeded_content()
         {
-            around.trace.say(self.contacts.identity.id, || format!("withdraws snapshot {index}"));
-            self.recipients.check_withdrawal(&self.core, index, around.witness);
+            context.trace.log(self.contacts.identity.id, || format!("withdraws snapshot {index}"));
+            self.recipients.check_withdrawal(&self.core, index, context.witness);
             self.jobs.push_back(Job::Notice(Notice::DropContent(index)));
-            self.gap(Met::CutAfterWithdrawal, around)?;
+            self.gap(Met::CutAfterWithdrawal, context)?;
         }
         Ok(())
     }
 }
 
 impl<M: StateMachine> Member<M> {
-    fn do_task(&mut self, task: Task, around: &mut Around<'_>) -> Result<(), String> {
+    fn do_task(&mut self, task: Task, context: &mut StepContext<'_>) -> Result<(), String> {
         let may_fail = self.may_lack_snapshot();
         let Some(life) = &mut self.life else { return Ok(()) };
         match task {
             Task::WriteFile(head, view) => match write_file(&*life.snapshots, &head, view) {
-                Ok(len) => life.snapshot_taken(*head, len, around),
+                Ok(len) => life.snapshot_taken(*head, len, context),
                 Err(_) if may_fail && !self.disk.is_off() => {
                     life.jobs.push_back(Job::Notice(Notice::Ended(None)));
                     Ok(())
@@ -233,11 +239,11 @@ impl<M: StateMachine> Member<M> {
                 // The model first: if the log fails, it may have released a part already.
                 self.durable.release(first).map_err(|error| error.to_string())?;
                 life.store.release(first).map_err(|error| error.to_string())?;
-                life.gap(Met::CutAfterRelease, around)
+                life.gap(Met::CutAfterRelease, context)
             }
             Task::Purge(keep_from) => {
                 life.snapshots.purge(keep_from).map_err(|error| error.to_string())?;
-                life.gap(Met::CutAfterPurge, around)
+                life.gap(Met::CutAfterPurge, context)
             }
         }
     }
@@ -248,13 +254,13 @@ impl<M: StateMachine> World<'_, M> {
         let random = &mut self.features.random;
         let time = if random.one_in(8) { SLOW_TASK } else { QUICK_TASK };
         let delay = random.within(time);
-        self.after(delay, Happening::Compacts(life, task));
+        self.after(delay, SimEvent::Compacts(life, task));
     }
 
     pub(super) fn do_task(&mut self, life: world::Life, task: Task) {
-        self.act(life, |member, around| {
-            let done = member.do_task(task, around);
-            member.go_on_after(done, around);
+        self.act(life, |member, context| {
+            let done = member.do_task(task, context);
+            member.finish_step(done, context);
         });
     }
 }

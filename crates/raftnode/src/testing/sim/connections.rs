@@ -1,7 +1,7 @@
-//! Connections between members: who dials whom, and what comes of the handshake.
+//! Connections between members: dialling, and handshakes.
 //!
-//! A connection carries messages one way, and ends with the process on either side. Frames, threads and queues of a real
-//! transport are left out; who is let in is decided by the functions that the driver and its transports use.
+//! A connection carries messages one way, and ends with the process on either side. Frames, threads and queues of a
+//! real transport are left out; who is let in is decided by the functions that the driver and its transports use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::faults::Fault;
 use super::life::Packet;
 use super::network::Link;
 use super::random::Random;
-use super::world::{Happening, Life, World};
+use super::world::{Life, SimEvent, World};
 use crate::StateMachine;
 use crate::driver::admission;
 use crate::driver::search::newcomers;
@@ -43,7 +43,7 @@ struct Connection {
 }
 
 enum State {
-    /// The handshake with this number is under way, and these wait for its end.
+    /// The handshake with this number is in progress, and these packets wait for its end.
     Dials(u64, Vec<Packet>),
     /// To this life of the receiver.
     Open(u64),
@@ -51,7 +51,7 @@ enum State {
     Failed(u64),
 }
 
-/// What a member says in a handshake, on its way to the other one.
+/// One step of a handshake, in transit.
 pub(super) struct Handshake {
     /// The direction in which the connection will carry messages.
     link: Link,
@@ -64,13 +64,13 @@ enum Step {
     /// The peer that cannot dial asks for a connection.
     Ask,
     Hello(PeerInfo),
-    /// Also which life has answered.
+    /// Includes the life of the member that has answered.
     Welcome(PeerInfo, u64),
     Refusal(Refusal),
 }
 
 impl Handshake {
-    /// The member that hears this.
+    /// The receiver of this step.
     pub(super) const fn to(&self) -> u64 {
         match self.step {
             Step::Hello(_) => self.acceptor(),
@@ -114,7 +114,7 @@ impl Connections {
 }
 
 impl<M: StateMachine> World<'_, M> {
-    /// One of three founders or more cannot be dialled, if the run has this fault.
+    /// With the fault `hidden` and at least three founders, makes one founder impossible to dial.
     pub(super) fn hide_one(&mut self, founders: u64) {
         if self.faults.contains(&Fault::Hidden) && founders > 2 {
             self.connections.hidden = Some(self.connections.random.within(1..founders + 1));
@@ -136,8 +136,8 @@ impl<M: StateMachine> World<'_, M> {
         apart.into_iter().for_each(|peer| self.dial(life, peer, None));
     }
 
-    /// The life of the receiver that a packet goes to, if its sender is connected. If not, it dials, unless it did so in vain a
-    /// moment ago, and the packet waits or is lost.
+    /// The life of the receiver that a packet goes to, if its sender is connected. If not, it dials, unless it did so
+    /// in vain a moment ago, and the packet waits or is lost.
     pub(super) fn connect(&mut self, packet: Packet) -> Option<(Packet, u64)> {
         let link = (packet.from, packet.to);
         let now = self.trace.now;
@@ -187,28 +187,28 @@ impl<M: StateMachine> World<'_, M> {
         let (number, link) = (self.connections.dialled, (sender.0, to));
         let state = State::Dials(number, packet.into_iter().collect());
         self.connections.links.insert(link, Connection { sender: sender.1, state });
-        self.after(PATIENCE, Happening::Dialled(link, number));
+        self.after(PATIENCE, SimEvent::HandshakeTimesOut(link, number));
         if self.connections.hidden != Some(to) {
             let dialler = sender;
             return self.say_hello(Handshake { link, number, dialler, step: Step::Ask });
         }
-        // It opens the connection itself, when it is asked to on one of its own.
+        // The hidden member opens the connection itself, when it is asked to on a connection of its own.
         let is_asked = |life: &Life| self.connections.is_open(*life, link.0);
         if let Some(dialler) = self.life_of(to).filter(is_asked) {
             let delay = self.connections.random.within(1..ASKS);
             let ask = Handshake { link, number, dialler, step: Step::Ask };
-            self.after(delay, Happening::Greets(Box::new(ask)));
+            self.after(delay, SimEvent::HandshakeArrives(Box::new(ask)));
         }
     }
 
     fn say_hello(&mut self, handshake: Handshake) {
         let (id, peer) = (handshake.dialler.0, handshake.acceptor());
         if let Some(hello) = self.introduce(id, peer) {
-            self.tell(Handshake { step: Step::Hello(hello), ..handshake });
+            self.send_handshake(Handshake { step: Step::Hello(hello), ..handshake });
         }
     }
 
-    /// What a member says of itself to a peer.
+    /// A member's hello for a peer.
     pub(super) fn introduce(&mut self, id: u64, peer: u64) -> Option<PeerInfo> {
         let life = self.members.get(&id)?.life.as_ref()?;
         match life.contacts.introduce(&life.core, peer) {
@@ -221,16 +221,16 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     /// A step of a handshake leaves. It needs both directions, as TCP does.
-    fn tell(&mut self, handshake: Handshake) {
+    fn send_handshake(&mut self, handshake: Handshake) {
         let (from, to) = handshake.link;
         if !self.network.is_cut((from, to)) && !self.network.is_cut((to, from)) {
             let delay = self.connections.random.within(1..5);
-            self.after(delay, Happening::Greets(Box::new(handshake)));
+            self.after(delay, SimEvent::HandshakeArrives(Box::new(handshake)));
         }
     }
 
     /// A step of a handshake arrives.
-    pub(super) fn greet(&mut self, handshake: Handshake) {
+    pub(super) fn receive_handshake(&mut self, handshake: Handshake) {
         let Handshake { link, number, dialler, step } = handshake;
         let next = |step| Handshake { link, number, dialler, step };
         let acceptor = next(Step::Ask).acceptor();
@@ -251,7 +251,7 @@ impl<M: StateMachine> World<'_, M> {
                     Err(refusal) => Some(Step::Refusal(refusal)),
                 };
                 if let Some(step) = step {
-                    self.tell(next(step));
+                    self.send_handshake(next(step));
                 }
             }
             Step::Welcome(peer, life) => {
@@ -260,7 +260,7 @@ impl<M: StateMachine> World<'_, M> {
                 self.end_handshake(link, number, admitted.then_some(receiver));
             }
             Step::Refusal(refusal) => {
-                // Only those are believed whom a member has dialled to send to them.
+                // A member believes only the peers that it has dialled to send to them.
                 if !is_reverse {
                     self.hear_refusal(dialler.0, acceptor, &refusal);
                 }
@@ -269,7 +269,7 @@ impl<M: StateMachine> World<'_, M> {
         }
     }
 
-    /// A member judges who has dialled it, or answered it.
+    /// A member admits or refuses a peer that has dialled or answered it.
     pub(super) fn admit(
         &mut self,
         id: u64,
@@ -278,7 +278,7 @@ impl<M: StateMachine> World<'_, M> {
     ) -> Result<(), Refusal> {
         let Some(life) = self.life_of(id) else { return Err(Refusal::Stopping) };
         let is_connected = self.connections.is_open(life, peer.id);
-        let judged = self.act(life, |member, around| {
+        let judged = self.act(life, |member, context| {
             let Some(life) = &mut member.life else { return Err(Refusal::Stopping) };
             let identity = &life.contacts.identity;
             if is_acceptor {
@@ -287,18 +287,18 @@ impl<M: StateMachine> World<'_, M> {
                 identity.check_acceptor(peer.cluster, peer.id, peer.id)?;
             }
             life.contacts.admit(&mut life.core, peer, is_connected)?;
-            member.pump(around);
+            member.pump(context);
             Ok(())
         });
         let judged = judged.unwrap_or(Err(Refusal::Stopping));
         if let Err(refusal) = &judged {
-            self.trace.say(id, || format!("refuses {}: {refusal}", peer.id));
+            self.trace.log(id, || format!("refuses {}: {refusal}", peer.id));
             self.check_refusal(id, peer, refusal);
         }
         judged
     }
 
-    /// Nobody is refused without a reason.
+    /// Checks that a refusal has a valid reason.
     fn check_refusal(&mut self, id: u64, peer: &PeerInfo, refusal: &Refusal) {
         let holds = match refusal {
             Refusal::Removed => self.witness.was_removed(peer.id),
@@ -320,7 +320,7 @@ impl<M: StateMachine> World<'_, M> {
             return;
         };
         if admission::ends_by(refusal, by, &life.core, &self.config) {
-            self.trace.say(id, || format!("ends, because {by} says that it was removed"));
+            self.trace.log(id, || format!("ends, because {by} says that it was removed"));
             if let Some(member) = self.members.get_mut(&id) {
                 member.end();
                 member.gone = true;
@@ -328,7 +328,7 @@ impl<M: StateMachine> World<'_, M> {
         }
     }
 
-    /// A handshake has ended, or nobody has answered it for too long: what has waited for it leaves, or is lost.
+    /// A handshake has ended or timed out. The packets that waited for it are sent or lost.
     pub(super) fn end_handshake(&mut self, link: Link, number: u64, receiver: Option<u64>) {
         let until = self.trace.now + self.connections.random.within(PAUSE / 10..PAUSE);
         let Some(connection) = self.connections.links.get_mut(&link) else { return };

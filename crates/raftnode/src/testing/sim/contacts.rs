@@ -1,4 +1,4 @@
-//! What a running member says of itself in a handshake, and how it judges its peers: by the functions of the driver.
+//! A running member's hello, and its admission of peers. Both use the driver's functions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(super) struct Contacts {
     pub(super) birth: u64,
     /// Drawn at each start, as in a hello.
     start: u64,
-    /// What peers said that they read, and what the log asks for.
+    /// The levels that peers have announced, and those that the log needs.
     pub(super) gate: Gate,
     /// What peers have acknowledged, and in which term, as of the last tick: the driver publishes it once a tick.
     matched: BTreeMap<u64, u64>,
@@ -48,19 +48,19 @@ impl Contacts {
         }
     }
 
-    /// Notes what changes too often to be published each time.
+    /// Copies the peers' acknowledged indexes, which change too often to be published each time.
     pub(super) fn count(&mut self, core: &Core) {
         (self.matched, self.matched_term) = (core.matched_peers(), core.vitals().term);
     }
 
-    /// The log, or what is applied of it, may have come to other levels.
+    /// Updates the gate if the levels of the log or of its applied part have changed.
     pub(super) fn follow(&mut self, core: &Core) {
         if self.gate.rises() != core.rises() {
             self.gate.follow(core.rises());
         }
     }
 
-    /// What a peer has to read to be sent this message.
+    /// The levels that the receiver of this message must read.
     pub(super) fn needed_for(&self, message: &Message) -> Levels {
         let last = match message.get_msg_type() {
             MessageType::MsgAppend => message.get_entries().last().map(|entry| entry.index),
@@ -70,7 +70,7 @@ impl Contacts {
         last.map_or(Levels::ZERO, |last| self.gate.rises().up_to(last))
     }
 
-    /// What a peer hears of this member.
+    /// This member's side of a handshake with `peer`.
     pub(super) fn introduce(&self, core: &Core, peer: u64) -> Result<PeerInfo, String> {
         let Identity { id, cluster, incarnation, ref urls, .. } = self.identity;
         let own = Own {
@@ -92,7 +92,8 @@ impl Contacts {
         Ok(info)
     }
 
-    /// Judges a peer, as the driver does when its transport asks. `is_connected` says whether this member is connected to it.
+    /// Judges a peer, as the driver does when its transport asks. `is_connected` says whether this member is connected
+    /// to it.
     pub(super) fn admit(
         &mut self,
         core: &mut Core,

@@ -4,9 +4,9 @@ use oarlock_wal::testing::{Fault as DiskFault, Op, Unsynced};
 
 use super::coverage::Met;
 use super::faults::Fault;
-use super::member::{Around, DataSource, Member};
+use super::member::{DataSource, Member, StepContext};
 use super::random::Random;
-use super::world::{Happening, Life, World};
+use super::world::{Life, SimEvent, World};
 use crate::StateMachine;
 
 /// Bytes that a full disk has left at most: less than a segment of the log.
@@ -26,7 +26,7 @@ impl<M: StateMachine> World<'_, M> {
     /// A member whose disk is idle has something to write.
     pub(super) fn begin_write(&mut self, life: Life) {
         let delay = self.disks.random.below(2);
-        self.after(delay, Happening::Writes(life));
+        self.after(delay, SimEvent::Writes(life));
     }
 
     pub(super) fn write_disk(&mut self, life: Life) {
@@ -39,13 +39,13 @@ impl<M: StateMachine> World<'_, M> {
                 (false, true) => 50..1_000,
                 (false, false) => 1..8,
             });
-            self.after(delay, Happening::Syncs(life, must_sync));
+            self.after(delay, SimEvent::Syncs(life, must_sync));
         }
     }
 
     pub(super) fn sync_disk(&mut self, life: Life, must_sync: bool) {
         let tidy = self.disks.random.one_in(4);
-        self.act(life, |member, around| member.sync(must_sync, tidy, around));
+        self.act(life, |member, context| member.sync(must_sync, tidy, context));
     }
 
     /// One of a member's next writes or syncs will fail.
@@ -66,15 +66,15 @@ impl<M: StateMachine> World<'_, M> {
         let room = random.below(MOST_ROOM) as usize;
         member.disk_is_full = true;
         member.disk.set_capacity(Some(member.disk.used() + room));
-        self.trace.say(id, || format!("has room for {room} bytes"));
-        self.after(random.within(500..10_000), Happening::HasRoom(id));
+        self.trace.log(id, || format!("has room for {room} bytes"));
+        self.after(random.within(500..10_000), SimEvent::HasRoom(id));
     }
 
     pub(super) fn make_room(&mut self, id: u64) {
         if let Some(member) = self.members.get_mut(&id) {
             member.disk_is_full = false;
             member.disk.set_capacity(None);
-            self.trace.say(id, || "has room again".into());
+            self.trace.log(id, || "has room again".into());
         }
     }
 
@@ -89,7 +89,7 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A member loses power now, or in the middle of one of its next writes.
     pub(super) fn cut_power(&mut self, id: u64, random: &mut Random) {
-        let left = self.what_is_left(random);
+        let left = self.surviving_bytes(random);
         let changes = random.coin().then(|| random.below(12));
         let delay = random.within(10..3_000);
         let Some(member) = self.members.get_mut(&id).filter(|member| member.life.is_some()) else {
@@ -97,17 +97,17 @@ impl<M: StateMachine> World<'_, M> {
         };
         self.outcome.crashes += 1;
         if let Some(changes) = changes {
-            self.trace.say(id, || format!("will lose power after {changes} changes of its disk"));
+            self.trace.log(id, || format!("will lose power after {changes} changes of its disk"));
             return member.disk.cut_power_after(changes);
         }
-        self.trace.say(id, || format!("loses power: {left:?}"));
+        self.trace.log(id, || format!("loses power: {left:?}"));
         member.reboot(left, &mut self.features);
         member.kill();
-        self.after(delay, Happening::Starts(id));
+        self.after(delay, SimEvent::Starts(id));
     }
 
-    /// What a power cut leaves of that which was not synced.
-    fn what_is_left(&self, random: &mut Random) -> Unsynced {
+    /// Draws which unsynced bytes survive a power cut.
+    fn surviving_bytes(&self, random: &mut Random) -> Unsynced {
         let drawn = random.next();
         if self.faults.contains(&Fault::Torn) { Unsynced::Random(drawn) } else { Unsynced::Lost }
     }
@@ -115,7 +115,7 @@ impl<M: StateMachine> World<'_, M> {
     /// A member's process has ended because its disk failed: another one starts.
     pub(super) fn restart(&mut self, id: u64) {
         let delay = self.disks.random.within(50..2_000);
-        self.after(delay, Happening::Starts(id));
+        self.after(delay, SimEvent::Starts(id));
     }
 
     pub(super) fn start(&mut self, id: u64) {
@@ -123,7 +123,7 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
         let mut random = Random::new(self.disks.random.next());
-        let left = self.what_is_left(&mut random);
+        let left = self.surviving_bytes(&mut random);
         let crashes = self.faults.contains(&Fault::Crash) && random.one_in(8);
         let program = self.upgrades.program(id);
         let answers = self.answers_for(id);
@@ -133,7 +133,7 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
         member.program = program;
-        // A new process; on a machine that lost power, with what that left.
+        // A new process starts. After a power cut it finds only the bytes that survived.
         let capacity = member.disk.capacity().filter(|_| member.disk_is_full);
         if member.disk.is_off() {
             member.reboot(left, &mut self.features);
@@ -153,8 +153,8 @@ impl<M: StateMachine> World<'_, M> {
             (Some(open), Some(wrong)) => (open(wrong.clone()), DataSource::WrongFile),
         };
         member.data_source = source;
-        let mut around = Around { witness, trace, features, sent: &mut sent };
-        member.start(machine, &self.config, sync, &answers, &mut around);
+        let mut context = StepContext { witness, trace, features, sent: &mut sent };
+        member.start(machine, &self.config, sync, &answers, &mut context);
         // After a refusal the operator puts the right data back.
         if let Some(data) = wrong_data.filter(|_| member.life.is_some()) {
             member.data = data;
@@ -162,12 +162,12 @@ impl<M: StateMachine> World<'_, M> {
         }
         let (rescued, is_too_old) = (member.rescued.take(), member.is_too_old);
         if let Some(rescued) = rescued {
-            self.take_back(&rescued);
+            self.exclude_undone_calls(&rescued);
         }
         if is_too_old {
             self.is_too_old(id);
         }
-        self.look_after(id, sent);
+        self.handle_outputs(id, sent);
         if let Some(life) = self.life_of(id) {
             self.start_clock(life);
             self.start_service(life);

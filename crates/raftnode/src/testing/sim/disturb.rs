@@ -1,18 +1,18 @@
-//! Disturbances: which kind of fault strikes next, whom, and when.
+//! Disturbances: which kind of fault strikes next, at which member, and when.
 
 use super::faults::Fault;
 use super::random::Random;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::StateMachine;
 
 impl<M: StateMachine> World<'_, M> {
     /// The disturbance with this number, and when the next one comes.
     ///
-    /// Each draws from a generator of its own: when one is left out, the others stay what they were. For the same reason a
-    /// kind that a run does not have changes only those disturbances that would have been of this kind.
+    /// Each draws from a generator of its own: when one is left out, the others stay what they were. For the same
+    /// reason a kind that a run does not have changes only those disturbances that would have been of this kind.
     pub(super) fn disturb(&mut self, number: u64) {
         let mut random = Random::new(self.case.seed).named("disturbance").branch(number);
-        self.after(random.within(50..1_500), Happening::Disturbs(number + 1));
+        self.after(random.within(50..1_500), SimEvent::Disturbs(number + 1));
         if self.case.without.contains(&number) {
             return;
         }
@@ -30,7 +30,9 @@ impl<M: StateMachine> World<'_, M> {
             Fault::RottenDisk => self.rot_disk(id, random),
             Fault::LostDisk => self.lose_disk(id),
             Fault::OlderDisk => self.copy_disk(id),
-            Fault::Rescue if random.one_in(4) && self.knows_losses() => self.lose_majority(random),
+            Fault::Rescue if random.one_in(4) && self.can_detect_losses() => {
+                self.lose_majority(random)
+            }
             Fault::Rescue => {}
             Fault::Partition => self.partition(random),
             Fault::OneWay => self.cut_one_way(id, random),
@@ -45,7 +47,7 @@ impl<M: StateMachine> World<'_, M> {
             }
             Fault::Members => self.change_members(random),
             Fault::Levels => self.change_version(id, random),
-            // These are at work all the time.
+            // These faults are active all the time.
             Fault::Torn
             | Fault::Hidden
             | Fault::Loss

@@ -1,7 +1,7 @@
 //! Subscribers to the events of a member's node: leadership gained and lost must alternate (O41).
 
 use super::coverage::Met;
-use super::member::Around;
+use super::member::StepContext;
 use crate::core::Core;
 use crate::subscription::{NodeEvent, Subscribers, Subscription};
 
@@ -37,20 +37,25 @@ impl Reader {
 impl Events {
     /// Publishes a change of the leadership, as the node thread does. Then one more subscriber joins, and about half
     /// of the subscribers read. `applied_term` is the term of the last entry in the state.
-    pub(super) fn publish(&mut self, core: &Core, applied_term: u64, around: &mut Around<'_>) {
+    pub(super) fn publish(
+        &mut self,
+        core: &Core,
+        applied_term: u64,
+        context: &mut StepContext<'_>,
+    ) {
         let leadership @ (leads_in, leader) = (core.established_in(), core.vitals().leader);
         if std::mem::replace(&mut self.published, leadership) == leadership {
             return;
         }
         if leads_in.is_some_and(|term| term != applied_term) {
-            around.witness.violation(format!(
+            context.witness.violation(format!(
                 "{leader} gains leadership with a state of term {applied_term} (O41)"
             ));
         }
-        around.features.coverage.count_if(Met::Leadership, leads_in.is_some());
+        context.features.coverage.count_if(Met::Leadership, leads_in.is_some());
         self.subscribers.update(|now| (now.leads_in, now.leader) = leadership);
         self.readers.push(Reader { subscription: self.subscribers.subscribe(), leads_in: None });
-        for reader in self.readers.iter_mut().filter(|_| around.features.random.coin()) {
+        for reader in self.readers.iter_mut().filter(|_| context.features.random.coin()) {
             reader.catch_up(leads_in);
         }
     }

@@ -1,28 +1,28 @@
-//! What a failed run tells its reader.
+//! The report of a failed run.
 
 use std::fmt;
 use std::time::Duration;
 
 use super::{Case, Fault};
 
-/// Something that must never be.
+/// A violated invariant, with the case that repeats it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Failure {
-    /// What repeats it.
+    /// The case that repeats the failure.
     pub case: Case,
-    /// After how many events it shows.
+    /// The number of events up to the failure.
     pub events: u64,
-    /// After how much simulated time.
+    /// The simulated time up to the failure.
     pub time: Duration,
     /// The disturbances that came before, by number and kind.
     pub disturbances: Vec<(u64, Fault)>,
-    /// The numbers whose turn came without a disturbance, because their kind is at work all the time.
+    /// The numbers of disturbances that did nothing, because their kind of fault is active all the time.
     pub(super) idle: Vec<(u64, Fault)>,
-    /// A number for all states that the members had.
+    /// A hash of all states that the members had.
     pub(super) states: u64,
-    /// Whether another run of the same case failed in the same way, with the same states. If not, the state machine or its
-    /// clients depend on something beside the log and the seed. `true` if no other run was made.
+    /// Whether another run of the same case failed in the same way, with the same states. If not, the state machine or
+    /// its clients depend on something beside the log and the seed. `true` if no other run was made.
     pub repeats: bool,
     /// What is wrong.
     pub reason: String,
@@ -71,8 +71,8 @@ impl fmt::Display for Failure {
         if !self.repeats {
             writeln!(
                 f,
-                "not repeatable: another run of this case came to other states. Look for a clock, a random number, the order of \
-                 a hash map, or a value that runs share, in the state machine and its clients"
+                "not repeatable: another run of this case came to other states. Look for a clock, a random \
+                 number, the order of a hash map, or a value that runs share, in the state machine and its clients"
             )?;
         }
         write!(f, "case: {case}")

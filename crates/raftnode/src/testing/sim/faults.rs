@@ -12,7 +12,8 @@ use super::random::Random;
 pub enum Fault {
     /// Members lose power, between two events or in the middle of a write, one or several at once.
     Crash,
-    /// Of what was not synced, a power cut keeps any part, in any order, torn or mangled. Without it all of that is lost.
+    /// A power cut keeps any part of the unsynced bytes, in any order, torn or mangled. Without this fault it loses
+    /// them all.
     Torn,
     /// Members cannot reach each other, both ways.
     Partition,
@@ -61,7 +62,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All of them.
+    /// All kinds of faults.
     pub const ALL: [Self; 24] = [
         Self::Crash,
         Self::Torn,
@@ -118,7 +119,7 @@ impl Fault {
         }
     }
 
-    /// Those of a seed.
+    /// The kinds of faults that a seed has.
     pub(super) fn draw(seed: u64) -> BTreeSet<Self> {
         let random = Random::new(seed).named("faults");
         Self::ALL.into_iter().filter(|fault| random.named(fault.name()).coin()).collect()

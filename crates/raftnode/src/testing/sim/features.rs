@@ -9,7 +9,7 @@ use super::coverage::{Coverage, Met};
 use super::data_file::DataFile;
 use super::faults::Fault;
 use super::life::{Job, Life};
-use super::member::Around;
+use super::member::StepContext;
 use super::random::Random;
 use super::requests::Requests;
 use super::world::{self, World};
@@ -22,7 +22,11 @@ const SLOW_RESTORE: Range<u64> = 500..4_000;
 const TICKS_PER_RECONFIGURATION: u64 = 50;
 
 /// A run with the fault `crash` cuts the power in one of so many gaps between two steps. Each run has one rate.
-const GAPS_PER_CUT: [u64; 3] = [15, 40, 120];
+const GAPS_PER_CUT: [u64; 3] = [20, 50, 150];
+const RARE_GAPS_PER_CUT: u64 = 6;
+
+/// Clients pause in the last one of every so many seconds. Only an idle member writes a second file for the same mark.
+const SECONDS_PER_PAUSE: u64 = 3;
 
 pub(super) struct Features {
     pub(super) are_on: bool,
@@ -46,6 +50,11 @@ impl Features {
         }
     }
 
+    /// Whether the clients pause, `now` milliseconds after the start of the run.
+    pub(super) const fn clients_pause(&self, now: u64) -> bool {
+        self.are_on && (now / 1_000 + 1).is_multiple_of(SECONDS_PER_PAUSE)
+    }
+
     /// Milliseconds that the next job of an apply loop takes beyond the usual time.
     pub(super) fn extra_time(&mut self, job: Option<&Job>) -> u64 {
         let is_slow = self.are_on && matches!(job, Some(Job::Restore(_))) && self.random.coin();
@@ -60,9 +69,19 @@ pub(super) fn switch_off(disk: &SimDisk) {
 
 impl<M: StateMachine> Life<M> {
     /// A gap between two steps, in which the power may fail. The error then ends the member.
-    pub(super) fn gap(&self, gap: Met, around: &mut Around<'_>) -> Result<(), String> {
-        let features = &mut *around.features;
-        if !features.cuts_power || !features.random.one_in(features.gaps_per_cut) {
+    pub(super) fn gap(&self, gap: Met, context: &mut StepContext<'_>) -> Result<(), String> {
+        let features = &mut *context.features;
+        // Only members that send or get content pass these gaps.
+        let is_rare = matches!(
+            gap,
+            Met::CutAfterReceipt
+                | Met::CutBeforeRestore
+                | Met::CutAfterRestore
+                | Met::CutAfterWithdrawal
+                | Met::CutAfterReplacement
+        );
+        let gaps_per_cut = if is_rare { RARE_GAPS_PER_CUT } else { features.gaps_per_cut };
+        if !features.cuts_power || !features.random.one_in(gaps_per_cut) {
             return Ok(());
         }
         features.coverage.count(gap);
@@ -71,11 +90,11 @@ impl<M: StateMachine> Life<M> {
     }
 
     /// The work of the node thread after a tick, as in `Node::after_ticks`.
-    fn after_ticks(&mut self, id: u64, around: &mut Around<'_>) -> Result<(), String> {
+    fn after_ticks(&mut self, id: u64, context: &mut StepContext<'_>) -> Result<(), String> {
         let proposal = self.next_id(id);
         self.core.propose_awaited_promotion(|| proposal); // M4
-        self.drop_unneeded_content(around)?;
-        self.compact(around)
+        self.drop_unneeded_content(context)?;
+        self.compact(context)
     }
 
     /// Changes settings of the running member (O42). `start` is the configuration of its start.
@@ -106,11 +125,11 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
         let start = self.config.clone();
-        self.try_step(life, |running, around| {
-            if around.features.random.one_in(TICKS_PER_RECONFIGURATION) {
-                running.reconfigure(&start, around.features)?;
+        self.try_step(life, |running, context| {
+            if context.features.random.one_in(TICKS_PER_RECONFIGURATION) {
+                running.reconfigure(&start, context.features)?;
             }
-            running.after_ticks(life.0, around)
+            running.after_ticks(life.0, context)
         });
     }
 
@@ -118,11 +137,11 @@ impl<M: StateMachine> World<'_, M> {
     pub(super) fn try_step(
         &mut self,
         life: world::Life,
-        step: impl FnOnce(&mut Life<M>, &mut Around<'_>) -> Result<(), String>,
+        step: impl FnOnce(&mut Life<M>, &mut StepContext<'_>) -> Result<(), String>,
     ) {
-        self.act(life, |member, around| {
-            let done = member.life.as_mut().map_or(Ok(()), |life| step(life, around));
-            member.go_on_after(done, around);
+        self.act(life, |member, context| {
+            let done = member.life.as_mut().map_or(Ok(()), |life| step(life, context));
+            member.finish_step(done, context);
         });
     }
 

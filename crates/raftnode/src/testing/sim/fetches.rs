@@ -1,19 +1,19 @@
-//! Reads of the log that a member's core has made elsewhere: they take time, and the log may change meanwhile.
+//! Reads of the log that a member's core leaves to another thread. They take time, and the log may change meanwhile.
 
 use raft::eraftpb::Entry;
 
 use super::faults::Fault;
-use super::world::{Happening, Life, World};
+use super::world::{Life, SimEvent, World};
 use crate::{Fetch, LogError, LogStore, StateMachine};
 
-/// What a read has found.
+/// The result of a read.
 pub(super) type Found = Result<Vec<Entry>, LogError>;
 
 impl<M: StateMachine> World<'_, M> {
     /// A thread of the member gets to a read that the core has asked for.
     pub(super) fn begin_fetch(&mut self, life: Life, fetch: Fetch) {
         let delay = self.readers.below(3);
-        self.after(delay, Happening::Fetches(life, fetch));
+        self.after(delay, SimEvent::Fetches(life, fetch));
     }
 
     /// The disk is read. The core hears of it later.
@@ -23,10 +23,10 @@ impl<M: StateMachine> World<'_, M> {
         let found = fetch.read(&*running.store.reader());
         let is_slow = self.faults.contains(&Fault::SlowDisk) && self.readers.one_in(8);
         let delay = self.readers.within(if is_slow { 50..1_000 } else { 0..5 });
-        self.after(delay, Happening::Fetched(life, fetch, found));
+        self.after(delay, SimEvent::Fetched(life, fetch, found));
     }
 
     pub(super) fn end_fetch(&mut self, life: Life, fetch: Fetch, found: Found) {
-        self.act(life, |member, around| member.fetched(fetch, found, around));
+        self.act(life, |member, context| member.fetched(fetch, found, context));
     }
 }

@@ -1,21 +1,21 @@
-//! The end of a run: nothing fails any more, and everybody has to write again.
+//! The end of a run: the faults stop, and every member has to write again.
 
 use std::collections::BTreeSet;
 
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::StateMachine;
 
 /// Milliseconds between two tries of a member that has not written yet.
-const AGAIN: u64 = 2_000;
+const RETRY_INTERVAL: u64 = 2_000;
 
 impl<M: StateMachine> World<'_, M> {
-    /// Ends all faults. What is on its way arrives; who is down starts.
+    /// Ends all faults. Messages in transit arrive, and members that are down start.
     pub(super) fn heal(&mut self) {
-        self.trace.say(0, || "everything heals".into());
+        self.trace.log(0, || "everything heals".into());
         self.faults.clear();
         self.features.cuts_power = false;
         self.network.heal();
-        self.go_on_all();
+        self.resume_all();
         self.end_drift();
         self.upgrade_all();
         for member in self.members.values_mut() {
@@ -25,12 +25,12 @@ impl<M: StateMachine> World<'_, M> {
                 member.disk_fails = false;
             }
         }
-        self.after(0, Happening::Tries);
+        self.after(0, SimEvent::Tries);
     }
 
-    /// Each member that the leader knows and that has not written since the faults ended is asked to.
+    /// Proposes a write through each expected member that has not written since the faults ended.
     pub(super) fn try_to_write(&mut self) {
-        self.after(AGAIN, Happening::Tries);
+        self.after(RETRY_INTERVAL, SimEvent::Tries);
         self.leave_joint();
         for id in self.expected() {
             if let Some(life) = self.life_of(id).filter(|_| !self.wrote.contains(&id)) {
@@ -41,14 +41,14 @@ impl<M: StateMachine> World<'_, M> {
         self.tidy_members();
     }
 
-    /// Who has to write at the end, and to come to the same state: the members that the leader knows.
+    /// The members that the leader knows. At the end they have to write, and to reach the same state.
     pub(super) fn expected(&self) -> BTreeSet<u64> {
         let leader = self.leader().and_then(|id| self.members.get(&id)?.life.as_ref());
-        // Who was removed may still vote, until a joint configuration is left.
+        // A removed member may still vote, until a joint configuration is left.
         leader.map(|life| life.core.cluster().members().map(|m| m.id).collect()).unwrap_or_default()
     }
 
-    /// Whether everybody has written, and has the same state.
+    /// Whether all expected members have written, and have the same state.
     pub(super) fn is_healed(&mut self) -> Result<bool, String> {
         let expected = self.expected();
         if expected.is_empty() || !expected.is_subset(&self.wrote) {
@@ -75,7 +75,7 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     /// How far each member is, a line each.
-    pub(super) fn standing(&self) -> String {
+    pub(super) fn progress_report(&self) -> String {
         let lives =
             self.members.values().filter_map(|member| Some((member.id, member.life.as_ref()?)));
         let line = |(id, life): (u64, &super::life::Life<M>)| {
@@ -93,8 +93,8 @@ impl<M: StateMachine> World<'_, M> {
         lives.map(line).chain(self.unfinished_work().map(|work| format!("\n{work}"))).collect()
     }
 
-    /// Whether nobody who still takes part can be elected, for want of those who were removed and have stopped: what told the
-    /// others that their removal was committed was lost (O19 says what can be done then).
+    /// Whether no remaining member can be elected without removed members that have stopped. That happens if the news
+    /// of the removal's commit was lost. O19 names the way out.
     pub(super) fn is_stranded(&self) -> bool {
         let life = |id: u64| self.members.get(&id).and_then(|member| member.life.as_ref());
         let driven = |id: u64| life(id).is_some_and(|life| life.core.is_driven());

@@ -1,4 +1,4 @@
-//! Clients of a user's own, and the notes by which their answers are judged.
+//! The user's clients, and the history by which their answers are judged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,8 +11,8 @@ use super::random::Random;
 use crate::StateMachine;
 use crate::testing::linearizability::{Call, Limits, SequentialModel, around, follow};
 
-/// How much the search for the fewest calls that contradict each other may take. It has no limit in time, so that the report is
-/// the same on a slow machine.
+/// How much the search for the fewest calls that contradict each other may take. It has no limit in time, so that the
+/// report is the same on a slow machine.
 const LIMITS: Limits = Limits { time: Duration::MAX, configurations: 50_000 };
 
 type Operation<T> = <T as SequentialModel>::Operation;
@@ -69,8 +69,8 @@ impl<T: SequentialModel> fmt::Debug for Turn<'_, T> {
     }
 }
 
-/// What the simulator asks of clients, whatever their model. Each call has a number; times only grow.
-pub(super) trait Notebook<M: StateMachine> {
+/// Makes and records the calls of clients, whatever their model. Each call has a number; times only grow.
+pub(super) trait CallRecorder<M: StateMachine> {
     /// A client calls for a change of the state: the command.
     fn write(&mut self, client: u64, at: Duration, random: &mut Random) -> (u64, Bytes);
 
@@ -87,18 +87,19 @@ pub(super) trait Notebook<M: StateMachine> {
     /// Whatever the client was told: the call may still take effect, or never.
     fn is_unknown(&mut self, call: u64);
 
-    /// Whether the order in which the calls took effect explains all answers. If not, the report names the first call that does
-    /// not fit; if `in_full`, it names the fewest that no order explains, where they are found. Called once, at the end.
+    /// Whether the order in which the calls took effect explains all answers. If not, the report names the first call
+    /// that does not fit; if `in_full`, it names the fewest that no order explains, where they are found. Called once,
+    /// at the end.
     fn judge(&mut self, order: &[u64], in_full: bool) -> Result<(), String>;
 }
 
-/// Commands without a model: nobody knows which answers are right.
+/// Commands without a model. Their answers are not checked.
 pub(super) struct Unjudged {
     pub(super) command: Rc<dyn Fn(u64) -> Bytes>,
     pub(super) calls: u64,
 }
 
-impl<M: StateMachine> Notebook<M> for Unjudged {
+impl<M: StateMachine> CallRecorder<M> for Unjudged {
     fn write(&mut self, _: u64, _: Duration, _: &mut Random) -> (u64, Bytes) {
         self.calls += 1;
         (self.calls, (self.command)(self.calls))
@@ -155,7 +156,7 @@ impl<M: StateMachine, C: Clients<M>> Judged<M, C> {
     }
 }
 
-impl<M: StateMachine, C: Clients<M>> Notebook<M> for Judged<M, C> {
+impl<M: StateMachine, C: Clients<M>> CallRecorder<M> for Judged<M, C> {
     fn write(&mut self, client: u64, at: Duration, random: &mut Random) -> (u64, Bytes) {
         let (operation, command) = self.clients.next_write(&mut self.turn(client, random));
         (self.note(client, at, operation), command)

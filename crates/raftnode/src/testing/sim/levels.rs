@@ -1,4 +1,4 @@
-//! How the levels rise among members that read different ones, and that none of them gets what it cannot read.
+//! Raises the levels among members of different versions, and checks that no member gets entries that it cannot read.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::random::Random;
 use super::world::{Life, World};
 use crate::{Payload, StateMachine, convert};
 
-/// The entry by which founders who begin at a level say so (L6).
+/// The entry that records the founding levels, if they are above 0 (L6).
 pub(super) fn founding_entry(levels: Levels, index: u64) -> Option<Entry> {
     let data = || Payload::Levels(levels).encode();
     (levels != Levels::ZERO).then(|| convert::entry(index, 1, EntryType::EntryNormal, data()))
@@ -38,22 +38,22 @@ impl<M: StateMachine> World<'_, M> {
         let members = core.configuration().ids();
         let connected: BTreeSet<u64> =
             members.iter().copied().filter(|peer| connections.is_open(life, *peer)).collect();
-        let to = self.act(life, |member, around| {
+        let to = self.act(life, |member, context| {
             let life = member.life.as_mut()?;
             let gate = &mut life.contacts.gate;
             let to = gate.rise(id, &members, |peer| connected.contains(&peer))?;
             let risen = life.core.handle_rise(to);
             gate.follow(life.core.rises());
-            member.pump(around);
+            member.pump(context);
             risen.then_some(to)
         });
         if let Some(to) = to.flatten() {
-            self.trace.say(id, || format!("raises the levels to {to}"));
+            self.trace.log(id, || format!("raises the levels to {to}"));
             self.outcome.rises += 1;
         }
     }
 
-    /// Nothing reaches a member that has not said that it can read it (L2).
+    /// Checks that the receiver has announced the levels that a packet needs (L2).
     pub(super) fn check_packet(&mut self, packet: &Packet) {
         let member = self.members.get(&packet.to).and_then(|member| member.life.as_ref());
         let Some(reads) = member.map(|life| life.contacts.gate.own()) else { return };

@@ -15,7 +15,7 @@ use super::compaction::{Compaction, Notice};
 use super::contacts::Contacts;
 use super::coverage::Met;
 use super::events::Events;
-use super::member::Around;
+use super::member::StepContext;
 use super::recipients::Recipients;
 use super::replica::{Replica, is_compared};
 use crate::bootstrap::forget_promises;
@@ -27,7 +27,7 @@ use crate::{
     WalStore,
 };
 
-/// One thing on its way, as bytes: it passes the same encoder and decoder as on a real wire.
+/// A message in transit. It passes the same encoder and decoder as on a real wire.
 #[derive(Clone)]
 pub(super) struct Packet {
     pub(super) from: u64,
@@ -35,17 +35,17 @@ pub(super) struct Packet {
     pub(super) text: String,
     head: Bytes,
     payloads: Vec<Bytes>,
-    /// What comes with a snapshot.
+    /// The content of a snapshot.
     pub(super) content: Option<Bytes>,
     /// Messages of one lane do not overtake each other.
     pub(super) lane: Lane,
-    /// What the receiver has to read.
+    /// The levels that the receiver must be able to read.
     pub(super) levels: Levels,
     /// The life of the receiver to which its connection leads.
     pub(super) life: u64,
 }
 
-/// What a crash ends.
+/// The state of a running process, which a crash destroys.
 pub(super) struct Life<M: StateMachine> {
     pub(super) core: Core,
     pub(super) contacts: Contacts,
@@ -63,15 +63,15 @@ pub(super) struct Life<M: StateMachine> {
     pub(super) writes: VecDeque<Write>,
     /// Given to the log, and not durable for certain.
     pub(super) wrote: Vec<Write>,
-    /// How many of these are reported all the same.
+    /// How many writes in `wrote` were reported to the core without a sync.
     pub(super) reported: usize,
     /// Whether the disk is at work.
     pub(super) disk_busy: bool,
     /// Ticks since its disk was found to hang.
     pub(super) stalled_for: u32,
-    /// Ticks until what the cluster should know of the member is published again.
+    /// Ticks until the next attempt to publish the member's attributes.
     pub(super) publishes_in: u32,
-    /// Reads of the log that nobody has begun.
+    /// Reads of the log that are not scheduled yet.
     pub(super) fetches: Vec<Fetch>,
     /// Not applied yet.
     pub(super) jobs: VecDeque<Job>,
@@ -88,8 +88,8 @@ pub(super) struct Life<M: StateMachine> {
     pub(super) answers: Vec<(Asked, Reply<M::Output>)>,
     /// Calls that are to be answered from the state as it is.
     pub(super) reads_served: Vec<u64>,
-    /// Terms in which the member was told that it leads, `None` if it leads no more; with the request, if one of the user's services
-    /// asked.
+    /// Answers to checks of the leadership: the request's number, if a user's service asked, and the confirmed term, or
+    /// `None` if the member no longer leads.
     pub(super) confirmed: Vec<(Option<u64>, Option<u64>)>,
 }
 
@@ -99,7 +99,7 @@ pub(super) struct Read {
     pub(super) call: u64,
     /// The highest index that any client could know of when this one asked.
     pub(super) known: u64,
-    /// What is to be confirmed, if it is the member's leadership.
+    /// Set if the read is a check of the member's leadership.
     pub(super) leads: Option<Leads>,
     /// The index that was confirmed.
     pub(super) confirmed: Option<u64>,
@@ -115,7 +115,7 @@ pub(super) struct Leads {
     pub(super) service: Option<u64>,
 }
 
-/// Who waits for a proposal.
+/// The caller that waits for a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asked {
     Command(u64),
@@ -150,17 +150,17 @@ impl Packet {
 }
 
 impl<M: StateMachine> Life<M> {
-    /// Does all that follows from what has arrived.
+    /// Polls the core and carries out its effects, until the core is idle.
     pub(super) fn pump(
         &mut self,
         id: u64,
         durable: &MemStore,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<(), String> {
         for _ in 0..10_000 {
-            self.feel_pressure();
+            self.update_pressure();
             self.recipients.follow(&self.core);
-            self.release(id, durable, around);
+            self.release(id, durable, context);
             let mut idle = true;
             while let Some(stage) = self.core.poll_apply() {
                 idle = false;
@@ -168,17 +168,17 @@ impl<M: StateMachine> Life<M> {
             }
             if let Some(effects) = self.core.poll_effects().map_err(|error| error.to_string())? {
                 idle = false;
-                self.carry_out(id, effects, durable, around);
+                self.carry_out(id, effects, durable, context);
             }
             while let Some(event) = self.core.poll_event() {
                 idle = false;
-                self.on_event(id, event, around)?;
+                self.on_event(id, event, context)?;
             }
             if idle {
                 self.fetches.extend(std::iter::from_fn(|| self.core.poll_fetch()));
-                self.answer_reads(id, around);
-                if around.features.are_on {
-                    self.events.publish(&self.core, self.replica.applied.1, around);
+                self.answer_reads(id, context);
+                if context.features.are_on {
+                    self.events.publish(&self.core, self.replica.applied.1, context);
                 }
                 return Ok(());
             }
@@ -191,20 +191,20 @@ impl<M: StateMachine> Life<M> {
         id: u64,
         effects: Effects,
         durable: &MemStore,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) {
         self.contacts.follow(&self.core); // before anything is sent
         let Effects { now, persist, after_persist, apply } = effects;
         if let Some(change) = now.role {
             let vitals = change.vitals;
-            around.trace.say(id, || {
+            context.trace.log(id, || {
                 let role = text::role(vitals.role);
                 format!("{role} of term {}, leader {}", vitals.term, vitals.leader)
             });
         }
         self.log.follow(&persist);
         if now.committed == Some(0) {
-            around.witness.violation(format!("{id} publishes commit 0 (O28)"));
+            context.witness.violation(format!("{id} publishes commit 0 (O28)"));
         }
         if let Some(confirmed) = now.reads {
             for token in confirmed.tokens {
@@ -213,24 +213,24 @@ impl<M: StateMachine> Life<M> {
                 }
             }
         }
-        self.send(id, now.messages, durable, around);
+        self.send(id, now.messages, durable, context);
         self.held.hold(after_persist);
         self.jobs.extend(apply.entries.into_iter().map(Job::Entry));
         if persist.is_empty() && self.writes.is_empty() && self.wrote.len() == self.reported {
             self.core.handle_persisted(persist.number);
         } else {
-            let (persist, since) = (Arc::new(persist), around.trace.now);
+            let (persist, since) = (Arc::new(persist), context.trace.now);
             self.writes.push_back(Write::Stage { persist, since });
         }
     }
 
-    pub(super) fn release(&mut self, id: u64, durable: &MemStore, around: &mut Around<'_>) {
+    pub(super) fn release(&mut self, id: u64, durable: &MemStore, context: &mut StepContext<'_>) {
         let mut messages = Vec::new();
         for stage in self.held.release(self.core.acknowledged(), self.core.change_applied()) {
             self.jobs.extend(stage.restore.map(Job::Restore));
             messages.extend(stage.messages);
         }
-        self.send(id, messages, durable, around);
+        self.send(id, messages, durable, context);
     }
 
     pub(super) fn send(
@@ -238,7 +238,7 @@ impl<M: StateMachine> Life<M> {
         id: u64,
         messages: Vec<Message>,
         durable: &MemStore,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) {
         for message in prune_messages(messages, self.core.gone()) {
             if !self.contacts.gate.may_carry(&message) {
@@ -247,13 +247,13 @@ impl<M: StateMachine> Life<M> {
                 }
                 continue;
             }
-            around.witness.message(id, &message, durable);
-            let said = around.trace.text(|| text::message(&message));
+            context.witness.message(id, &message, durable);
+            let description = context.trace.text(|| text::message(&message));
             let packet = if message.get_msg_type() == MessageType::MsgSnapshot {
-                self.snapshot_packet(id, &message, said)
+                self.snapshot_packet(id, &message, description)
             } else {
                 wire::encode(&message)
-                    .map(|envelope| Packet::new(id, envelope, said))
+                    .map(|envelope| Packet::new(id, envelope, description))
                     .map_err(|error| error.to_string())
             };
             match packet {
@@ -263,13 +263,13 @@ impl<M: StateMachine> Life<M> {
                         self.recipients.sending_began(message.to, index);
                     }
                     packet.levels = self.contacts.needed_for(&message);
-                    around.sent.push(packet);
+                    context.sent.push(packet);
                 }
-                // It was purged since it was offered: the next one serves.
+                // The snapshot was purged since it was offered. The follower gets the next one.
                 Err(_) if message.get_msg_type() == MessageType::MsgSnapshot => {
                     self.core.handle_snapshot_sent(message.to, false);
                 }
-                Err(error) => around.witness.violation(format!("{id}: {error}")),
+                Err(error) => context.witness.violation(format!("{id}: {error}")),
             }
         }
     }
@@ -292,11 +292,16 @@ impl<M: StateMachine> Life<M> {
         Ok(Packet { from, to, text, head, payloads: Vec::new(), content, lane, levels, life: 0 })
     }
 
-    fn on_event(&mut self, id: u64, event: Event, around: &mut Around<'_>) -> Result<(), String> {
+    fn on_event(
+        &mut self,
+        id: u64,
+        event: Event,
+        context: &mut StepContext<'_>,
+    ) -> Result<(), String> {
         match event {
             Event::Refused { id: proposal, error } => {
                 if error.is_definite() {
-                    around.witness.refused_for_good(id, proposal);
+                    context.witness.refused_for_good(id, proposal);
                 }
                 if let Some(asked) = self.waiting.remove(&proposal) {
                     let is_certain = error.is_definite();
@@ -305,16 +310,16 @@ impl<M: StateMachine> Life<M> {
                 }
             }
             Event::Forward { to, forward } => {
-                let said = around.trace.text(|| text::forward(to, &forward));
+                let description = context.trace.text(|| text::forward(to, &forward));
                 let envelope = wire::encode_forward(to, &forward);
                 let envelope = envelope.map_err(|error| error.to_string())?;
-                around.sent.push(Packet::new(id, envelope, said));
+                context.sent.push(Packet::new(id, envelope, description));
             }
             Event::ForwardReply { to, reply } => {
-                let said = around.trace.text(|| text::forward_reply(to, &reply));
+                let description = context.trace.text(|| text::forward_reply(to, &reply));
                 let envelope = wire::encode_forward_reply(to, &reply);
                 let envelope = envelope.map_err(|error| error.to_string())?;
-                around.sent.push(Packet::new(id, envelope, said));
+                context.sent.push(Packet::new(id, envelope, description));
             }
             Event::Members { id: proposal, result } => {
                 if let Some(asked) = self.waiting.remove(&proposal) {
@@ -323,12 +328,12 @@ impl<M: StateMachine> Life<M> {
                 }
             }
             Event::SnapshotWanted(wish) => {
-                around.trace.say(id, || format!("needs a snapshot for {}", wish.to));
+                context.trace.log(id, || format!("needs a snapshot for {}", wish.to));
                 self.recipients.wanted_by(wish.to);
                 self.jobs.push_back(Job::Snapshot);
             }
             Event::Quarantined(quarantine) => {
-                around.trace.say(id, || format!("goes into quarantine: {quarantine:?}"));
+                context.trace.log(id, || format!("goes into quarantine: {quarantine:?}"));
             }
             Event::Disagreement { index, reason } => {
                 return Err(format!("disagreement at {index}: {reason}"));
@@ -336,7 +341,7 @@ impl<M: StateMachine> Life<M> {
             Event::PromisesKept { longest } => {
                 forget_promises(&mut self.store, longest).map_err(|error| error.to_string())?;
             }
-            Event::Removed => around.trace.say(id, || "is removed".into()),
+            Event::Removed => context.trace.log(id, || "is removed".into()),
             _ => {}
         }
         Ok(())
@@ -348,10 +353,10 @@ impl<M: StateMachine> Life<M> {
         id: u64,
         first: Entry,
         durable: &MemStore,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<(), String> {
         let (mut last, mut batch) = (first.index, vec![first]);
-        while around.features.are_on
+        while context.features.are_on
             && !is_compared(last)
             && let Some(Job::Entry(next)) = self.jobs.front()
         {
@@ -359,10 +364,10 @@ impl<M: StateMachine> Life<M> {
             batch.push(next.clone());
             self.jobs.pop_front();
         }
-        around.features.coverage.count_if(Met::LongBatch, batch.len() > 1);
+        context.features.coverage.count_if(Met::LongBatch, batch.len() > 1);
         batch
             .iter()
-            .try_for_each(|entry| self.apply(id, entry, entry.index == last, durable, around))
+            .try_for_each(|entry| self.apply(id, entry, entry.index == last, durable, context))
     }
 
     fn apply(
@@ -371,30 +376,30 @@ impl<M: StateMachine> Life<M> {
         entry: &Entry,
         ends_batch: bool,
         durable: &MemStore,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<(), String> {
         let waiting = &self.waiting;
-        let trace = &mut *around.trace;
+        let trace = &mut *context.trace;
         trace.applying =
             trace.is_read().then(|| format!("{id} was applying {}", text::entry(entry)));
-        let before = around.features.are_on.then(|| Arc::clone(self.core.cluster()));
+        let before = context.features.are_on.then(|| Arc::clone(self.core.cluster()));
         let done = self.replica.apply(entry, &mut self.core, |id| waiting.contains_key(id))?;
         if ends_batch {
             self.replica.end_batch()?;
         }
         if let Some(before) = before {
-            self.check_request(id, entry, &before, around);
+            self.check_request(id, entry, &before, context);
         }
         if let Some(members) = &self.replica.members {
-            around.witness.members(id, entry.index, members);
+            context.witness.members(id, entry.index, members);
         }
-        around.witness.may_apply(id, entry, durable);
-        self.replica.show_state(id, around)?;
-        around.trace.applying = None;
+        context.witness.may_apply(id, entry, durable);
+        self.replica.show_state(id, context)?;
+        context.trace.applying = None;
         if let Some((proposal, output)) = done {
-            around.witness.took_effect(id, proposal);
+            context.witness.took_effect(id, proposal);
             if let Some(asked) = self.waiting.remove(&proposal) {
-                around.trace.say(id, || format!("answers {}", text::entry(entry)));
+                context.trace.log(id, || format!("answers {}", text::entry(entry)));
                 self.answers.push((asked, output.map_or(Reply::Changed, Reply::Applied)));
             }
         }
@@ -406,26 +411,26 @@ impl<M: StateMachine> Life<M> {
         &mut self,
         id: u64,
         restore: Restore,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<(), String> {
         let Restore { mark, head: announcement } = restore;
         let on_disk = self.store.state().map_err(|error| error.to_string())?.snapshot;
         if on_disk.map(|mark| mark.id()) != Some(mark.id()) {
             return Err(format!("restores {} before its mark is on disk (O5)", mark.index));
         }
-        self.gap(Met::CutBeforeRestore, around)?;
+        self.gap(Met::CutBeforeRestore, context)?;
         let head = self.replica.restore(&*self.snapshots, mark.id())?;
-        around.trace.say(id, || format!("restores snapshot {}", text::head(&head)));
-        self.replica.show_state(id, around)?;
+        context.trace.log(id, || format!("restores snapshot {}", text::head(&head)));
+        self.replica.show_state(id, context)?;
         if let Some(members) = &self.replica.members {
-            around.witness.members(id, mark.index, members);
+            context.witness.members(id, mark.index, members);
         }
         let index = mark.index;
         self.core.handle_restored(mark, head, announcement);
         self.contacts.follow(&self.core);
         self.compaction.restored(index);
         self.store.release(index + 1).map_err(|error| error.to_string())?;
-        self.gap(Met::CutAfterRestore, around)
+        self.gap(Met::CutAfterRestore, context)
     }
 
     pub(super) const fn next_id(&mut self, origin: u64) -> ProposalId {
@@ -472,7 +477,7 @@ impl<M: StateMachine> Life<M> {
         by_lease.is_some()
     }
 
-    fn answer_reads(&mut self, id: u64, around: &mut Around<'_>) {
+    fn answer_reads(&mut self, id: u64, context: &mut StepContext<'_>) {
         let (applied, state) = (self.core.applied(), self.replica.applied.0);
         let (served, confirmed) = (&mut self.reads_served, &mut self.confirmed);
         let leads_in = self.core.leads_in();
@@ -482,10 +487,10 @@ impl<M: StateMachine> Life<M> {
                 return false;
             }
             let Some(index) = read.confirmed.filter(|index| *index <= applied) else { return true };
-            around.witness.read(id, read.known, index, state);
+            context.witness.read(id, read.known, index, state);
             match read.leads {
                 Some(Leads { term, led, service }) => {
-                    around.witness.leadership(id, term, led);
+                    context.witness.leadership(id, term, led);
                     confirmed.push((service, Some(term)));
                 }
                 None => served.push(read.call),
@@ -494,11 +499,11 @@ impl<M: StateMachine> Life<M> {
         });
     }
 
-    /// Something arrives; `Some` if it was a snapshot: whether it was taken.
+    /// Handles a packet. For a snapshot, returns whether the member has accepted it.
     pub(super) fn receive(
         &mut self,
         packet: Packet,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<Option<bool>, String> {
         let from = packet.from;
         if let Some(content) = packet.content {
@@ -509,13 +514,13 @@ impl<M: StateMachine> Life<M> {
                 let mut sink = self.snapshots.create(id).map_err(|error| error.to_string())?;
                 sink.write_all(&content).map_err(|error| error.to_string())?;
                 sink.commit().map_err(|error| error.to_string())?; // before raft hears of it (O25)
-                self.gap(Met::CutAfterReceipt, around)?;
+                self.gap(Met::CutAfterReceipt, context)?;
             }
             let taken = self.core.handle_snapshot(from, message);
             return Ok(Some(matches!(taken, Ok(()) | Err(StepError::Stale))));
         }
         match wire::decode(packet.head, packet.payloads).map_err(|error| error.to_string())? {
-            // A refusal is part of the protocol here: nobody sends what is not to be believed.
+            // No simulated member forges messages, so a refusal is a normal part of the protocol.
             Inbound::Raft(message) => drop(self.core.handle_message(from, *message)),
             Inbound::Forward(forward) => self.core.handle_forward(from, forward),
             Inbound::ForwardReply(reply) => self.core.handle_forward_reply(from, &reply),

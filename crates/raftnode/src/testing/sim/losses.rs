@@ -1,7 +1,7 @@
 //! Disks that lose what was durable: they rot, or another disk takes their place, an empty one or an older copy.
 //!
-//! A member that has lost something must not take part any more. So no disk loses anything unless a majority still holds all that
-//! is committed without it, and the operator replaces its member.
+//! A member that has lost something must not take part any more. So no disk loses anything unless a majority still
+//! holds all that is committed without it, and the operator replaces its member.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::life::Asked;
 use super::member::Member;
 use super::random::Random;
 use super::refusal::Refusal;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::bootstrap::{Boot, check_not_bootstrapped};
 use crate::driver::memory::Memory;
 use crate::{LogReader, LogStore, StateMachine};
@@ -30,11 +30,11 @@ pub(super) enum Loss {
     Disk,
 }
 
-/// How a member with an empty disk begins, after `loss`. `answers` is what the other members say of the cluster: they have to
-/// object if the member has run before.
+/// How a member with an empty disk boots after `loss`. `answers` are the other members' reports of the cluster, which
+/// must prevent the start if the member has run before.
 pub(super) fn begin(how: &Boot, loss: Option<Loss>, answers: &[Cluster]) -> Result<Boot, Refusal> {
     match (how, loss) {
-        // The directory is there and holds nothing that can be read as a log: nobody would found or join with it.
+        // The directory exists and has no readable log. No operator would found or join a cluster with it.
         (_, Some(Loss::Rot)) => Ok(Boot::Restart),
         (Boot::New { id, cluster }, Some(_)) => {
             let answers: Vec<_> = answers.iter().cloned().map(Some).collect();
@@ -55,7 +55,7 @@ impl<M: StateMachine> World<'_, M> {
         self.members.get(&id).is_some_and(|member| member.loss.is_some())
     }
 
-    /// What the other members say of the cluster; of interest only to one that has lost its disk.
+    /// The other members' reports of the cluster; empty unless member `id` has lost data.
     pub(super) fn answers_for(&self, id: u64) -> Vec<Cluster> {
         if !self.has_lost(id) {
             return Vec::new();
@@ -120,24 +120,24 @@ impl<M: StateMachine> World<'_, M> {
         for _ in 0..random.within(1..5) {
             let Some(rot) = member.disk.rot(random.next(), |_| true) else { break };
             member.loss = Some(Loss::Rot);
-            self.trace.say(id, || format!("rots: {rot:?}"));
+            self.trace.log(id, || format!("rots: {rot:?}"));
         }
         if random.coin() && member.life.is_some() {
             member.kill(); // its next process meets what the running one may never read
-            self.after(random.within(10..1_000), Happening::Starts(id));
+            self.after(random.within(10..1_000), SimEvent::Starts(id));
         }
         self.operate();
     }
 
     /// A member's machine is lost, and one with an empty disk takes its place.
     pub(super) fn lose_disk(&mut self, id: u64) {
-        if self.knows_losses() && self.can_spare(id) {
+        if self.can_detect_losses() && self.can_spare(id) {
             self.replace_disk(id, SimDisk::new(), Loss::Disk);
         }
     }
 
-    /// A member's disk is copied; or an earlier copy takes its place, if a leader remembers more than that holds. Otherwise
-    /// nobody could tell (M1).
+    /// Copies a member's disk, or replaces the disk by an earlier copy. A leader must remember entries that the copy
+    /// lacks, because otherwise no member could detect the loss (M1).
     pub(super) fn copy_disk(&mut self, id: u64) {
         let leader = self.leader().and_then(|leader| self.members.get(&leader)?.life.as_ref());
         let acknowledged = leader.and_then(|life| life.core.matched_peers().get(&id).copied());
@@ -147,7 +147,7 @@ impl<M: StateMachine> World<'_, M> {
         match member.copy.clone() {
             Some((copy, last)) => {
                 let is_remembered = acknowledged.is_some_and(|index| index > last);
-                if is_remembered && self.knows_losses() && self.can_spare(id) {
+                if is_remembered && self.can_detect_losses() && self.can_spare(id) {
                     self.replace_disk(id, copy.fork(), Loss::Older);
                 }
             }
@@ -160,21 +160,22 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     /// Whether all members tell each other what they remember. Those of the first release do not.
-    pub(super) fn knows_losses(&self) -> bool {
+    pub(super) fn can_detect_losses(&self) -> bool {
         !self.faults.contains(&Fault::Levels)
     }
 
     fn replace_disk(&mut self, id: u64, disk: SimDisk, loss: Loss) {
-        self.trace.say(id, || format!("has another disk: {loss:?}"));
+        self.trace.log(id, || format!("has another disk: {loss:?}"));
         let Some(member) = self.members.get_mut(&id) else { return };
         member.kill();
         (member.disk, member.loss) = (disk, Some(loss));
-        self.after(100, Happening::Starts(id));
+        self.after(100, SimEvent::Starts(id));
         self.operate();
     }
 
-    /// A member that has lost entries has started. If it can reach a leader that remembers them, that leader's hello comes first,
-    /// and the member has to go into quarantine. If there is none, no member can detect the loss (M1), and the simulator stops it.
+    /// A member that has lost entries has started. If it can reach a leader that remembers them, that leader's hello
+    /// comes first, and the member has to go into quarantine. If there is none, no member can detect the loss (M1), and
+    /// the simulator stops it.
     pub(super) fn check_memory(&mut self, id: u64) {
         let damaged = self.members.get(&id).filter(|member| !member.is_whole);
         let Some(life) = damaged.and_then(|member| member.life.as_ref()) else { return };
@@ -197,7 +198,7 @@ impl<M: StateMachine> World<'_, M> {
         }
         member.kill();
         member.is_refused = true;
-        self.trace.say(id, || Refusal::Forgotten.to_string());
+        self.trace.log(id, || Refusal::Forgotten.to_string());
     }
 }
 

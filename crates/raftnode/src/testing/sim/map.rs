@@ -1,4 +1,5 @@
-//! A map as a state machine, with clients that use it in every way: what the simulator runs when it tries this crate itself.
+//! A map as a state machine, with clients that use it in every way: what the simulator runs when it tries this crate
+//! itself.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +13,7 @@ use crate::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, State
 /// Keys that transactions join: all calls on them are judged together, which takes longer for more.
 const JOINED: u64 = 3;
 
-/// So many groups of such keys.
+/// The number of such groups of keys.
 const GROUPS: u64 = 3;
 
 /// Bytes of one command in eight, so that the log has many segments, and a full disk is met.
@@ -23,10 +24,10 @@ type Answer = MapAnswer<u64>;
 
 /// A map from small keys to numbers. A command is a [`MapOperation`] in JSON.
 ///
-/// It reads levels up to 2. At each it writes the same, but for the level itself, without which it restores nothing.
+/// The map reads levels up to 2. Its snapshots differ only in the level that they name, which a restore checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Map {
-    /// What is in it.
+    /// The keys and their values.
     pub values: BTreeMap<u8, u64>,
     level: u32,
 }
@@ -98,8 +99,8 @@ impl AsRef<Self> for Map {
     }
 }
 
-/// Clients that read, write, compare and swap, and run transactions over several keys. They use any state machine that shows
-/// a [`Map`] and takes its commands.
+/// Clients that read, write, compare and swap, and run transactions over several keys. They use any state machine that
+/// shows a [`Map`] and takes its commands.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MapClients;
 

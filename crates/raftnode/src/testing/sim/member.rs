@@ -1,4 +1,4 @@
-//! One member: its disk, what that holds for certain, and while it runs its core, its log and its state machine.
+//! One member: its disk, a model of the synced log, and, while it runs, its core, log and state machine.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::recipients::Recipients;
 use super::refusal::Refusal;
 use super::replica::Replica;
 use super::requests::draw_profile;
-use super::rescue::{Rescued, rehearse, rescue_boot};
+use super::rescue::{Rescued, preview_rescue, rescue_boot};
 use super::trace::Trace;
 use super::upgrade::Program;
 use crate::bootstrap::{Boot, Standalone, boot, is_initialised, record_own_data};
@@ -34,11 +34,11 @@ use crate::{
 /// Bytes of entries in memory: few, so that the log itself is read, too.
 const CACHE: u64 = 1 << 10;
 
-/// The smallest that the log takes: it rolls often.
+/// The smallest segment size that the log accepts, so that it rolls often.
 const SEGMENT: u64 = 64 << 10;
 
-/// What surrounds a member.
-pub(super) struct Around<'a> {
+/// The parts of the world that a member's step may use.
+pub(super) struct StepContext<'a> {
     pub(super) witness: &'a mut Witness,
     pub(super) sent: &'a mut Vec<Packet>,
     pub(super) trace: &'a mut Trace,
@@ -58,40 +58,40 @@ pub(super) enum DataSource {
 pub(super) struct Member<M: StateMachine> {
     pub(super) id: u64,
     pub(super) disk: SimDisk,
-    /// What the disk holds for certain: everything that was synced.
+    /// A model of the log with everything that was synced.
     pub(super) durable: MemStore,
     /// The own data of its state machine.
     pub(super) data: DataFile,
     pub(super) data_source: DataSource,
     pub(super) how: Boot,
     pub(super) life: Option<Life<M>>,
-    /// The life that a failing disk has just ended: the witness has still to see what it did last.
+    /// The life that a failing disk has just ended, until the witness has seen its last step.
     pub(super) ended: Option<Life<M>>,
-    /// What it is started with.
+    /// The program with which the member starts.
     pub(super) program: Program,
-    /// Its log holds what its program cannot read, so it did not start.
+    /// The member did not start, because its program cannot read its log.
     pub(super) is_too_old: bool,
     /// Counts the starts, so that nothing meant for an earlier life reaches a later one.
     pub(super) lives: u64,
     /// Written in the last life, and perhaps on the disk.
     in_doubt: Vec<Write>,
-    /// One of its next operations will fail.
+    /// One of the disk's next operations will fail.
     pub(super) disk_fails: bool,
     /// Its disk has next to no room.
     pub(super) disk_is_full: bool,
-    /// What has become of its disk, if more than a crash can do.
+    /// The loss of synced data that the disk has suffered, if any.
     pub(super) loss: Option<Loss>,
     /// Whether its log has never lost anything that was synced.
     pub(super) is_whole: bool,
-    /// It does not start with what its disk holds, or was stopped: it has to be replaced.
+    /// The member refuses to start on its disk, or was stopped. It has to be replaced.
     pub(super) is_refused: bool,
     /// An earlier copy of its disk, and the last entry in that.
     pub(super) copy: Option<(SimDisk, u64)>,
-    /// It is to go on alone, and is started so each time: only the first makes a difference.
+    /// The options of a rescue. Every later start passes them, but only the first one changes the log.
     pub(super) rescue: Option<Standalone>,
-    /// What its last start has done to the history, if that was a rescue.
+    /// How the last start has changed the history, if it was a rescue.
     pub(super) rescued: Option<Rescued>,
-    /// It was removed, and its log says so: it stays down.
+    /// The member's log says that it was removed, so it stays down.
     pub(super) gone: bool,
     /// The last start was cut short: the log may hold what it wrote.
     half_booted: bool,
@@ -119,7 +119,7 @@ fn append(store: &mut dyn LogStore, write: &Write) -> Result<(), LogError> {
     batch(write).parts(store.max_batch()).try_for_each(|part| store.append(&part))
 }
 
-/// A log in memory that holds what `store` holds, and all of it for certain.
+/// A synced copy of `store` in memory.
 fn copy(store: &dyn LogStore) -> Result<MemStore, LogError> {
     let (state, reader, mut copy) = (store.state()?, store.reader(), MemStore::new());
     let before = state.first_index - 1;
@@ -140,7 +140,7 @@ fn copy(store: &dyn LogStore) -> Result<MemStore, LogError> {
     Ok(copy)
 }
 
-/// Whether a log holds what `model` holds; `more` is allowed after it.
+/// Whether `store` has the content of `model`. With `more`, further entries may follow.
 fn holds(store: &dyn LogStore, model: &MemStore, more: bool) -> Result<bool, LogError> {
     let (real, known) = (store.state()?, model.state()?);
     let (reader, model) = (store.reader(), model.reader());
@@ -195,7 +195,7 @@ impl<M: StateMachine> Member<M> {
         features.coverage.count_if(Met::CommitsLost, has_lost);
     }
 
-    /// Opens the log on what the disk holds, and starts. If the disk fails meanwhile it does not start, and can be started
+    /// Opens the log and starts the member. If the disk fails meanwhile, the member stays down and can be started
     /// again.
     pub(super) fn start(
         &mut self,
@@ -203,36 +203,36 @@ impl<M: StateMachine> Member<M> {
         config: &Config,
         sync: bool,
         answers: &[Cluster],
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) {
         self.lives += 1;
         self.disk_fails = false;
         self.is_too_old = false;
-        let refusal = match self.try_start(machine, config, sync, answers, around) {
+        let refusal = match self.try_start(machine, config, sync, answers, context) {
             Ok(life) => {
                 self.half_booted = false;
                 self.in_doubt.clear();
                 self.life = Some(life);
-                return self.pump(around);
+                return self.pump(context);
             }
             Err(refusal) => refusal,
         };
-        if self.disk.is_off() || self.disk_is_full && refusal.is_for_want_of_space() {
+        if self.disk.is_off() || self.disk_is_full && refusal.is_disk_full() {
             self.half_booted = true;
         } else if self.loss.is_some_and(|loss| refusal.is_right_after(loss)) {
             self.is_refused = true;
         } else if self.data_source == DataSource::WrongFile
             && matches!(refusal, Refusal::Start(StartError::StateMachineBehind { .. }))
         {
-            around.features.coverage.count(Met::DataRefused);
+            context.features.coverage.count(Met::DataRefused);
         } else if self.is_too_old {
             // the operator gives it a newer program
-        } else if around.witness.was_removed(self.id) {
+        } else if context.witness.was_removed(self.id) {
             self.gone = true;
         } else {
-            return around.witness.violation(format!("{} does not start: {refusal}", self.id));
+            return context.witness.violation(format!("{} does not start: {refusal}", self.id));
         }
-        around.trace.say(self.id, || format!("does not start: {refusal}"));
+        context.trace.log(self.id, || format!("does not start: {refusal}"));
     }
 
     fn try_start(
@@ -241,18 +241,18 @@ impl<M: StateMachine> Member<M> {
         config: &Config,
         sync: bool,
         answers: &[Cluster],
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> Result<Life<M>, Refusal> {
         let options = options(self.id, self.disk.clone()).unsafe_no_fsync(!sync);
         let mut store = options.open_or_create()?;
-        self.is_whole &= self.compare(&store, around)?;
+        self.is_whole &= self.compare(&store, context)?;
         let snapshots = store.snapshots();
         let initialised = is_initialised(&store)?;
         let applied = (self.data_source != DataSource::Log).then(|| machine.applied_index());
         let how = match self.rescue {
             _ if !initialised => begin(&self.how, self.loss, answers)?,
             Some(rescue) => {
-                self.rescued = rehearse(self.id, &self.disk, rescue, applied, around)?;
+                self.rescued = preview_rescue(self.id, &self.disk, rescue, applied, context)?;
                 rescue_boot(rescue, applied)
             }
             None => Boot::Restart,
@@ -270,7 +270,7 @@ impl<M: StateMachine> Member<M> {
         let mut replica = Replica::new(machine, applied);
         if let Some(applied) = applied {
             recovered.check_applied(applied)?;
-            around
+            context
                 .features
                 .coverage
                 .count_if(Met::DataAhead, applied > recovered.hard_state.commit);
@@ -281,16 +281,19 @@ impl<M: StateMachine> Member<M> {
         self.durable = copy(&store)?;
         if let Some(id) = recovered.snapshot_id() {
             replica.restore(&*snapshots, id)?;
-            replica.show_state(self.id, around)?;
+            replica.show_state(self.id, context)?;
         }
         let view = recovered.view(store.reader(), CACHE)?;
         let core = Core::new(config, &recovered, view)?;
+        if recovered.is_bare && core.offered_snapshot().is_some() {
+            context.witness.violation(format!("{} offers a head without content (O37)", self.id));
+        }
         if let Some(members) = &mut replica.members {
             members.cluster = Arc::clone(core.cluster()); // a snapshot from before a rescue names another cluster
         }
         let (first, last, state) =
             (recovered.first_index, recovered.last_index, &recovered.hard_state);
-        around.trace.say(self.id, || {
+        context.trace.log(self.id, || {
             let state = text::hard_state(state);
             format!("starts life {}: {state}, log {first}..{last}", recovered.incarnation)
         });
@@ -301,7 +304,7 @@ impl<M: StateMachine> Member<M> {
             compaction: Compaction::new(config.clone(), &recovered),
             recipients: Recipients::default(),
             events: Events::default(),
-            profile: around.features.are_on.then(|| draw_profile(&mut around.features.random)),
+            profile: context.features.are_on.then(|| draw_profile(&mut context.features.random)),
             held: Held::default(),
             log: Shadow::of(&store),
             store,
@@ -328,9 +331,13 @@ impl<M: StateMachine> Member<M> {
         })
     }
 
-    /// What a crash left is everything that was synced, and of the rest the first writes, as many as there may be (W1, W2).
-    /// Returns whether it is, which after a loss it need not be.
-    fn compare(&mut self, store: &WalStore, around: &mut Around<'_>) -> Result<bool, LogError> {
+    /// Checks that a crash has left all synced writes, and a prefix of the others (W1, W2). Returns `false` if a loss
+    /// of the disk explains a difference.
+    fn compare(
+        &mut self,
+        store: &WalStore,
+        context: &mut StepContext<'_>,
+    ) -> Result<bool, LogError> {
         let mut model = self.durable.clone();
         let limit = store.max_batch();
         let mut in_doubt = self.in_doubt.iter().flat_map(|write| batch(write).parts(limit));
@@ -350,14 +357,14 @@ impl<M: StateMachine> Member<M> {
             return Ok(false);
         }
         let (is, was) = (store.state()?, self.durable.state()?);
-        around.witness.violation(format!(
+        context.witness.violation(format!(
             "{}: after a crash the log is no prefix of what was written (W1, W2): {:?} {}..{}, synced were {:?} {}..{}",
             self.id, is.hard_state, is.first_index, is.last_index, was.hard_state, was.first_index, was.last_index
         ));
         Ok(true)
     }
 
-    /// The process is gone. What was written and not synced is in doubt.
+    /// Ends the process. Its unsynced writes may or may not be on the disk.
     pub(super) fn end(&mut self) {
         if let Some(mut life) = self.life.take() {
             self.in_doubt = std::mem::take(&mut life.wrote);
@@ -389,23 +396,23 @@ impl<M: StateMachine> Member<M> {
     }
 
     /// Ends the member, because its disk failed. Without a fault of the disk there is no reason to fail.
-    fn fail(&mut self, error: &dyn std::fmt::Display, around: &mut Around<'_>) {
+    fn fail(&mut self, error: &dyn std::fmt::Display, context: &mut StepContext<'_>) {
         if !self.may_fail() {
-            return around.witness.violation(format!("{}: {error}", self.id));
+            return context.witness.violation(format!("{}: {error}", self.id));
         }
-        around.trace.say(self.id, || format!("ends: {error}"));
+        context.trace.log(self.id, || format!("ends: {error}"));
         self.is_refused |= self.loss == Some(Loss::Rot); // what it has met it would meet again
         self.end();
     }
 
-    /// Gives the log everything that waits; whether it has to be synced, `None` if the member has ended.
-    pub(super) fn write(&mut self, around: &mut Around<'_>) -> Option<bool> {
+    /// Appends all waiting writes. Returns whether they need a sync; `None` if the member has ended.
+    pub(super) fn write(&mut self, context: &mut StepContext<'_>) -> Option<bool> {
         let life = self.life.as_mut()?;
         let mut must_sync = false;
         while let Some(write) = life.writes.pop_front() {
             life.wrote.push(write.clone()); // first, for a crash may come in the middle
             if let Err(error) = append(&mut life.store, &write) {
-                self.fail(&error, around);
+                self.fail(&error, context);
                 return None;
             }
             must_sync |= match &write {
@@ -416,27 +423,27 @@ impl<M: StateMachine> Member<M> {
         Some(must_sync)
     }
 
-    /// Makes durable what was written, unless that can wait, and reports it. Then, if `tidy`, the log does what it does off
-    /// the append path.
-    pub(super) fn sync(&mut self, must_sync: bool, tidy: bool, around: &mut Around<'_>) {
+    /// Syncs the log if `must_sync`, and reports the writes to the core. Then, if `tidy`, does the log's background
+    /// work.
+    pub(super) fn sync(&mut self, must_sync: bool, tidy: bool, context: &mut StepContext<'_>) {
         let Some(life) = &mut self.life else { return };
         life.disk_busy = false;
         let done = if must_sync { life.store.sync() } else { Ok(()) };
         if let Err(error) = done {
-            return self.fail(&error, around);
+            return self.fail(&error, context);
         }
         let news = life.wrote[life.reported..].to_vec();
         life.reported = life.wrote.len();
         if must_sync {
             life.reported = 0;
             for write in life.wrote.drain(..) {
-                if let Err(error) = note(self.id, &mut self.durable, &write, around.witness) {
+                if let Err(error) = note(self.id, &mut self.durable, &write, context.witness) {
                     let what = format!("{}: the log takes what it should refuse: {error}", self.id);
-                    return around.witness.violation(what);
+                    return context.witness.violation(what);
                 }
             }
         } // else only a commit index was written: it may be lost, and is reported all the same
-        self.report(news, around);
+        self.report(news, context);
         let Some(life) = &self.life else { return };
         let wal = life.store.wal();
         let tidied = if tidy {
@@ -445,38 +452,38 @@ impl<M: StateMachine> Member<M> {
             Ok(())
         };
         match tidied {
-            // What is written has its place. The next segment is prepared once there is room.
+            // The written entries have their space. The next segment is prepared once there is room.
             Ok(()) | Err(oarlock_wal::Error::NoSpace { .. }) => {}
-            Err(error) => self.fail(&error, around),
+            Err(error) => self.fail(&error, context),
         }
     }
 
-    fn report(&mut self, news: Vec<Write>, around: &mut Around<'_>) {
+    fn report(&mut self, news: Vec<Write>, context: &mut StepContext<'_>) {
         for write in news {
             let Some(life) = &mut self.life else { return };
             match write {
                 Write::Stage { persist, .. } => {
                     life.core.handle_persisted(persist.number);
-                    life.release(self.id, &self.durable, around);
+                    life.release(self.id, &self.durable, context);
                 }
-                Write::Mark(mark, announcement) if around.features.are_on => {
-                    if let Err(error) = life.snapshot_marked(mark, announcement, around) {
-                        return self.fail(&error, around);
+                Write::Mark(mark, announcement) if context.features.are_on => {
+                    if let Err(error) = life.snapshot_marked(mark, announcement, context) {
+                        return self.fail(&error, context);
                     }
                 }
                 Write::Mark(mark, announcement) => {
-                    around.trace.say(self.id, || format!("has a snapshot at {}", mark.index));
+                    context.trace.log(self.id, || format!("has a snapshot at {}", mark.index));
                     life.core.handle_snapshot_ready(mark, announcement);
                     if let Err(error) = self.compact() {
-                        return self.fail(&error, around);
+                        return self.fail(&error, context);
                     }
                 }
             }
         }
-        self.pump(around);
+        self.pump(context);
     }
 
-    /// Forgets what nobody needs any more, as the node thread does after each snapshot of its own.
+    /// Releases superseded entries and snapshots in one step. Runs with all features use `compaction.rs` instead.
     fn compact(&mut self) -> Result<(), String> {
         let Some(life) = &mut self.life else { return Ok(()) };
         let index = life.core.superseded(None);
@@ -487,15 +494,15 @@ impl<M: StateMachine> Member<M> {
         life.snapshots.purge(upto).map_err(|error| error.to_string())
     }
 
-    /// Does one thing that waits to be applied.
-    pub(super) fn apply(&mut self, around: &mut Around<'_>) {
+    /// Does the next job of the apply loop.
+    pub(super) fn apply(&mut self, context: &mut StepContext<'_>) {
         let Some(life) = &mut self.life else { return };
         let Some(job) = life.jobs.pop_front() else { return };
         let done = match job {
-            Job::Entry(entry) => life.apply_batch(self.id, entry, &self.durable, around),
+            Job::Entry(entry) => life.apply_batch(self.id, entry, &self.durable, context),
             Job::Restore(restore) => {
                 let index = restore.mark.index;
-                let restored = life.restore(self.id, restore, around);
+                let restored = life.restore(self.id, restore, context);
                 let released = self.durable.release(index + 1).map_err(|error| error.to_string());
                 restored.and(released)
             }
@@ -503,7 +510,7 @@ impl<M: StateMachine> Member<M> {
                 life.compaction.take_notice(notice);
                 Ok(())
             }
-            Job::Snapshot if around.features.are_on => {
+            Job::Snapshot if context.features.are_on => {
                 life.compaction.is_wanted = true;
                 Ok(())
             }
@@ -519,53 +526,57 @@ impl<M: StateMachine> Member<M> {
             },
         };
         let Some(life) = &mut self.life else { return };
-        let done = done.and_then(|()| life.snapshot_if_due(around));
-        self.go_on_after(done, around);
+        let done = done.and_then(|()| life.snapshot_if_due(context));
+        self.finish_step(done, context);
     }
 
     /// Does what follows from a step, or ends the member if the step has failed.
-    pub(super) fn go_on_after(&mut self, done: Result<(), String>, around: &mut Around<'_>) {
+    pub(super) fn finish_step(&mut self, done: Result<(), String>, context: &mut StepContext<'_>) {
         match done {
-            Ok(()) => self.pump(around),
-            Err(error) => self.fail(&error, around),
+            Ok(()) => self.pump(context),
+            Err(error) => self.fail(&error, context),
         }
     }
 
-    /// A read of the log has ended that the core has asked for.
-    pub(super) fn fetched(&mut self, fetch: Fetch, found: Found, around: &mut Around<'_>) {
+    /// Gives the core the result of a read of the log that it has asked for.
+    pub(super) fn fetched(&mut self, fetch: Fetch, found: Found, context: &mut StepContext<'_>) {
         let Some(life) = &mut self.life else { return };
         match life.core.handle_fetched(fetch, found) {
-            Ok(()) => self.pump(around),
-            Err(error) => self.fail(&error, around),
+            Ok(()) => self.pump(context),
+            Err(error) => self.fail(&error, context),
         }
     }
 
-    /// What the node thread does between two arrivals.
-    pub(super) fn pump(&mut self, around: &mut Around<'_>) {
+    /// Does the node thread's work between two inputs.
+    pub(super) fn pump(&mut self, context: &mut StepContext<'_>) {
         let Some(life) = &mut self.life else { return };
-        if let Err(error) = life.pump(self.id, &self.durable, around) {
-            self.fail(&error, around);
+        if let Err(error) = life.pump(self.id, &self.durable, context) {
+            self.fail(&error, context);
         }
     }
 
-    /// Something arrives. What a snapshot came to is for its sender.
-    pub(super) fn receive(&mut self, packet: Packet, around: &mut Around<'_>) -> Option<bool> {
+    /// Handles a packet. For a snapshot, returns whether the member has accepted it.
+    pub(super) fn receive(
+        &mut self,
+        packet: Packet,
+        context: &mut StepContext<'_>,
+    ) -> Option<bool> {
         let is_snapshot = packet.content.is_some();
-        let outcome = self.life.as_mut()?.receive(packet, around);
+        let outcome = self.life.as_mut()?.receive(packet, context);
         let taken = match outcome {
             Ok(taken) => taken,
             Err(_) if is_snapshot && self.may_lack_snapshot() => Some(false), // it is sent again
             Err(error) => {
-                self.fail(&error, around);
+                self.fail(&error, context);
                 return Some(false);
             }
         };
-        self.pump(around);
+        self.pump(context);
         taken
     }
 }
 
-/// Takes into the model what is durable now.
+/// Adds a synced write to the model, and shows it to the witness.
 fn note(
     id: u64,
     durable: &mut MemStore,

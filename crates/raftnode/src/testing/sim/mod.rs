@@ -1,5 +1,5 @@
-//! A whole cluster in one thread: your state machine, the real core, the real log on a simulated disk, a simulated network
-//! and clock, and faults. The same seed gives the same run.
+//! A whole cluster in one thread: your state machine, the real core, the real log on a simulated disk, a simulated
+//! network and clock, and faults. The same seed gives the same run.
 //!
 //! ```
 //! # use oarlock_raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine};
@@ -32,9 +32,9 @@
 //!
 //! # Clients that are judged
 //!
-//! [`Clients`] of your own ask for what they like, and a model says which answers are right. At the end of each run the order of the
-//! log must explain every answer; else the failure names the few calls that show it, if possible such that no order explains
-//! ([`linearizability`](super::linearizability)).
+//! [`Clients`] of your own ask for what they like, and a model says which answers are right. At the end of each run the
+//! order of the log must explain every answer; else the failure names the few calls that show it, if possible such that
+//! no order explains ([`linearizability`](super::linearizability)).
 //!
 //! ```
 //! # use bytes::Bytes;
@@ -93,9 +93,9 @@
 //!
 //! # What is checked
 //!
-//! After each event [`Witness`](super::witness::Witness) checks the invariants; every few entries the members' states are
-//! compared, by what their snapshots hold. So the same state has to write the same snapshot. In the end all faults cease, and
-//! each member has to write again within [`HEALS_WITHIN`].
+//! After each event [`Witness`](super::witness::Witness) checks the invariants; every few entries the members' states
+//! are compared, by what their snapshots hold. So the same state has to write the same snapshot. In the end all faults
+//! cease, and each member has to write again within [`HEALS_WITHIN`].
 //!
 //! `docs/simulator.md` says what is simulated, and what is not.
 
@@ -158,8 +158,8 @@ pub use clocks::clock;
 pub use data_file::DataFile;
 pub use failure::Failure;
 pub use faults::Fault;
+use judge::{CallRecorder, Judged, Unjudged};
 pub use judge::{Clients, Turn};
-use judge::{Judged, Notebook, Unjudged};
 pub use map::{Map, MapClients};
 pub use outcome::Outcome;
 pub use search::{Search, Summary};
@@ -171,7 +171,7 @@ use world::World;
 /// The simulated time after the last fault within which every member writes again: 60 election timeouts.
 pub const HEALS_WITHIN: Duration = Duration::from_secs(60);
 
-/// How much of what happened before a failure is told.
+/// The number of trace lines in the report of a failure.
 const LAST_LINES: usize = 80;
 
 /// A cluster to be simulated.
@@ -181,7 +181,7 @@ pub struct Simulation<M> {
     has_all_features: bool,
     open_data: Option<Box<dyn Fn(DataFile) -> M>>,
     machine: Box<dyn Fn() -> M>,
-    clients: Box<dyn Fn() -> Box<dyn Notebook<M>>>,
+    clients: Box<dyn Fn() -> Box<dyn CallRecorder<M>>>,
     subscribers: Option<Box<MakeSubscribers<M>>>,
     services: Option<Box<MakeServices<M>>>,
 }
@@ -199,8 +199,8 @@ impl<M> fmt::Debug for Simulation<M> {
 }
 
 impl<M: StateMachine> Simulation<M> {
-    /// The run that a seed decides, or a [`Case`] that a failure named. `machine` makes a member's state machine, at each of its
-    /// starts; `command` makes the `n`th command that a client proposes. No answer is judged: see
+    /// The run that a seed decides, or a [`Case`] that a failure named. `machine` makes a member's state machine, at
+    /// each of its starts; `command` makes the `n`th command that a client proposes. No answer is judged: see
     /// [`judged`](Self::judged).
     #[must_use]
     pub fn new(
@@ -214,8 +214,8 @@ impl<M: StateMachine> Simulation<M> {
         })
     }
 
-    /// As [`new`](Self::new), with clients of your own. At the end of the run, the order of the log must explain all that
-    /// they were answered.
+    /// As [`new`](Self::new), with clients of your own. At the end of the run, the order of the log must explain all
+    /// that they were answered.
     #[must_use]
     pub fn judged(
         case: impl Into<Case>,
@@ -233,7 +233,7 @@ impl<M: StateMachine> Simulation<M> {
     fn with(
         case: impl Into<Case>,
         machine: impl Fn() -> M + 'static,
-        clients: impl Fn() -> Box<dyn Notebook<M>> + 'static,
+        clients: impl Fn() -> Box<dyn CallRecorder<M>> + 'static,
     ) -> Self {
         Self {
             case: case.into(),
@@ -247,16 +247,17 @@ impl<M: StateMachine> Simulation<M> {
         }
     }
 
-    /// Adds clients that follow the members' state machines while those run. `make` makes those of one run, from its seed; and others
-    /// in their place when a majority is lost for good, which may take back what they have seen. They change nothing of what happens.
+    /// Adds clients that follow the members' running state machines. `make` makes the clients of one run from its seed.
+    /// It is called again when a majority is lost for good, because a rescue may undo changes that the clients have
+    /// seen. Subscribers do not influence the run.
     #[must_use]
     pub fn subscribers<S: Subscribers<M>>(mut self, make: impl Fn(u64) -> S + 'static) -> Self {
         self.subscribers = Some(Box::new(move |seed| Box::new(make(seed))));
         self
     }
 
-    /// Adds services of your own on the members, which may act only while their member leads. `make` makes those of one run, from its
-    /// seed.
+    /// Adds services of your own on the members, which may act only while their member leads. `make` makes those of one
+    /// run, from its seed.
     #[must_use]
     pub fn services<S: Services<M>>(mut self, make: impl Fn(u64) -> S + 'static) -> Self {
         self.services = Some(Box::new(move |seed| Box::new(make(seed))));
@@ -277,7 +278,8 @@ impl<M: StateMachine> Simulation<M> {
     /// For a state machine that [keeps its own data](StateMachine::keeps_own_data): at each start of a member, `open`
     /// makes the state machine from the member's [`DataFile`]. Includes [`all_features`](Self::all_features).
     ///
-    /// Members flush at different entries, and their snapshots are compared. So leave the stored index out of snapshots.
+    /// Members flush at different entries, and their snapshots are compared. So leave the stored index out of
+    /// snapshots.
     #[must_use]
     pub fn own_data(mut self, open: impl Fn(DataFile) -> M + 'static) -> Self {
         self.open_data = Some(Box::new(open));
@@ -291,7 +293,7 @@ impl<M: StateMachine> Simulation<M> {
         self
     }
 
-    /// So many founders, 1 to 7, instead of as many as the seed chose.
+    /// Sets the number of founders, 1 to 7. By default the seed chooses it.
     #[must_use]
     pub fn members(mut self, members: u64) -> Self {
         self.case.members = Some(members);
@@ -305,24 +307,24 @@ impl<M: StateMachine> Simulation<M> {
         self
     }
 
-    /// Whether the log syncs what it says it has synced. Switched off, a run with power cuts has to fail: to see that yours
-    /// would notice.
+    /// Whether the log really syncs. Without syncs, a run with power cuts has to fail: use that to check that your test
+    /// notices lost writes.
     #[must_use]
     pub const fn sync(mut self, on: bool) -> Self {
         self.sync = on;
         self
     }
 
-    /// Runs it.
+    /// Runs the simulation.
     ///
     /// # Errors
-    /// What went wrong first. The run was then repeated with fewer members, faults and disturbances, for as long as it still
-    /// failed for the same reason.
+    /// What went wrong first. The run was then repeated with fewer members, faults and disturbances, for as long as it
+    /// still failed for the same reason.
     pub fn run(&self) -> Result<Outcome, Box<Failure>> {
         self.run_once().map_err(|failure| self.smallest(failure))
     }
 
-    /// Runs it, and does not look for a smaller form of a failure. Its trace is empty.
+    /// Runs the simulation without looking for a smaller form of a failure. The failure's trace is empty.
     ///
     /// # Errors
     /// What went wrong first.
@@ -330,7 +332,7 @@ impl<M: StateMachine> Simulation<M> {
         self.attempt(&self.case, 0).1
     }
 
-    /// Runs it, and returns everything that happened, in words.
+    /// Runs the simulation, and returns its whole trace as text.
     pub fn run_in_words(&self) -> (Vec<String>, Result<Outcome, Box<Failure>>) {
         self.attempt(&self.case, usize::MAX)
     }
@@ -350,14 +352,15 @@ impl<M: StateMachine> Simulation<M> {
         smallest
     }
 
-    /// Runs one case. Returns the last things that happened, as many as `lines`, and what it came to.
+    /// Runs one case. Returns the last `lines` lines of the trace, and the result.
     fn attempt(&self, case: &Case, lines: usize) -> (Vec<String>, Result<Outcome, Box<Failure>>) {
-        let case = case.with_all_that_the_seed_decides();
+        let case = case.resolved();
         let mut world = World::new(self, case, lines);
-        // Births of data directories and the like come from the thread's generator. No step of a run depends on their values.
+        // Births of data directories and the like come from the thread's generator. No step of a run depends on their
+        // values.
         let before = fastrand::get_seed();
         fastrand::seed(world.case.seed);
-        let done = panics::catch(|| live(&mut world));
+        let done = panics::catch(|| run_to_end(&mut world));
         fastrand::seed(before);
         let result = done.map(|()| world.outcome).map_err(|mut reason| {
             if let Some(applying) = &world.trace.applying {
@@ -379,7 +382,7 @@ impl<M: StateMachine> Simulation<M> {
     }
 }
 
-fn live<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
+fn run_to_end<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
     let end = world.case.time.unwrap_or_default().as_millis() as u64;
     world.found()?;
     while world.step(end)? {}
@@ -404,7 +407,7 @@ fn live<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
             return Err(format!(
                 "nothing fails any more for {HEALS_WITHIN:?}, and only {:?} have written{}",
                 world.wrote,
-                world.standing()
+                world.progress_report()
             ));
         }
     }

@@ -7,7 +7,7 @@ use oarlock_transport::Lane;
 use super::faults::Fault;
 use super::life::Packet;
 use super::random::Random;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::StateMachine;
 
 /// A direction between two members.
@@ -36,7 +36,7 @@ impl Network {
 }
 
 impl<M: StateMachine> World<'_, M> {
-    /// A message leaves a member, if that is connected to the receiver.
+    /// Sends a message, if its sender is connected to the receiver.
     pub(super) fn send(&mut self, packet: Packet) {
         if let Some((packet, receiver)) = self.connect(packet) {
             self.carry(packet, receiver);
@@ -64,18 +64,18 @@ impl<M: StateMachine> World<'_, M> {
         }
         if self.faults.contains(&Fault::Double) && random.one_in(16) {
             let again = delay + random.below(200);
-            self.after(again, Happening::Arrives(packet.clone()));
+            self.after(again, SimEvent::Arrives(packet.clone()));
         }
-        self.after(delay, Happening::Arrives(packet));
+        self.after(delay, SimEvent::Arrives(packet));
     }
 
     pub(super) fn lose(&mut self, packet: &Packet) {
-        self.trace.say(packet.from, || format!("loses {}", packet.text));
+        self.trace.log(packet.from, || format!("loses {}", packet.text));
         let link = (packet.from, packet.to);
         if packet.content.is_some() {
-            self.after(1, Happening::Sent(link, false)); // its sender has to be told (O10)
+            self.after(1, SimEvent::Sent(link, false)); // its sender has to be told (O10)
         } else if self.network.random.coin() {
-            self.after(1, Happening::Unreachable(link));
+            self.after(1, SimEvent::Unreachable(link));
         }
     }
 
@@ -86,11 +86,11 @@ impl<M: StateMachine> World<'_, M> {
             self.connections.close(link);
             return self.lose(&packet);
         };
-        self.trace.say(packet.to, || format!("hears of {}: {}", packet.from, packet.text));
+        self.trace.log(packet.to, || format!("hears of {}: {}", packet.from, packet.text));
         self.check_packet(&packet);
-        let taken = self.act(life, |member, around| member.receive(packet, around)).flatten();
+        let taken = self.act(life, |member, context| member.receive(packet, context)).flatten();
         if let Some(taken) = taken {
-            self.after(2, Happening::Sent(link, taken));
+            self.after(2, SimEvent::Sent(link, taken));
         }
     }
 
@@ -147,31 +147,31 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     fn cut_links(&mut self, links: Vec<Link>, random: &mut Random) {
-        self.trace.say(0, || format!("cuts {links:?}"));
+        self.trace.log(0, || format!("cuts {links:?}"));
         self.network.cut.extend(links.iter().copied());
         if random.coin() {
             links.iter().for_each(|link| self.connections.close(*link)); // else they outlast the fault
         }
-        self.after(random.within(100..8_000), Happening::Heals(links));
+        self.after(random.within(100..8_000), SimEvent::Heals(links));
     }
 
     pub(super) fn join_links(&mut self, links: &[Link]) {
         self.network.cut.retain(|link| !links.contains(link));
-        self.trace.say(0, || format!("heals {links:?}"));
+        self.trace.log(0, || format!("heals {links:?}"));
     }
 
-    /// Links fail and heal in turns, of which so many are left.
+    /// Cuts and heals links in turns, `left` more times.
     pub(super) fn flap(&mut self, links: Vec<Link>, left: u64) {
         if self.faults.is_empty() || left == 0 {
             return self.join_links(&links);
         }
         if left.is_multiple_of(2) {
-            self.trace.say(0, || format!("cuts {links:?} for a moment"));
+            self.trace.log(0, || format!("cuts {links:?} for a moment"));
             self.network.cut.extend(links.iter().copied());
         } else {
             self.join_links(&links);
         }
         let delay = self.network.random.within(20..600);
-        self.after(delay, Happening::Flaps(links, left - 1));
+        self.after(delay, SimEvent::Flaps(links, left - 1));
     }
 }

@@ -7,21 +7,21 @@ use oarlock_transport::PeerInfo;
 
 use super::changes::entrant;
 use super::random::Random;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::StateMachine;
 
-/// Milliseconds between two looks.
-const LOOK: u64 = 700;
+/// Milliseconds between two of the operator's checks.
+const CHECK_INTERVAL: u64 = 700;
 
 pub(super) struct Operator {
     random: Random,
-    /// Whether the next look is planned.
+    /// Whether the next check is scheduled.
     is_busy: bool,
     /// New members that the cluster does not know yet.
     to_add: BTreeSet<u64>,
     /// Members that have a successor, or need none.
     replaced: BTreeSet<u64>,
-    /// What members from before the newest rescue say of themselves.
+    /// The hellos of members from before the newest rescue.
     pub(super) left_over: Vec<PeerInfo>,
 }
 
@@ -38,19 +38,19 @@ impl Operator {
 }
 
 impl<M: StateMachine> World<'_, M> {
-    /// Lets the operator look after the cluster, until all is well.
+    /// Schedules the operator's checks, until no member has to be replaced or added.
     pub(super) fn operate(&mut self) {
         if !std::mem::replace(&mut self.operator.is_busy, true) {
-            self.after(LOOK, Happening::Operates);
+            self.after(CHECK_INTERVAL, SimEvent::Operates);
         }
     }
 
-    /// Whether the members are the operator's alone to change.
+    /// Whether the operator is replacing members. Disturbances then leave the members alone.
     pub(super) const fn is_operating(&self) -> bool {
         self.operator.is_busy
     }
 
-    pub(super) fn look_after_members(&mut self) {
+    pub(super) fn replace_damaged_members(&mut self) {
         self.operator.is_busy = false;
         self.retire_removed();
         if let Some(leader) = self.leader() {

@@ -1,10 +1,10 @@
-//! What a run came to.
+//! The counts of a run that passed.
 
 use std::time::Duration;
 
 use super::coverage::Coverage;
 
-/// What a run came to.
+/// The counts of a run that passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Outcome {
@@ -26,11 +26,11 @@ pub struct Outcome {
     pub leased: u64,
     /// Times that a member's leadership was confirmed to it.
     pub confirmed: u64,
-    /// What leaders decided for their term, and was applied.
+    /// Commands that leaders proposed for their own term, and that were applied.
     pub decided: u64,
     /// The same, refused for certain because another member led by then.
     pub overruled: u64,
-    /// Times that somebody began to lead.
+    /// Times that a member began to lead.
     pub elections: u64,
     /// Power cuts.
     pub crashes: u64,
@@ -54,9 +54,9 @@ pub struct Outcome {
     pub rescues: u64,
     /// Members that were replaced because their disks had lost something.
     pub replaced: u64,
-    /// How long it took after the last fault until everybody had written.
+    /// The time from the last fault until every member had written.
     pub healed_in: Duration,
-    /// 1 if those who were left could not go on without those who were removed (O19).
+    /// 1 if the remaining members had no majority without removed ones (O19).
     pub stranded: u64,
     /// Only in runs with all features.
     pub(super) coverage: Option<Coverage>,

@@ -1,18 +1,18 @@
-//! Panics of what is simulated: a failure like any other, reported with its place and not printed.
+//! Turns a panic of the simulated code into a failure. The panic is reported with its place, and not printed.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
 thread_local! {
-    /// What panicked on this thread, while [`catch`] is at work there.
+    /// The text of a panic on this thread, while [`catch`] runs.
     static CAUGHT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Does `work`, and turns a panic into its text and place.
 ///
-/// Only the process's panic hook learns of the place. It is replaced for that, once; panics outside of `catch` go to the hook
-/// that was there before.
+/// Only the process's panic hook learns of the place. It is replaced for that, once; panics outside of `catch` go to
+/// the hook that was there before.
 pub(super) fn catch<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -21,13 +21,13 @@ pub(super) fn catch<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, St
             let is_caught = CAUGHT.with_borrow_mut(|caught| {
                 let text = caught.as_mut()?;
                 let payload = info.payload();
-                let said = payload.downcast_ref::<String>().map(String::as_str);
-                let said = said.or_else(|| payload.downcast_ref::<&str>().copied());
-                let said = said.unwrap_or("without a text");
+                let message = payload.downcast_ref::<String>().map(String::as_str);
+                let message = message.or_else(|| payload.downcast_ref::<&str>().copied());
+                let message = message.unwrap_or("without a text");
                 let place = info.location().map_or_else(String::new, |place| {
                     format!(" at {}:{}", place.file(), place.line())
                 });
-                *text = format!("panic{place}: {said}");
+                *text = format!("panic{place}: {message}");
                 Some(())
             });
             if is_caught.is_none() {

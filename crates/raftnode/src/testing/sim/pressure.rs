@@ -11,7 +11,7 @@ const MOST_UNSYNCED: usize = 8;
 
 impl<M: StateMachine> Life<M> {
     /// To be called before the core is asked for anything.
-    pub(super) fn feel_pressure(&mut self) {
+    pub(super) fn update_pressure(&mut self) {
         let is_full = self.jobs.len() > MOST_UNAPPLIED;
         self.core.hold_apply(is_full);
         let unsynced = self.writes.len() + self.wrote.len() - self.reported;

@@ -1,4 +1,4 @@
-//! What is to happen, by time; at the same time in the order in which it was planned.
+//! The scheduled events, ordered by time, and then by the order in which they were scheduled.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,4 +1,4 @@
-//! What the simulator draws from the crate's own generator.
+//! Helpers for drawing from the crate's own random generator.
 
 use std::ops::Range;
 
@@ -6,7 +6,7 @@ pub(super) use crate::random::Random;
 use crate::random::{GAMMA, mix};
 
 impl Random {
-    /// A generator for one purpose. What is drawn from it changes nothing that this one, or one for another purpose, draws.
+    /// An independent generator for one purpose. Drawing from it affects neither this generator nor other branches.
     pub(super) const fn branch(&self, purpose: u64) -> Self {
         Self(mix(self.0 ^ mix(purpose.wrapping_add(GAMMA))))
     }
@@ -38,7 +38,7 @@ impl Random {
 mod tests {
     use super::*;
 
-    /// Values computed by a separate implementation: what a stored seed means hangs on them.
+    /// The values come from a separate implementation. Stored seeds depend on them.
     #[test]
     fn branches_have_values_of_their_own() {
         let random = Random::new(7);

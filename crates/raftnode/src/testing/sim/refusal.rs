@@ -33,7 +33,7 @@ impl From<String> for Refusal {
 
 impl Refusal {
     /// Whether the error itself says that the disk is full.
-    pub(super) fn is_for_want_of_space(&self) -> bool {
+    pub(super) fn is_disk_full(&self) -> bool {
         match self {
             Self::Store(WalStoreError::Log(oarlock_wal::Error::NoSpace { .. }))
             | Self::Log(LogError::NoSpace { .. })
@@ -56,7 +56,8 @@ impl Refusal {
             (_, Self::Forgotten) => true,
             // A member that was started before must not ask for admission like a new one.
             (Loss::Rot, Self::Unwelcome(_)) => false,
-            // A log that lost all it held before its first mark looks like one that nobody has begun (W3). It does not start.
+            // A log that lost all it held before its first mark looks like one that nobody has begun (W3). It does not
+            // start.
             (Loss::Rot, _) => true,
             (
                 Loss::Disk,

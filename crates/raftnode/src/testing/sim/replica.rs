@@ -3,7 +3,7 @@
 use oarlock_membership::{Cluster, ProposalId};
 use raft::eraftpb::{Entry, EntryType};
 
-use super::member::Around;
+use super::member::StepContext;
 use super::states::States;
 use crate::core::{Core, MembersApplied};
 use crate::testing::state_machine::end_batch;
@@ -43,20 +43,20 @@ pub(super) struct Replica<M> {
     data_index: u64,
     /// The index of the last command in the open batch.
     batch: Option<u64>,
-    /// What the machine was told last.
+    /// The level that the machine was told last.
     level: u32,
-    /// Index and term of what was applied last.
+    /// Index and term of the last applied entry.
     pub(super) applied: (u64, u64),
     window: Window,
     pub(super) members: Option<MembersApplied>,
-    /// Up to where the newest snapshot of its own goes.
+    /// The index of the newest snapshot that was restored, or written in one step.
     pub(super) snapshot: u64,
 }
 
 /// A proposal that took effect, and the output of a command if somebody waits for it.
 pub(super) type Done<O> = (ProposalId, Option<O>);
 
-/// A mark for the log, and what followers are told of the snapshot.
+/// A snapshot's mark for the log, and its announcement for followers.
 pub(super) type Taken = (SnapshotMark, bytes::Bytes);
 
 impl<M: StateMachine> Replica<M> {
@@ -76,7 +76,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The machine learns of its level before it is given what is written at it (L8).
+    /// Tells the machine its level, before it gets data of that level (L8).
     fn follow_level(&mut self, cluster: &Cluster) {
         let level = cluster.levels().machine;
         if level != self.level {
@@ -150,11 +150,15 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Shows the witness a hash of the state of member `id`; 0 at indexes at which states are not compared.
-    pub(super) fn show_state(&mut self, id: u64, around: &mut Around<'_>) -> Result<(), String> {
+    pub(super) fn show_state(
+        &mut self,
+        id: u64,
+        context: &mut StepContext<'_>,
+    ) -> Result<(), String> {
         if !self.is_data_ahead() {
-            let (index, states) = (self.applied.0, &mut around.trace.states);
+            let (index, states) = (self.applied.0, &mut context.trace.states);
             let digest = if is_compared(index) { self.whole_digest(id, states)? } else { 0 };
-            around.witness.state(id, index, digest);
+            context.witness.state(id, index, digest);
         }
         Ok(())
     }
@@ -167,7 +171,7 @@ impl<M: StateMachine> Replica<M> {
         Ok(states.add(id, self.applied.0, content))
     }
 
-    /// Writes a snapshot of what is applied. `None` if nothing was since the last one, or nobody votes yet.
+    /// Writes a snapshot of the state. `None` if no entry was applied since the last one, or there is no voter yet.
     pub(super) fn take_snapshot(
         &mut self,
         snapshots: &dyn SnapshotStore,
@@ -192,7 +196,8 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// Becomes what a snapshot holds; never an older one than what is applied (O23).
+    /// Continues from a snapshot, which must be newer than the applied index (O23). Own data that covers the snapshot
+    /// stays.
     pub(super) fn restore(
         &mut self,
         snapshots: &dyn SnapshotStore,

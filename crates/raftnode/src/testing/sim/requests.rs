@@ -10,7 +10,7 @@ use raft::eraftpb::Entry;
 use super::changes::entrant;
 use super::coverage::Met;
 use super::life::{Asked, Life};
-use super::member::Around;
+use super::member::StepContext;
 use super::random::Random;
 use super::world::World;
 use crate::{AttributeUpdate, StateMachine, convert, levels};
@@ -57,17 +57,17 @@ impl<M: StateMachine> Life<M> {
         id: u64,
         entry: &Entry,
         before: &Cluster,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) {
         let Ok(Some(request)) = ChangeRequest::read(&convert::entry_view(entry)) else { return };
         let Some(proposal) = request.entry().proposal else { return };
-        let (requests, index) = (&mut around.features.requests, entry.index);
+        let (requests, index) = (&mut context.features.requests, entry.index);
         let (old, new) = (roles(before), roles(self.core.cluster()));
         let is_voter = |id: &u64| new.get(id) == Some(&true);
         let expects_others =
             requests.expected.get(&proposal).is_some_and(|seen| roles(seen) != old);
         let demoted = request.demoted().filter(|_| old != new);
-        let witness = &mut *around.witness;
+        let witness = &mut *context.witness;
         if let Some(absent) = requests.absent.iter().find(|id| is_voter(id)) {
             witness.violation(format!("{absent} has never started, and is a voter (M4)"));
         }
@@ -83,7 +83,7 @@ impl<M: StateMachine> Life<M> {
         }
         if index > requests.counted {
             requests.counted = index;
-            let (coverage, origin) = (&mut around.features.coverage, proposal.origin);
+            let (coverage, origin) = (&mut context.features.coverage, proposal.origin);
             let is_added = |id: &u64| new.contains_key(id) && !old.contains_key(id);
             let was_leader = requests.leader_demotions.contains(&proposal);
             coverage.count_if(Met::Promotion, before.awaits_promotion(origin) && is_voter(&origin));
@@ -112,10 +112,10 @@ impl<M: StateMachine> World<'_, M> {
             request = request.expecting(expected);
         }
         let demotes_leader = request.demoted().is_some_and(|id| self.leader() == Some(id));
-        self.trace.say(via, || format!("is to change the members: {request:?}"));
-        self.try_step(life, |life, around| {
+        self.trace.log(via, || format!("is to change the members: {request:?}"));
+        self.try_step(life, |life, context| {
             let id = life.propose(via, Asked::Change, None, Err(request));
-            let requests = &mut around.features.requests;
+            let requests = &mut context.features.requests;
             requests.expected.extend(expected.map(|expected| (id, expected)));
             requests.leader_demotions.extend(demotes_leader.then_some(id));
             Ok(())

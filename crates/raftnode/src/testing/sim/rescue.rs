@@ -7,16 +7,16 @@ use raft::eraftpb::Entry;
 
 use super::coverage::Met;
 use super::features::switch_off;
-use super::member::{Around, Member, options};
+use super::member::{Member, StepContext, options};
 use super::random::Random;
 use super::refusal::Refusal;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::bootstrap::{Boot, Standalone, boot, plan_standalone};
 use crate::{LogReader, LogStore, StateMachine};
 
 impl<M: StateMachine> World<'_, M> {
-    /// All members are lost but fewer than a majority. Of those who are left the one with the newest log is rescued, and the
-    /// others are stopped for good, as `docs/operations.md` says.
+    /// Only a minority survives. The survivor with the newest log is rescued, and the others are stopped for good, as
+    /// `docs/operations.md` says.
     pub(super) fn lose_majority(&mut self, random: &mut Random) {
         let is_whole = |member: &&Member<M>| {
             !member.gone && member.loss.is_none() && member.durable.last_index() > 0
@@ -38,7 +38,7 @@ impl<M: StateMachine> World<'_, M> {
         let others: Vec<u64> = if keep_cluster_id { Vec::new() } else { self.ids() };
         let others = others.into_iter().filter(|other| *other != id);
         self.operator.left_over = others.filter_map(|other| self.introduce(other, id)).collect();
-        self.trace.say(id, || "is rescued: the majority is lost for good".into());
+        self.trace.log(id, || "is rescued: the majority is lost for good".into());
         for member in self.members.values_mut() {
             if self.features.are_on {
                 switch_off(&member.disk); // the log loses its newest commit index
@@ -53,11 +53,11 @@ impl<M: StateMachine> World<'_, M> {
         }
         self.outcome.rescues += 1;
         self.subscribers = self.simulation.make_subscribers(self.case.seed);
-        self.after(random.within(10..2_000), Happening::Starts(id));
+        self.after(random.within(10..2_000), SimEvent::Starts(id));
         self.add_new_members(voters - 1);
     }
 
-    /// Members from before the rescue, which somebody has started again, dial one that has gone on: it has to refuse them.
+    /// Members of the old cluster are started again and dial member `id`, which has to refuse them.
     pub(super) fn refuse_left_over(&mut self, id: u64) {
         let hellos: Vec<PeerInfo> = self.operator.left_over.clone();
         for hello in hellos {
@@ -71,9 +71,9 @@ impl<M: StateMachine> World<'_, M> {
 
 /// What a rescue has done to the history.
 pub(super) struct Rescued {
-    /// Up to here the history is what it was.
+    /// The last index at which the old and the new history agree.
     pub(super) common: u64,
-    /// What was committed after that, and only lost members held.
+    /// The committed entries after `common`, which only lost members held.
     pub(super) lost: Vec<Entry>,
 }
 
@@ -82,24 +82,25 @@ pub(super) fn rescue_boot(rescue: Standalone, applied: Option<u64>) -> Boot {
     applied.map_or(Boot::Standalone(rescue), |applied| Boot::StandaloneWithData { rescue, applied })
 }
 
-/// What the log will hold after a rescue is committed by decree, so the witness has to know it before the member runs: from a
-/// rescue of a copy of the disk.
-pub(super) fn rehearse(
+/// Rescues a copy of the disk, and shows the result to the witness. A rescue commits its log without a majority, so the
+/// witness has to know that log before the member runs.
+pub(super) fn preview_rescue(
     id: u64,
     disk: &SimDisk,
     rescue: Standalone,
     applied: Option<u64>,
-    around: &mut Around<'_>,
+    context: &mut StepContext<'_>,
 ) -> Result<Option<Rescued>, Refusal> {
     let mut store = options(id, disk.fork()).open()?;
     let held = store.state()?;
-    // What is known to be committed stays in any case. The end of the log may be another than what the majority committed.
+    // Entries that are known to be committed always stay. Later ones may differ from those that the majority committed.
     let log = store.reader();
-    let is_committed = |index: &u64| log.term(*index).ok() == around.witness.committed_term(*index);
+    let is_committed =
+        |index: &u64| log.term(*index).ok() == context.witness.committed_term(*index);
     let known = held.hard_state.commit.max(applied.unwrap_or(0)); // O38
     let kept = match rescue.tail {
         UncommittedTail::Keep => {
-            let last = held.last_index.min(around.witness.committed());
+            let last = held.last_index.min(context.witness.committed());
             (known + 1..=last).rev().find(is_committed).unwrap_or(known)
         }
         UncommittedTail::Discard => known,
@@ -110,7 +111,7 @@ pub(super) fn rehearse(
         && let Ok(Some(plan)) = plan_standalone(&store, &*snapshots, rescue)
         && plan.discarded.is_some()
     {
-        around
+        context
             .witness
             .violation(format!("a rescue of {id} discards without the applied index (O38)"));
     }
@@ -120,10 +121,10 @@ pub(super) fn rehearse(
     }
     let log = store.reader();
     let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?;
-    around.features.coverage.count_if(Met::RescueKeptData, is_data_at_risk);
-    let before = around.witness.ledger().to_vec();
-    let common = around.witness.rescued(id, recovered.cluster.id(), &entries, Some(kept));
-    around.trace.states.forget_after(common);
+    context.features.coverage.count_if(Met::RescueKeptData, is_data_at_risk);
+    let before = context.witness.ledger().to_vec();
+    let common = context.witness.rescued(id, recovered.cluster.id(), &entries, Some(kept));
+    context.trace.states.forget_after(common);
     let lost = before.into_iter().skip(common as usize).collect();
     Ok(Some(Rescued { common, lost }))
 }

@@ -1,4 +1,4 @@
-//! Runs many seeds on several threads, and says what they came to.
+//! Runs many seeds on several threads, and sums up the results.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,7 +36,7 @@ pub struct Search {
     pub keep_going: bool,
 }
 
-/// What a search came to.
+/// The result of a search.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Summary {
@@ -60,8 +60,8 @@ impl Default for Search {
 }
 
 impl Search {
-    /// Runs what `simulation` makes of each seed. Of the failures of one kind, `report` is given the first that is found, in its
-    /// smallest form.
+    /// Runs what `simulation` makes of each seed. Of the failures of one kind, `report` is given the first that is
+    /// found, in its smallest form.
     pub fn run<M: StateMachine>(
         &self,
         simulation: impl Fn(u64) -> Simulation<M> + Sync,
@@ -96,7 +96,7 @@ impl Search {
 }
 
 impl Summary {
-    /// Takes in one seed. Returns whether it failed in a way that none did before.
+    /// Adds the result of one seed. Returns whether it is the first failure of its kind.
     fn add(&mut self, seed: u64, result: &Result<Outcome, Box<Failure>>) -> bool {
         self.seeds += 1;
         match result {

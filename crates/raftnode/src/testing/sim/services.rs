@@ -8,7 +8,7 @@ use super::clients::Reply;
 use super::clocks;
 use super::life::Asked;
 use super::subscribers::Running;
-use super::world::{Happening, Life, World};
+use super::world::{Life, SimEvent, World};
 use crate::StateMachine;
 
 /// Milliseconds between two turns of a member's service.
@@ -18,7 +18,8 @@ const TURN: u64 = 50;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Request {
-    /// To confirm that the member leads, as [`NodeHandle::confirm_leadership`](crate::NodeHandle::confirm_leadership) does.
+    /// To confirm that the member leads, as [`NodeHandle::confirm_leadership`](crate::NodeHandle::confirm_leadership)
+    /// does.
     ConfirmLeadership {
         /// Tells this request from others.
         number: u64,
@@ -35,19 +36,19 @@ pub enum Request {
     },
 }
 
-/// What came of a [`Request`]. There is none if the member ends before.
+/// The response to a [`Request`]. There is none if the member ends first.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Response<O> {
     /// The member leads in this term.
     Leads(u64),
-    /// It does not lead.
+    /// The member does not lead.
     NotLeader,
     /// The command was applied, with this output.
     Applied(O),
     /// It is certain that the command has no effect.
     Refused,
-    /// Nobody knows whether the command takes effect.
+    /// The command may or may not take effect.
     Unknown,
 }
 
@@ -60,7 +61,8 @@ pub struct Moment {
     pub clock: Duration,
 }
 
-/// The services on all members of a run, with their clients. A member that stands still has no turn, and its requests wait.
+/// The services on all members of a run, with their clients. A member that stands still has no turn, and its requests
+/// wait.
 pub trait Services<M: StateMachine>: 'static {
     /// A member's service has its turn. Returns what it asks its node for.
     ///
@@ -86,7 +88,7 @@ impl<M: StateMachine> World<'_, M> {
     pub(super) fn start_service(&mut self, life: Life) {
         if self.services.is_some() {
             let delay = self.clients.leaders.below(TURN);
-            self.after(delay, Happening::Works(life));
+            self.after(delay, SimEvent::Works(life));
         }
     }
 
@@ -95,7 +97,7 @@ impl<M: StateMachine> World<'_, M> {
         if self.life_of(life.0) != Some(life) {
             return;
         }
-        self.after(TURN, Happening::Works(life));
+        self.after(TURN, SimEvent::Works(life));
         let requests = self.serve(life, |services, on, at| services.work(on, at));
         for request in requests.unwrap_or_default() {
             match request {
@@ -103,22 +105,22 @@ impl<M: StateMachine> World<'_, M> {
                     self.confirm_leadership(life, Some(number));
                 }
                 Request::Propose { number, term, command } => {
-                    self.act(life, |member, around| {
+                    self.act(life, |member, context| {
                         let asked = Asked::Service(number);
                         let running = member.life.as_mut();
                         let id = running
                             .map(|running| running.propose(member.id, asked, term, Ok(command)));
                         if let Some((id, term)) = id.zip(term).filter(|_| member.is_whole) {
-                            around.witness.binds(id, term);
+                            context.witness.binds(id, term);
                         }
-                        member.pump(around);
+                        member.pump(context);
                     });
                 }
             }
         }
     }
 
-    /// Tells the service on a member whether that leads.
+    /// Tells the service on a member whether the member leads.
     pub(super) fn tell_who_leads(&mut self, life: Life, number: u64, term: Option<u64>) {
         let response = term.map_or(Response::NotLeader, Response::Leads);
         self.serve(life, |services, on, at| services.hear(on, at, number, response));

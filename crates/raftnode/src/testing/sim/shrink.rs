@@ -1,5 +1,5 @@
-//! Makes a failing run smaller: fewer kinds of faults, members and disturbances, and less time, while it still fails in the
-//! same way.
+//! Makes a failing run smaller: fewer kinds of faults, members and disturbances, and less time, while it still fails in
+//! the same way.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use super::{Case, Failure, Simulation};
 use crate::StateMachine;
 
-/// How long the search for a smaller case takes at most, in real time. The planted bugs have to be found within seconds, with this
-/// search.
+/// How long the search for a smaller case takes at most, in real time. The planted bugs have to be found within
+/// seconds, with this search.
 const LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) struct Shrinker<'a, M> {

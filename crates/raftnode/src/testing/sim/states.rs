@@ -1,4 +1,5 @@
-//! The states of the members, index by index: how two of them differ, and whether another run of the same case had others.
+//! The states of the members, index by index: how two of them differ, and whether another run of the same case had
+//! others.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

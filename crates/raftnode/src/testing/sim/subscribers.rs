@@ -17,10 +17,10 @@ pub struct Running<'a, M> {
     pub vitals: Vitals,
 }
 
-/// Clients that follow the state machines of members, as those do that watch keys: where a call sees one state, they see how it
-/// changes. Each of them is connected to a member of its own choice, and goes to another one when that is gone.
+/// Clients that follow the state machines of members, such as watchers of keys. A call sees one state; a subscriber
+/// sees each change. Each subscriber chooses a member, and moves to another when that member is gone.
 ///
-/// Members that stand still are not among those that run: nobody is answered by them.
+/// Paused members do not count as running, because they answer no client.
 pub trait Subscribers<M>: 'static {
     /// `members[at]` has just done one step: it has applied an entry, or restored or written a snapshot.
     ///
@@ -48,7 +48,7 @@ impl<M: StateMachine> World<'_, M> {
         self.subscribers = Some(subscribers);
     }
 
-    /// Shows the subscribers the members that `take_part`, whose states have become the same.
+    /// Shows the subscribers the members of the healed cluster, which all have the same state.
     pub(super) fn end_subscribers(&mut self) -> Result<(), String> {
         let take_part = self.expected();
         let Some(mut subscribers) = self.subscribers.take() else { return Ok(()) };

@@ -1,21 +1,21 @@
-//! What happened, in words where somebody wants to read it, and as one number.
+//! The trace of a run: as a hash, and as text if a report needs that.
 
 use std::collections::VecDeque;
 
 use super::states::States;
 
 pub(super) struct Trace {
-    /// How many of the last lines are kept. If none are, no words are made: they take time.
+    /// How many of the last lines are kept. With 0, no text is formatted, which saves time.
     kept: usize,
     /// Milliseconds since the start.
     pub(super) now: u64,
-    /// Which disturbance is at work, for the words.
+    /// The present disturbance, which lines name as their cause.
     pub(super) disturbance: Option<u64>,
     lines: VecDeque<String>,
     hash: Fnv,
     /// What the members' state machines held.
     pub(super) states: States,
-    /// What a state machine is given just now, if somebody will read it: it may fail, or panic.
+    /// The entry that is being applied, for the report if the state machine fails or panics. Only set if text is kept.
     pub(super) applying: Option<String>,
 }
 
@@ -25,7 +25,7 @@ impl Trace {
         Self { kept, now: 0, disturbance: None, lines, hash, states, applying: None }
     }
 
-    pub(super) fn say(&mut self, id: u64, what: impl FnOnce() -> String) {
+    pub(super) fn log(&mut self, id: u64, what: impl FnOnce() -> String) {
         if self.kept > 0 {
             if self.lines.len() == self.kept {
                 self.lines.pop_front();
@@ -36,7 +36,7 @@ impl Trace {
         }
     }
 
-    /// Whether somebody will read what happened.
+    /// Whether the trace is kept as text.
     pub(super) const fn is_read(&self) -> bool {
         self.kept > 0
     }
@@ -46,7 +46,7 @@ impl Trace {
         if self.is_read() { what() } else { String::new() }
     }
 
-    /// Takes an event into the number that a run comes to.
+    /// Adds an event to the hash of the run.
     pub(super) fn mix<const N: usize>(&mut self, what: [u64; N]) {
         what.iter().for_each(|word| self.hash.bytes(&word.to_le_bytes()));
     }
@@ -60,8 +60,8 @@ impl Trace {
     }
 }
 
-/// FNV-1a with 64 bits (draft-eastlake-fnv): the same for every build and machine, which the standard library's hasher does not
-/// promise.
+/// FNV-1a with 64 bits (draft-eastlake-fnv): the same for every build and machine, which the standard library's hasher
+/// does not promise.
 struct Fnv(u64);
 
 impl Fnv {

@@ -1,6 +1,6 @@
 //! Operators who install other versions of the program, one member after the other, and take them back.
 //!
-//! An earlier version is played by what it does not read, and does not say in its hello.
+//! An earlier version is simulated by lower levels, and by leaving fields out of its hello.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use oarlock_transport::PeerInfo;
 
 use super::faults::Fault;
 use super::random::Random;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::StateMachine;
 use crate::driver::admission;
 use crate::levels::Readable;
@@ -17,15 +17,15 @@ use crate::levels::Readable;
 /// The program that a member runs, and how it is configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Program {
-    /// What it reads.
+    /// The levels that the program reads.
     pub(super) reads: Levels,
-    /// The most that it may say that it reads; see [`Config::max_levels`](crate::Config::max_levels).
+    /// The highest levels that the member announces; see [`Config::max_levels`](crate::Config::max_levels).
     pub(super) cap: Option<Levels>,
 }
 
 pub(super) struct Upgrades {
     random: Random,
-    /// What the versions read that there are, the oldest first.
+    /// The levels of all versions, oldest first.
     versions: Vec<Levels>,
     installed: BTreeMap<u64, Program>,
     /// Members that the operator is about to upgrade, because the others refuse them or they cannot start.
@@ -61,8 +61,8 @@ impl Upgrades {
         self.versions.remove(0);
     }
 
-    /// Has members name the library's level even if their state machine has no levels. Without that, a cluster that begins above
-    /// level 0 refuses new members.
+    /// Has members name the library's level even if their state machine has no levels. Without that, a cluster that
+    /// begins above level 0 refuses new members.
     pub(super) const fn name_all_levels(&mut self) {
         self.cap = Some(Levels::ALL);
     }
@@ -72,7 +72,7 @@ impl Upgrades {
         Program { cap: self.cap, ..Program::newest(machine_level) }
     }
 
-    /// What a member runs.
+    /// The program of a member.
     pub(super) fn program(&self, id: u64) -> Program {
         self.installed.get(&id).copied().unwrap_or_else(|| self.newest())
     }
@@ -88,7 +88,7 @@ impl Upgrades {
 }
 
 impl<M: StateMachine> World<'_, M> {
-    /// What a new member runs: in half of the runs with different versions all begin with the oldest.
+    /// Chooses a new member's program. In half of the runs with different versions, all members begin with the oldest.
     pub(super) fn install_first(&mut self, id: u64) {
         if !self.faults.contains(&Fault::Levels) {
             return;
@@ -115,7 +115,7 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
         self.upgrades.installed.insert(id, program);
-        self.trace.say(id, || format!("is given a program that reads {}", program.reads));
+        self.trace.log(id, || format!("is given a program that reads {}", program.reads));
         let Some(member) = self.members.get_mut(&id).filter(|member| member.life.is_some()) else {
             return; // its next start is with the new one
         };
@@ -137,11 +137,11 @@ impl<M: StateMachine> World<'_, M> {
         if self.upgrades.outdated.insert(id) {
             self.outcome.too_old += 1;
             let delay = self.upgrades.random.within(500..3_000);
-            self.after(delay, Happening::Upgrades(id));
+            self.after(delay, SimEvent::Upgrades(id));
         }
     }
 
-    /// Whether a peer says that it reads less than what is in the log of `id`. Then an operator hears of it.
+    /// Whether a peer announces lower levels than the log of `id` needs. If so, the operator is told.
     pub(super) fn is_outdated(&mut self, id: u64, peer: &PeerInfo) -> bool {
         let member = self.members.get(&id).and_then(|member| member.life.as_ref());
         let needed = member.map_or(Levels::ZERO, |life| life.core.rises().in_log());
@@ -153,15 +153,15 @@ impl<M: StateMachine> World<'_, M> {
         is_outdated
     }
 
-    /// The operator brings all members to the newest version, one after the other. Sometimes one of them is left with a cap, which
-    /// keeps the levels from rising further.
+    /// The operator brings all members to the newest version, one after the other. Sometimes one of them is left with a
+    /// cap, which keeps the levels from rising further.
     pub(super) fn upgrade_all(&mut self) {
         let ids = self.ids();
         let random = &mut self.upgrades.random;
         let capped = if random.one_in(4) { random.choice(&ids) } else { None };
         for (place, id) in ids.into_iter().enumerate() {
             if Some(id) != capped {
-                self.after(200 * place as u64, Happening::Upgrades(id));
+                self.after(200 * place as u64, SimEvent::Upgrades(id));
             }
         }
     }

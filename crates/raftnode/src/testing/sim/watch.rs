@@ -1,15 +1,15 @@
-//! What the node thread looks after as time passes: a disk that hangs (O12), and what the cluster knows of the member (M1).
+//! The node thread's periodic work: detecting a disk that hangs (O12), and publishing the member's attributes (M1).
 
 use std::time::Duration;
 
 use super::life::{Life, Write};
-use super::member::{Around, Member};
+use super::member::{Member, StepContext};
 use crate::driver::publish::Attributes;
 use crate::driver::watch::has_stalled;
 use crate::wire::{Forward, ForwardKind};
 use crate::{Payload, Role, StateMachine};
 
-/// Ticks within which a leader whose disk hangs has to be none any more: it has one election timeout to hand over, and then
+/// Ticks within which a leader whose disk hangs must stop leading. It has one election timeout to hand over, and then
 /// steps down.
 const MAY_LEAD: u32 = 11;
 
@@ -17,7 +17,7 @@ const MAY_LEAD: u32 = 11;
 const PUBLISHED_AGAIN: u32 = 20;
 
 impl<M: StateMachine> Life<M> {
-    /// How many milliseconds the oldest write has taken so far. The mark of a snapshot is no write that anybody waits for.
+    /// How long the oldest write has taken so far. Marks of snapshots do not count, because no request waits for them.
     fn oldest_write(&self, now: u64) -> Option<Duration> {
         let begun = self.wrote[self.reported..].iter().chain(&self.writes);
         let since = begun.filter_map(|write| match write {
@@ -33,13 +33,13 @@ impl<M: StateMachine> Member<M> {
     pub(super) fn watch_disk(
         &mut self,
         election_timeout: Duration,
-        around: &mut Around<'_>,
+        context: &mut StepContext<'_>,
     ) -> bool {
         let Some(life) = &mut self.life else { return false };
-        let hangs = has_stalled([life.oldest_write(around.trace.now), None], election_timeout);
+        let hangs = has_stalled([life.oldest_write(context.trace.now), None], election_timeout);
         let begins = hangs && !life.core.is_disk_stalled();
         if hangs != life.core.is_disk_stalled() {
-            around.trace.say(self.id, || format!("finds that its disk hangs: {hangs}"));
+            context.trace.log(self.id, || format!("finds that its disk hangs: {hangs}"));
             life.core.handle_disk_stall(hangs);
         }
         // Time counts from when another voter could take over.
@@ -48,12 +48,12 @@ impl<M: StateMachine> Member<M> {
         let leads = life.core.is_driven() && life.core.vitals().role == Role::Leader;
         if life.stalled_for > MAY_LEAD && leads {
             let what = format!("{} leads on, although its disk hangs (O12)", self.id);
-            around.witness.violation(what);
+            context.witness.violation(what);
         }
         begins
     }
 
-    /// Publishes what the cluster does not show of the member yet; to be called with each tick.
+    /// Publishes the member's attributes or profile, if the cluster has others. To be called with each tick.
     pub(super) fn publish(&mut self) {
         let Some(life) = &mut self.life else { return };
         life.publishes_in = life.publishes_in.saturating_sub(1);

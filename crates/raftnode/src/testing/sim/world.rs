@@ -15,7 +15,7 @@ use super::features::Features;
 use super::fetches::Found;
 use super::levels;
 use super::life::{Job, Packet};
-use super::member::{Around, Member};
+use super::member::{Member, StepContext};
 use super::network::{Link, Network};
 use super::operator::Operator;
 use super::queue::Queue;
@@ -31,13 +31,13 @@ use crate::{Config, Fetch, Role, StateMachine, convert};
 
 const CLUSTER: u64 = 0xc1;
 
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     Tick(Life),
     Arrives(Packet),
     /// A step of a handshake arrives.
-    Greets(Box<Handshake>),
-    /// The handshake with this number has had its time.
-    Dialled(Link, u64),
+    HandshakeArrives(Box<Handshake>),
+    /// The handshake with this number times out.
+    HandshakeTimesOut(Link, u64),
     Writes(Life),
     Syncs(Life, bool),
     Applies(Life),
@@ -47,14 +47,14 @@ pub(super) enum Happening {
     /// The log is read for the core of a member, which hears of it later.
     Fetches(Life, Fetch),
     Fetched(Life, Fetch, Found),
-    /// What a snapshot came to, for its sender.
+    /// The sender of a snapshot learns whether the receiver has accepted it.
     Sent(Link, bool),
     Unreachable(Link),
     /// Clients ask for something.
     Asks,
-    /// A read reaches a member, asked when this index was the highest that was applied anywhere; and the number of the call.
+    /// A read reaches a member. The numbers: the highest index applied anywhere when the client asked, and the call.
     Reads(Life, u64, u64),
-    /// The service on a member asks whether that leads.
+    /// The service on a member asks whether the member leads.
     AsksWhetherItLeads(Life),
     /// A service of the user's own has its turn on a member.
     Works(Life),
@@ -63,11 +63,11 @@ pub(super) enum Happening {
     /// A client asks the same member again, so many times.
     ReadsOn(Life, u64),
     /// A member that stood still goes on.
-    GoesOn(u64),
+    Resumes(u64),
     /// The disturbance with this number.
     Disturbs(u64),
     Heals(Vec<Link>),
-    /// Links are cut, or heal, for the last time but so many.
+    /// Flapping links are cut or healed; with the number of changes that are left.
     Flaps(Vec<Link>, u64),
     /// An operator gives a member the newest program.
     Upgrades(u64),
@@ -79,15 +79,15 @@ pub(super) enum Happening {
     Tries,
 }
 
-/// A member, and which of its lives.
+/// A member's id, and the number of its start. A life lasts from a start to the end of that process.
 pub(super) type Life = (u64, u64);
 
-impl Happening {
-    /// The member that something happens to while it runs.
+impl SimEvent {
+    /// The running member that has to handle this event.
     const fn concerns(&self) -> Option<u64> {
         match self {
             Self::Arrives(packet) => Some(packet.to),
-            Self::Greets(handshake) => Some(handshake.to()),
+            Self::HandshakeArrives(handshake) => Some(handshake.to()),
             Self::Tick((id, _))
             | Self::Writes((id, _))
             | Self::Syncs((id, _), _)
@@ -104,9 +104,9 @@ impl Happening {
             Self::Starts(_)
             | Self::Asks
             | Self::ReadsOn(..)
-            | Self::GoesOn(_)
+            | Self::Resumes(_)
             | Self::Disturbs(_)
-            | Self::Dialled(..)
+            | Self::HandshakeTimesOut(..)
             | Self::Heals(_)
             | Self::Flaps(..)
             | Self::Upgrades(_)
@@ -116,7 +116,7 @@ impl Happening {
         }
     }
 
-    /// Of what reaches a member, by whom it was sent: another member, a client, or the member's own threads.
+    /// The source of an event: another member's id, `u64::MAX` for a client, or 0 for the member's own threads.
     pub(super) const fn sender(&self) -> u64 {
         match self {
             Self::Arrives(packet) => packet.from,
@@ -128,7 +128,7 @@ impl Happening {
 
 pub(super) struct World<'a, M: StateMachine> {
     pub(super) simulation: &'a Simulation<M>,
-    /// What is run, with all that the seed decides.
+    /// The case, with every choice of the seed filled in.
     pub(super) case: Case,
     pub(super) config: Config,
     pub(super) members: BTreeMap<u64, Member<M>>,
@@ -136,9 +136,9 @@ pub(super) struct World<'a, M: StateMachine> {
     pub(super) trace: Trace,
     /// The kinds of faults at work now.
     pub(super) faults: BTreeSet<Fault>,
-    /// What has struck, by number.
+    /// The disturbances so far, by number.
     pub(super) disturbances: Vec<(u64, Fault)>,
-    /// The numbers whose turn came without a disturbance, because their kind is at work all the time.
+    /// The numbers of disturbances that did nothing, because their kind of fault is active all the time.
     pub(super) idle: Vec<(u64, Fault)>,
     pub(super) network: Network,
     pub(super) connections: Connections,
@@ -150,12 +150,12 @@ pub(super) struct World<'a, M: StateMachine> {
     pub(super) services: Option<Box<dyn Services<M>>>,
     pub(super) operator: Operator,
     pub(super) features: Features,
-    /// When an applier gets to its work.
+    /// Draws the delays of the apply loops.
     appliers: Random,
     /// How long reads of the log take.
     pub(super) readers: Random,
-    queue: Queue<Happening>,
-    /// Ids that were ever given to a member.
+    queue: Queue<SimEvent>,
+    /// The highest id that was given to a member.
     pub(super) used: u64,
     pub(super) outcome: Outcome,
     /// Members that have written since the faults ended.
@@ -163,7 +163,7 @@ pub(super) struct World<'a, M: StateMachine> {
 }
 
 impl<'a, M: StateMachine> World<'a, M> {
-    /// The beginning of a run; `lines` says how much of it will be told in words.
+    /// The beginning of a run. The trace keeps its last `lines` lines.
     pub(super) fn new(simulation: &'a Simulation<M>, case: Case, lines: usize) -> Self {
         let seed = Random::new(case.seed);
         let mut random = seed.named("config");
@@ -239,19 +239,19 @@ impl<'a, M: StateMachine> World<'a, M> {
             let how = Boot::New { id, cluster: cluster.clone() };
             self.members.insert(id, Member::new(id, how));
             self.install_first(id);
-            self.after(0, Happening::Starts(id));
+            self.after(0, SimEvent::Starts(id));
         }
-        self.after(50, Happening::Asks);
-        self.after(500, Happening::Disturbs(0));
+        self.after(50, SimEvent::Asks);
+        self.after(500, SimEvent::Disturbs(0));
         Ok(())
     }
 
-    /// Lets something happen in so many milliseconds.
-    pub(super) fn after(&mut self, delay: u64, what: Happening) {
+    /// Schedules an event in `delay` milliseconds.
+    pub(super) fn after(&mut self, delay: u64, what: SimEvent) {
         self.queue.push(self.trace.now + delay, what);
     }
 
-    /// The next thing happens, if it does before `until`; then everything that must hold is checked.
+    /// Handles the next event and checks the invariants. Returns `false` if no event is due before `until`.
     pub(super) fn step(&mut self, until: u64) -> Result<bool, String> {
         if self.queue.peek().is_none_or(|(time, _)| time >= until) {
             return Ok(false);
@@ -270,46 +270,46 @@ impl<'a, M: StateMachine> World<'a, M> {
         Err(self.trace.states.explain(violations.join("; ")))
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn happen(&mut self, what: SimEvent) {
         match what {
-            Happening::Tick(life) => self.tick(life),
-            Happening::Arrives(packet) => self.arrive(packet),
-            Happening::Greets(handshake) => self.greet(*handshake),
-            Happening::Dialled(link, number) => self.end_handshake(link, number, None),
-            Happening::Writes(life) => self.write_disk(life),
-            Happening::Syncs(life, must_sync) => self.sync_disk(life, must_sync),
-            Happening::Applies(life) => self.apply(life),
-            Happening::Fetches(life, fetch) => self.fetch(life, fetch),
-            Happening::Fetched(life, fetch, found) => self.end_fetch(life, fetch, found),
-            Happening::Compacts(life, task) => self.do_task(life, task),
-            Happening::Starts(id) => self.start(id),
-            Happening::Sent((from, to), taken) => {
+            SimEvent::Tick(life) => self.tick(life),
+            SimEvent::Arrives(packet) => self.arrive(packet),
+            SimEvent::HandshakeArrives(handshake) => self.receive_handshake(*handshake),
+            SimEvent::HandshakeTimesOut(link, number) => self.end_handshake(link, number, None),
+            SimEvent::Writes(life) => self.write_disk(life),
+            SimEvent::Syncs(life, must_sync) => self.sync_disk(life, must_sync),
+            SimEvent::Applies(life) => self.apply(life),
+            SimEvent::Fetches(life, fetch) => self.fetch(life, fetch),
+            SimEvent::Fetched(life, fetch, found) => self.end_fetch(life, fetch, found),
+            SimEvent::Compacts(life, task) => self.do_task(life, task),
+            SimEvent::Starts(id) => self.start(id),
+            SimEvent::Sent((from, to), taken) => {
                 self.outcome.snapshots += u64::from(taken);
                 self.notify(from, |life| {
                     life.recipients.sending_ended(to, taken);
                     life.core.handle_snapshot_sent(to, taken);
                 });
             }
-            Happening::Unreachable((from, to)) => {
+            SimEvent::Unreachable((from, to)) => {
                 self.notify(from, |life| {
                     life.recipients.forget(to);
                     life.core.handle_unreachable(to);
                 });
             }
-            Happening::Asks => self.ask(),
-            Happening::Reads(life, known, call) => self.begin_read(life, known, call),
-            Happening::AsksWhetherItLeads(life) => self.confirm_leadership(life, None),
-            Happening::Works(life) => self.work(life),
-            Happening::Decides(life, term) => self.decide(life, term),
-            Happening::ReadsOn(life, times) => self.read(life, times),
-            Happening::GoesOn(id) => self.go_on(id),
-            Happening::Disturbs(number) => self.disturb(number),
-            Happening::Heals(links) => self.join_links(&links),
-            Happening::Flaps(links, left) => self.flap(links, left),
-            Happening::Upgrades(id) => self.upgrade(id),
-            Happening::HasRoom(id) => self.make_room(id),
-            Happening::Operates => self.look_after_members(),
-            Happening::Tries => self.try_to_write(),
+            SimEvent::Asks => self.ask(),
+            SimEvent::Reads(life, known, call) => self.begin_read(life, known, call),
+            SimEvent::AsksWhetherItLeads(life) => self.confirm_leadership(life, None),
+            SimEvent::Works(life) => self.work(life),
+            SimEvent::Decides(life, term) => self.decide(life, term),
+            SimEvent::ReadsOn(life, times) => self.read(life, times),
+            SimEvent::Resumes(id) => self.resume(id),
+            SimEvent::Disturbs(number) => self.disturb(number),
+            SimEvent::Heals(links) => self.join_links(&links),
+            SimEvent::Flaps(links, left) => self.flap(links, left),
+            SimEvent::Upgrades(id) => self.upgrade(id),
+            SimEvent::HasRoom(id) => self.make_room(id),
+            SimEvent::Operates => self.replace_damaged_members(),
+            SimEvent::Tries => self.try_to_write(),
         }
     }
 
@@ -318,7 +318,7 @@ impl<'a, M: StateMachine> World<'a, M> {
         self.members.keys().copied().collect()
     }
 
-    /// The life that a member leads now.
+    /// The present life of a member; `None` while the member is down.
     pub(super) fn life_of(&self, id: u64) -> Option<Life> {
         self.members.get(&id).filter(|member| member.life.is_some()).map(|m| (id, m.lives))
     }
@@ -330,20 +330,20 @@ impl<'a, M: StateMachine> World<'a, M> {
     /// Tells a member something, if it runs, and lets it do what follows.
     fn notify(&mut self, id: u64, act: impl FnOnce(&mut super::life::Life<M>)) {
         if let Some(life) = self.life_of(id) {
-            self.act(life, |member, around| {
+            self.act(life, |member, context| {
                 if let Some(life) = &mut member.life {
                     act(life);
                 }
-                member.pump(around);
+                member.pump(context);
             });
         }
     }
 
-    /// Lets a member do something, unless that life is over, and looks after what comes of it.
+    /// Lets a member take a step, unless that life is over or paused, and handles the step's outputs.
     pub(super) fn act<T>(
         &mut self,
         (id, life): Life,
-        act: impl FnOnce(&mut Member<M>, &mut Around<'_>) -> T,
+        act: impl FnOnce(&mut Member<M>, &mut StepContext<'_>) -> T,
     ) -> Option<T> {
         let member = self.members.get_mut(&id)?;
         if member.lives != life || self.clocks.is_paused((id, life)) {
@@ -354,14 +354,14 @@ impl<'a, M: StateMachine> World<'a, M> {
         clocks::show(shown);
         let mut sent = Vec::new();
         let Self { witness, trace, features, .. } = self;
-        let done = act(member, &mut Around { witness, trace, features, sent: &mut sent });
-        self.look_after(id, sent);
+        let done = act(member, &mut StepContext { witness, trace, features, sent: &mut sent });
+        self.handle_outputs(id, sent);
         Some(done)
     }
 
-    /// What follows from a step of a member: messages, answers, its next write. A life that ended in this step is looked at
-    /// like any other: what it said and answered before counts.
-    pub(super) fn look_after(&mut self, id: u64, mut sent: Vec<Packet>) {
+    /// Handles the outputs of a member's step: messages, answers, its next write. If the life has ended in this step,
+    /// its messages and answers from before the end still count.
+    pub(super) fn handle_outputs(&mut self, id: u64, mut sent: Vec<Packet>) {
         // raft-rs sends to its peers in the order of a hash map, which a new compiler may change.
         sent.sort_by_key(|packet| packet.to);
         sent.into_iter().for_each(|packet| self.send(packet));
@@ -385,7 +385,7 @@ impl<'a, M: StateMachine> World<'a, M> {
             }
             if applies {
                 let delay = self.appliers.below(2) + extra_time;
-                self.after(delay, Happening::Applies(key));
+                self.after(delay, SimEvent::Applies(key));
             }
             fetches.into_iter().for_each(|fetch| self.begin_fetch(key, fetch));
             for call in reads {
@@ -445,13 +445,13 @@ impl<'a, M: StateMachine> World<'a, M> {
     /// A member applies what comes next, and takes a snapshot if it is time for one.
     fn apply(&mut self, life: Life) {
         let every = self.config.snapshot_count;
-        self.act(life, |member, around| {
-            member.apply(around);
+        self.act(life, |member, context| {
+            member.apply(context);
             let Some(life) = &mut member.life else { return };
             life.applying = false;
             let applied = life.replica.applied.0;
             let is_due = applied.is_multiple_of(every) && applied > life.replica.snapshot;
-            if is_due && !around.features.are_on {
+            if is_due && !context.features.are_on {
                 life.jobs.push_front(Job::Snapshot);
             }
         });
@@ -495,8 +495,8 @@ mod tests {
         }
     }
 
-    /// The leader's disk syncs, which commits an entry; the leader says so, and then its disk fails. The others know of a
-    /// commit, and the witness has to know it, too.
+    /// The leader's disk syncs, which commits an entry; the leader says so, and then its disk fails. The others know of
+    /// a commit, and the witness has to know it, too.
     #[test]
     fn a_leader_whose_disk_fails_after_a_commit_is_seen_until_its_end() {
         let simulation = Simulation::new(1, Count::default, |n| n.to_string().into());
@@ -507,7 +507,7 @@ mod tests {
         while last_commits == 0 {
             let leader = world.leader();
             let next = world.queue.peek().map(|(_, what)| what);
-            let syncs = matches!(next, Some(Happening::Syncs((id, _), _)) if Some(*id) == leader);
+            let syncs = matches!(next, Some(SimEvent::Syncs((id, _), _)) if Some(*id) == leader);
             if let Some(member) = leader.filter(|_| syncs).and_then(|id| world.members.get_mut(&id))
             {
                 member.disk_fails = true;

@@ -1,6 +1,6 @@
 //! The invariants: what must hold after every event in a cluster, whatever happened before.
 //!
-//! [`Witness`] is told what each member writes, says, commits, applies and answers, and complains about what may never be. The
+//! [`Witness`] is told what each member writes, sends, commits, applies and answers, and reports violations. The
 //! scenarios of this workspace and `sim` share it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,13 +20,14 @@ pub mod text;
 
 /// A running member after one of its steps, and the disks of all.
 pub struct Seen<'a> {
-    /// Whose.
+    /// The member's id.
     pub id: u64,
     /// Its core.
     pub core: &'a Core,
     /// Its log in memory.
     pub log: &'a Shadow,
-    /// The commit index when it was last looked at: what [`Witness::observe`] returned then, the snapshot's index at first.
+    /// The commit index when it was last looked at: what [`Witness::observe`] returned then, the snapshot's index at
+    /// first.
     pub commit: u64,
     /// Whether it led then.
     pub led: bool,
@@ -52,13 +53,13 @@ impl fmt::Debug for Seen<'_> {
 /// its steps, and then call [`take_violations`](Self::take_violations).
 #[derive(Debug, Default)]
 pub struct Witness {
-    /// Who led a term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// For whom a node (first) voted in a term (second), as far as others heard of it.
+    /// The candidate of each vote that was sent, by voter and term.
     votes: BTreeMap<(u64, u64), u64>,
-    /// What left a node or reached a disk, by index and term: the term before it, and a hash of what it is.
+    /// The entries that left a node or reached a disk, by index and term: the previous entry's term, and a hash.
     seen: BTreeMap<(u64, u64), (Option<u64>, u64)>,
-    /// What is committed, from index 1.
+    /// The committed entries, from index 1.
     ledger: Vec<Entry>,
     /// In which term each of these was committed: later leaders must have it.
     committed_in: Vec<u64>,
@@ -66,7 +67,7 @@ pub struct Witness {
     fold: Vec<(u64, Cluster, Configuration)>,
     /// The place in `fold` with which each node's members were last found to agree, and those members.
     agreed: BTreeMap<u64, (usize, Arc<Cluster>, ConfState)>,
-    /// The ids of what was committed: what comes a second time, or too late, has no effect (O22).
+    /// The ids of committed proposals. A duplicate or a stale proposal has no effect (O22).
     window: Window,
     /// The state machines' digests by index.
     states: BTreeMap<u64, u64>,
@@ -84,7 +85,7 @@ enum End {
     RefusedForGood,
 }
 
-/// A number of what an entry says. Each step can be undone, so entries that differ in one word never have the same.
+/// A hash of an entry's kind and data. Each step is reversible, so entries that differ in one word never collide.
 fn hash_of(entry: &Entry) -> u64 {
     const PRIME: u64 = 0x9e37_79b9_7f4a_7c15;
     let step = |hash: u64, word: u64| (hash ^ word).wrapping_mul(PRIME).rotate_left(29);
@@ -132,7 +133,7 @@ fn after(
 }
 
 impl Witness {
-    /// Something that must never be.
+    /// Records a violation.
     pub fn violation(&mut self, what: impl Into<String>) {
         self.violations.push(what.into());
     }
@@ -143,12 +144,12 @@ impl Witness {
         }
     }
 
-    /// Whether something is wrong already: what goes on after that may never end.
+    /// Whether there is a violation. Stop the run then, because it might never end.
     pub const fn has_seen_enough(&self) -> bool {
         !self.violations.is_empty()
     }
 
-    /// What was wrong since this was last asked.
+    /// Returns the violations since the last call.
     pub fn take_violations(&mut self) -> Vec<String> {
         std::mem::take(&mut self.violations)
     }
@@ -164,7 +165,7 @@ impl Witness {
         self.ledger.len() as u64
     }
 
-    /// What is committed, from index 1.
+    /// The committed entries, from index 1.
     pub fn ledger(&self) -> &[Entry] {
         &self.ledger
     }
@@ -182,8 +183,8 @@ impl Witness {
         }
     }
 
-    /// One member goes on alone: what it holds is what is committed from now on. Of what was committed before, everything up to
-    /// `kept` has to be there. Returns the index up to which the old and the new history are the same.
+    /// A member was rescued, and its `log` is the committed history from now on. The old history up to `kept` must be
+    /// part of it. Returns the index up to which the two histories are the same.
     pub fn rescued(&mut self, id: u64, cluster_id: u64, log: &[Entry], kept: Option<u64>) -> u64 {
         let first = log.first().map_or(1, |entry| entry.index);
         let old = std::mem::take(&mut self.ledger);
@@ -212,7 +213,7 @@ impl Witness {
         self.fold = vec![beginning];
         self.agreed.clear();
         self.window = Window::default();
-        // What only lost members held, or said, is of no more concern.
+        // The entries and votes of lost members no longer matter.
         self.leaders.clear();
         self.votes.clear();
         self.seen.clear();
@@ -243,7 +244,7 @@ impl Witness {
         self.committed_in.push(term);
     }
 
-    /// A node's members after it has come to `index`.
+    /// Checks a node's members after it has applied `index`.
     pub fn members(&mut self, id: u64, index: u64, members: &MembersApplied) {
         let Some(place) = self.fold.iter().rposition(|(at, _, _)| *at <= index) else { return };
         let same = |(agreed, cluster, conf_state): &(usize, Arc<Cluster>, ConfState)| {
@@ -279,7 +280,7 @@ impl Witness {
         newest.is_some_and(|(_, cluster, members)| cluster.is_removed(id) && !members.contains(id))
     }
 
-    /// Entries that may count from now on: they left a node, or are on a disk. Log matching (Raft paper, 5.3).
+    /// Checks log matching (Raft paper, 5.3) for entries that have left a node, or are on a disk.
     pub fn entries(&mut self, id: u64, before: Option<u64>, entries: &[Entry]) {
         let mut before = before;
         for entry in entries {
@@ -301,7 +302,7 @@ impl Witness {
         });
     }
 
-    /// Nothing is said before what it promises is on disk.
+    /// Checks that the term, vote and entries that a message promises are on the sender's disk.
     pub fn message(&mut self, id: u64, message: &Message, store: &MemStore) {
         let state = store.extent();
         let kind = message.get_msg_type();
@@ -331,7 +332,8 @@ impl Witness {
                 );
             }
             // What was accepted in an earlier term may have been overwritten before it was written. That answer can do
-            // no harm: this node took the entries for its own when it voted in the later term, and has not crashed since.
+            // no harm: this node took the entries for its own when it voted in the later term, and has not crashed
+            // since.
             MessageType::MsgAppendResponse if !message.reject && message.term == durable.term => {
                 self.expect(message.index <= state.last_index, || {
                     format!(
@@ -358,7 +360,7 @@ impl Witness {
         }
     }
 
-    /// Nobody votes twice in a term, in however many lives.
+    /// No node votes twice in a term, even across restarts.
     fn votes(&mut self, id: u64, term: u64, for_whom: u64) {
         let first = *self.votes.entry((id, term)).or_insert(for_whom);
         self.expect(first == for_whom, || {
@@ -366,7 +368,7 @@ impl Witness {
         });
     }
 
-    /// What a leader takes a follower to hold is on the follower's disk, unless a later leader overwrote it.
+    /// The entries that a leader counts as matched are on the follower's disk, unless a later leader overwrote them.
     fn matched(&mut self, seen: &Seen<'_>) {
         let (id, term) = (seen.id, seen.core.vitals().term);
         for (peer, matched) in seen.core.matched_peers() {
@@ -418,8 +420,8 @@ impl Witness {
         self.bound.insert(proposal, term);
     }
 
-    /// A node is told that it leads a term, as a round that began when `asked_at` was applied has confirmed (O31). `led`
-    /// is the latest term that any node led when it was asked.
+    /// A node's leadership of `term` is confirmed (O31). `led` is the latest term that any node led when the check
+    /// began.
     pub fn leadership(&mut self, id: u64, term: u64, led: u64) {
         let leader = self.leader_of(term);
         self.expect(leader == Some(id) && term >= led, || {
@@ -489,7 +491,8 @@ impl Witness {
         }
     }
 
-    /// Looks a member over after each of its steps. Returns up to where what it has committed was compared, for the next look.
+    /// Checks a member after each of its steps. Returns the index up to which its committed entries were compared: the
+    /// next [`Seen::commit`].
     pub fn observe(&mut self, seen: &Seen<'_>) -> u64 {
         let (id, core, log, commit_before) = (seen.id, seen.core, seen.log, seen.commit);
         let vitals = core.vitals();
@@ -517,8 +520,8 @@ impl Witness {
             self.matched(seen);
         }
         let known = self.committed();
-        // What a snapshot covers that waits to be installed is committed, and the log still is as before: it tells as little
-        // of that as of what came after the snapshot, which is looked at once it is installed.
+        // While a snapshot waits to be installed, its entries count as committed, but the log is still the old one. So
+        // that log says nothing about entries up to the snapshot or after it. They are checked after the installation.
         let first = core.log_bounds().0;
         let held = log.term(first - 1);
         let waits = held.is_some() && held != self.committed_term(first - 1);
@@ -547,12 +550,12 @@ impl Witness {
         looked_at
     }
 
-    /// What is committed for the first time is on the disks of a majority, in each half of the configuration.
+    /// A newly committed entry is on the disks of a majority, in each half of the configuration.
     fn has_majority(&mut self, seen: &Seen<'_>, commit: u64) {
         let (configuration, term) = (seen.core.configuration(), seen.log.term(commit));
         for half in [configuration.voters(), configuration.voters_outgoing()] {
-            // A member that has lost its disk may have acknowledged the entry before. As it never votes again, each leader is
-            // elected by somebody who holds the entry.
+            // A member that has lost its disk may have acknowledged the entry before. As it never votes again, each
+            // leader is elected by somebody who holds the entry.
             let holds = |voter: &&u64| {
                 let disk = (seen.disk)(**voter);
                 (seen.wiped)(**voter) || disk.is_some_and(|d| d.term(commit).ok() == term)

@@ -59,7 +59,7 @@ impl Shadow {
         self.entries.iter().filter(|entry| entry.index >= first).cloned().collect()
     }
 
-    /// Takes in what is being written.
+    /// Applies a write that the core has asked for.
     pub fn follow(&mut self, persist: &Persist) {
         if let Some(mark) = &persist.install {
             *self = Self { before: (mark.index, mark.term), entries: VecDeque::new() };

@@ -14,7 +14,7 @@ pub fn entry(entry: &Entry) -> String {
     format!("{}/{} {}", entry.term, entry.index, content(entry))
 }
 
-/// Several, comma between them.
+/// Several entries, separated by commas.
 #[must_use]
 pub fn entries(entries: &[Entry]) -> String {
     entries.iter().map(self::entry).collect::<Vec<_>>().join(", ")
@@ -53,8 +53,8 @@ fn content(entry: &Entry) -> String {
     }
 }
 
-/// Whether a program that reads up to `levels` reads this entry: one that raises them, or a word that ends with the machine
-/// level at which it was proposed.
+/// Whether a program that reads up to `levels` reads this entry: one that raises them, or a word that ends with the
+/// machine level at which it was proposed.
 #[must_use]
 pub fn reads(levels: Levels, entry: &Entry) -> bool {
     match Payload::of(entry) {
@@ -162,7 +162,7 @@ pub fn forward(to: u64, forward: &Forward) -> String {
     format!("forward to {to}: {}", content(&entry))
 }
 
-/// What became of one.
+/// The leader's reply to a forwarded proposal.
 #[must_use]
 pub fn forward_reply(to: u64, reply: &ForwardReply) -> String {
     match reply {
@@ -173,7 +173,7 @@ pub fn forward_reply(to: u64, reply: &ForwardReply) -> String {
     }
 }
 
-/// Ids, blank between them.
+/// Ids, separated by spaces.
 #[must_use]
 pub fn ids<'a>(ids: impl IntoIterator<Item = &'a u64>) -> String {
     ids.into_iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
