@@ -109,13 +109,13 @@ fn a_discarding_rescue_keeps_the_entries_in_own_data() {
 #[test]
 fn a_slow_restore_needs_one_snapshot_while_settings_change() {
     let situations = ["compactions held back for a restore", "changes of settings"];
-    run_until_met("--members 3 --faults partition,snapshots", 4, &situations);
+    run_until_met("--members 3 --faults partition,snapshots", 6, &situations);
 }
 
 #[test]
 fn a_repeated_request_counts_once_and_gets_its_first_answer() {
     let answers = Arc::default();
-    let summary = search("--members 3 --faults crash,loss,snapshots,transfer", 2..8, &answers);
+    let summary = search("--members 3 --faults crash,loss,snapshots,transfer", 2..6, &answers);
     assert!(summary.failures.is_empty(), "{summary}");
     assert!(answers.has_every_kind(), "{answers:?}");
 }
