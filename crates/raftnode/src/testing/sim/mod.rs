@@ -74,7 +74,8 @@
 //! # }
 //! use oarlock_raftnode::testing::sim::{Clients, Simulation, Turn};
 //!
-//! /// `Some(n)` adds `n` to a counter, `None` reads it. `Sum` is the model of `testing::linearizability`'s first example.
+//! /// `Some(n)` adds `n` to a counter, `None` reads it.
+//! /// `Sum` is the model of `testing::linearizability`'s first example.
 //! struct Adders;
 //! impl Clients<Counter> for Adders {
 //!     type Model = Sum;
