@@ -31,7 +31,7 @@ impl<M: StateMachine> World<'_, M> {
             Fault::LostDisk => self.lose_disk(id),
             Fault::OlderDisk => self.copy_disk(id),
             Fault::Rescue if random.one_in(4) && self.can_detect_losses() => {
-                self.lose_majority(random)
+                self.lose_majority(random);
             }
             Fault::Rescue => {}
             Fault::Partition => self.partition(random),
@@ -39,11 +39,11 @@ impl<M: StateMachine> World<'_, M> {
             Fault::Jump => self.jump(id, random),
             Fault::Pause => self.pause(id, random),
             Fault::Transfer if self.features.are_on && random.coin() => {
-                self.transfer_to_preferred()
+                self.transfer_to_preferred();
             }
             Fault::Transfer => self.transfer(id),
             Fault::Members if self.features.are_on && !random.one_in(4) => {
-                self.request_change(id, random)
+                self.request_change(id, random);
             }
             Fault::Members => self.change_members(random),
             Fault::Levels => self.change_version(id, random),

@@ -75,6 +75,7 @@ impl<M: StateMachine> Life<M> {
         let is_rare = matches!(
             gap,
             Met::CutAfterReceipt
+                | Met::CutAfterAcceptance
                 | Met::CutBeforeRestore
                 | Met::CutAfterRestore
                 | Met::CutAfterWithdrawal

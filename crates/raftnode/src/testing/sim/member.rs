@@ -410,6 +410,12 @@ impl<M: StateMachine> Member<M> {
         let life = self.life.as_mut()?;
         let mut must_sync = false;
         while let Some(write) = life.writes.pop_front() {
+            if batch(&write).install.is_some()
+                && let Err(error) = life.gap(Met::CutAfterAcceptance, context)
+            {
+                self.fail(&error, context);
+                return None;
+            }
             life.wrote.push(write.clone()); // first, for a crash may come in the middle
             if let Err(error) = append(&mut life.store, &write) {
                 self.fail(&error, context);
