@@ -147,3 +147,10 @@ fn the_same_seed_gives_the_same_run_with_all_features() {
     };
     assert_eq!(run(), run());
 }
+
+/// A member accepts a snapshot, loses power before the mark, and asks the same leader again (O37).
+#[test]
+fn content_stays_for_a_member_that_lost_an_accepted_snapshot() {
+    let simulation = simulation("--members 3 --faults crash,snapshots", 4026, &Arc::default());
+    simulation.run_once().unwrap_or_else(|failure| panic!("{failure}"));
+}
