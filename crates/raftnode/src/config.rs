@@ -139,7 +139,9 @@ pub enum ConfigError {
         log: u64,
     },
     /// The setting cannot change while the node runs. Restart the node with the new value.
-    #[error("{setting} cannot change while the node runs")]
+    #[error(
+        "{setting} cannot change while the node runs: derive the new configuration from NodeHandle::config"
+    )]
     Fixed {
         /// The name of the setting.
         setting: &'static str,

@@ -273,7 +273,9 @@ pub enum ChangeMembersError {
     PeerUrls(#[from] PeerError),
     /// The request needs a library level that the cluster has not reached. Nothing was proposed. Upgrade every member,
     /// and allow the level on each with [`Config::max_levels`](crate::Config::max_levels).
-    #[error("{0}; every member has to run this version, with Config::max_levels(Levels::ALL)")]
+    #[error(
+        "{0}; the level rises when every member is connected, and runs with Config::max_levels(Levels::ALL)"
+    )]
     Level(LevelError),
     /// The change is the order of a rescue, which skips all checks. Use
     /// [`Boot::Standalone`](crate::bootstrap::Boot::Standalone). Nothing was proposed.
@@ -284,8 +286,12 @@ pub enum ChangeMembersError {
 impl ChangeMembersError {
     /// Whether the same request may succeed later, as [`ProposeError::may_retry`].
     #[must_use]
-    pub const fn may_retry(&self) -> bool {
-        matches!(self, Self::Propose(error) if error.may_retry())
+    pub fn may_retry(&self) -> bool {
+        match self {
+            Self::Propose(error) => error.may_retry(),
+            Self::Level(error) => error.held_back_by.iter().all(|member| member.reads.is_none()),
+            _ => false,
+        }
     }
 
     /// Whether it is certain that this request does not change the members, now or later, as
@@ -395,7 +401,8 @@ impl Abandoned for TransferError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// The time has passed.
+    /// The time has passed. If the wait was for another member, [`Status::links`](crate::Status::links) says whether it
+    /// is connected or refused, and the leader's [`Status::peers`](crate::Status::peers) how far it has come.
     #[error("timed out")]
     TimedOut,
     /// Only the leader knows the answer. Ask the leader.

@@ -157,7 +157,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// A batch holds the committed entries that wait when it begins, and is never empty. So batches grow with the time
     /// that this takes, and a lone entry waits for no other. Members end their batches at different entries: state and
-    /// outputs must not depend on where.
+    /// outputs must not depend on where. A state machine may also commit earlier, at the beginning of an `apply`, with
+    /// the index before that entry.
     ///
     /// # Errors
     /// The node ends with [`NodeError::Apply`](crate::NodeError::Apply). The batch's proposers learn that their outcome
@@ -203,6 +204,10 @@ pub trait StateMachine: Send + 'static {
     /// 3. In [`restore`](Self::restore), replace the data and set the stored index to `at.index` in one atomic step,
     ///    such as a commit or a rename. The content of a backup has the index of another log in it.
     ///
+    /// A member that was away for more than
+    /// [`Config::snapshot_catchup_entries`](crate::Config::snapshot_catchup_entries) or `snapshot_catchup_bytes` needs
+    /// a copy of all data. For a large database, raise both to cover a restart.
+    ///
     /// The data and the log belong together from then on. If the data is lost or replaced by an older copy, the node
     /// [refuses to start](crate::StartError::StateMachineBehind). Rescue such a member with
     /// [`Boot::StandaloneWithData`](crate::bootstrap::Boot::StandaloneWithData).
@@ -213,6 +218,9 @@ pub trait StateMachine: Send + 'static {
     /// Stores `index` as the applied index, and makes it durable with everything that was applied or restored. After
     /// any later crash, [`applied_index`](Self::applied_index) must be at least `index`, because the log up to there is
     /// released (O36). `index` may be beyond the last command, since the log has other entries too.
+    ///
+    /// The index may be stored already, without a sync. Beware of databases that skip the sync of a commit that changes
+    /// nothing.
     ///
     /// Called between batches, and only if [`keeps_own_data`](Self::keeps_own_data) returns `true`.
     ///

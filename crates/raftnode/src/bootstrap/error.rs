@@ -222,4 +222,7 @@ pub enum BootError {
         /// The first entry that would be discarded.
         first: u64,
     },
+    /// The state machine's own data does not belong to this log, so the member was not rescued.
+    #[error(transparent)]
+    OwnData(Box<crate::StartError>),
 }

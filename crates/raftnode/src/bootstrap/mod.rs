@@ -88,7 +88,7 @@ pub enum Boot {
     Standalone(Standalone),
     /// As [`Standalone`](Self::Standalone), for a state machine with its own storage. The log's commit index is not
     /// synced, so after a power cut the state machine may know better what was committed. Entries up to `applied` are
-    /// never discarded (O38).
+    /// never discarded (O38). Data that is older than its head is refused before anything is written.
     StandaloneWithData {
         /// The options of the rescue.
         rescue: Standalone,

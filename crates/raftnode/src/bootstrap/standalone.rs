@@ -73,7 +73,7 @@ fn preview(
     }
     let (recovered, entries) = examine(store, snapshots, &state, &metadata)?;
     let plan = plan(&recovered, &entries, rescue)?;
-    check_discarded(&plan, &state, applied)?;
+    check_own_data(&plan, &recovered, &state, applied)?;
     Ok(Some(plan))
 }
 
@@ -84,14 +84,18 @@ fn state_with(store: &dyn LogStore, applied: Option<u64>) -> Result<LogState, Bo
     Ok(state)
 }
 
-/// Refuses to discard entries without knowing whether the state machine's own data contains them (O38).
-fn check_discarded(
+/// Refuses data that is too old, and refuses to discard entries without knowing whether the data contains them (O38).
+fn check_own_data(
     plan: &StandalonePlan,
+    recovered: &Recovered,
     state: &LogState,
     applied: Option<u64>,
 ) -> Result<(), BootError> {
+    if let Some(applied) = applied {
+        return recovered.check_applied(applied).map_err(|error| BootError::OwnData(error.into()));
+    }
     match plan.discarded {
-        Some(LogSpan { first, .. }) if applied.is_none() && has_own_data(&state.metadata) => {
+        Some(LogSpan { first, .. }) if has_own_data(&state.metadata) => {
             Err(BootError::AppliedUnknown { first })
         }
         _ => Ok(()),
@@ -118,7 +122,7 @@ pub(super) fn rescue(
     let (mut recovered, entries) = examine(store, snapshots, &state, &metadata)?;
     let plan = plan(&recovered, &entries, rescue)?;
 
-    check_discarded(&plan, &state, applied)?;
+    check_own_data(&plan, &recovered, &state, applied)?;
     let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
     let planned = &plan.hard_state;
     let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);

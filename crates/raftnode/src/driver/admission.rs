@@ -61,7 +61,9 @@ impl Own<'_> {
         let memory = Memory { life: self.life, acknowledged, commit: self.vitals.commit };
         let own = self.cluster.member(self.id);
         let peer_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
-        let mut hello = Hello { birth: self.birth, last_index: self.durable, term, peer_urls };
+        // While a snapshot replaces the log, the durable index falls back, and the commit index is the snapshot's.
+        let last_index = self.durable.max(self.vitals.commit);
+        let mut hello = Hello { birth: self.birth, last_index, term, peer_urls };
         let encode = |hello: &Hello| {
             let bytes = memory.add_to(&Readable::add_to(hello, levels));
             Abilities { questions: true }.add_to(&bytes)
@@ -143,4 +145,34 @@ pub(crate) fn ends_by(refusal: &Refusal, peer: u64, core: &Core, config: &Config
     matches!(refusal, Refusal::Removed)
         && (core.vitals().role != Role::Leader || !config.check_quorum)
         && core.cluster().member(peer).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_installs_a_snapshot_has_lost_nothing() {
+        let (cluster, matched) = (&Cluster::new(1), &BTreeMap::new());
+        let acknowledged = Some(Acknowledged { term: 2, index: 9, commit: 20 });
+        let is_admitted = |commit| {
+            let vitals = Vitals { term: 2, commit, ..Vitals::default() };
+            let own = Own {
+                id: 2,
+                birth: 1,
+                life: 1,
+                vitals,
+                durable: 3,
+                cluster,
+                matched,
+                matched_term: 0,
+            };
+            judge(&own.hello(1, Levels::ZERO), Known { acknowledged, ..Known::default() }, |_| {
+                false
+            })
+            .is_ok()
+        };
+        assert!(is_admitted(20), "the snapshot of entry 20 is being installed");
+        assert!(!is_admitted(3), "an old copy of the log");
+    }
 }

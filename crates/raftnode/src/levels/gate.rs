@@ -33,7 +33,8 @@ struct PeerLevels {
 /// A member cannot read what is in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the log is at level {needed}, the member reads up to {reads}: upgrade it, or raise the level that it is capped at"
+    "the log is at level {needed}, the member reads up to {reads}: upgrade it, or raise the level that it is \
+     capped at (a library user sets Config::max_levels to Levels::ALL)"
 )]
 #[non_exhaustive]
 pub struct NotReadable {

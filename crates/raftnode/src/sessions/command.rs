@@ -82,6 +82,9 @@ pub struct Request {
 
 impl Request {
     /// A request whose numbers the caller keeps. A client with one request at a time has `finished` at `sequence - 1`.
+    ///
+    /// The data is not compared: a number that is used again gets the earlier answer. A client that has lost its
+    /// counter has to open a new session.
     #[must_use]
     pub fn new(client: ClientId, sequence: u64, finished: u64, data: impl Into<Bytes>) -> Self {
         Self { client, sequence, finished, data: data.into() }

@@ -27,6 +27,9 @@
 //! }
 //! ```
 //!
+//! Plain proposals still work, also with `propose_in_term`; their output is [`Outcome::Applied`]. `examples/counter.rs`
+//! is a whole program.
+//!
 //! A client in another process keeps the [`Session`] itself ([`Session::new`]), and sends the fields of each
 //! [`Request`] to a member in the service's own protocol.
 //!

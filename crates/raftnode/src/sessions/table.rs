@@ -69,7 +69,9 @@ pub enum Refusal {
         max: u64,
     },
     /// The command is cut off, a limit is 0, or a request's `finished` is not below its `sequence`.
-    #[error("the command of a session is malformed")]
+    #[error(
+        "the command of a session is malformed: `sequence` must be above `finished`, and no limit may be 0"
+    )]
     Malformed,
 }
 

@@ -106,6 +106,17 @@ fn data_older_than_its_head_is_refused_with_both_indexes() {
     host.cut_power();
     for rows in [old_copy, Rows::default()] {
         let expected = (rows.applied, head);
+        let rescue =
+            Standalone { tail: UncommittedTail::Discard, keep_cluster_id: false, again: false };
+        let rescued = boot(
+            &mut host.log,
+            &host.snapshots,
+            &Boot::StandaloneWithData { rescue, applied: rows.applied },
+        );
+        assert!(
+            matches!(rescued, Err(BootError::OwnData(_))),
+            "old data was not refused as such: {rescued:?}"
+        );
         *host.disk.flushed.lock() = rows;
         match service.start(&mut host, &Boot::Restart) {
             Err(StartError::StateMachineBehind { applied, snapshot }) => {

@@ -8,7 +8,7 @@ use oarlock_raftnode::raft::eraftpb::MessageType;
 use crate::database::{Disk, Service};
 use crate::members::{ELECTION_TICKS, pass_ticks};
 use crate::support::sim::{Packet, Sim, elected};
-use crate::support::{PATIENCE, config, wait_for};
+use crate::support::{PATIENCE, TestCluster, config, wait_for};
 
 const SNAPSHOT_COUNT: usize = 10;
 const WRITES_BEFORE_JOIN: usize = 2 * SNAPSHOT_COUNT;
@@ -131,4 +131,22 @@ fn the_bandwidth_for_snapshots_changes_while_one_is_sent() {
     assert_eq!(joiner.disk.restores.calls(), 0);
     founder.node().set_snapshot_bandwidth(None);
     joiner.wait_for_count(3);
+}
+
+#[test]
+fn a_slow_snapshot_of_a_former_leader_gives_way_to_the_new_one() {
+    const LINES: usize = 50;
+    let mut cluster = TestCluster::new(3, config().snapshot_count(20).snapshot_catchup_entries(0));
+    cluster.handle(cluster.leader()).propose("x".repeat(1 << 20)).wait().expect("applied");
+    let (away, former) = cluster.leave_behind(LINES - 1);
+    let next = cluster.follower();
+    cluster.settle(LINES);
+    cluster.handle(next).compact_log(LINES as u64, PATIENCE).wait().expect("compacted");
+    cluster.handle(former).set_snapshot_bandwidth(std::num::NonZeroU64::new(16 << 10)); // a minute
+    cluster.restart(away);
+    wait_for("the transfer", || {
+        cluster.handle(former).status().peers.iter().any(|peer| peer.snapshot > 0).then_some(())
+    });
+    cluster.lead(next);
+    cluster.settle(LINES);
 }

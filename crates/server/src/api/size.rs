@@ -3,7 +3,9 @@
 use oarlock_kv::{
     Shared,
     pb::{
-        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+        range_request::{SortOrder, SortTarget},
+        request_op::Request,
     },
 };
 
@@ -41,8 +43,10 @@ struct Estimate {
 
 impl Estimate {
     fn new(request: &RangeRequest) -> Self {
-        // A sorted answer is built completely before the limit is applied.
-        let limit = if request.sort_order == 0 { request.limit.max(0) } else { 0 };
+        // In any other order, the answer is built completely before the limit is applied.
+        let is_by_key =
+            (request.sort_order(), request.sort_target()) == (SortOrder::Ascend, SortTarget::Key);
+        let limit = if request.sort_order == 0 || is_by_key { request.limit.max(0) } else { 0 };
         Self { rest: RangeRequest { limit, ..request.clone() }, bytes: 0 }
     }
 
@@ -120,10 +124,7 @@ fn operation(store: &Shared, op: &RequestOp) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use oarlock_kv::{
-        Answer, Store,
-        pb::{command::Op, range_request::SortOrder},
-    };
+    use oarlock_kv::{Answer, Store, pb::command::Op};
 
     use super::*;
 
@@ -141,6 +142,7 @@ mod tests {
         let one = KEY_OVERHEAD + 15;
         for (request, expected) in [
             (all(), 2500 * one),
+            (RangeRequest { limit: 10, sort_order: SortOrder::Ascend.into(), ..all() }, 10 * one),
             (RangeRequest { limit: 1200, ..all() }, 1200 * one),
             (
                 RangeRequest { limit: 10, sort_order: SortOrder::Descend.into(), ..all() },

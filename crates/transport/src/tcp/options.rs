@@ -107,7 +107,8 @@ impl TcpOptions {
     ///
     /// Defaults to 10 s, and is at most an hour. A longer time bridges longer outages, but delays the report of a
     /// receiver whose machine has died. A closed port or a restarted receiver is reported at the first attempt. With
-    /// zero, a snapshot fails when its connection breaks.
+    /// zero, a snapshot fails when its connection breaks. An outage counts as time without progress, so keep
+    /// [`snapshot_timeout`](Self::snapshot_timeout) well above this.
     #[must_use]
     pub fn snapshot_grace(mut self, time: Duration) -> Self {
         self.snapshot_grace = time.min(Duration::from_secs(3600));

@@ -113,8 +113,16 @@ impl Node {
     }
 
     fn members_changed(&mut self) -> Result<(), NodeError> {
+        let before = self.shared.cluster();
         self.follow_members();
         let cluster = Arc::clone(self.core.cluster());
+        for member in cluster.members() {
+            if before.member(member.id).is_some_and(|was| was.is_learner != member.is_learner) {
+                let name = self.shared.member_label(member.id);
+                let role = if member.is_learner { "learner" } else { "voter" };
+                log::info!(id:% = Hex(self.shared.id); "member {name} has become a {role}");
+            }
+        }
         self.shared.observer.members_changed(&cluster);
         if !self.core.is_alone() && self.core.configuration().contains(self.shared.id) {
             // Heartbeats must not wait for the disk from now on (O12).

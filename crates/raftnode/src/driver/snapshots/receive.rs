@@ -52,6 +52,7 @@ pub(in crate::driver) fn receive(
             id:% = Hex(shared.id), from:% = Hex(from), index, bytes = len;
             "receiving a snapshot of entry {index}, {len} bytes, from member {sender}"
         );
+        let content = &mut WhileSenderLeads { shared, from, term: message.term, content };
         store(&*shared.snapshots, &message, len, content)
             .map_err(|error| Refusal::rejected(Chain(&error).to_string()))?;
         *shared.received.lock() = Some((id, len));
@@ -100,6 +101,25 @@ fn wait_applied(shared: &Shared, deadline: Instant) -> bool {
 fn snapshot_id(message: &Message) -> SnapshotId {
     let metadata = message.get_snapshot().get_metadata();
     SnapshotId { index: metadata.index, term: metadata.term }
+}
+
+/// Content that fails once another member leads a later term. raft would ignore the snapshot, and a slow transfer would
+/// keep that of the new leader out.
+struct WhileSenderLeads<'a> {
+    shared: &'a Shared,
+    from: u64,
+    term: u64,
+    content: &'a mut dyn Read,
+}
+
+impl Read for WhileSenderLeads<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let vitals = self.shared.vitals();
+        if vitals.term > self.term && ![0, self.from].contains(&vitals.leader) {
+            return Err(io::Error::other("another member leads now"));
+        }
+        self.content.read(buffer)
+    }
 }
 
 /// Why a snapshot that a peer sends was not stored.
