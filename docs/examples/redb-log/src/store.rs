@@ -106,8 +106,8 @@ impl RedbLog {
     fn commit_durably(&self) -> Result<(), redb::Error> {
         let mut transaction = self.database.begin_write()?;
         transaction.set_durability(Durability::Immediate)?;
-    // Otherwise redb takes damage in this commit for a torn write, and silently returns to the one before.
-    transaction.set_two_phase_commit(true);
+        // Otherwise redb takes damage in this commit for a torn write, and silently returns to the one before.
+        transaction.set_two_phase_commit(true);
         Ok(transaction.commit()?)
     }
 
