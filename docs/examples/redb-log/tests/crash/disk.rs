@@ -18,7 +18,8 @@ pub struct Disk(Arc<Mutex<File>>);
 struct File {
     written: Vec<u8>,
     synced: Vec<u8>,
-    fails_next_sync: bool,
+    /// How many syncs succeed before one fails.
+    syncs_until_failure: Option<u32>,
     is_off: bool,
 }
 
@@ -61,7 +62,11 @@ impl Disk {
     }
 
     pub fn fail_next_sync(&self) {
-        self.0.lock().fails_next_sync = true;
+        self.fail_sync_after(0);
+    }
+
+    pub fn fail_sync_after(&self, successes: u32) {
+        self.0.lock().syncs_until_failure = Some(successes);
     }
 
     fn powered(&self) -> io::Result<MutexGuard<'_, File>> {
@@ -100,7 +105,9 @@ impl StorageBackend for Disk {
 
     fn sync_data(&self) -> io::Result<()> {
         let file = &mut *self.powered()?;
-        if std::mem::take(&mut file.fails_next_sync) {
+        let left = file.syncs_until_failure;
+        file.syncs_until_failure = left.and_then(|left| left.checked_sub(1));
+        if left == Some(0) {
             return Err(io::Error::other("injected fault"));
         }
         file.synced.clone_from(&file.written);

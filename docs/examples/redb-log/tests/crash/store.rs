@@ -68,10 +68,11 @@ fn the_log_passes_the_conformance_suite() {
 fn a_power_cut_during_a_sync_keeps_the_batch_whole_or_not_at_all() {
     const IN_FLIGHT: u64 = 100;
     let mut outcomes = BTreeSet::new();
-    for percent_kept in (0..=100).step_by(10) {
+    // A commit has two phases, with a sync each.
+    for (phase, percent_kept) in (0..=100).step_by(10).flat_map(|kept| [(0, kept), (1, kept)]) {
         let (disk, mut log) = synced_log();
         log.append(&LogBatch::of(&entries(SYNCED + 1, IN_FLIGHT, 1))).expect("the entries fit");
-        disk.fail_next_sync();
+        disk.fail_sync_after(phase);
         log.sync().expect_err("the pages are written, but not synced");
         let mut random = fastrand::Rng::with_seed(percent_kept);
         let recovered = disk.cut_power_keeping(|| random.u64(0..100) < percent_kept).log();
