@@ -1,6 +1,6 @@
 //! `cargo xtask test`: every behaviour, with one line at the end that says how much ran and what did not.
 //!
-//! Its budget is ten minutes on two processors, with all dependencies built. Longer tests belong to
+//! It takes about twenty minutes on two processors, with all dependencies built. Longer tests belong to
 //! `cargo xtask prove`.
 
 use crate::programs::Program;

@@ -92,12 +92,12 @@ pub enum Busy {
     /// The oldest write is older than an election timeout (O12).
     #[error("the disk has stalled")]
     DiskStalled,
-    /// The learner to be promoted has less than nine tenths of the leader's log.
-    #[error("the learner has not caught up yet")]
-    LearnerBehind,
     /// The leader is busy, and gave no other reason.
     #[error("the leader is busy")]
     Leader,
+    /// The learner to be promoted has less than nine tenths of the leader's log.
+    #[error("the learner has not caught up yet")]
+    LearnerBehind,
     /// The leader is to become a learner, and no other voter has taken over.
     #[error("no other voter has taken over the leadership")]
     NoSuccessor,
@@ -117,13 +117,13 @@ pub enum Unknown {
     /// A snapshot replaced the part of the log with the proposal. It may be in the state, but its result is unknown.
     #[error("a snapshot replaced the part of the log that held the proposal")]
     Snapshot,
+    /// The node stopped after it was appended or sent.
+    #[error("the node stopped after the request had been handed on")]
+    Stopped,
     /// The proposal was sent to the leader more than once, because the answer was late, and one copy was refused.
     /// Another one may have been appended.
     #[error("the leader refused to append the proposal again, and may have appended it before")]
     Repeated,
-    /// The node stopped after it was appended or sent.
-    #[error("the node stopped after the request had been handed on")]
-    Stopped,
 }
 
 /// The end of the message of [`ProposeError::TooLarge`].

@@ -36,13 +36,6 @@ pub enum Refusal {
         /// The version of the side that is refused.
         theirs: u16,
     },
-    /// The certificate of the side that is refused belongs to another member. Give it one that is valid for a host in
-    /// its own peer URLs.
-    #[error("wrong certificate: {reason}")]
-    WrongCertificate {
-        /// The hosts in the certificate, and those that are needed. At most 512 bytes are sent.
-        reason: String,
-    },
     /// The owner of the other transport refused, for this reason.
     #[error("{reason}")]
     Rejected {
@@ -64,6 +57,13 @@ pub enum Refusal {
     /// The process does not answer this query, or cannot answer it at the moment.
     #[error("no answer to this question")]
     NoAnswer,
+    /// The certificate of the side that is refused belongs to another member. Give it one that is valid for a host in
+    /// its own peer URLs.
+    #[error("wrong certificate: {reason}")]
+    WrongCertificate {
+        /// The hosts in the certificate, and those that are needed. At most 512 bytes are sent.
+        reason: String,
+    },
 }
 
 impl Refusal {

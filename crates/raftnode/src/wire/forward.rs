@@ -70,9 +70,6 @@ pub enum ForwardRefusal {
     },
     /// Too many requests are waiting. Try again later.
     Busy,
-    /// A learner to be promoted has not caught up. Try again later. The first release reads this as
-    /// [`Busy`](Self::Busy).
-    LearnerBehind,
     /// The proposal is larger than the leader accepts.
     TooLarge,
     /// The leader is transferring its leadership.
@@ -85,6 +82,9 @@ pub enum ForwardRefusal {
     Stopping,
     /// The proposer is not a member.
     NotMember,
+    /// A learner to be promoted has not caught up. Try again later. The first release reads this as
+    /// [`Busy`](Self::Busy).
+    LearnerBehind,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -18,10 +18,10 @@ pub enum Stranger {
     Http,
     /// TLS, on a port or at a URL without it.
     Tls,
-    /// Plain text, on a port that demands TLS.
-    PlainText,
     /// An unknown protocol.
     Garbage,
+    /// Plain text, on a port that demands TLS.
+    PlainText,
 }
 
 impl Stranger {
