@@ -316,8 +316,7 @@ impl Core {
     /// The next [`Event`]; `None` if there is none at the moment.
     #[must_use = "an event is returned once"]
     pub fn poll_event(&mut self) -> Option<Event> {
-        if let Some(wish) = self.raw.mut_store().take_snapshot_wish() {
-            self.note_restoring(wish.to, false);
+        if let Some(wish) = self.next_snapshot_wish() {
             self.events.push_back(Event::SnapshotWanted(wish));
         }
         self.events.pop_front()

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use raft::ProgressState;
 
 use super::Core;
+use crate::SnapshotWish;
 
 /// For so many election timeouts a copy of own data waits for a member that is lost, because another copy is costly.
 const COPY_WAITS_TIMEOUTS: usize = 60;
@@ -22,6 +23,20 @@ pub(super) struct Restoring {
 }
 
 impl Core {
+    /// The next member that needs a new snapshot. raft-rs may have asked just before a copy of own data was complete,
+    /// which must not cause a second copy (O37).
+    pub(super) fn next_snapshot_wish(&mut self) -> Option<SnapshotWish> {
+        loop {
+            let wish = self.raw.mut_store().take_snapshot_wish()?;
+            self.note_restoring(wish.to, false);
+            if !self.has_own_data()
+                || self.raw.store().offer_for(wish.to, wish.request_index).is_none()
+            {
+                return Some(wish);
+            }
+        }
+    }
+
     /// A member needs a snapshot, or has `accepted` the one that raft-rs is waiting for.
     pub(super) fn note_restoring(&mut self, id: u64, accepted: bool) {
         let Some(progress) = self.raw.raft.prs().get(id) else { return };

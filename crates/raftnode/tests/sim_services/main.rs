@@ -154,3 +154,12 @@ fn content_stays_for_a_member_that_lost_an_accepted_snapshot() {
     let simulation = simulation("--members 3 --faults crash,snapshots", 4026, &Arc::default());
     simulation.run_once().unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+/// In this run, raft-rs asks for a snapshot in the instant in which the copy becomes complete.
+#[test]
+fn a_request_just_before_a_copy_is_complete_causes_no_second_one() {
+    let faults = "crash,hidden,double,slow-disk,lost-disk,drift,snapshots,leader-work";
+    let simulation =
+        simulation(&format!("--members 3 --faults {faults} --without 0-8"), 11918, &Arc::default());
+    simulation.run_once().unwrap_or_else(|failure| panic!("{failure}"));
+}

@@ -5,10 +5,10 @@ use raft::eraftpb::{ConfState, Entry, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::LogView;
-use crate::LogError;
 use crate::chain::Chain;
 use crate::convert;
 use crate::storage::fetch::Fetches;
+use crate::{LogError, SnapshotMark};
 
 impl Storage for LogView {
     /// The hard state, and the configuration as of the snapshot; the conf changes after it are applied again.
@@ -56,14 +56,8 @@ impl Storage for LogView {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        match &self.offer {
-            // raft-rs ignores a snapshot whose configuration does not name the receiver, such as one from before it was
-            // added.
-            Some((mark, head))
-                if mark.index >= request_index
-                    && mark.index >= self.dummy.0
-                    && has_member(&mark.conf_state, to) =>
-            {
+        match self.offer_for(to, request_index) {
+            Some((mark, head)) => {
                 let mut snapshot = Snapshot::default();
                 snapshot.set_data(convert::to_raft(head.clone()));
                 let metadata = snapshot.mut_metadata();
@@ -81,6 +75,17 @@ impl Storage for LogView {
 }
 
 impl LogView {
+    /// The snapshot on offer, if it helps the follower `to`.
+    pub(crate) fn offer_for(&self, to: u64, request_index: u64) -> Option<&(SnapshotMark, Bytes)> {
+        // raft-rs ignores a snapshot whose configuration does not name the receiver, such as one from before it was
+        // added.
+        self.offer.as_ref().filter(|(mark, _)| {
+            mark.index >= request_index
+                && mark.index >= self.dummy.0
+                && has_member(&mark.conf_state, to)
+        })
+    }
+
     /// As [`read`](Self::read), but never waits for a disk: requests a read of entries that are not in memory.
     fn read_at_once(
         &self,
