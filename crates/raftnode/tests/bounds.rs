@@ -78,6 +78,13 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
     wait_for("it to follow", || {
         (![0, follower].contains(&cluster.handle(follower).leader())).then_some(())
     });
+    // A follower that is still being probed would get no further entries once its disk hangs.
+    wait_for("the leader to replicate to it", || {
+        let leader = cluster.handle(cluster.leader());
+        leader.publish("leader", Vec::new()).wait().ok()?;
+        let peer = leader.status().peers.into_iter().find(|peer| peer.id == follower)?;
+        (peer.state == oarlock_raftnode::PeerState::Replicate).then_some(())
+    });
     trace.shut(true);
     // On a busy machine leaders may change, so each write goes to the present one.
     let mut written = 0;
