@@ -29,22 +29,30 @@ impl Abbreviations {
             return if head < &self.prefix[..] { 0 } else { self.parts.len() };
         }
         let part = part(key, self.prefix.len());
-        let (mut low, mut high) = (0, self.parts.len());
+        let mut low = count_below(&self.parts, part);
+        let mut high = low;
+        if self.parts.get(low) == Some(&part) {
+            let rest = &self.parts[low + 1..];
+            let is_tied = rest.first() == Some(&part);
+            high += 1 + if is_tied { rest.partition_point(|other| *other == part) } else { 0 };
+        }
         while low < high {
             let middle = low.midpoint(high);
-            let is_before = match self.parts[middle] {
-                other if other == part => *name(middle) < *key,
-                other => other < part,
-            };
-            if is_before { low = middle + 1 } else { high = middle }
+            if *name(middle) < *key { low = middle + 1 } else { high = middle }
         }
         low
+    }
+
+    /// The position of `key` if it is there and its abbreviation is unique; otherwise any number. Reads no name.
+    pub(crate) fn guess(&self, key: &[u8]) -> usize {
+        count_below(&self.parts, part(key, self.prefix.len()))
     }
 
     /// Inserts `added` at the position `at`. Returns false, and inserts nothing, if `added` lacks the common prefix.
     /// The caller then has to abbreviate all names again.
     pub(crate) fn insert(&mut self, at: usize, added: &Bytes) -> bool {
-        let fits = added.starts_with(&self.prefix);
+        // The first name sets the prefix, which only gets shorter.
+        let fits = !self.parts.is_empty() && added.starts_with(&self.prefix);
         if fits {
             self.parts.insert(at, part(added, self.prefix.len()));
         }
@@ -55,6 +63,20 @@ impl Abbreviations {
     pub(crate) fn remove(&mut self, at: usize) {
         self.parts.remove(at);
     }
+}
+
+/// How many of the sorted `parts` are less than `part`. A round reads several of them, so its cache misses overlap.
+fn count_below(mut parts: &[u64], part: u64) -> usize {
+    const WAYS: usize = 8;
+    let mut below = 0;
+    while parts.len() > 2 * WAYS {
+        let step = parts.len().div_ceil(WAYS);
+        let lasts = parts[step - 1..].iter().step_by(step);
+        let skipped = step * lasts.filter(|last| **last < part).count();
+        below += skipped;
+        parts = &parts[skipped..parts.len().min(skipped + step)];
+    }
+    below + parts.iter().filter(|other| **other < part).count()
 }
 
 /// The length of the common prefix of `a` and `b`.
@@ -69,4 +91,28 @@ fn part(name: &[u8], from: usize) -> u64 {
     let len = rest.len().min(8);
     bytes[..len].copy_from_slice(&rest[..len]);
     u64::from_be_bytes(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_were_inserted_one_by_one_are_found_with_one_look() {
+        let names: Vec<Bytes> =
+            (0..300).map(|at| format!("/a/long/prefix/{at:03}").into()).collect();
+        let mut short = Abbreviations::default();
+        for (at, name) in names.iter().enumerate() {
+            if !short.insert(at, name) {
+                short = Abbreviations::new(names[..=at].iter());
+            }
+            for (wanted, key) in names[..=at].iter().enumerate() {
+                let look = |at| {
+                    assert_eq!(at, wanted, "another name is read");
+                    key
+                };
+                assert_eq!(short.seek(key, look), wanted);
+            }
+        }
+    }
 }

@@ -8,18 +8,18 @@ use crate::{
     Refusal, Store,
     pb::{Event, KeyValue, event::EventType},
     table::Table,
-    version::Version,
+    version::{Short, Version},
 };
 
 /// One key put or deleted, at one revision.
 #[derive(Clone, Copy)]
 pub struct Change<'a> {
     table: &'a Table,
-    version: &'a Version,
+    version: Version<'a>,
 }
 
 impl<'a> Change<'a> {
-    pub(crate) fn new(table: &'a Table, version: &'a Version) -> Self {
+    pub(crate) fn new(table: &'a Table, version: Version<'a>) -> Self {
         Self { table, version }
     }
 
@@ -46,17 +46,25 @@ impl<'a> Change<'a> {
     /// A transaction can put and delete one key; as in etcd, both changes have the same predecessor.
     #[must_use]
     pub fn previous(&self) -> Option<KeyValue> {
+        self.previous_with(Short::Copied)
+    }
+
+    pub(crate) fn previous_with(&self, short: Short) -> Option<KeyValue> {
         let version = self.table.at(self.version.key, self.version.modified - 1)?;
-        Some(version.to_key_value(self.key()))
+        Some(version.to_key_value_with(self.key(), short))
     }
 
     /// The change as the API shows it, without its predecessor.
     #[must_use]
     pub fn to_event(&self) -> Event {
+        self.event_with(Short::Copied)
+    }
+
+    pub(crate) fn event_with(&self, short: Short) -> Event {
         let kind = if self.is_put() { EventType::Put } else { EventType::Delete };
         Event {
             r#type: kind.into(),
-            kv: Some(self.version.to_key_value(self.key())),
+            kv: Some(self.version.to_key_value_with(self.key(), short)),
             prev_kv: None,
         }
     }

@@ -37,7 +37,11 @@ pub fn encode(op: Op) -> Result<Bytes, Refusal> {
 /// # Errors
 /// As for [`encode`].
 pub fn encode_in(op: Op, envelope: &Envelope) -> Result<Bytes, Refusal> {
+    let can_nest = matches!(op, Op::Txn(_));
     let entry = join(op, envelope);
+    if !can_nest {
+        return Ok(entry);
+    }
     match read(entry.clone()) {
         Ok(Ok(_)) => Ok(entry),
         _ => Err(Refusal::TooDeep),

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::version::Version;
 
 /// The hash of `version` of `key`; 0 for a deletion.
-pub(crate) fn version(key: &[u8], version: &Version) -> u64 {
+pub(crate) fn version(key: &[u8], version: &Version<'_>) -> u64 {
     if !version.is_live() {
         return 0;
     }
@@ -28,10 +28,13 @@ pub(crate) fn version(key: &[u8], version: &Version) -> u64 {
 }
 
 /// The hash of the change that made `version` of `key`, also of a deletion.
-pub(crate) fn change(key: &[u8], version: &Version) -> u64 {
-    let place = u64::from(version.place);
-    let parts =
-        [xxh3_64(key), self::version(key, version), version.modified.cast_unsigned(), place];
+pub(crate) fn change(key: &[u8], version: &Version<'_>) -> u64 {
+    change_of(key, self::version(key, version), version.modified, version.place)
+}
+
+/// As [`change`], for a version whose `hash` is known.
+pub(crate) fn change_of(key: &[u8], hash: u64, modified: i64, place: u32) -> u64 {
+    let parts = [xxh3_64(key), hash, modified.cast_unsigned(), place.into()];
     xxh3_64(parts.map(u64::to_le_bytes).as_flattened())
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, ops::Range};
 
-use crate::{slab::Id, version::Versions};
+use crate::{slab::Id, versions::Versions};
 
 /// Events in a chunk.
 const CHUNK: u64 = 1024;
@@ -89,7 +89,7 @@ impl Events {
         while low < high {
             let middle = low + (high - low) / 2;
             match self.get(middle) {
-                Some(id) if versions[id].modified < revision => low = middle + 1,
+                Some(id) if versions.modified(id) < revision => low = middle + 1,
                 _ => high = middle,
             }
         }

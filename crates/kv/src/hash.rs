@@ -23,14 +23,14 @@ impl PartialHash {
         while looked < looks {
             let event = self.undone.checked_sub(1).and_then(|event| table.events.get(event));
             let Some(made) =
-                event.map(|id| &table.versions[id]).filter(|made| made.modified > self.revision)
+                event.map(|id| table.versions.get(id)).filter(|made| made.modified > self.revision)
             else {
                 return true;
             };
             let name = &table.keys[made.key].name;
-            let replaced = table.replaced_by(made);
-            let old = replaced.map_or(0, |replaced| digest::version(name, replaced));
-            self.sum = self.sum.wrapping_sub(digest::version(name, made)).wrapping_add(old);
+            let replaced = table.replaced_by(&made);
+            let old = replaced.map_or(0, |replaced| digest::version(name, &replaced));
+            self.sum = self.sum.wrapping_sub(digest::version(name, &made)).wrapping_add(old);
             self.undone -= 1;
             looked += cost(made) + replaced.map_or(0, cost);
         }
@@ -46,7 +46,7 @@ impl PartialHash {
     }
 }
 
-fn cost(version: &Version) -> usize {
+fn cost(version: Version<'_>) -> usize {
     1 + version.value.len() / BYTES_PER_EVENT
 }
 
@@ -79,10 +79,10 @@ impl PartialFingerprint {
                     None => return self.state.step(table, looks - looked),
                 },
             };
-            let Some(made) = table.events.get(event).map(|id| &table.versions[id]) else {
+            let Some(made) = table.events.get(event).map(|id| table.versions.get(id)) else {
                 continue;
             };
-            let hash = digest::change(&table.keys[made.key].name, made);
+            let hash = digest::change(&table.keys[made.key].name, &made);
             self.changes = if is_missing {
                 self.changes.wrapping_add(hash)
             } else {

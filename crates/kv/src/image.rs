@@ -28,6 +28,7 @@
 //!
 //! A key has the versions made at the first change or later, and the one that was there before, whose place is 0.
 
+mod input;
 mod read;
 mod write;
 

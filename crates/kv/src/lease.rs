@@ -98,7 +98,7 @@ impl Store {
     /// Attaches every key to its lease, after the keys were loaded. Returns whether all these leases exist.
     pub(crate) fn attach_all(&mut self) -> bool {
         for (id, key) in self.table.keys.iter() {
-            let lease = self.table.versions[key.newest].lease;
+            let lease = self.table.versions.get(key.newest).lease;
             if lease != 0 && !self.leases.contains(lease) {
                 return false;
             }

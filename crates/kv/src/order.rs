@@ -50,6 +50,13 @@ impl Order {
         self.normalized(Place { block, at: abbreviations.seek(key, |at| &keys[ids[at]].name) })
     }
 
+    /// The likely place of `key`, found without reading other keys of its block.
+    pub(crate) fn guess(&self, key: &[u8]) -> Option<Place> {
+        let block =
+            self.abbreviations.seek(key, |block| &self.blocks[block].first).checked_sub(1)?;
+        Some(Place { block, at: self.blocks[block].abbreviations.guess(key) })
+    }
+
     /// The place after all keys.
     pub(crate) fn end(&self) -> Place {
         Place { block: self.blocks.len(), at: 0 }

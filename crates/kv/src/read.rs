@@ -13,7 +13,7 @@ use crate::{
     },
     span::{End, Span},
     table::Table,
-    version::Version,
+    version::{Short, Value, Version},
 };
 
 /// Keys beyond its limit that a sorted read gathers before it sorts and drops some.
@@ -88,7 +88,7 @@ impl Read {
             self.looked += 1;
             let event = self.undone.and_then(|next| next.checked_sub(1));
             let change =
-                event.and_then(|event| table.events.get(event)).map(|id| &table.versions[id]);
+                event.and_then(|event| table.events.get(event)).map(|id| table.versions.get(id));
             let Some(change) = change.filter(|change| change.modified > self.revision) else {
                 (self.undone, self.is_counted) = (None, true);
                 return true;
@@ -117,7 +117,7 @@ impl Read {
             let Some(id) = table.order.get(at).filter(|_| at < end && !enough) else { return true };
             self.looked += 1;
             if let Some(version) = table.at(id, self.revision) {
-                self.take(version, &table.keys[id].name);
+                self.take(version, &table.keys[id].name, table.short_values(self.bytes));
             }
             at = table.order.after(at);
         }
@@ -134,7 +134,7 @@ impl Read {
         let limit = self.limit().unwrap_or(usize::MAX);
         self.found.truncate(limit);
         if self.request.keys_only {
-            self.found.iter_mut().for_each(|kv| kv.value.clear());
+            self.found.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
         RangeResponse {
             header: Some(ResponseHeader { revision: self.header, ..Default::default() }),
@@ -144,17 +144,17 @@ impl Read {
         }
     }
 
-    fn take(&mut self, version: &Version, key: &bytes::Bytes) {
+    fn take(&mut self, mut version: Version<'_>, key: &Bytes, short: Short) {
         self.count += i64::from(!self.is_counted);
         let enough = self.first_keys().is_some_and(|keys| self.found.len() >= keys);
-        if self.request.count_only || enough || !passes(&self.request, version) {
+        if self.request.count_only || enough || !passes(&self.request, &version) {
             return;
         }
         self.passed += 1;
-        let mut kv = version.to_key_value(key);
         if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
-            kv.value.clear();
+            version.value = Value::default();
         }
+        let kv = version.to_key_value_with(key, short);
         self.bytes += size(&kv);
         self.found.push(kv);
         if let Some(limit) = self.limit()
@@ -221,7 +221,7 @@ impl Read {
 }
 
 /// Whether the request's bounds on revisions let a version through.
-fn passes(request: &RangeRequest, version: &Version) -> bool {
+fn passes(request: &RangeRequest, version: &Version<'_>) -> bool {
     let within =
         |revision, min, max| (min == 0 || revision >= min) && (max == 0 || revision <= max);
     within(version.modified, request.min_mod_revision, request.max_mod_revision)

@@ -95,7 +95,9 @@ impl Shared {
     /// Frees what was compacted away, as [`Store::purge`] does.
     pub fn purge(&self, events: usize) -> bool {
         let mut store = self.writable();
-        store.purge(events) && !self.enforce_allowance(&mut store)
+        let is_done = store.purge(events) && !self.enforce_allowance(&mut store);
+        RwLockWriteGuard::unlock_fair(store); // or the next call would overtake a command that waits
+        is_done
     }
 
     /// Puts `store` in the place of the present one. Reads that are not done end with [`ReadError::Replaced`].

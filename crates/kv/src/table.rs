@@ -1,23 +1,29 @@
 //! Keys and their versions, in two orders: by key for ranges, and by revision for readers of changes. The table knows
 //! nothing of requests, levels or locks.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
 use crate::{
     digest,
     events::Events,
+    older::Older,
     order::{Order, Place},
     slab::{Id, Slab},
     span::{End, Span},
-    version::{Value, Version, Versions},
+    version::{Short, Value, Version},
+    versions::Versions,
 };
 
 /// Bytes that a live key costs beside its own and its value's, as the first release counts them for its quota.
 const KEY_OVERHEAD: u64 = 128;
 /// Bytes that an old version costs beside its value's.
 const VERSION_OVERHEAD: u64 = 160;
+
+/// The bytes that repacking pages may move for each event that may be purged. Both take about the same time.
+const REPACKED_PER_EVENT: usize = 256;
+
+/// An answer shares pages once the store is at most this many times as large (K6).
+const STORE_PER_SHARING_ANSWER: u64 = 64;
 
 /// A key that has a version.
 #[derive(Debug)]
@@ -26,12 +32,10 @@ pub(crate) struct Key {
     pub(crate) newest: Id,
     /// Whether its newest version has a value.
     pub(crate) live: bool,
-    older: Option<Box<Older>>,
+    /// The hash of its newest version.
+    pub(crate) hash: u64,
+    older: Older,
 }
-
-/// The versions before the newest, the oldest first. Most keys have none.
-#[derive(Debug, Default)]
-struct Older(VecDeque<Id>);
 
 /// How much a store holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,15 +73,21 @@ pub(crate) struct KeyLookup {
 }
 
 /// A change of a key.
-#[derive(Debug)]
-pub(crate) enum Change {
+pub(crate) enum Change<'a> {
     /// A new value, and the lease that the key is attached to.
-    Put(Value, i64),
+    Put(Value<'a>, i64),
     /// A deletion.
     Delete,
 }
 
 impl Table {
+    /// How short values are added to an answer that has `bytes` so far. Copying would slow a long list down, and
+    /// sharing would let a small answer keep much memory after a compaction.
+    pub(crate) fn short_values(&self, bytes: u64) -> Short {
+        let store = self.size.live_bytes + self.size.history_bytes;
+        if bytes > store / STORE_PER_SHARING_ANSWER { Short::Shared } else { Short::Copied }
+    }
+
     /// Where `name` is.
     pub(crate) fn find(&self, name: &[u8]) -> KeyLookup {
         let place = self.order.seek(name, &self.keys);
@@ -85,31 +95,29 @@ impl Table {
     }
 
     /// The latest version of the key at `spot`, if that is live.
-    pub(crate) fn live(&self, spot: KeyLookup) -> Option<&Version> {
+    pub(crate) fn live(&self, spot: KeyLookup) -> Option<Version<'_>> {
         let key = spot.key.map(|id| &self.keys[id]).filter(|key| key.live)?;
-        Some(&self.versions[key.newest])
+        Some(self.versions.get(key.newest))
     }
 
     /// The version of the key `id` that was live at `revision`.
-    pub(crate) fn at(&self, id: Id, revision: i64) -> Option<&Version> {
+    pub(crate) fn at(&self, id: Id, revision: i64) -> Option<Version<'_>> {
         let key = &self.keys[id];
-        let mut found = Some(&self.versions[key.newest]);
-        if self.versions[key.newest].modified > revision {
-            let older = &key.older.as_ref()?.0;
-            let after = older.partition_point(|id| self.versions[*id].modified <= revision);
-            found = older.get(after.checked_sub(1)?).map(|id| &self.versions[*id]);
+        let mut found = self.versions.get(key.newest);
+        if found.modified > revision {
+            let after = key.older.partition_point(|id| self.versions.modified(*id) <= revision);
+            found = self.versions.get(key.older[after.checked_sub(1)?]);
         }
-        found.filter(|version| version.is_live())
+        Some(found).filter(Version::is_live)
     }
 
     /// The version of the same key just before `version`, if the key was live then.
-    pub(crate) fn replaced_by(&self, version: &Version) -> Option<&Version> {
-        let older = &self.keys[version.key].older.as_ref()?.0;
+    pub(crate) fn replaced_by(&self, version: &Version<'_>) -> Option<Version<'_>> {
+        let older = &self.keys[version.key].older;
         let made = (version.modified, version.place);
-        let after = older
-            .partition_point(|id| (self.versions[*id].modified, self.versions[*id].place) < made);
+        let after = older.partition_point(|id| self.versions.made(*id) < made);
         let before = after.checked_sub(1)?;
-        Some(&self.versions[older[before]]).filter(|version| version.is_live())
+        Some(self.versions.get(older[before])).filter(|version| version.is_live())
     }
 
     /// The versions of the key `id` from `revision` on, the oldest first, preceded by the version that was live before,
@@ -119,24 +127,20 @@ impl Table {
         id: Id,
         revision: i64,
         after: Option<(i64, u32)>,
-    ) -> impl Iterator<Item = &Version> {
+    ) -> impl Iterator<Item = Version<'_>> {
         let key = &self.keys[id];
-        let older = key.older.as_ref().map(|older| &older.0);
-        let len = older.map_or(0, VecDeque::len);
-        // Counts the key's versions for which `past` holds.
-        let count = |past: &dyn Fn(&Version) -> bool| match older {
-            _ if past(&self.versions[key.newest]) => len + 1,
-            Some(older) => older.partition_point(|id| past(&self.versions[*id])),
-            None => 0,
+        let (older, len) = (&key.older[..], key.older.len());
+        // Counts the key's versions that were made up to a revision and place.
+        let count = |until: (i64, u32)| match self.versions.made(key.newest) <= until {
+            true => len + 1,
+            false => older.partition_point(|id| self.versions.made(*id) <= until),
         };
-        let before = count(&|version| version.modified < revision).saturating_sub(1);
-        let seen =
-            after.map_or(0, |after| count(&|version| (version.modified, version.place) <= after));
+        let before = count((revision.saturating_sub(1), u32::MAX)).saturating_sub(1);
+        let seen = after.map_or(0, count);
         let from = before.max(seen);
         let newest = (from <= len).then_some(&key.newest);
-        let ids =
-            older.into_iter().flat_map(move |older| older.range(from.min(len)..)).chain(newest);
-        let versions = ids.map(|id| &self.versions[*id]);
+        let ids = older[from.min(len)..].iter().chain(newest);
+        let versions = ids.map(|id| self.versions.get(*id));
         versions.filter(move |version| version.modified >= revision || version.is_live())
     }
 
@@ -145,10 +149,10 @@ impl Table {
         &self,
         revision: i64,
         skipped: usize,
-    ) -> impl Iterator<Item = &Version> {
+    ) -> impl Iterator<Item = Version<'_>> {
         let first = self.events.seek(revision, &self.versions) + skipped as u64;
         let events = first..self.events.next();
-        events.filter_map(|event| self.events.get(event)).map(|id| &self.versions[id])
+        events.filter_map(|event| self.events.get(event)).map(|id| self.versions.get(id))
     }
 
     /// The versions of the key `name` from `revision` on, the oldest first.
@@ -156,7 +160,7 @@ impl Table {
         &'a self,
         name: &[u8],
         revision: i64,
-    ) -> impl Iterator<Item = &'a Version> + use<'a> {
+    ) -> impl Iterator<Item = Version<'a>> + use<'a> {
         let versions = self.find(name).key.map(|id| self.history(id, revision, None));
         versions.into_iter().flatten().filter(move |version| version.modified >= revision)
     }
@@ -183,7 +187,7 @@ impl Table {
         name: &[u8],
         revision: i64,
         place: u32,
-        change: Change,
+        change: Change<'_>,
     ) -> Option<Id> {
         let held = self.live(spot);
         if held.is_none() && matches!(change, Change::Delete) {
@@ -203,17 +207,17 @@ impl Table {
             Change::Delete => Version::deletion(key, revision, place),
         };
         let id = self.enter(spot, name, version);
-        let newest = self.keys[id].newest;
-        self.events.push(newest, revision, digest::change(name, &self.versions[newest]));
+        let Key { newest, hash, .. } = self.keys[id];
+        self.events.push(newest, revision, digest::change_of(name, hash, revision, place));
         Some(id)
     }
 
     /// Adds a version to the key `name`, which is at `spot`, and returns the key's id. The caller records the event.
-    pub(crate) fn enter(
+    pub(crate) fn enter<'v>(
         &mut self,
         spot: KeyLookup,
         name: &[u8],
-        version: impl FnOnce(Id) -> Version,
+        version: impl FnOnce(Id) -> Version<'v>,
     ) -> Id {
         match spot.key {
             Some(id) => {
@@ -225,41 +229,41 @@ impl Table {
         }
     }
 
-    /// Detaches the key `id` from its lease as if it had never been attached.
-    pub(crate) fn detach(&mut self, id: Id) {
-        let newest = self.keys[id].newest;
-        self.count(id, newest, false);
-        self.versions[newest].lease = 0;
-        self.count(id, newest, true);
+    /// Detaches the key `id` from its lease as if it had never been attached. Returns the former and the new id
+    /// of its newest version, which no event may name yet.
+    pub(crate) fn detach(&mut self, id: Id) -> (Id, Id) {
+        let former = self.keys[id].newest;
+        let Version { value, created, modified, version, key, place, .. } =
+            self.versions.get(former);
+        let value = value.share();
+        self.subtract_newest(id);
+        self.versions.remove(former);
+        let value = Value::whole(&value);
+        self.set_newest(id, &Version { value, created, modified, version, lease: 0, key, place });
+        (former, self.keys[id].newest)
     }
 
     /// Adds a key that was not there, with its first version, at the `place` where it belongs.
-    pub(crate) fn add(
+    pub(crate) fn add<'v>(
         &mut self,
         place: Place,
         name: Bytes,
-        version: impl FnOnce(Id) -> Version,
+        version: impl FnOnce(Id) -> Version<'v>,
     ) -> Id {
-        let id = self.keys.insert(Key { name, newest: 0, live: true, older: None });
-        let newest = self.versions.insert(version(id));
-        self.keys[id].newest = newest;
+        let id = self.keys.insert(Key { name, newest: 0, live: true, hash: 0, older: Older::NONE });
+        self.set_newest(id, &version(id));
         self.order.insert(place, id, &self.keys);
-        self.count(id, newest, true);
         id
     }
 
     /// Gives the key `id`, which is at `place`, a new version.
-    pub(crate) fn replace(&mut self, place: Place, id: Id, version: Version) {
-        let live = version.is_live();
-        let new = self.versions.insert(version);
+    pub(crate) fn replace(&mut self, place: Place, id: Id, version: Version<'_>) {
+        let (was_live, live) = (self.keys[id].live, version.is_live());
+        self.size.history_bytes += VERSION_OVERHEAD + self.subtract_newest(id);
         let key = &mut self.keys[id];
-        let old = std::mem::replace(&mut key.newest, new);
-        let was_live = std::mem::replace(&mut key.live, live);
-        key.older.get_or_insert_default().0.push_back(old);
+        key.older.push(key.newest);
         let deleted = KEY_OVERHEAD + key.name.len() as u64;
-        self.count(id, old, false);
-        self.count(id, new, true);
-        self.size.history_bytes += VERSION_OVERHEAD + self.versions[old].value.len() as u64;
+        self.set_newest(id, &version);
         match (was_live, live) {
             (true, false) => self.size.history_bytes += deleted,
             (false, true) => self.size.history_bytes -= deleted,
@@ -270,37 +274,48 @@ impl Table {
         }
     }
 
-    /// Adds a version of `key` to the size and the digest of the live keys, or subtracts it if `live` is false.
-    fn count(&mut self, key: Id, version: Id, live: bool) {
-        let (name, version) = (&self.keys[key].name, &self.versions[version]);
-        if !version.is_live() {
-            return;
-        }
-        let bytes = KEY_OVERHEAD + (name.len() + version.value.len()) as u64;
-        let hash = digest::version(name, version);
-        if live {
+    /// Stores the newest version of the key `id`, and adds it to the size and the digest of the live keys.
+    fn set_newest(&mut self, id: Id, version: &Version<'_>) {
+        let key = &mut self.keys[id];
+        (key.newest, key.live) = (self.versions.insert(version), version.is_live());
+        key.hash = digest::version(&key.name, version);
+        if key.live {
             self.size.keys += 1;
-            self.size.live_bytes += bytes;
-            self.digest = self.digest.wrapping_add(hash);
-        } else {
-            self.size.keys -= 1;
-            self.size.live_bytes -= bytes;
-            self.digest = self.digest.wrapping_sub(hash);
+            self.size.live_bytes += KEY_OVERHEAD + (key.name.len() + version.value.len()) as u64;
+            self.digest = self.digest.wrapping_add(key.hash);
         }
+    }
+
+    /// Takes the newest version of the key `id` out of that size and digest. Returns the length of its value.
+    fn subtract_newest(&mut self, id: Id) -> u64 {
+        let key = &self.keys[id];
+        let value = self.versions.get(key.newest).value.len() as u64;
+        if key.live {
+            self.size.keys -= 1;
+            self.size.live_bytes -= KEY_OVERHEAD + key.name.len() as u64 + value;
+            self.digest = self.digest.wrapping_sub(key.hash);
+        }
+        value
     }
 
     /// Frees the versions that only events before `revision`, and states before `revision - 1`, need (K1). Handles at
     /// most `most` events. Returns whether none is left.
     pub(crate) fn purge(&mut self, revision: i64, most: usize) -> bool {
         for _ in 0..most {
-            let Some(event) = self.first_before(self.events.first(), revision) else { return true };
+            let Some(event) = self.first_before(self.events.first(), revision) else { break };
             if self.events.first() < self.first_unpinned {
                 self.size.pinned_bytes -= self.replaced_bytes(event);
             }
             self.events.pop();
             self.forget_before(event);
         }
-        self.is_purged(revision)
+        // Earlier repacking would move versions that are about to be removed.
+        self.is_purged(revision) && self.repack(most)
+    }
+
+    /// Frees the memory of removed versions, for about as long as purging `events` takes. Returns whether that is done.
+    pub(crate) fn repack(&mut self, events: usize) -> bool {
+        self.versions.repack(events.saturating_mul(REPACKED_PER_EVENT))
     }
 
     /// Whether no event before `revision` is left.
@@ -321,13 +336,13 @@ impl Table {
 
     /// The event `number`, if it was made before `revision`.
     fn first_before(&self, number: u64, revision: i64) -> Option<Id> {
-        self.events.get(number).filter(|event| self.versions[*event].modified < revision)
+        self.events.get(number).filter(|event| self.versions.modified(*event) < revision)
     }
 
     /// The bytes that purging `event` frees: those of the version that it replaced, and its own if it is a deletion.
     fn replaced_bytes(&self, event: Id) -> u64 {
-        let event = &self.versions[event];
-        let replaced = self.replaced_by(event).map(|replaced| replaced.value.len() as u64);
+        let event = self.versions.get(event);
+        let replaced = self.replaced_by(&event).map(|replaced| replaced.value.len() as u64);
         let deletion = if event.is_live() { 0 } else { VERSION_OVERHEAD };
         deletion + replaced.map_or(0, |value| VERSION_OVERHEAD + value)
     }
@@ -336,7 +351,7 @@ impl Table {
     pub(crate) fn replaces_more(&self, revision: i64, mut bytes: u64) -> bool {
         let first = self.events.seek(revision, &self.versions);
         let events = (first..self.events.next()).filter_map(|event| self.events.get(event));
-        let mut made = events.take_while(|event| self.versions[*event].modified == revision);
+        let mut made = events.take_while(|event| self.versions.modified(*event) == revision);
         made.any(|event| match bytes.checked_sub(self.replaced_bytes(event)) {
             Some(rest) => {
                 bytes = rest;
@@ -348,20 +363,16 @@ impl Table {
 
     /// Frees the versions that `event` replaced, and the event's own version if it is a deletion.
     pub(crate) fn forget_before(&mut self, event: Id) {
-        let id = self.versions[event].key;
-        let deleted = !self.versions[event].is_live();
+        let made = self.versions.get(event);
+        let (id, deleted) = (made.key, !made.is_live());
         let key = &mut self.keys[id];
-        while let Some(older) = &mut key.older {
-            let reached = older.0.front() == Some(&event);
+        while let Some(&oldest) = key.older.first() {
+            let reached = oldest == event;
             if reached && !deleted {
                 return;
             }
-            let Some(version) = older.0.pop_front() else { break };
-            let gone = self.versions.remove(version);
-            self.size.history_bytes -= VERSION_OVERHEAD + gone.value.len() as u64;
-            if older.0.is_empty() {
-                key.older = None;
-            }
+            key.older.pop();
+            self.size.history_bytes -= VERSION_OVERHEAD + self.versions.remove(oldest) as u64;
             if reached {
                 return;
             }

@@ -44,11 +44,13 @@ impl<'a> Write<'a> {
         let table = &self.store.table;
         let shown = self.answer == Answer::Wanted && request.prev_kv;
         let (mut at, end) = table.places(&Span::new(&request.key, &request.range_end));
-        let (mut to_delete, mut prev_kvs) = (Vec::new(), Vec::new());
+        let (mut to_delete, mut prev_kvs, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some(id) = table.order.get(at).filter(|_| at < end) {
             if let Some(version) = table.at(id, i64::MAX) {
                 let name = table.keys[id].name.clone();
-                prev_kvs.extend(shown.then(|| version.to_key_value(&name)));
+                let short = table.short_values(bytes);
+                prev_kvs.extend(shown.then(|| version.to_key_value_with(&name, short)));
+                bytes += version.value.len() as u64;
                 to_delete.push(name);
             }
             at = table.order.after(at);
@@ -85,11 +87,9 @@ impl<'a> Write<'a> {
         let held = self.store.table.live(spot);
         let shown = held.filter(|_| self.answer == Answer::Wanted && request.prev_kv);
         let prev_kv = shown.map(|held| held.to_key_value(&request.key));
-        // Copies the value, which may be a slice that would keep a whole entry or segment in memory.
-        let value = match held {
-            Some(held) if request.ignore_value => Value::clone(&held.value),
-            _ => Value::from(&request.value[..]),
-        };
+        let kept = held.filter(|_| request.ignore_value).map(|held| held.value.share());
+        // The store copies the request's value, which may be a slice that would keep a whole segment in memory.
+        let value = kept.as_ref().map_or(Value::from(&request.value[..]), Value::whole);
         let from = held.map_or(0, |held| held.lease);
         let lease = if request.ignore_lease { from } else { request.lease };
         self.change(spot, &request.key, Change::Put(value, lease), from, lease);
@@ -102,7 +102,7 @@ impl<'a> Write<'a> {
         self.change(spot, name, Change::Delete, from, 0);
     }
 
-    fn change(&mut self, spot: KeyLookup, name: &[u8], change: Change, from: i64, to: i64) {
+    fn change(&mut self, spot: KeyLookup, name: &[u8], change: Change<'_>, from: i64, to: i64) {
         let revision = self.base + 1;
         let key = self.store.table.change(spot, name, revision, self.changes, change);
         if let Some(key) = key {
@@ -221,7 +221,7 @@ fn holds(store: &Store, compare: &Compare) -> bool {
     while let Some(id) = table.order.get(at).filter(|_| at < end) {
         if let Some(version) = table.at(id, i64::MAX) {
             is_empty = false;
-            if !version_holds(version, compare, store.level) {
+            if !version_holds(&version, compare, store.level) {
                 return false;
             }
         }
@@ -232,7 +232,7 @@ fn holds(store: &Store, compare: &Compare) -> bool {
         || compare.target() != CompareTarget::Value && version_holds(&nothing, compare, store.level)
 }
 
-fn version_holds(version: &Version, compare: &Compare, level: Level) -> bool {
+fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool {
     // A number of another target counts as 0, as in etcd.
     let given = |pick: fn(&TargetUnion) -> Option<i64>| {
         compare.target_union.as_ref().and_then(pick).unwrap_or(0)

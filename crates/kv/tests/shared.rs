@@ -269,3 +269,16 @@ fn parts_of_an_answer_are_measured_with_a_bounded_look_at_the_keys() {
         assert_eq!(bytes, answer.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>());
     }
 }
+
+/// K6. Two answers that share a value show it at the same address.
+#[test]
+fn only_a_large_answer_shares_the_pages_of_the_store() {
+    let shared = filled(Level::History, 0);
+    let shares_last = |limit| {
+        let read = |()| shared.range(&RangeRequest { limit, ..everything() }).expect("a read");
+        let [one, other] = [(); 2].map(read).map(|mut answer| answer.kvs.pop().expect("a key"));
+        one.value.as_ptr() == other.value.as_ptr()
+    };
+    assert!(!shares_last(50), "a small answer keeps a page");
+    assert!(shares_last(500), "a long list is copied");
+}

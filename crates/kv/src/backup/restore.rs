@@ -1,6 +1,7 @@
 //! Reads a backup into a store. The layout of pages is left to `bolt`.
 
 use prost::Message;
+use std::collections::BTreeMap;
 
 use super::{
     BackupError, Checksum, Source,
@@ -201,6 +202,7 @@ impl Loader {
         let newest = table.keys[id].newest;
         if is_compacted {
             table.forget_before(newest);
+            table.repack(usize::MAX);
         } else {
             self.changes.push(newest);
         }
@@ -228,16 +230,17 @@ impl Loader {
     fn finish(self) -> (Store, u64) {
         let Self { mut store, changes, .. } = self;
         let is_lost = |id: &Id| {
-            let lease = store.table.versions[store.table.keys[*id].newest].lease;
+            let lease = store.table.versions.get(store.table.keys[*id].newest).lease;
             lease != 0 && !store.leases.contains(lease)
         };
         let lost: Vec<Id> = store.table.keys.iter().map(|(id, _)| id).filter(is_lost).collect();
-        lost.iter().for_each(|id| store.table.detach(*id));
+        let moved: BTreeMap<Id, Id> = lost.iter().map(|id| store.table.detach(*id)).collect();
         store.attach_all();
         let table = &mut store.table;
         for version in changes {
-            let made = &table.versions[version];
-            let hash = digest::change(&table.keys[made.key].name, made);
+            let version = moved.get(&version).copied().unwrap_or(version);
+            let made = table.versions.get(version);
+            let hash = digest::change(&table.keys[made.key].name, &made);
             table.events.push(version, made.modified, hash);
         }
         (store, lost.len() as u64)

@@ -68,7 +68,7 @@ impl RevisionKey {
 /// Appends `version` of the key `name` as etcd stores it: an `mvccpb.KeyValue`. That of a deletion has only the key.
 ///
 /// This avoids a prost message, which would clone the key and the value. They take more memory once they are shared.
-pub(super) fn encode_key_value(name: &[u8], version: &Version, out: &mut Vec<u8>) {
+pub(super) fn encode_key_value(name: &[u8], version: &Version<'_>, out: &mut Vec<u8>) {
     let varint = |mut number: u64, out: &mut Vec<u8>| {
         while number >= 0x80 {
             out.push(number as u8 | 0x80);

@@ -29,7 +29,7 @@ impl Piece {
         starts.zip(&self.versions).map(|(start, (made, end))| (*made, &self.bytes[start..*end]))
     }
 
-    fn push(&mut self, table: &Table, version: &Version, (revision, place): (i64, i64)) {
+    fn push(&mut self, table: &Table, version: &Version<'_>, (revision, place): (i64, i64)) {
         let is_deletion = !version.is_live();
         encode_key_value(&table.keys[version.key].name, version, &mut self.bytes);
         self.versions.push((RevisionKey { revision, place, is_deletion }, self.bytes.len()));
@@ -145,7 +145,7 @@ impl Versions {
                     } else {
                         (old.revision, 0)
                     };
-                    piece.push(table, version, self.last);
+                    piece.push(table, &version, self.last);
                     if piece.bytes.len() >= PIECE {
                         break;
                     }
@@ -161,12 +161,12 @@ impl Versions {
                     return Err(ReadError::TooSlow);
                 }
                 for _ in 0..VISITS_PER_PIECE {
-                    let version = table.events.get(next).map(|version| &table.versions[version]);
+                    let version = table.events.get(next).map(|version| table.versions.get(version));
                     let Some(version) = version.filter(|made| made.modified <= self.revision)
                     else {
                         return Ok(false);
                     };
-                    piece.push(table, version, (version.modified, version.place.into()));
+                    piece.push(table, &version, (version.modified, version.place.into()));
                     next += 1;
                     if piece.bytes.len() >= PIECE {
                         break;
@@ -179,7 +179,7 @@ impl Versions {
     }
 
     /// The key's last version up to the compacted revision, if the key existed at that revision or was deleted by it.
-    fn old<'t>(&self, table: &'t Table, key: Id) -> Option<&'t Version> {
+    fn old<'t>(&self, table: &'t Table, key: Id) -> Option<Version<'t>> {
         table.keys.get(key)?;
         let versions = table.history(key, self.compacted, None);
         let last = versions.take_while(|version| version.modified <= self.compacted).last()?;

@@ -1,19 +1,16 @@
 //! Reading an image, whose bytes are not trusted.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 
 use bytes::Bytes;
 
-use super::{HISTORY, LATEST, MAGIC, MAX_LEN, MAX_REVISION, tag};
+use super::{HISTORY, LATEST, MAGIC, MAX_REVISION, input::Input, tag};
 use crate::{
     Level, Store, digest,
     pb::{AlarmChange, AlarmMember},
     slab::Id,
     version::{Value, Version},
 };
-
-/// The size of the read buffer, and of the first allocation for a key or value whose bytes have not arrived yet.
-const CHUNK: usize = 64 << 10;
 
 /// Why bytes are not the image of a store. Nothing was taken from them.
 #[derive(Debug, thiserror::Error)]
@@ -56,8 +53,7 @@ impl Store {
     /// # Errors
     /// [`ImageError`]. Memory grows with the bytes read, never with a length field.
     pub fn read_image(from: &mut dyn Read) -> Result<(Self, u64), ImageError> {
-        let mut input =
-            Input { from: BufReader::with_capacity(CHUNK, from), crc: crc32fast::Hasher::new() };
+        let mut input = Input::new(from);
         if input.array::<6>()? != *MAGIC {
             return Err(ImageError::NotAnImage);
         }
@@ -71,7 +67,8 @@ impl Store {
         let note = input.u64()?;
         let mut store = Self::new(level);
         store.revision = revision;
-        let mut loader = Loader { store, last: Last::None, keys: 0, events: Vec::new() };
+        let mut loader =
+            Loader { store, last: Last::None, keys: 0, names_leases: false, events: Vec::new() };
         loader.check((1..=MAX_REVISION).contains(&revision), "its revision is beyond the limit")?;
         if level == Level::Latest {
             loader.latest(&mut input)?;
@@ -79,11 +76,11 @@ impl Store {
             loader.history(&mut input)?;
         }
         let Loader { store, keys, .. } = loader;
-        let expected = input.crc.clone().finalize();
+        let expected = input.checksum();
         if u32::from_le_bytes(input.array()?) != expected {
             return Err(ImageError::Damaged { keys, what: "the checksum does not match" });
         }
-        if input.from.read(&mut [0])? != 0 {
+        if input.has_more()? {
             return Err(ImageError::Damaged { keys, what: "bytes follow the end" });
         }
         Ok((store, note))
@@ -95,8 +92,10 @@ struct Loader {
     store: Store,
     last: Last,
     keys: u64,
-    /// The revision, place and id of each version from the store's first change on.
-    events: Vec<(i64, u32, Id)>,
+    /// Whether any version is attached to a lease.
+    names_leases: bool,
+    /// The revision, place, id and hash of each version from the store's first change on.
+    events: Vec<(i64, u32, Id, u64)>,
 }
 
 /// The last record, which decides the records that may follow.
@@ -202,19 +201,19 @@ impl Loader {
     }
 
     /// Begins `key`, whose first version follows.
-    fn key(&mut self, key: Bytes) -> Result<(), ImageError> {
+    fn key(&mut self, key: &[u8]) -> Result<(), ImageError> {
         let is_next = match &self.last {
             Last::Key(_) => return self.check(false, "a key has no version"),
-            Last::Version(id) => self.store.table.keys[*id].name < key,
+            Last::Version(id) => self.store.table.keys[*id].name < *key,
             _ => true,
         };
         self.check(is_next, "keys are out of order")?;
         self.keys += 1;
-        self.last = Last::Key(key);
+        self.last = Last::Key(Bytes::copy_from_slice(key));
         Ok(())
     }
 
-    fn put(&mut self, numbers: Numbers, value: Bytes) -> Result<(), ImageError> {
+    fn put(&mut self, numbers: Numbers, value: &[u8]) -> Result<(), ImageError> {
         let Numbers { created, modified, place, version, lease } = numbers;
         let before = self.before(modified, place)?;
         let (first, count) =
@@ -225,7 +224,8 @@ impl Loader {
             created == first && version == count + 1
         };
         self.check(follows, "the versions of a key contradict each other")?;
-        let value = Value::from(&value[..]);
+        self.names_leases |= lease != 0;
+        let value = Value::from(value);
         self.add(|key| Version { value, created, modified, version, lease, key, place });
         Ok(())
     }
@@ -239,12 +239,12 @@ impl Loader {
 
     /// Checks the order of a new version at `modified` and `place`. Returns the version that it replaces, if the key
     /// existed.
-    fn before(&self, modified: i64, place: u32) -> Result<Option<&Version>, ImageError> {
+    fn before(&self, modified: i64, place: u32) -> Result<Option<Version<'_>>, ImageError> {
         let is_change = modified >= self.store.first_change;
         let (before, is_next) = match &self.last {
             Last::Key(_) => (None, is_change || place == 0),
             Last::Version(id) => {
-                let before = &self.store.table.versions[self.store.table.keys[*id].newest];
+                let before = self.store.table.versions.get(self.store.table.keys[*id].newest);
                 (Some(before), is_change && (before.modified, before.place) < (modified, place))
             }
             _ => (None, false),
@@ -254,7 +254,7 @@ impl Loader {
     }
 
     /// Adds a version, which belongs to the last key.
-    fn add(&mut self, version: impl FnOnce(Id) -> Version) {
+    fn add<'v>(&mut self, version: impl FnOnce(Id) -> Version<'v>) {
         let table = &mut self.store.table;
         let id = match std::mem::replace(&mut self.last, Last::None) {
             Last::Key(name) => table.add(table.order.end(), name, version),
@@ -265,75 +265,30 @@ impl Loader {
             _ => return, // `before` has refused it
         };
         self.last = Last::Version(id);
-        let newest = table.keys[id].newest;
-        let Version { modified, place, .. } = table.versions[newest];
+        let key = &table.keys[id];
+        let (modified, place) = table.versions.made(key.newest);
         if modified >= self.store.first_change {
-            self.events.push((modified, place, newest));
+            let hash = digest::change_of(&key.name, key.hash, modified, place);
+            self.events.push((modified, place, key.newest, hash));
         }
     }
 
     /// Sorts the changes, and makes the checks that need the whole store.
     fn finish(&mut self, digest: u64) -> Result<(), ImageError> {
         self.check(!matches!(self.last, Last::Key(_)), "a key has no version")?;
-        self.events.sort_unstable();
+        self.events.sort_unstable_by_key(|(modified, place, ..)| (*modified, *place));
         let (mut revision, mut next) = (self.store.first_change.max(2) - 1, 0);
-        for (modified, place, version) in &self.events {
+        for (modified, place, version, hash) in &self.events {
             if *modified != revision {
                 (revision, next) = (revision + 1, 0);
             }
             self.check((*modified, *place) == (revision, next), "a change is missing")?;
             next += 1;
-            let table = &mut self.store.table;
-            let made = &table.versions[*version];
-            let hash = digest::change(&table.keys[made.key].name, made);
-            table.events.push(*version, revision, hash);
+            self.store.table.events.push(*version, revision, *hash);
         }
         self.check(revision == self.store.revision, "the last changes are missing")?;
-        let attached = self.store.attach_all();
+        let attached = !self.names_leases || self.store.attach_all();
         self.check(attached, "a key has a lease that is not there")?;
         self.check(self.store.digest() == digest, "the digest does not match")
-    }
-}
-
-/// A reader that computes the checksum of the bytes read.
-struct Input<'a> {
-    from: BufReader<&'a mut dyn Read>,
-    crc: crc32fast::Hasher,
-}
-
-impl Input<'_> {
-    fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
-        let mut array = [0; N];
-        self.from.read_exact(&mut array)?;
-        self.crc.update(&array);
-        Ok(array)
-    }
-
-    fn u32(&mut self) -> io::Result<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> io::Result<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn i64(&mut self) -> io::Result<i64> {
-        self.array().map(i64::from_le_bytes)
-    }
-
-    fn bytes(&mut self, len: u32) -> io::Result<Bytes> {
-        if len > MAX_LEN {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a length is beyond the limit"));
-        }
-        let (len, mut bytes) = (len as usize, Vec::new());
-        while bytes.len() < len {
-            let read = bytes.len();
-            let more = (len - read).min(read.max(CHUNK)); // doubles, as bytes arrive
-            bytes.reserve_exact(more);
-            bytes.resize(read + more, 0);
-            self.from.read_exact(&mut bytes[read..])?;
-        }
-        self.crc.update(&bytes);
-        Ok(bytes.into())
     }
 }

@@ -9,10 +9,10 @@ use super::{HISTORY, LATEST, MAGIC, MAX_LEN, tag};
 use crate::{Level, Store, alarm::Alarms, table::Table, version::Version};
 
 /// Bytes after which a piece ends, unless one value alone is longer.
-const PIECE: usize = 128 << 10;
+const PIECE: usize = 48 << 10;
 /// The limit of keys and versions that a piece visits. It includes those that are newer than the image, and are
 /// skipped.
-const VISITS_PER_PIECE: usize = 1000;
+const VISITS_PER_PIECE: usize = 256;
 
 /// An image that is being written. It shows the store as it was when it was made; the table may change between pieces,
 /// as long as the changes from [`Image::needs`] on are kept.
@@ -151,14 +151,14 @@ impl Image {
                     break;
                 }
                 if self.level == Level::Latest {
-                    latest(name, version, out)?;
+                    latest(name, &version, out)?;
                 } else {
                     if after.is_none() {
                         out.push(tag::KEY);
                         out.extend(length(name)?.to_le_bytes());
                         out.extend(&name[..]);
                     }
-                    self.version(version, out)?;
+                    self.version(&version, out)?;
                 }
                 after = Some((version.modified, version.place));
             }
@@ -167,7 +167,7 @@ impl Image {
         Ok(None)
     }
 
-    fn version(&self, version: &Version, out: &mut Vec<u8>) -> io::Result<()> {
+    fn version(&self, version: &Version<'_>, out: &mut Vec<u8>) -> io::Result<()> {
         // The order within a compacted revision cannot be observed, so it is not written.
         let place = if version.modified < self.first_change { 0 } else { version.place };
         if !version.is_live() {
@@ -189,7 +189,7 @@ impl Image {
 }
 
 /// Adds a key in the first format.
-fn latest(name: &Bytes, version: &Version, out: &mut Vec<u8>) -> io::Result<()> {
+fn latest(name: &Bytes, version: &Version<'_>, out: &mut Vec<u8>) -> io::Result<()> {
     out.extend(length(name)?.to_le_bytes());
     out.extend(length(&version.value)?.to_le_bytes());
     out.extend(version.created.to_le_bytes());

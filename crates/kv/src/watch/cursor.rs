@@ -6,7 +6,7 @@ use crate::{
     pb::{Event, WatchCreateRequest, watch_create_request::FilterType},
     span::{End, Span},
     table::Table,
-    version::Version,
+    version::{Short, Version},
 };
 
 /// Changes that a watch looks at before it lets a writer pass: a fraction of a millisecond.
@@ -82,7 +82,8 @@ impl Cursor {
             }
             looked_at += 1;
             found.looked_at += 1;
-            if let Some(event) = self.event(&store.table, version) {
+            let short = store.table.short_values(found.bytes as u64);
+            if let Some(event) = self.event(&store.table, version, short) {
                 found.bytes += event_bytes(&event);
                 found.events.push(event);
             }
@@ -92,15 +93,16 @@ impl Cursor {
     }
 
     /// The event for `version`, unless the watch's range or filters exclude it.
-    fn event(&self, table: &Table, version: &Version) -> Option<Event> {
+    fn event(&self, table: &Table, version: Version<'_>, short: Short) -> Option<Event> {
         let is_wanted = if version.is_live() { self.wants_puts } else { self.wants_deletions };
         let change = Change::new(table, version);
         if !is_wanted || !self.span.contains(change.key()) {
             return None;
         }
         let is_creation = version.created == version.modified;
-        let prev_kv = if self.wants_previous && !is_creation { change.previous() } else { None };
-        Some(Event { prev_kv, ..change.to_event() })
+        let prev_kv =
+            if self.wants_previous && !is_creation { change.previous_with(short) } else { None };
+        Some(Event { prev_kv, ..change.event_with(short) })
     }
 }
 
@@ -111,7 +113,7 @@ fn changes<'a>(
     span: &Span,
     revision: i64,
     skipped: usize,
-) -> impl Iterator<Item = &'a Version> + use<'a> {
+) -> impl Iterator<Item = Version<'a>> + use<'a> {
     let one = (span.end == End::Here).then(|| table.changes_of(&span.from, revision).skip(skipped));
     let all = one.is_none().then(|| table.changes_since(revision, skipped));
     one.into_iter().flatten().chain(all.into_iter().flatten())

@@ -1,0 +1,67 @@
+//! Brings the keys of upcoming puts into the processor's caches.
+//!
+//! A lookup is a chain of cache misses. Here each link is followed for several keys at once, so their misses overlap.
+
+use std::hint::black_box;
+
+use bytes::Bytes;
+
+use crate::Store;
+
+/// The number of lookups that overlap.
+const GROUP: usize = 16;
+
+/// The protobuf key of `Command.put`, and of `PutRequest.key`: field 1, with a length.
+const FIRST_FIELD: u8 = 1 << 3 | 2;
+
+impl Store {
+    /// Makes the next commands faster to apply, given their [encoded](crate::command::encode) entries. It looks at the
+    /// first 16, accepts any bytes, and changes nothing.
+    pub fn prefetch(&self, entries: impl IntoIterator<Item = Bytes>) {
+        let (table, mut places) = (&self.table, [None; GROUP]);
+        for (place, entry) in places.iter_mut().zip(entries) {
+            *place = key_of_put(&entry).and_then(|key| table.order.guess(key));
+        }
+        let ids = places.map(|place| table.order.get(place?));
+        let keys = ids.map(|id| table.keys.get(id?).map(|key| (key.name.first(), key.newest)));
+        let records = keys.map(|key| table.versions.start(key?.1));
+        black_box(keys.map(|key| key?.0.copied()));
+        black_box(records.map(|record| record.copied()));
+    }
+}
+
+fn key_of_put(entry: &[u8]) -> Option<&[u8]> {
+    first_field(first_field(entry)?)
+}
+
+fn first_field(message: &[u8]) -> Option<&[u8]> {
+    let mut rest = message.strip_prefix(&[FIRST_FIELD])?;
+    let len = prost::decode_length_delimiter(&mut rest).ok()?;
+    rest.get(..len)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        Answer,
+        command::encode,
+        pb::{PutRequest, command::Op},
+    };
+
+    #[test]
+    fn the_key_of_a_put_is_guessed_and_other_bytes_are_ignored() {
+        let put = |at: u32| {
+            let (key, value) = (format!("key {at:04}").into(), vec![1; 200].into());
+            Op::Put(PutRequest { key, value, ..Default::default() })
+        };
+        let (mut store, entry) = (Store::default(), encode(put(700)).expect("a put"));
+        for at in 0..2000 {
+            store.prefetch([entry.slice(..at as usize % entry.len()), entry.clone()]);
+            store.apply(&put(at), Answer::Unwanted).expect("a put");
+        }
+        let (order, keys) = (&store.table.order, &store.table.keys);
+        let guessed = key_of_put(&entry).and_then(|key| order.guess(key));
+        assert_eq!(guessed, Some(order.seek(b"key 0700", keys)));
+    }
+}
