@@ -329,7 +329,7 @@ impl Config {
     ///
     /// A state of more than [`small_state_bytes`](Self::small_state_bytes) also waits until the log has grown by about
     /// the size of the last snapshot, so that snapshots at most double what is written, or triple it while the state
-    /// grows.
+    /// grows. After a start, the snapshot waits until the committed entries of the log are applied.
     pub const fn snapshot_count(mut self, entries: u64) -> Self {
         self.snapshot_count = entries;
         self

@@ -184,6 +184,12 @@ pub trait StateMachine: Send + 'static {
     /// Damage ends the node with [`NodeError::Restore`](crate::NodeError::Restore).
     fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError>;
 
+    /// Shows the data of up to 16 commands that are about to be applied, so that the machine can load what they need
+    /// together. It is only a hint, and must not change the state: a command may come without it, and a command that
+    /// was shown may never come. The default does nothing, and costs nothing. It is not called for a machine
+    /// behind [`sessions`](crate::sessions).
+    fn prefetch(&mut self, _upcoming: &mut dyn Iterator<Item = Bytes>) {}
+
     /// For state machines with their own storage: the index up to which the state durably contains all entries. These
     /// are not applied again. Called at the start, and after each [`flush`](Self::flush). Defaults to 0, so that
     /// everything after the snapshot is applied.

@@ -27,6 +27,8 @@ struct Commits {
     /// The number of entries in each commit.
     done: Mutex<Vec<usize>>,
     fingerprints: AtomicUsize,
+    /// The data of each call of `prefetch`.
+    shown: Mutex<Vec<Vec<bytes::Bytes>>>,
 }
 
 #[derive(Default)]
@@ -44,6 +46,10 @@ impl StateMachine for Database {
         self.is_full |= entry.data == "fill the disk";
         self.open.push(entry.index);
         Ok(())
+    }
+
+    fn prefetch(&mut self, upcoming: &mut dyn Iterator<Item = bytes::Bytes>) {
+        self.commits.shown.lock().push(upcoming.collect());
     }
 
     fn applies_in_batches(&self) -> bool {
@@ -182,4 +188,22 @@ fn snapshots_and_fingerprints_are_taken_between_batches() {
         let compared = commits.fingerprints.load(Ordering::SeqCst);
         (compared >= 5 && node.stats().snapshots_taken >= 2).then_some(())
     });
+}
+
+#[test]
+fn commands_are_shown_sixteen_at_a_time_before_they_are_applied() {
+    let [(node, commits)] = start(&config());
+    let gate = commits.gate.lock();
+    drop(node.propose("slow"));
+    wait_for_second_commit(&commits);
+    let (before, lines) = (node.vitals().commit, (0..40).map(|line| line.to_string()));
+    let writes: Vec<_> = lines.clone().map(|line| node.propose(line)).collect();
+    wait_for("their commit", || (node.status().commit >= before + 40).then_some(()));
+    commits.shown.lock().clear();
+    drop(gate);
+    writes.into_iter().for_each(|write| _ = write.wait().expect("applied"));
+    let shown = commits.shown.lock();
+    assert!(shown.iter().all(|group| group.len() <= 16), "{shown:?}");
+    let seen = lines.filter(|line| shown.iter().flatten().any(|data| data == line));
+    assert!(seen.count() >= 32, "{shown:?}");
 }

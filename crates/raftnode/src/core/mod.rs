@@ -14,6 +14,7 @@ use raft::{RawNode, StateRole};
 use crate::bootstrap::Recovered;
 use crate::levels::Rises;
 use crate::storage::LogView;
+use crate::wire::ForwardReply;
 use crate::{Busy, Config, LogError, Quarantine, Role, StartError, TransferError};
 
 mod effects;
@@ -320,6 +321,18 @@ impl Core {
             self.events.push_back(Event::SnapshotWanted(wish));
         }
         self.events.pop_front()
+    }
+
+    /// The next event, if it tells a follower that its forwarded proposal was appended.
+    pub(crate) fn poll_accepted(&mut self) -> Option<(u64, ForwardReply)> {
+        let Event::ForwardReply { to, reply: reply @ ForwardReply::Accepted { .. } } =
+            self.events.front()?
+        else {
+            return None;
+        };
+        let accepted = (*to, reply.clone());
+        self.events.pop_front();
+        Some(accepted)
     }
 
     /// The storage error behind a panic of raft-rs, if there was one: ask after a panic was caught.

@@ -146,7 +146,7 @@ impl Core {
     }
 
     /// Whether a snapshot waits to be installed or is being installed.
-    pub(super) fn installing(&self) -> bool {
+    pub(crate) fn installing(&self) -> bool {
         self.pipeline.installing.is_some()
             || self.raw.snap().is_some_and(|snapshot| !snapshot.is_empty())
     }

@@ -10,6 +10,9 @@ use crate::core::MembersApplied;
 use crate::state_machine::flush_checked;
 use crate::{ApplyError, StateMachine};
 
+/// The number of entries for one call of [`StateMachine::prefetch`].
+const PREFETCHED: usize = 16;
+
 /// Runs until the node ends or the state machine fails. Then it drops `_finished`, which tells the node.
 pub(super) fn serve<S: StateMachine>(
     _finished: Sender<()>,
@@ -61,7 +64,14 @@ fn apply_steps<S: StateMachine>(
     batch: &mut Batch<S>,
     level: &mut u32,
 ) -> Result<(), ApplyError> {
+    let mut steps = 0;
     loop {
+        if steps % PREFETCHED == 0
+            && let Some(mut upcoming) = apply.upcoming(PREFETCHED)
+        {
+            machine.prefetch(&mut upcoming);
+        }
+        steps += 1;
         let step = apply.step();
         if let Some(asked) = apply.take_fingerprint_request() {
             batch.end(machine, apply)?; // the fingerprint covers every entry before it

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use raft::eraftpb::Entry;
+use bytes::Bytes;
+use raft::eraftpb::{Entry, EntryType};
 
 use super::events::Control;
 use super::shared::Shared;
@@ -20,7 +21,7 @@ use crate::bootstrap::Recovered;
 use crate::comparison::Fingerprints;
 use crate::core::{MembersApplied, Restore};
 use crate::failpoint::fail_point;
-use crate::proposal::Window;
+use crate::proposal::{Payload, Window};
 use crate::waiter::after;
 use crate::{Applied, ApplyError, Config, NodeError};
 
@@ -118,6 +119,8 @@ pub struct ApplyQueue<R> {
     spin: Spin,
     /// How many entries the last job held.
     last_count: usize,
+    /// How many of these entries were pulled as commands.
+    commands: u64,
     stop: Arc<AtomicBool>,
     work: Work,
     /// Steps to be returned before anything else.
@@ -143,6 +146,8 @@ pub struct ApplyQueue<R> {
     compared: u64,
     /// The last comparison that was pulled and not taken, with the machine's level at its entry.
     fingerprint_request: Option<FingerprintRequest>,
+    /// The commit index at the start. The length of the log causes no snapshot before that is applied.
+    replay_end: u64,
     snapshot_index: u64,
     bytes_since_snapshot: u64,
     /// Whether a snapshot was begun that followers cannot get yet. Until they can, they request another one.
@@ -255,6 +260,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 let count = entries.len() as u64;
                 self.last_count = entries.len();
                 self.work = Work::Entries { rest: entries.into_iter(), bytes, count };
+                self.commands = 0;
             }
             Ok(Job::Restore(restore)) => self.work = Work::Restore(restore),
             Ok(Job::Snapshot) => self.follower_needs_snapshot = true,
@@ -321,6 +327,7 @@ impl<R> ApplyQueue<R> {
             answers: Answers::new(Arc::clone(&waiters)),
             spin: Spin::new(),
             last_count: 0,
+            commands: 0,
             waiters,
             stop,
             work: Work::Nothing,
@@ -336,6 +343,7 @@ impl<R> ApplyQueue<R> {
             fingerprints: Fingerprints::default(),
             compared: recovered.last_index,
             fingerprint_request: None,
+            replay_end: recovered.hard_state.commit,
             snapshot_index: recovered.applied(),
             bytes_since_snapshot: 0,
             writing: false,
@@ -431,6 +439,18 @@ impl<R: Send + 'static> Apply<'_, R> {
             (id, Applied { index, term, output })
         });
         self.queue.answers.give_now(answers);
+    }
+
+    /// The data of the commands among the next `entries`, duplicates included. `None` for less than two entries.
+    pub(super) fn upcoming(&self, entries: usize) -> Option<impl Iterator<Item = Bytes>> {
+        let Work::Entries { rest, .. } = &self.queue.work else { return None };
+        let next = rest.as_slice().iter().take(entries);
+        let normal = next.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
+        let commands = normal.filter_map(|entry| match Payload::of(entry) {
+            Ok(Payload::Application { data, .. }) => Some(data),
+            _ => None,
+        });
+        (rest.len() > 1).then_some(commands)
     }
 
     /// Counts an applied command.

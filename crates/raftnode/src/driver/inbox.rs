@@ -5,7 +5,7 @@
 //! limits its size. *Data* comes from peers and callers, and is limited in number and bytes.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -29,6 +29,8 @@ pub(crate) struct Inbox {
     arrived: Condvar,
     /// How many items wait; read without the lock, so it may be out of date.
     queued: AtomicUsize,
+    /// Whether routine reports may wait for the next wake. Set before the node thread takes the lock to sleep.
+    defers_routine: AtomicBool,
     max_requests: usize,
 }
 
@@ -88,6 +90,15 @@ impl Bursts {
     }
 }
 
+/// Whether a report is worth a wake of the node thread (O35).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    /// Only while the node thread waits for such reports. Otherwise the next wake finds the report.
+    #[default]
+    Routine,
+    Prompt,
+}
+
 /// Why the inbox refused an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotTaken {
@@ -98,16 +109,34 @@ pub(crate) enum NotTaken {
 impl Inbox {
     pub(crate) fn new(max_requests: usize) -> Self {
         let (queues, arrived) = (Mutex::default(), Condvar::new());
-        Self { queues, arrived, queued: AtomicUsize::new(0), max_requests }
+        Self {
+            queues,
+            arrived,
+            queued: AtomicUsize::new(0),
+            defers_routine: AtomicBool::new(false),
+            max_requests,
+        }
     }
 
     /// Adds a report. Dropped, with any resolver in it, once the node thread has ended.
     pub(crate) fn control(&self, control: Control) {
+        self.reports([control], Urgency::Prompt);
+    }
+
+    /// Adds reports, with one lock and at most one wake for all.
+    pub(crate) fn reports(&self, reports: impl IntoIterator<Item = Control>, urgency: Urgency) {
         let mut queues = self.queues.lock();
         if !queues.gone {
-            queues.control.push_back(control);
-            self.arrived(&queues);
+            queues.control.extend(reports);
+            if urgency == Urgency::Prompt || !self.defers_routine.load(Ordering::Relaxed) {
+                self.arrived(&queues);
+            }
         }
+    }
+
+    /// Says whether the node thread may sleep through routine reports.
+    pub(crate) fn defer_routine(&self, defers: bool) {
+        self.defers_routine.store(defers, Ordering::Relaxed);
     }
 
     /// Adds something from a peer or a caller, if there is room.

@@ -45,6 +45,7 @@ mod events;
 mod goals;
 mod levels;
 mod publish;
+mod routine;
 mod search;
 mod stop;
 mod watch;
@@ -76,6 +77,7 @@ pub(super) struct Node {
     waiters: Arc<dyn WaiterTable>,
     out: Outbox,
     held: Held,
+    repeats: routine::Repeats,
     threads: Threads,
     reads: Reads,
     transfers: Transfers,
@@ -153,6 +155,7 @@ impl Node {
             awaiting_level: Vec::new(),
             leadership: (None, 0),
             held: Held::default(),
+            repeats: routine::Repeats::default(),
             proposals: Framer::default(),
             writes: VecDeque::new(),
             unsynced: 0,
@@ -218,6 +221,7 @@ impl Node {
                 return Ok(end);
             }
             let (inbox, wake) = (&self.shared.inbox, self.next_wake());
+            inbox.defer_routine(self.can_defer_routine());
             if self.threads.writer.is_inline() {
                 spin.wait(done, || (!inbox.is_empty()).then_some(()), || inbox.sleep(wake));
             }
@@ -279,8 +283,12 @@ impl Node {
     }
 
     /// Carries out the stages of one Ready, in order.
-    fn carry_out(&mut self, effects: Effects) -> Result<(), NodeError> {
+    fn carry_out(&mut self, mut effects: Effects) -> Result<(), NodeError> {
         self.follow_levels(); // before anything is sent
+        if !self.ticker.is_inert() {
+            self.repeats.withhold(&mut effects);
+        }
+        let urgency = routine::urgency_of_write(&effects);
         let Effects { now, persist, after_persist, apply } = effects;
         if let Some(role) = now.role {
             fail_point!("raftBeforePublishRole", self.shared.id);
@@ -292,8 +300,12 @@ impl Node {
             self.reads.confirm(reads.tokens, reads.index);
             self.answer_reads();
         }
+        self.hand_to_apply(apply.entries); // before the messages, because callers wait for these entries
         if !now.messages.is_empty() {
             fail_point!("raftBeforeLeaderSend", self.shared.id);
+            while let Some((to, reply)) = self.core.poll_accepted() {
+                self.out.forward_reply(to, &reply, &now.messages);
+            }
             self.out.send(now.messages, self.core.gone()); // O4
             fail_point!("raftAfterLeaderSend", self.shared.id);
         }
@@ -301,7 +313,7 @@ impl Node {
         let awaited = self.core.vitals().role != Role::Leader || !after_persist.messages.is_empty();
         let waiting = STAGE_BYTES * (1 + after_persist.messages.len() as u64);
         self.held.hold(after_persist); // O7
-        self.hand_to_apply(apply.entries);
+
         let number = persist.number;
         if persist.is_empty() && self.writes.is_empty() {
             return self.persisted(number);
@@ -312,7 +324,7 @@ impl Node {
         let bytes = persist.bytes() + waiting;
         self.unsynced += bytes;
         self.writes.push_back((number, Instant::now(), bytes));
-        self.submit(Job::Write { persist, awaited })
+        self.submit(Job::Write { persist, awaited, urgency })
     }
 
     fn hand_to_apply(&mut self, entries: Vec<Entry>) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use oarlock_transport::{Envelope, Transport};
+use oarlock_transport::{Envelope, Lane, Transport};
 use raft::eraftpb::{Message, MessageType};
 
 use super::heartbeats::Heartbeats;
@@ -21,7 +21,7 @@ pub(super) struct Outbox {
     pub(super) peers: TransportPeers,
     pub(super) sending: Sending,
     pub(super) heartbeats: Heartbeats,
-    /// Forwarded proposals and answers to them, until [`flush`](Self::flush).
+    /// Forwarded proposals and answers to them, until [`send`](Self::send) or [`flush`](Self::flush).
     forwards: Vec<Envelope>,
 }
 
@@ -43,7 +43,8 @@ impl Outbox {
 
     /// Sends messages in order, except those that must not or need not be sent (O10).
     pub(super) fn send(&mut self, messages: Vec<Message>, gone: &BTreeSet<u64>) {
-        let mut envelopes = Vec::with_capacity(messages.len());
+        let mut envelopes = std::mem::take(&mut self.forwards);
+        envelopes.reserve(messages.len());
         for message in self.readable(prune_messages(messages, gone)) {
             match message.get_msg_type() {
                 MessageType::MsgSnapshot => {
@@ -78,12 +79,26 @@ impl Outbox {
     }
 
     /// Answers a forwarded proposal with the next [`flush`](Self::flush).
-    pub(super) fn forward_reply(&mut self, to: u64, reply: &ForwardReply) {
-        if matches!(reply, ForwardReply::Accepted { .. }) {
+    ///
+    /// If one of the messages that are sent `next` has the entry, the answer shares its lane, its write and its wake.
+    /// The answer to a repeated forward must not wait behind appends, or the follower would repeat it again.
+    pub(super) fn forward_reply(&mut self, to: u64, reply: &ForwardReply, next: &[Message]) {
+        let Some(mut envelope) = self.sendable(wire::encode_forward_reply(to, reply)) else {
+            return;
+        };
+        if let ForwardReply::Accepted { index, .. } = reply {
             self.shared.counters.forwards_accepted.add(1);
+            let has_entry = |it: &Message| {
+                let indexes = it.index + 1..=it.index + it.entries.len() as u64;
+                it.to == to
+                    && it.get_msg_type() == MessageType::MsgAppend
+                    && indexes.contains(index)
+            };
+            if next.iter().any(has_entry) {
+                envelope.lane = Lane::Append;
+            }
         }
-        let encoded = wire::encode_forward_reply(to, reply);
-        self.forwards.extend(self.sendable(encoded));
+        self.forwards.push(envelope);
     }
 
     /// Sends what was forwarded and answered since the last call, together.

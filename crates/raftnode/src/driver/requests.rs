@@ -51,6 +51,10 @@ impl Reads {
         Some(self.next)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     pub(super) fn confirm(&mut self, tokens: Vec<u64>, index: u64) {
         self.confirmed.entry(index).or_default().extend(tokens);
     }

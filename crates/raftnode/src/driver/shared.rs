@@ -96,6 +96,8 @@ pub(crate) struct Shared {
 /// Values that the node thread publishes, so that others can read them without asking it.
 pub(crate) struct Published {
     pub(crate) vitals: Vitals,
+    /// The applied index of the last routine report, which the node thread may not have seen yet (O35).
+    pub(crate) applied_by_loop: u64,
     /// The last index known to be durable on this member.
     pub(crate) durable: u64,
     /// The highest index known to be durable on each peer of a leader, published once a tick.
@@ -165,6 +167,7 @@ impl Shared {
             sequence: Padded::default(),
             published: Mutex::new(Published {
                 vitals,
+                applied_by_loop: 0,
                 durable: recovered.last_index,
                 matched: BTreeMap::new(),
                 matched_term: 0,
@@ -207,6 +210,7 @@ impl Shared {
         let end = {
             let mut published = self.published.lock();
             write(&mut published);
+            published.vitals.applied = published.vitals.applied.max(published.applied_by_loop);
             published.end.clone()
         };
         self.changed.notify_all();

@@ -199,6 +199,8 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
     fn next_deadline(&self) -> Option<Instant>;
     /// The commit index or the applied index may have changed.
     fn note_progress(&self, vitals: &Vitals);
+    /// Whether proposals are timed.
+    fn is_timed(&self) -> bool;
     /// How many wait.
     fn len(&self) -> usize;
     /// The node has ended. Resolves all remaining requests with *outcome unknown*, and refuses new ones.
@@ -398,6 +400,10 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         if let Some(timing) = &self.timing {
             timing.note_progress(vitals);
         }
+    }
+
+    fn is_timed(&self) -> bool {
+        self.timing.is_some()
     }
 
     fn len(&self) -> usize {

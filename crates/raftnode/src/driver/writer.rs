@@ -14,6 +14,7 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::events::Control;
 use super::gather::Gather;
+use super::inbox::Urgency;
 use super::shared::Shared;
 use crate::bootstrap::forget_promises;
 use crate::chain::Chain;
@@ -28,7 +29,8 @@ const MAX_GROUP: u64 = 64 << 20;
 #[derive(Debug)]
 pub(super) enum Job {
     /// A persist stage of the core; `awaited` if other members wait for it, and not only this member's own callers.
-    Write { persist: Persist, awaited: bool },
+    /// `urgency` is that of its report.
+    Write { persist: Persist, awaited: bool, urgency: Urgency },
     /// Marks a snapshot of this node's own state in the log. What it covers may be released once the mark is durable
     /// (O6).
     Mark { mark: SnapshotMark, announcement: Bytes },
@@ -269,12 +271,15 @@ struct Group {
     syncs: bool,
     /// Whether something in the group must not be delayed for more entries.
     urgent: bool,
+    /// The highest urgency of its reports.
+    reports: Urgency,
 }
 
 impl Group {
     fn add(&mut self, job: Job) {
         match &job {
-            Job::Write { persist, awaited } => {
+            Job::Write { persist, awaited, urgency } => {
+                self.reports = self.reports.max(*urgency);
                 self.bytes += persist.bytes();
                 self.syncs |= persist.must_sync;
                 if *awaited || persist.must_sync && persist.entries.is_empty() {
@@ -286,6 +291,7 @@ impl Group {
             Job::Promised(_) => {}
             Job::Mark { .. } | Job::Release(_) | Job::Barrier(_) => {
                 self.syncs |= matches!(job, Job::Mark { .. });
+                self.reports = Urgency::Prompt;
                 self.urgent = true;
             }
         }
@@ -338,7 +344,7 @@ fn serve(mut writer: Writer, queue: &Receiver<Job>) {
         let mut ended = Instant::now();
         while group.wait(queue) {
             group.gather(queue, &mut gather, ended);
-            let Group { jobs, own, syncs, .. } = std::mem::take(&mut group);
+            let Group { jobs, own, syncs, reports: urgency, .. } = std::mem::take(&mut group);
             let began = Instant::now();
             let reports = match writer.run(jobs) {
                 Ok(reports) => reports,
@@ -350,7 +356,7 @@ fn serve(mut writer: Writer, queue: &Receiver<Job>) {
                 group.fill(queue);
                 gather.ended(own, group.own, ended - began);
             }
-            reports.into_iter().for_each(|report| shared.inbox.control(report));
+            shared.inbox.reports(reports, urgency);
         }
         close(writer);
     }));
@@ -386,7 +392,7 @@ mod tests {
         let entries = (1..=count).map(|index| (1, index)).collect::<Vec<_>>();
         let persist =
             Persist { entries: self::entries(&entries), must_sync: true, ..Persist::default() };
-        Job::Write { persist, awaited }
+        Job::Write { persist, awaited, urgency: Urgency::Prompt }
     }
 
     fn group(jobs: Vec<Job>) -> Group {
@@ -437,7 +443,7 @@ mod tests {
         let commit = || {
             let hard_state = Some(HardState::default());
             let persist = Persist { hard_state, ..Persist::default() };
-            Job::Write { persist, awaited: false }
+            Job::Write { persist, awaited: false, urgency: Urgency::Prompt }
         };
         assert!(group(vec![commit()]).goes_now());
         assert!(!group(vec![commit(), write(1, false), commit()]).goes_now());

@@ -18,7 +18,9 @@ impl<R: Send + 'static> ApplyQueue<R> {
     #[must_use]
     pub fn snapshot_due(&self, state_bytes: u64) -> bool {
         let (last, since) = (self.written.len, self.bytes_since_snapshot);
+        // A snapshot in the middle of the replay would slow the start down, and leave the rest to the next start.
         let enough = self.is_log_long()
+            && self.applied.0 >= self.replay_end
             && has_grown(state_bytes, last, since, self.settings.small_state_bytes);
         let compacts = (enough || self.is_requested()) && !self.has_bare_heads();
         (compacts && self.applied.0 != self.written.index || self.is_content_awaited())

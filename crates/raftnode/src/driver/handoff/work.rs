@@ -12,6 +12,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::{ApplyQueue, Written};
 use crate::core::{MembersApplied, Restore};
 use crate::driver::events::Control;
+use crate::driver::inbox::Urgency;
 use crate::driver::snapshots;
 use crate::driver::step::{Command, Step};
 use crate::driver::waiters::WaiterTable;
@@ -115,6 +116,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                     self.shared.id,
                     Err(NodeError::Apply { index, source: injected().into() }.into())
                 );
+                self.commands += 1;
                 let command = Command { index, term, data, id };
                 Ok(Some(Step::Command(command)))
             }
@@ -200,7 +202,14 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.shared.counters.applied.add(count);
                 self.bytes_since_snapshot += bytes;
                 let index = self.applied.0;
-                self.shared.inbox.control(Control::Applied { index, bytes });
+                let report = Control::Applied { index, bytes };
+                if self.commands == count {
+                    // In this order, so that a caller that has seen the index finds it in the status too.
+                    self.shared.inbox.reports([report], Urgency::Routine);
+                    self.shared.publish(|published| published.applied_by_loop = index);
+                } else {
+                    self.shared.inbox.control(report);
+                }
                 Ok(())
             }
             Work::Restored { mark, head, announcement } if self.upcoming.is_empty() => {

@@ -32,6 +32,7 @@ impl Node {
                     self.shared.counters.messages_shed.add(1);
                 }
                 Data::Message { from, message } => {
+                    self.repeats.arrived(&message);
                     if let Err(error) = self.core.handle_message(from, *message) {
                         self.message_refused(from, &error);
                     }

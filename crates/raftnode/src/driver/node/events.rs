@@ -19,7 +19,7 @@ impl Node {
             match event {
                 Event::Refused { id, error } => self.refuse(id, error),
                 Event::Forward { to, forward } => self.out.forward(to, &forward),
-                Event::ForwardReply { to, reply } => self.out.forward_reply(to, &reply),
+                Event::ForwardReply { to, reply } => self.out.forward_reply(to, &reply, &[]),
                 Event::Members { id, result } => {
                     fail_point!("raftBeforeAnswerChange", self.shared.id);
                     self.waiters.members(id, result); // O8

@@ -1,0 +1,149 @@
+//! Decides which reports and answers are not worth a wake (O35). A wake costs more than a small entry.
+
+use raft::eraftpb::{EntryType, Message, MessageType};
+
+use super::Node;
+use crate::core::Effects;
+use crate::driver::inbox::Urgency;
+
+impl Node {
+    /// Whether no work waits for the applied index or for the end of all writes, and a tick will wake this thread.
+    pub(super) fn can_defer_routine(&self) -> bool {
+        let has_waiters = !self.reads.is_empty() || self.conditions.len() > 0;
+        // On a sole member, the report keeps this thread spinning for the next caller.
+        let spins = self.threads.writer.is_inline();
+        let is_ending = self.leaving.is_some() || self.removed_until.is_some();
+        !(has_waiters
+            || is_ending
+            || self.is_apply_full()
+            || self.core.installing()
+            || spins
+            || self.ticker.is_inert()
+            || self.waiters.is_timed())
+    }
+}
+
+/// The report of a write is routine if the write only records a commit index, and no message waits for it. The write
+/// itself is never delayed.
+pub(super) fn urgency_of_write(effects: &Effects) -> Urgency {
+    let is_routine = only_commits(effects) && effects.after_persist.messages.is_empty();
+    if is_routine { Urgency::Routine } else { Urgency::Prompt }
+}
+
+/// Whether the only news of a Ready is that normal entries are committed.
+fn only_commits(Effects { now, persist, after_persist, apply }: &Effects) -> bool {
+    let is_bare = !persist.must_sync && persist.entries.is_empty() && persist.install.is_none();
+    let are_normal = apply.entries.last().is_some_and(|last| Some(last.index) == now.committed)
+        && apply.entries.iter().all(|entry| entry.get_entry_type() == EntryType::EntryNormal);
+    persist.hard_state.is_some() && is_bare && are_normal && after_persist.await_change.is_none()
+}
+
+/// Withholds a follower's answer to an append that only brought a new commit index. The answer repeats the last one.
+///
+/// That one may have been lost. So the answer leaves with the next answer to a heartbeat, unless a newer one has left.
+#[derive(Debug, Default)]
+pub(super) struct Repeats {
+    /// The term and the index of the last acknowledgement since entries arrived.
+    acknowledged: Option<(u64, u64)>,
+    withheld: Option<Message>,
+}
+
+impl Repeats {
+    pub(super) fn arrived(&mut self, message: &Message) {
+        if message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
+            self.acknowledged = None;
+        }
+    }
+
+    pub(super) fn withhold(&mut self, effects: &mut Effects) {
+        let may_withhold = only_commits(effects);
+        effects.after_persist.messages.retain(|message| {
+            if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
+                return true;
+            }
+            let place = (message.term, message.index);
+            let is_withheld = self.acknowledged.replace(place) == Some(place) && may_withhold;
+            if is_withheld {
+                self.withheld = Some(message.clone());
+            } else {
+                self.withheld.take_if(|old| (old.term, old.index) <= place);
+            }
+            !is_withheld
+        });
+        let messages = &mut effects.after_persist.messages;
+        let is_heartbeat = |it: &&Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        if let Some(term) = messages.iter().rfind(is_heartbeat).map(|it| it.term) {
+            messages.extend(self.withheld.take().filter(|it| it.term == term));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::convert;
+
+    fn message(kind: MessageType) -> Message {
+        let mut message = Message { term: 2, index: 7, ..Message::default() };
+        message.set_msg_type(kind);
+        message
+    }
+
+    /// A follower's Ready after an append that commits entry 7.
+    fn commit() -> Effects {
+        let mut effects = Effects::default();
+        effects.now.committed = Some(7);
+        effects.persist.hard_state = Some(convert::hard_state(2, 1, 7));
+        effects.apply.entries = vec![convert::entry(7, 2, EntryType::EntryNormal, "a")];
+        effects.after_persist.messages = vec![message(MessageType::MsgAppendResponse)];
+        effects
+    }
+
+    fn is_answered(repeats: &mut Repeats, mut effects: Effects) -> bool {
+        repeats.withhold(&mut effects);
+        let is_answered = !effects.after_persist.messages.is_empty();
+        assert_eq!(urgency_of_write(&effects) == Urgency::Prompt, is_answered);
+        is_answered
+    }
+
+    #[test]
+    fn only_a_repeated_answer_to_a_new_commit_index_is_withheld() {
+        let news: [fn(&mut Effects); 7] = [
+            |it| it.after_persist.messages[0].index += 1,
+            |it| it.after_persist.messages[0].term += 1,
+            |it| it.after_persist.messages[0].reject = true,
+            |it| it.after_persist.await_change = Some(6),
+            |it| it.persist.hard_state = None,
+            |it| it.persist.must_sync = true,
+            |it| it.apply.entries[0].set_entry_type(EntryType::EntryConfChange),
+        ];
+        for (case, change) in news.iter().enumerate() {
+            let (mut repeats, mut changed) = (Repeats::default(), commit());
+            assert!(is_answered(&mut repeats, commit()), "the first answer");
+            assert!(!is_answered(&mut repeats, commit()), "a repeated answer");
+            change(&mut changed);
+            assert!(is_answered(&mut repeats, changed), "case {case}");
+        }
+    }
+
+    #[test]
+    fn a_withheld_answer_leaves_once_with_the_next_heartbeat() {
+        let mut repeats = Repeats::default();
+        assert!(is_answered(&mut repeats, commit()) && !is_answered(&mut repeats, commit()));
+        for expected in [&[message(MessageType::MsgAppendResponse)][..], &[]] {
+            let mut effects = Effects::default();
+            effects.after_persist.messages = vec![message(MessageType::MsgHeartbeatResponse)];
+            repeats.withhold(&mut effects);
+            assert_eq!(effects.after_persist.messages[1..], *expected);
+        }
+    }
+
+    #[test]
+    fn entries_that_arrive_again_are_acknowledged_again() {
+        let (mut repeats, mut append) = (Repeats::default(), message(MessageType::MsgAppend));
+        assert!(is_answered(&mut repeats, commit()));
+        append.set_entries(convert::list_to_raft(commit().apply.entries));
+        repeats.arrived(&append);
+        assert!(is_answered(&mut repeats, commit()), "the leader lacks the first answer");
+    }
+}
