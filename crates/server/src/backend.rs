@@ -8,7 +8,7 @@ use bytes::Bytes;
 use oarlock_kv::{Reply, Shared};
 use oarlock_membership::{Change, Cluster};
 
-use crate::{api::Error, batch::Queue, leases::Leases};
+use crate::{api::Error, batch::Queue, freeing::Freeing, leases::Leases};
 
 /// A few values of the node, available without asking its thread.
 #[derive(Clone, Copy, Debug, Default)]
@@ -89,6 +89,9 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
 
     /// The applied keys.
     fn kv(&self) -> &Shared;
+
+    /// Frees the memory of compacted keys.
+    fn freeing(&self) -> &Freeing;
 
     /// The deadlines of leases, while this member leads.
     fn leases(&self) -> &Leases;

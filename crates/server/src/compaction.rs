@@ -11,7 +11,7 @@ use oarlock_kv::{
 };
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::{api::Error, backend::Backend, replica};
+use crate::{api::Error, backend::Backend, freeing::Freeing};
 
 /// How often the size of the history is looked at.
 const TICK: Duration = Duration::from_secs(5);
@@ -108,7 +108,7 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
     loop {
         ticks.tick().await;
         let now = start.elapsed();
-        let Some(seen) = measure_history(backend.kv()).await else { continue };
+        let Some(seen) = measure_history(backend.kv(), backend.freeing()).await else { continue };
         let due = compactor.due(now, seen);
         let Some(revision) = due.filter(|_| backend.vitals().is_leader()) else { continue };
         let Ok(entry) = command::encode(Op::Compaction(Compaction { revision })) else { continue };
@@ -127,9 +127,9 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
 }
 
 /// Measures the history. `None` at level 0, which has no history.
-async fn measure_history(store: &Shared) -> Option<HistorySize> {
+async fn measure_history(store: &Shared, freeing: &Freeing) -> Option<HistorySize> {
     // Otherwise compacted versions that are not freed yet would count as history, and cause another compaction.
-    replica::free_all(store).await;
+    freeing.free_all().await;
     store.with(|store| {
         let size = store.size();
         (store.level() > Level::Latest).then(|| HistorySize {
@@ -205,7 +205,7 @@ mod tests {
         }
         let compaction = Op::Compaction(Compaction { revision: 500 });
         shared.apply(&compaction, Answer::Unwanted).expect("an earlier revision");
-        let seen = measure_history(&shared).await.expect("level 1");
+        let seen = measure_history(&shared, &Freeing::new(shared.clone())).await.expect("level 1");
         assert_eq!((seen.revision, seen.compacted), (501, 500));
         assert!(seen.history_bytes < 3000, "{seen:?}: more than two old versions");
     }

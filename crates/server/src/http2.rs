@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use axum::http::{Method as Verb, Request, header::CONTENT_TYPE, request::Parts};
+use axum::http::{HeaderName, Method as Verb, Request, header::CONTENT_TYPE, request::Parts};
 use bytes::{Bytes, BytesMut};
 use h2::{
     RecvStream,
@@ -49,6 +49,10 @@ const MAX_ARRIVING: usize = 128;
 /// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`), and each of the simultaneous requests may
 /// have two.
 const SMALL_FRAMES: usize = 2 * 256 * MAX_STREAMS as usize;
+
+// A name that is given as text would be parsed for each request.
+static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// An HTTP/2 connection. The future ends with it.
 pub(crate) struct Http2<T> {
@@ -135,7 +139,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
             Read::Cancelled => return,
         };
         let Arriving { method, parts, respond, .. } = call;
-        let requires_leader = parts.headers.get("hasleader").is_some_and(|value| value == "true");
+        let requires_leader = parts.headers.get(&HAS_LEADER).is_some_and(|value| value == "true");
         queue.call(Call { method, requires_leader, body, client: self.client.clone(), respond });
     }
 
@@ -182,7 +186,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Future for Http2<T> {
 fn method(parts: &Parts) -> Option<Method> {
     let method = Method::at(parts.uri.path())?;
     let is_grpc = parts.headers.get(CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc");
-    let is_plain = !parts.headers.contains_key("grpc-encoding");
+    let is_plain = !parts.headers.contains_key(&GRPC_ENCODING);
     (parts.method == Verb::POST && is_grpc && is_plain).then_some(method)
 }
 

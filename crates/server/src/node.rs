@@ -22,6 +22,7 @@ use crate::{
     api::Error,
     backend::{Backend, Vitals},
     batch::Queue,
+    freeing::Freeing,
     http::Observed,
     leases::Leases,
     metrics::{Metrics, Reading},
@@ -203,6 +204,10 @@ impl Backend for Node {
 
     fn kv(&self) -> &Shared {
         &self.0.published.store
+    }
+
+    fn freeing(&self) -> &Freeing {
+        &self.0.published.freeing
     }
 
     fn leases(&self) -> &Leases {

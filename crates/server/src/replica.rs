@@ -1,7 +1,7 @@
 //! The key-value state machine of this member, and the state that it publishes for readers. It knows nothing of
 //! connections, gRPC or the log's files.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use oarlock_kv::{Answer, Level, Refusal, Reply, Shared, SharedImage, Store, command};
@@ -9,17 +9,13 @@ use oarlock_raftnode::{
     ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{leases::Leases, quota};
+use crate::{freeing::Freeing, leases::Leases, preload::Preload, quota};
 
 /// Bytes of overwritten values that are kept for a reader that is not done. A read of a million keys takes about a
 /// second, in which members rarely apply as much.
 const KEPT_FOR_READERS: u64 = 64 << 20;
-
-/// How many changes are freed while commands wait: a fraction of a millisecond.
-const FREED_AT_ONCE: usize = 1000;
-/// The pause after each such piece. Without it, every command of a batch would wait for a piece when it takes the lock.
-const FREEING_PAUSE: Duration = Duration::from_millis(1);
 
 /// The highest level of commands and images that this program reads: that of [`Level::History`].
 const MAX_LEVEL: u32 = 1;
@@ -34,6 +30,7 @@ pub(crate) struct Published {
     pub(crate) store: Shared,
     /// The deadlines of leases, while this member leads.
     pub(crate) leases: Leases,
+    pub(crate) freeing: Freeing,
     applied: Arc<Mutex<Applied>>,
 }
 
@@ -43,7 +40,7 @@ pub(crate) struct Applied {
     /// The index of the last applied entry.
     pub(crate) index: u64,
     /// A digest of all applied entries and their indexes. It is equal on all members at equal indexes, even if the
-    /// resulting states differ; [`Store::digest`] covers those. Every version computes it in the same way.
+    /// resulting states differ; [`Store::digest`] covers those. Every release computes it in the same way.
     pub(crate) digest: u64,
 }
 
@@ -57,7 +54,11 @@ impl Published {
 
 /// The state machine. A command is visible in [`Published`] before its reply is returned.
 #[derive(Debug)]
-pub(crate) struct KvMachine(Published);
+pub(crate) struct KvMachine {
+    published: Published,
+    /// The content of the snapshot that the start restores.
+    preload: Option<Preload>,
+}
 
 impl Default for KvMachine {
     fn default() -> Self {
@@ -68,12 +69,18 @@ impl Default for KvMachine {
 impl KvMachine {
     fn with_leases(leases: Leases) -> Self {
         let store = Shared::new(Store::new(Level::Latest), KEPT_FOR_READERS);
-        Self(Published { store, leases, applied: Arc::default() })
+        let freeing = Freeing::new(store.clone());
+        let published = Published { store, freeing, leases, applied: Arc::default() };
+        Self { published, preload: None }
+    }
+
+    pub(crate) fn with_preload(preload: Option<Preload>) -> Self {
+        Self { preload, ..Self::default() }
     }
 
     /// The published state.
     pub(crate) fn published(&self) -> Published {
-        self.0.clone()
+        self.published.clone()
     }
 
     /// Applies the command in `data`, the entry at `index` that was appended in `term`.
@@ -88,13 +95,13 @@ impl KvMachine {
         data: &Bytes,
         answer: Answer,
     ) -> Result<Outcome, command::CommandError> {
-        let level = self.0.store.with(Store::level);
+        let level = self.published.store.with(Store::level);
         let op = command::decode(data.clone(), level, term)?;
-        let mut applied = self.0.applied.lock();
-        let digest = chain(applied.digest, index, data);
+        let mut applied = self.published.applied.lock();
+        let digest = chain(level, applied.digest, index, data);
         let outcome = op.and_then(|op| {
-            let reply = self.0.store.apply(&op, answer)?;
-            self.0.leases.applied(&op);
+            let reply = self.published.store.apply(&op, answer)?;
+            self.published.leases.applied(&op);
             Ok(reply)
         });
         *applied = Applied { index, digest };
@@ -113,16 +120,28 @@ impl StateMachine for KvMachine {
         Ok(self.apply_entry(entry.index, entry.term, entry.data, Answer::Unwanted).map(drop)?)
     }
 
+    fn prefetch(&mut self, upcoming: &mut dyn Iterator<Item = Bytes>) {
+        self.published.store.with(|store| store.prefetch(upcoming));
+    }
+
+    /// The replies to a batch then wake the thread of the connections once (S2).
+    fn applies_in_batches(&self) -> bool {
+        true
+    }
+
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        let digest = self.0.applied.lock().digest;
-        Ok(Box::new(View(self.0.store.image(digest))))
+        let digest = self.published.applied.lock().digest;
+        Ok(Box::new(View(self.published.store.image(digest))))
     }
 
     fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
-        let (mut store, digest) = Store::read_image(content)?;
-        store.raise(self.0.store.with(Store::level)); // the level that `level_changed` has set
-        let mut applied = self.0.applied.lock();
-        self.0.store.replace(store);
+        let (mut store, digest) = match self.preload.take().and_then(|preload| preload.finish(at)) {
+            Some(read) => read,
+            None => Store::read_image(content)?,
+        };
+        store.raise(self.published.store.with(Store::level)); // the level that `level_changed` has set
+        let mut applied = self.published.applied.lock();
+        self.published.store.replace(store);
         *applied = Applied { index: at.index, digest };
         Ok(())
     }
@@ -130,13 +149,13 @@ impl StateMachine for KvMachine {
     /// Images of equal states are equal (K2), so their hash covers leases, alarms and all of the past that can be read,
     /// too.
     fn fingerprint(&mut self) -> Option<Fingerprint> {
-        let digest = self.0.applied.lock().digest;
-        let mut image = self.0.store.image(digest);
+        let no_note = 0; // members compare their states, not the digests of their entries
+        let mut image = self.published.store.image(no_note);
         Some(Box::new(move || image.hash().ok()))
     }
 
     fn size(&self) -> u64 {
-        self.0.store.with(quota::snapshot)
+        self.published.store.with(quota::snapshot)
     }
 
     fn max_level(&self) -> u32 {
@@ -145,7 +164,7 @@ impl StateMachine for KvMachine {
 
     fn level_changed(&mut self, level: u32) {
         if level > 0 {
-            self.0.store.raise(Level::History);
+            self.published.store.raise(Level::History);
         }
     }
 }
@@ -165,34 +184,13 @@ impl SnapshotView for View {
     }
 }
 
-/// Frees deleted and overwritten values, also while nothing is written. Each command frees a few; after a command that
-/// deletes many keys, others are left.
-pub(crate) async fn free_memory(store: Shared) {
-    let mut pauses = tokio::time::interval(Duration::from_secs(1));
-    loop {
-        pauses.tick().await;
-        free_all(&store).await;
+/// A hash of the previous digest, the index and the entry. It detects mistakes, not attacks.
+///
+/// Level 0 has the first release's FNV-1a, which takes longer than applying an entry of 1 KiB. Later levels have XXH3.
+fn chain(level: Level, digest: u64, index: u64, data: &[u8]) -> u64 {
+    if level > Level::Latest {
+        return xxh3_64([digest, index, xxh3_64(data)].map(u64::to_le_bytes).as_flattened());
     }
-}
-
-/// Frees what was deleted, overwritten and compacted until now, except what a reader still needs.
-pub(crate) async fn free_all(store: &Shared) {
-    free_while(store, || true).await;
-}
-
-/// As [`free_all`], but stops once `is_needed` returns false. Returns the last result of `is_needed`.
-pub(crate) async fn free_while(store: &Shared, is_needed: impl Fn() -> bool) -> bool {
-    while is_needed() {
-        if store.purge(FREED_AT_ONCE) {
-            return is_needed();
-        }
-        tokio::time::sleep(FREEING_PAUSE).await;
-    }
-    false
-}
-
-/// FNV-1a over the previous digest, the index and the entry. It detects mistakes, not attacks.
-fn chain(digest: u64, index: u64, data: &[u8]) -> u64 {
     let head = digest.to_le_bytes().into_iter().chain(index.to_le_bytes());
     head.chain(data.iter().copied()).fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

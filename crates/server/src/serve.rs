@@ -21,7 +21,7 @@ use crate::{
     fault, gateway, http, leases, listen,
     loops::Loops,
     node::Node,
-    replica, service_manager, start,
+    service_manager, start,
 };
 
 /// How long open requests may take after the node has stopped. The node has answered all of them by then.
@@ -117,7 +117,7 @@ async fn serve(
     let loops = Loops::start()
         .map_err(|error| Failure::new(Kind::Io, format_args!("cannot start threads: {error}")))?;
     let mut tasks = client_ports.serve(&loops, &served, node.refused_clients(), &stopping)?;
-    tokio::spawn(replica::free_memory(node.kv().clone()));
+    tokio::spawn(node.freeing().clone().run());
     tokio::spawn(compaction::auto_compact(node.clone(), config.retention));
     tokio::spawn(leases::revoke_when_due(node.clone()));
     if let Some(questions) = node.questions() {

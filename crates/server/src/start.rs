@@ -25,6 +25,7 @@ use crate::{
     metrics::Metrics,
     node::Node,
     peers,
+    preload::Preload,
     replica::KvMachine,
     tools,
 };
@@ -68,6 +69,7 @@ pub(crate) fn start(config: &Config, peer_listeners: Vec<Open>) -> Result<Option
             _ => boot_first(config, &network).map(|_| None), // reports that there is no data to rescue
         };
     }
+    let preload = exists.then(|| Preload::begin(&dir.join("snap"))).flatten();
     let found = exists.then(|| opened(options().open())).transpose()?;
     // A crash between the first file and the first record leaves a log without an owner.
     let initialised = found.as_ref().map_or(Ok(false), |store| is_initialised(store));
@@ -83,7 +85,8 @@ pub(crate) fn start(config: &Config, peer_listeners: Vec<Open>) -> Result<Option
     report_recovery(store.wal());
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &boot_as).map_err(|error| fault::boot(&error))?;
-    run(config, recovered, store, (peer_listeners, network), metrics).map(Some)
+    let machine = KvMachine::with_preload(preload.filter(|_| recovered.snapshot.is_some()));
+    run(config, machine, recovered, store, (peer_listeners, network), metrics).map(Some)
 }
 
 /// With existing data, the initial-* flags are ignored, as in etcd. Only an order for a rescue counts.
@@ -185,12 +188,12 @@ fn report_recovery(wal: &Wal) {
 
 fn run(
     config: &Config,
+    machine: KvMachine,
     recovered: Recovered,
     store: WalStore,
     (peer_listeners, network): (Vec<Open>, TcpOptions),
     metrics: Metrics,
 ) -> Result<Node, Failure> {
-    let machine = KvMachine::default();
     let published = machine.published();
     let (wal, snapshots) = (store.wal().clone(), store.snapshots());
     let identity = Identity::new(recovered.id, recovered.cluster.id())

@@ -10,7 +10,7 @@ use super::{Answer, Api, Error};
 use crate::{
     backend::Backend,
     pb::etcdserverpb::{AlarmRequest, AlarmResponse, alarm_request::AlarmAction},
-    quota, replica,
+    quota,
 };
 
 impl<B: Backend> Api<B> {
@@ -68,7 +68,7 @@ impl<B: Backend> Api<B> {
         let is_full = || quota::is_full(store, self.limits.quota_bytes);
         // A client may just have compacted, perhaps through another member. Memory that only waits to be freed must
         // raise no alarm.
-        if !replica::free_while(store, is_full).await {
+        if !self.backend.freeing().free_while(is_full).await {
             return Ok(());
         }
         let member_id = self.backend.vitals().member_id;

@@ -17,7 +17,6 @@ use super::{Answer, Api, Error, level_0, pace::Pace, size};
 use crate::{
     backend::Backend,
     pb::etcdserverpb::{CompactionRequest, CompactionResponse, kv_server::Kv},
-    replica,
     room::{Client, Held},
 };
 
@@ -110,7 +109,7 @@ impl<B: Backend> Kv for Api<B> {
             other => return Err(mismatch(&other)),
         };
         if physical {
-            replica::free_all(self.backend.kv()).await;
+            self.backend.freeing().free_all().await;
         }
         Ok(Response::new(CompactionResponse { header: Some(self.header_at(revision)) }))
     }

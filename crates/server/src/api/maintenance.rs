@@ -12,7 +12,7 @@ use crate::{
         SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
         maintenance_server::Maintenance,
     },
-    quota, replica,
+    quota,
 };
 
 /// The version of etcd that clients see. Patroni parses it as three numbers, and Kubernetes requires at least 3.5.13
@@ -59,7 +59,7 @@ impl<B: Backend> Maintenance for Api<B> {
     /// segments.
     async fn defragment(&self, _: Request<DefragmentRequest>) -> Answer<DefragmentResponse> {
         self.require_voter()?;
-        replica::free_all(self.backend.kv()).await;
+        self.backend.freeing().free_all().await;
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 

@@ -4,6 +4,8 @@ mod levels;
 mod random;
 mod stored;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use oarlock_kv::{
     command::encode,
@@ -114,7 +116,7 @@ async fn what_one_command_deleted_is_freed_though_nothing_is_written() {
     let store = machine.published().store;
     let held = || store.with(|store| store.size().history_bytes);
     assert!(held() > 0);
-    let freed = free_memory(store.clone());
+    let freed = Freeing::new(store.clone()).run();
     tokio::time::timeout(Duration::from_millis(500), freed).await.expect_err("it has no end");
     assert_eq!(held(), 0);
 }

@@ -18,6 +18,7 @@ use crate::{
     api::Error,
     backend::{Backend, Vitals},
     batch::Queue,
+    freeing::Freeing,
     leases::{Leases, answer_member},
     replica::{KvMachine, Published},
 };
@@ -230,6 +231,10 @@ impl Backend for Fake {
 
     fn kv(&self) -> &Shared {
         &self.0.published.store
+    }
+
+    fn freeing(&self) -> &Freeing {
+        &self.0.published.freeing
     }
 
     fn leases(&self) -> &Leases {

@@ -26,6 +26,7 @@ use crate::{
     api::{Api, Error, Limits, StreamEnds},
     backend::{Backend, Vitals},
     backups::Backups,
+    freeing::Freeing,
     leases::{Leases, answer_member, revoke_when_due},
     replica::{KvMachine, Published},
 };
@@ -272,6 +273,10 @@ impl Backend for SimNode {
 
     fn kv(&self) -> &Shared {
         &self.0.published.store
+    }
+
+    fn freeing(&self) -> &Freeing {
+        &self.0.published.freeing
     }
 
     fn leases(&self) -> &Leases {
