@@ -115,23 +115,10 @@ impl Client {
 
     /// Makes a call about the key of `put`, and checks its answer.
     pub(crate) async fn call(&mut self, call: Call, put: PutRequest) -> Result<()> {
-        let get = || RangeRequest { key: put.key.clone(), ..Default::default() };
         let exists = match call {
             Call::Put => return self.put(put).await,
-            Call::Get => self.kv.range(get()).await?.into_inner().kvs.len() == 1,
-            Call::CompareAndPut => {
-                let compare = vec![Compare {
-                    key: put.key.clone(),
-                    target: compare::CompareTarget::Mod.into(),
-                    result: compare::CompareResult::Greater.into(),
-                    target_union: Some(compare::TargetUnion::ModRevision(0)),
-                    ..Default::default()
-                }];
-                let only = |request| vec![RequestOp { request: Some(request) }];
-                let failure = only(request_op::Request::RequestRange(get()));
-                let success = only(request_op::Request::RequestPut(put));
-                self.kv.txn(TxnRequest { compare, success, failure }).await?.into_inner().succeeded
-            }
+            Call::Get => self.kv.range(get(put.key)).await?.into_inner().kvs.len() == 1,
+            Call::CompareAndPut => self.kv.txn(compare_and_put(put)).await?.into_inner().succeeded,
         };
         if exists { Ok(()) } else { Err("a key is missing".into()) }
     }
@@ -174,6 +161,24 @@ impl Client {
         self.kv.compact(CompactionRequest { revision, physical: true }).await?;
         Ok(())
     }
+}
+
+pub(crate) fn get(key: Bytes) -> RangeRequest {
+    RangeRequest { key, ..Default::default() }
+}
+
+/// The request of [`Call::CompareAndPut`].
+pub(crate) fn compare_and_put(put: PutRequest) -> TxnRequest {
+    let compare = vec![Compare {
+        key: put.key.clone(),
+        target: compare::CompareTarget::Mod.into(),
+        result: compare::CompareResult::Greater.into(),
+        target_union: Some(compare::TargetUnion::ModRevision(0)),
+        ..Default::default()
+    }];
+    let only = |request| vec![RequestOp { request: Some(request) }];
+    let failure = only(request_op::Request::RequestRange(get(put.key.clone())));
+    TxnRequest { compare, success: only(request_op::Request::RequestPut(put)), failure }
 }
 
 fn all() -> RangeRequest {

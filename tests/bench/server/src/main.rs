@@ -2,6 +2,9 @@
 
 mod client;
 mod contender;
+mod floor;
+mod light;
+mod load;
 mod measure;
 mod slow_reader;
 mod watcher;

@@ -11,7 +11,7 @@ use crate::client::{Call, Client, Data};
 use crate::measure;
 
 /// Connections that clients share, if there are more clients than this: as many as in etcd's own benchmarks.
-const CONNECTIONS: usize = 100;
+pub(crate) const CONNECTIONS: usize = 100;
 
 /// Clients that write: each one waits for its answer before it puts again.
 #[derive(Clone)]

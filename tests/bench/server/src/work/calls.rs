@@ -10,23 +10,28 @@ use oarlock_bench_harness::work::{Setting, Work};
 use super::{TINY, by_turns};
 use crate::client::{Call, Data, block_on, fill};
 use crate::contender::{Contender, ETCD, Member, OURS};
+use crate::floor::{self, FLOOR};
+use crate::load::{Generator, Load};
 use crate::measure::{Rounds, cells, check, p99, processor_time, ratio};
-use crate::writers::Writers;
 
 /// How long a cluster is called before the next one's turn.
 const TURN: Duration = Duration::from_millis(500);
 /// The most that the 99th percentile of puts may be of etcd's, with more than one client.
 const TAIL: f64 = 0.6;
 
+/// Numbers of clients that put, each with its least speed and its most CPU as multiples of etcd's.
+const ONE_MEMBER: [(usize, f64, f64); 3] = [(1, 1.5, 0.75), (64, 2.0, 0.3), (1000, 1.8, 0.25)];
+const THREE_MEMBERS: [(usize, f64, f64); 3] = [(1, 1.5, 0.6), (64, 3.0, 0.27), (1000, 2.5, 0.25)];
+
 pub(super) const ONE: Work = Work {
     name: "one",
     title: "Puts of 128 B to one member",
     notes: "Time for a call, all clients together. Each client waits for its answer before it calls again; more than \
             100 clients share 100 connections. Each case has new servers. CPU is the processor time of all members \
-            during the whole case, also between their turns, divided by the calls.",
+            during the whole case, also between their turns, divided by the calls. The load generator is the \
+            light one.",
     run: |setting, report| {
-        let cases = [(1, 1.5, 0.75), (64, 2.0, 0.3), (1000, 1.8, 0.25)];
-        run(ONE.name, cases.map(|targets| Case::puts(1, targets)), setting, report)
+        run(ONE.name, ONE_MEMBER.map(|targets| Case::puts(1, targets)), setting, report)
     },
 };
 
@@ -36,8 +41,24 @@ pub(super) const THREE: Work = Work {
     notes: "Measured as with one member. The connections are spread evenly over the members; a single client calls the \
             leader.",
     run: |setting, report| {
-        let cases = [(1, 1.5, 0.6), (64, 3.0, 0.27), (1000, 2.5, 0.25)];
-        run(THREE.name, cases.map(|targets| Case::puts(3, targets)), setting, report)
+        run(THREE.name, THREE_MEMBERS.map(|targets| Case::puts(3, targets)), setting, report)
+    },
+};
+
+pub(super) const TONIC: Work = Work {
+    name: "tonic",
+    title: "The same puts from tonic's clients",
+    notes: "These clients take more of the two cores, and so leave less to the servers.",
+    run: |setting, report| {
+        let one = ONE_MEMBER.map(|targets| Case::puts(1, targets));
+        let three = THREE_MEMBERS.map(|targets| Case::puts(3, targets));
+        let cases = one.into_iter().chain(three);
+        run(
+            TONIC.name,
+            cases.map(|case| Case { generator: Generator::Tonic, ..case }),
+            setting,
+            report,
+        )
     },
 };
 
@@ -45,7 +66,8 @@ pub(super) const READS: Work = Work {
     name: "reads",
     title: "Linearizable reads of one key with 128 B",
     notes: "Measured as puts are. Each read finds one of 100,000 keys. The members are restarted after the keys are \
-            written, because etcd 3.4 reads several times more slowly after a burst of writes.",
+            written, because etcd 3.4 reads several times more slowly after a burst of writes. \"h2 alone\" is one \
+            thread with that crate and no store, which gives every request the same answer.",
     run: |setting, report| {
         let cases =
             [(1, 1, 2.0), (1, 64, 8.0), (1, 1000, 8.0), (3, 1, 2.0), (3, 64, 4.0), (3, 1000, 4.0)];
@@ -77,6 +99,7 @@ pub(super) const TXNS: Work = Work {
 
 /// A load, and its targets as multiples of etcd's figures.
 struct Case {
+    generator: Generator,
     call: Call,
     data: Data,
     members: usize,
@@ -88,7 +111,16 @@ struct Case {
 
 impl Case {
     fn new(call: Call, members: usize, clients: usize, least_speed: f64) -> Self {
-        Self { call, data: TINY, members, clients, least_speed, most_cpu: None, most_tail: None }
+        Self {
+            generator: Generator::Light,
+            call,
+            data: TINY,
+            members,
+            clients,
+            least_speed,
+            most_cpu: None,
+            most_tail: None,
+        }
     }
 
     fn puts(members: usize, (clients, speed, cpu): (usize, f64, f64)) -> Self {
@@ -105,7 +137,7 @@ impl Case {
 /// A contender's cluster with its clients, and what they have measured. Times are in nanoseconds.
 struct Loaded {
     name: &'static str,
-    clients: Writers,
+    clients: Load,
     members: Vec<Member>,
     calls: usize,
     /// The 99th percentile of each turn.
@@ -124,15 +156,24 @@ impl Loaded {
             members = Member::leader_first(members)?;
         }
         let urls: Vec<String> = members.iter().map(Member::url).collect();
-        let clients = block_on(Writers::spread(&urls, case.clients, case.data, case.call))?;
-        let (name, tails) = (contender.name, Vec::new());
+        Self::connect(contender.name, &urls, members, case)
+    }
+
+    fn connect(
+        name: &'static str,
+        urls: &[String],
+        members: Vec<Member>,
+        case: &Case,
+    ) -> Result<Self> {
+        let clients = Load::connect(case.generator, urls, case.clients, case.data, case.call)?;
+        let tails = Vec::new();
         Ok(Self { name, clients, members, calls: 0, tails, elapsed: 0.0, clients_cpu: 0.0 })
     }
 
     /// Returns the time for a call.
     fn turn(&mut self) -> Result<f64> {
         let (begun, cpu) = (Instant::now(), processor_time(std::process::id())?);
-        let done = block_on(self.clients.run_for(TURN))?;
+        let done = self.clients.run_for(TURN)?;
         self.clients_cpu += processor_time(std::process::id())? - cpu;
         self.elapsed += begun.elapsed().as_nanos() as f64;
         self.calls += done.latencies.len();
@@ -166,6 +207,9 @@ fn measure(
 ) -> Result<Row> {
     let start = |contender| Loaded::start(contender, case, setting);
     let mut clusters: Vec<_> = contenders.iter().map(start).collect::<Result<_>>()?;
+    if case.call == Call::Get && case.members == 1 {
+        clusters.push(Loaded::connect(FLOOR, &[floor::start(case.data)?], Vec::new(), case)?);
+    }
     let cpu_before: Vec<_> = clusters.iter().map(Loaded::members_cpu).collect::<Result<_>>()?;
     let is_large = case.data.value_len > TINY.value_len;
     let budget = if is_large { setting.args.budget(200) } else { setting.args.longer(200) };
@@ -193,7 +237,10 @@ fn measure(
         let tails = clusters.iter().map(|cluster| (cluster.name, &cluster.tails[..])).collect();
         check(&mut row, "p99 over etcd's", &tails, ETCD, most);
     }
-    for (cluster, [cpu]) in clusters.iter().zip(cpu) {
+    if let Some(speed) = ratio(&times, (ETCD, FLOOR)) {
+        row.note(format!("{FLOOR}: {} times etcd's speed", digits(speed)));
+    }
+    for (cluster, [cpu]) in clusters.iter().zip(cpu).take(contenders.len()) {
         row.note(format!(
             "{}: {} calls a second, p99 {} ms, CPU {} us a call; the clients took {} cores",
             cluster.name,

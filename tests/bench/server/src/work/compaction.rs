@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::report::{Row, Unit, digits};
 use oarlock_bench_harness::turns::summary;
 use oarlock_bench_harness::work::Work;
 
+use super::large::SETTLE;
 use super::{SMALL, members, rounds};
 use crate::client::{Client, block_on, fill};
-use crate::contender::{Contender, ETCD, Member};
+use crate::contender::{Contender, ETCD, Member, OURS};
 use crate::measure::{cells, check, now};
 use crate::writers::Writers;
 
@@ -21,22 +23,27 @@ pub(super) const COMPACTION: Work = Work {
     name: "compaction",
     title: "Compaction of 1,000,000 revisions while 8 clients put 256 B",
     notes: "The longest put between the request for the compaction and its answer, which comes when everything is \
-            deleted (`--physical`). Each of 100,000 keys had ten more values, written 100 to a transaction.",
+            deleted (`--physical`). Each of 100,000 keys had ten more values, written 100 to a transaction. \
+            \"No compaction\" is the same load for the same time, 5 s later.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let revisions = setting.args.scaled(1_000_000) as u64;
         let mut longest = vec![Vec::new(); members.len()];
-        let mut took = longest.clone();
+        let (mut took, mut usual) = (longest.clone(), Vec::new());
         for _ in 0..setting.args.repeats() {
             for (at, member) in members.iter().enumerate() {
                 let (put, compaction) = block_on(compact(member, revisions))?;
                 longest[at].push(put);
                 took[at].push(compaction);
+                if member.name == OURS {
+                    usual.push(block_on(longest_afterwards(member, compaction))?);
+                }
             }
         }
         let mut row = Row::new(COMPACTION.name, "the longest put", Unit::Milliseconds);
         let rounds = rounds(&members, &longest);
         cells(&mut row, &rounds);
+        row.cell("oarlock, no compaction", summary(&usual));
         check(&mut row, "longest put over etcd's", &rounds, ETCD, 0.2);
         for (member, took) in members.iter().zip(&took) {
             let took = digits(summary(took).p50 / 1e9);
@@ -63,4 +70,12 @@ async fn compact(member: &Member, revisions: u64) -> Result<(f64, f64)> {
     compacted?;
     let wrote = writing.await??;
     Ok((wrote.latencies.into_iter().fold(0.0, f64::max), took))
+}
+
+/// The longest put within `nanoseconds` without a compaction, which shows the pauses of the machine and its disk.
+async fn longest_afterwards(member: &Member, nanoseconds: f64) -> Result<f64> {
+    tokio::time::sleep(SETTLE).await;
+    let writers = Writers::connect(&member.url(), WRITERS, SMALL).await?;
+    let wrote = writers.run_for(Duration::from_nanos(nanoseconds as u64)).await?;
+    Ok(wrote.latencies.into_iter().fold(0.0, f64::max))
 }

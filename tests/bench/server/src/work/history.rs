@@ -21,11 +21,14 @@ pub(super) const HISTORY: Work = Work {
             it reads a part of these bytes from a snapshot.",
     run: |setting, report| {
         let (contenders, puts) = (Contender::both(setting.args)?, setting.args.scaled(PUTS));
-        let small = members(&contenders, setting.dir)?;
-        put(&small, TINY, puts)?;
-        std::thread::sleep(SETTLE);
-        report.rows.push(memory(HISTORY.name, "memory", &small, Some(0.5))?);
-        drop(small);
+        let measure = |case, small: Vec<Member>| {
+            put(&small, TINY, puts)?;
+            std::thread::sleep(SETTLE);
+            memory(HISTORY.name, case, &small, Some(0.5))
+        };
+        report.rows.push(measure("memory", members(&contenders, setting.dir)?)?);
+        let plain = contenders.iter().map(|it| Member::with_defaults(it, setting.dir));
+        report.rows.push(measure("memory, default flags", plain.collect::<Result<_>>()?)?);
 
         let start = |contender| Member::with_long_log(contender, setting.dir);
         let mut large: Vec<_> = contenders.iter().map(start).collect::<Result<_>>()?;

@@ -31,6 +31,7 @@ pub(crate) const BENCH: Bench = Bench {
     works: &[
         calls::ONE,
         calls::THREE,
+        calls::TONIC,
         calls::READS,
         calls::VALUES,
         calls::TXNS,
