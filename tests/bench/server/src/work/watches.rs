@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::work::Work;
+use tokio::sync::oneshot;
 
 use super::{SMALL, by_turns, members, rounds};
-use crate::client::{Client, Data, block_on};
+use crate::client::{Call, Client, Data, block_on};
 use crate::contender::{Contender, ETCD, Member};
+use crate::load::{Generator, Load};
 use crate::measure::{self, cells, check, p99};
 use crate::watcher::Watcher;
-use crate::writers::Writers;
+use crate::writers::{Writers, Wrote};
 
 /// How long a server is called before the next one's turn.
 const TURN: Duration = Duration::from_millis(300);
@@ -26,7 +28,8 @@ pub(super) const WATCH: Work = Work {
     name: "watch",
     title: "One watch of all keys, 64 clients that put 256 B",
     notes: "Events: from the first put to the arrival of the last event, divided by the events. Delay: the 99th \
-            percentile, in each turn, of the time from the start of a put to the arrival of its event.",
+            percentile, in each turn, of the time from the start of a put to the arrival of its event. The puts come \
+            from the light load generator, and the watch is tonic's.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let mut watched = Vec::new();
@@ -35,16 +38,20 @@ pub(super) const WATCH: Work = Work {
                 let client = Client::connect(&member.url()).await?;
                 Watcher::of_all(&client).await
             })?;
-            let writers = block_on(Writers::connect(&member.url(), WRITERS, SMALL))?;
+            let writers =
+                Load::connect(Generator::Light, &[member.url()], WRITERS, SMALL, Call::Put)?;
             watched.push((writers, watcher, Vec::new()));
         }
         let budget = setting.args.longer(200);
         let samples = by_turns(&mut watched, budget, |(writers, watcher, tails), samples| {
             let begun = Instant::now();
-            let mut delays = block_on(watch(writers, watcher))?;
+            let (done, wrote) = oneshot::channel();
+            let delays = std::thread::scope(|scope| {
+                scope.spawn(|| drop(done.send(writers.run_for(TURN))));
+                block_on(watch(wrote, watcher))
+            })?;
             samples.push(begun.elapsed().as_nanos() as f64 / delays.len() as f64);
             tails.push(p99(&delays));
-            delays.clear();
             Ok(())
         })?;
         let events = rounds(&members, &samples);
@@ -62,9 +69,10 @@ pub(super) const WATCH: Work = Work {
 };
 
 /// One turn: returns the delay of each event, in nanoseconds.
-async fn watch(writers: &Writers, watcher: &mut Watcher) -> Result<Vec<f64>> {
-    let writing = writers.clone();
-    let mut writing = tokio::spawn(async move { writing.run_for(TURN).await });
+async fn watch(
+    mut writing: oneshot::Receiver<Result<Wrote>>,
+    watcher: &mut Watcher,
+) -> Result<Vec<f64>> {
     let (mut delays, mut expected) = (Vec::new(), usize::MAX);
     while delays.len() < expected {
         tokio::select! {
