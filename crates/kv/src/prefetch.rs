@@ -1,4 +1,4 @@
-//! Brings the keys of upcoming puts into the processor's caches.
+//! Brings the keys of upcoming puts, and the next keys of a read, into the processor's caches.
 //!
 //! A lookup is a chain of cache misses. Here each link is followed for several keys at once, so their misses overlap.
 
@@ -6,7 +6,7 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 
-use crate::Store;
+use crate::{Store, order::Place, table::Table};
 
 /// The number of lookups that overlap.
 const GROUP: usize = 16;
@@ -27,6 +27,20 @@ impl Store {
         let records = keys.map(|key| table.versions.start(key?.1));
         black_box(keys.map(|key| key?.0.copied()));
         black_box(records.map(|record| record.copied()));
+    }
+}
+
+impl Table {
+    /// Makes the next keys from `at` to `end` faster to read. Call it for each key, with the number of keys before it.
+    pub(crate) fn prefetch_keys(&self, at: Place, end: Place, visited: usize) {
+        // A read of one key gains nothing.
+        if visited % GROUP == 1 {
+            let mut places = std::iter::successors(Some(at), |at| Some(self.order.after(*at)));
+            let ids = [(); GROUP].map(|()| self.order.get(places.next().filter(|at| *at < end)?));
+            let newest = ids.map(|id| Some(self.keys[id?].newest));
+            let records = newest.map(|id| self.versions.start(id?));
+            black_box(records.map(|record| record.copied()));
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::{
-    Refusal, Store,
+    Refusal, Store, listing,
     pb::{
         KeyValue, RangeRequest, RangeResponse, ResponseHeader,
         range_request::{SortOrder, SortTarget},
@@ -18,6 +18,8 @@ use crate::{
 
 /// Keys beyond its limit that a sorted read gathers before it sorts and drops some.
 const SORT_SLACK: usize = 1024;
+/// The most keys that a read sorts in its last piece, under the caller's lock. More are less than thrice its limit.
+const MAX_SORTED_AT_END: usize = 4 * SORT_SLACK;
 
 /// A read under way.
 #[derive(Debug)]
@@ -31,6 +33,8 @@ pub(crate) struct Read {
     found: Vec<KeyValue>,
     /// Bytes of the keys and values in `found`.
     bytes: u64,
+    /// Set if keys are measured and not kept: their encoded length so far.
+    measured: Option<usize>,
     /// Keys that passed the filters; more than were kept if there is a limit.
     passed: u64,
     /// Keys of the whole range, as far as they are counted.
@@ -57,6 +61,7 @@ impl Read {
             header,
             found: Vec::new(),
             bytes: 0,
+            measured: None,
             passed: 0,
             count: 0,
             is_counted: false,
@@ -68,6 +73,16 @@ impl Read {
             read.count_back(table);
         }
         read
+    }
+
+    /// Makes a read [in key order](is_in_key_order) measure its keys instead of keeping them.
+    pub(crate) fn measuring(self) -> Self {
+        Self { measured: Some(0), ..self }
+    }
+
+    /// The encoded length of the keys that were measured.
+    pub(crate) fn encoded_len(&self) -> usize {
+        self.measured.unwrap_or(0)
     }
 
     /// Begins to count the range from its present size, by undoing the changes since the revision of the read. Does
@@ -104,6 +119,19 @@ impl Read {
 
     /// Visits at most `keys` keys or changes. Returns whether the read is complete.
     pub(crate) fn step(&mut self, table: &Table, keys: usize) -> bool {
+        let is_complete = self.visit(table, keys);
+        // A transaction keeps all its reads until the last one is complete.
+        if is_complete
+            && self.found.len() <= MAX_SORTED_AT_END
+            && self.limit().is_some_and(|limit| self.found.len() > limit)
+        {
+            self.keep_best();
+            self.found.shrink_to_fit();
+        }
+        is_complete
+    }
+
+    fn visit(&mut self, table: &Table, keys: usize) -> bool {
         if self.undone.is_some() && !self.undo(table, keys) {
             return false;
         }
@@ -111,10 +139,10 @@ impl Read {
             return true;
         }
         let (mut at, end) = table.places(&self.span);
-        for _ in 0..keys {
-            let enough =
-                self.is_counted && self.first_keys().is_some_and(|keys| self.found.len() >= keys);
+        for visited in 0..keys {
+            let enough = self.is_counted && self.has_enough();
             let Some(id) = table.order.get(at).filter(|_| at < end && !enough) else { return true };
+            table.prefetch_keys(at, end, visited);
             self.looked += 1;
             if let Some(version) = table.at(id, self.revision) {
                 self.take(version, &table.keys[id].name, table.short_values(self.bytes));
@@ -146,13 +174,20 @@ impl Read {
 
     fn take(&mut self, mut version: Version<'_>, key: &Bytes, short: Short) {
         self.count += i64::from(!self.is_counted);
-        let enough = self.first_keys().is_some_and(|keys| self.found.len() >= keys);
-        if self.request.count_only || enough || !passes(&self.request, &version) {
+        if self.request.count_only || self.has_enough() || !passes(&self.request, &version) {
             return;
         }
         self.passed += 1;
         if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
             version.value = Value::default();
+        }
+        let is_beyond = self.limit().is_some_and(|limit| self.passed > limit as u64);
+        if is_beyond && is_in_key_order(&self.request) {
+            return;
+        }
+        if let Some(len) = &mut self.measured {
+            *len += listing::encoded_len(key, &version);
+            return;
         }
         let kv = version.to_key_value_with(key, short);
         self.bytes += size(&kv);
@@ -160,9 +195,20 @@ impl Read {
         if let Some(limit) = self.limit()
             && self.found.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
         {
-            self.sort();
-            self.bytes -= self.found.drain(limit..).map(|kv| size(&kv)).sum::<u64>();
+            self.keep_best();
         }
+    }
+
+    /// Whether further keys are only counted.
+    fn has_enough(&self) -> bool {
+        self.first_keys().is_some_and(|keys| self.passed >= keys as u64)
+    }
+
+    /// Drops the keys that are beyond the limit in the order of the answer.
+    fn keep_best(&mut self) {
+        self.sort();
+        let kept = self.found.len().min(self.limit().unwrap_or(usize::MAX));
+        self.bytes -= self.found.drain(kept..).map(|kv| size(&kv)).sum::<u64>();
     }
 
     /// How many keys [`Read::step`] has looked at.
@@ -220,8 +266,13 @@ impl Read {
     }
 }
 
+/// Whether the answer has its keys in ascending order, as the store has them.
+pub(crate) fn is_in_key_order(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
+}
+
 /// Whether the request's bounds on revisions let a version through.
-fn passes(request: &RangeRequest, version: &Version<'_>) -> bool {
+pub(crate) fn passes(request: &RangeRequest, version: &Version<'_>) -> bool {
     let within =
         |revision, min, max| (min == 0 || revision >= min) && (max == 0 || revision <= max);
     within(version.modified, request.min_mod_revision, request.max_mod_revision)

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Keys or changes that a reader looks at before it lets a writer pass: a fraction of a millisecond.
-const PIECE: usize = 1000;
+pub(crate) const PIECE: usize = 1000;
 
 /// A store that one thread changes and others read, also while they read long lists: a read takes the lock for a piece
 /// at a time, and each piece shows the same revision.
@@ -48,10 +48,10 @@ pub enum ReadError {
     Refused(#[from] Refusal),
     /// The reader was so slow that the history pinned for it exceeded its allowance: read again, at the latest
     /// revision.
-    #[error("oarlock: the read took too long, and what it still needed has been freed")]
+    #[error("oarlock: the read took too long, and what it still needed has been freed: read again")]
     TooSlow,
     /// A snapshot took the place of the store: read again.
-    #[error("oarlock: a snapshot has replaced the state that was being read")]
+    #[error("oarlock: a snapshot has replaced the state that was being read: read again")]
     Replaced,
 }
 
@@ -242,7 +242,7 @@ impl Shared {
     }
 
     /// Keeps the changes from `revision` on. The caller has locked the store, so that nothing is freed before.
-    fn pin(&self, revision: i64) -> Pinned {
+    pub(crate) fn pin(&self, revision: i64) -> Pinned {
         let pin = self.0.pins.lock().set(revision, self.0.allowance);
         Pinned { shared: self.clone(), pin }
     }

@@ -304,7 +304,7 @@ impl Table {
         for _ in 0..most {
             let Some(event) = self.first_before(self.events.first(), revision) else { break };
             if self.events.first() < self.first_unpinned {
-                self.size.pinned_bytes -= self.replaced_bytes(event);
+                self.size.pinned_bytes -= self.kept_bytes(event);
             }
             self.events.pop();
             self.forget_before(event);
@@ -328,7 +328,7 @@ impl Table {
         self.first_unpinned = self.first_unpinned.max(self.events.first());
         for _ in 0..most {
             let Some(event) = self.first_before(self.first_unpinned, revision) else { return true };
-            self.size.pinned_bytes += self.replaced_bytes(event);
+            self.size.pinned_bytes += self.kept_bytes(event);
             self.first_unpinned += 1;
         }
         self.first_before(self.first_unpinned, revision).is_none()
@@ -339,7 +339,15 @@ impl Table {
         self.events.get(number).filter(|event| self.versions.modified(*event) < revision)
     }
 
-    /// The bytes that purging `event` frees: those of the version that it replaced, and its own if it is a deletion.
+    /// The bytes that a pin keeps for `event`. A deletion keeps its key's name, too.
+    fn kept_bytes(&self, event: Id) -> u64 {
+        let version = self.versions.get(event);
+        let name = if version.is_live() { 0 } else { self.keys[version.key].name.len() };
+        self.replaced_bytes(event) + name as u64
+    }
+
+    /// The bytes of the version that `event` replaced, and its own if it is a deletion. They decide
+    /// [`Store::first_change`](crate::Store::first_change), so every version must count them alike.
     fn replaced_bytes(&self, event: Id) -> u64 {
         let event = self.versions.get(event);
         let replaced = self.replaced_by(&event).map(|replaced| replaced.value.len() as u64);

@@ -282,3 +282,18 @@ fn only_a_large_answer_shares_the_pages_of_the_store() {
     assert!(!shares_last(50), "a small answer keeps a page");
     assert!(shares_last(500), "a long list is copied");
 }
+
+/// A transaction keeps all its reads until the last one is complete.
+#[test]
+fn a_read_with_a_limit_keeps_no_more_than_its_answer() {
+    let shared = filled(Level::History, 0);
+    let filtered = RangeRequest { limit: 1, min_mod_revision: 1, ..everything() };
+    let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..filtered.clone() };
+    for request in [filtered, sorted] {
+        let mut reading = shared.read(&request).expect("the latest");
+        while !reading.step().expect("nothing changes") {}
+        assert_eq!(reading.bytes(), "key 00000".len() as u64 + 100, "{request:?}");
+        let answer = reading.finish();
+        assert_eq!((answer.kvs.len(), answer.more, answer.count), (1, true, KEYS as i64));
+    }
+}

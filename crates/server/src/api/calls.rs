@@ -6,7 +6,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::response::Response;
 use bytes::{Buf, Bytes};
 use oarlock_kv::{
     Level, Reply, Store, check_delete_range, check_put, check_range, check_txn, is_read_only,
@@ -16,9 +15,8 @@ use oarlock_kv::{
     },
 };
 use prost::Message;
-use tonic::Status;
 
-use super::{Api, Error, kv, level_0, range_body, size};
+use super::{Api, Error, kv, level_0, size};
 use crate::{
     backend::{Backend, Vitals},
     batch::{Call, MESSAGE_HEADER, Queue},
@@ -214,12 +212,6 @@ impl<B: Backend> Api<B> {
         let mut response = reading.finish();
         response.header = response.header.map(|header| state.header(header.revision));
         Ok(Some((response, held)))
-    }
-
-    /// Answers a read for which [`Api::read_few`] returned `None`. This may take long, so it belongs on a worker.
-    pub(crate) async fn read_many(self, request: RangeRequest, client: Client) -> Response {
-        let answer = self.read_range(&request, Some(client)).await;
-        answer.and_then(range_body::response).unwrap_or_else(Status::into_http)
     }
 }
 

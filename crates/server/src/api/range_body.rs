@@ -1,13 +1,13 @@
-//! Encodes the answer to a `Range` piece by piece, as fast as its client reads.
+//! The body of the answer to a long `Range` over gRPC, which is made as fast as its client reads (K7).
 //!
 //! tonic encodes a message at once. For a long list, that copies all values and occupies a core that writes need.
-//! The bytes here are the same as tonic's. This module knows neither the store nor the connection.
+//! The bytes here are the same as tonic's. This module does not know the connection.
 
 use std::{
+    collections::VecDeque,
     convert::Infallible,
     pin::Pin,
     task::{Context, Poll},
-    vec,
 };
 
 use axum::{
@@ -17,75 +17,104 @@ use axum::{
 };
 use bytes::{BufMut, Bytes};
 use hyper::body::Frame;
-use oarlock_kv::pb::{KeyValue, RangeResponse};
-use prost::{Message, encoding::message};
-use tonic::Status;
+use oarlock_kv::{Level, Listing, ReadError, Store, pb::RangeRequest};
+use prost::Message;
+use tonic::{Code, Status};
 
-use super::{Error, kv::MAX_ANSWER};
-use crate::batch::MESSAGE_HEADER;
+use super::{Api, Error, kv::MAX_ANSWER, pace::Pace};
+use crate::{backend::Backend, batch::MESSAGE_HEADER, room::Client};
 
-/// The size of a piece in bytes, unless one key with its value is larger. `malloc` maps blocks of 64 KiB separately.
-const PIECE: usize = 60 << 10;
-/// The field number of `RangeResponse.kvs`.
-const KVS_FIELD: u32 = 2;
+/// The longest answer that is made completely before its first byte is sent, in bytes. Such an answer cannot break off.
+/// A longer one reserves this much for the pieces that are on their way.
+pub(super) const MADE_AHEAD: usize = 4 << 20;
 
-/// The gRPC response for `answer`, with its extensions.
-pub(super) fn response(answer: tonic::Response<RangeResponse>) -> Result<Response, Status> {
-    let (_, message, extensions) = answer.into_parts();
-    let mut response = Response::new(Body::new(RangeBody::new(message)?));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    *response.extensions_mut() = extensions;
-    Ok(response)
+impl<B: Backend> Api<B> {
+    /// Answers a read for which [`Api::read_few`] returned `None`. This may take long, so it belongs on a worker.
+    pub(crate) async fn read_many(self, request: RangeRequest, client: Client) -> Response {
+        let answer = match self.list(&request, &client).await {
+            Ok(Some(answer)) => Ok(answer),
+            Ok(None) => self.read_whole(&request, client).await,
+            Err(error) => Err(error.into()),
+        };
+        let (_, body, extensions) = match answer {
+            Ok(answer) => answer.into_parts(),
+            Err(status) => return status.into_http(),
+        };
+        let mut response = Response::new(Body::new(body));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        *response.extensions_mut() = extensions;
+        response
+    }
+
+    /// `None` if the answer has to be made in another way: it is sorted, or the read has lost its revision.
+    async fn list(
+        &self,
+        request: &RangeRequest,
+        client: &Client,
+    ) -> Result<Option<tonic::Response<RangeBody>>, Error> {
+        let Some(listing) = self.measure(request).await? else { return Ok(None) };
+        let len = listing.remaining();
+        let mut body = RangeBody::of_length(len)?;
+        let room = self.room(Some(client.clone()), |_| len.min(MADE_AHEAD)).await?;
+        let ahead = if len <= MADE_AHEAD { usize::MAX } else { 1 };
+        for piece in body.listing.insert(listing).take(ahead) {
+            let Ok(piece) = piece else { return Ok(None) };
+            body.ready.extend((!piece.is_empty()).then_some(piece));
+            tokio::task::yield_now().await;
+        }
+        body.listing.take_if(|listing| listing.remaining() == 0); // releases the pin
+        Ok(Some(room.answer(body)))
+    }
+
+    async fn measure(&self, request: &RangeRequest) -> Result<Option<Listing>, Error> {
+        let (store, mut pace) = (self.backend.kv(), Pace::default());
+        // At level 0 every write compacts, so slow clients would often lose their revision.
+        if store.with(Store::level) == Level::Latest {
+            return Ok(None);
+        }
+        let Some(mut measuring) = store.list(request)? else { return Ok(None) };
+        while measuring.step() == Ok(false) {
+            pace.after_piece(store).await;
+        }
+        Ok(measuring.finish(self.header_at(0)).ok())
+    }
+
+    /// Encodes the answer at once, because its values would keep whole pages of the store in memory (K6).
+    async fn read_whole(&self, request: &RangeRequest, client: Client) -> super::Answer<RangeBody> {
+        let answer = self.read_range(request, Some(client)).await?;
+        let mut body = RangeBody::of_length(answer.get_ref().encoded_len())?;
+        Ok(answer.map(|message| {
+            body.ready.push_back(message.encode_to_vec().into());
+            body
+        }))
+    }
 }
 
 /// The parts of an answer that were not sent yet, in their order.
 struct RangeBody {
-    /// gRPC's header of the message, and the fields before the keys.
-    head: Vec<u8>,
-    kvs: vec::IntoIter<KeyValue>,
-    /// The fields after the keys.
-    tail: Vec<u8>,
-    /// The encoded size of the three parts above.
-    remaining: usize,
-    trailers: Option<HeaderMap>,
+    ready: VecDeque<Bytes>,
+    listing: Option<Listing>,
+    status: Option<Status>,
 }
 
 impl RangeBody {
-    fn new(mut message: RangeResponse) -> Result<Self, Error> {
-        let bytes = message.encoded_len();
-        let len =
-            u32::try_from(bytes).map_err(|_| Error::AnswerTooLarge { bytes, max: MAX_ANSWER })?;
-        let mut head = vec![0]; // not compressed
-        head.put_u32(len);
-        RangeResponse { header: message.header.take(), ..Default::default() }.encode_raw(&mut head);
-        let kvs = std::mem::take(&mut message.kvs).into_iter();
-        let ok = (Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    /// A body that has only gRPC's header for a message of `bytes`.
+    fn of_length(bytes: usize) -> Result<Self, Error> {
+        if bytes > MAX_ANSWER {
+            return Err(Error::AnswerTooLarge { bytes, max: MAX_ANSWER });
+        }
+        let mut head = Vec::with_capacity(MESSAGE_HEADER);
+        head.put_u8(0); // not compressed
+        head.put_u32(bytes as u32);
         Ok(Self {
-            head,
-            kvs,
-            tail: message.encode_to_vec(),
-            remaining: MESSAGE_HEADER + bytes,
-            trailers: Some(HeaderMap::from_iter([ok])),
+            ready: [head.into()].into(),
+            listing: None,
+            status: Some(Status::new(Code::Ok, "")),
         })
     }
 
-    fn next_piece(&mut self) -> Bytes {
-        let mut piece = Vec::with_capacity(self.remaining.min(PIECE));
-        piece.append(&mut self.head);
-        while let Some(kv) = self.kvs.as_slice().first() {
-            let len = message::encoded_len(KVS_FIELD, kv);
-            if !piece.is_empty() && piece.len() + len > PIECE {
-                break;
-            }
-            piece.reserve_exact(len + self.tail.len());
-            message::encode(KVS_FIELD, kv, &mut piece);
-            self.kvs.next();
-        }
-        if self.kvs.as_slice().is_empty() {
-            piece.append(&mut self.tail);
-        }
-        self.remaining -= piece.len();
-        piece.into()
+    fn next_piece(&mut self) -> Option<Result<Bytes, ReadError>> {
+        self.ready.pop_front().map(Ok).or_else(|| self.listing.as_mut()?.next())
     }
 }
 
@@ -95,48 +124,28 @@ impl HttpBody for RangeBody {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let frame = match self.remaining {
-            0 => self.trailers.take().map(Frame::trailers),
-            _ => Some(Frame::data(self.next_piece())),
+        let status = match self.next_piece() {
+            Some(Ok(piece)) if piece.is_empty() => {
+                cx.waker().wake_by_ref(); // other tasks have their turn
+                return Poll::Pending;
+            }
+            Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
+            Some(Err(error)) => {
+                // Go's clients show no status that arrives within a message.
+                log::warn!(
+                    "a long list broke off, which its client may report as \"unexpected EOF\": {error}"
+                );
+                self.status.take().map(|_| Error::from(error).into())
+            }
+            None => self.status.take(),
         };
-        Poll::Ready(frame.map(Ok))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use http_body_util::BodyExt;
-    use oarlock_kv::pb::ResponseHeader;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn the_pieces_are_small_and_together_the_encoded_message() {
-        /// An upper bound for the fields around a value, in bytes.
-        const OTHER_FIELDS: usize = 32;
-        for (keys, value_len) in [(0, 0), (1, 0), (2000, 100), (3, PIECE - 1), (3, 2 * PIECE)] {
-            let value = Bytes::from(vec![b'v'; value_len]);
-            let kv = |version| KeyValue { version, value: value.clone(), ..Default::default() };
-            let message = RangeResponse {
-                header: Some(ResponseHeader { revision: 1, ..Default::default() }),
-                kvs: (0..keys).map(kv).collect(),
-                more: keys > 0,
-                count: keys,
-            };
-            let encoded = message.encode_to_vec();
-            let expected = [&[0][..], &(encoded.len() as u32).to_be_bytes(), &encoded].concat();
-            let (mut body, mut sent) = (RangeBody::new(message).expect("it fits"), Vec::new());
-            let trailers = loop {
-                let Ok(frame) = body.frame().await.expect("trailers come last");
-                let Some(piece) = frame.data_ref() else { break frame.into_trailers() };
-                assert!(piece.len() <= PIECE.max(value_len) + OTHER_FIELDS, "{}", piece.len());
-                sent.extend_from_slice(piece);
-            };
-            assert!(sent == expected, "{keys} values of {value_len} bytes");
-            assert_eq!(trailers.expect("trailers")["grpc-status"], "0");
-            assert!(body.frame().await.is_none());
-        }
+        Poll::Ready(status.map(|status: Status| {
+            let mut trailers = HeaderMap::new();
+            // A text that is no valid header is left out. The code is written before.
+            let _ = status.add_header(&mut trailers);
+            Ok(Frame::trailers(trailers))
+        }))
     }
 }

@@ -7,6 +7,10 @@ use h2::{
     Reason, SendStream,
     client::{Builder, ResponseFuture, SendRequest},
 };
+use oarlock_kv::{
+    Level,
+    pb::{RangeResponse, command::Op as Command, range_request::SortOrder},
+};
 use prost::Message;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -17,7 +21,10 @@ use super::{
     leases::{BOUND, at_level_1},
     *,
 };
-use crate::api::Method;
+use crate::{
+    api::{Method, range_body::MADE_AHEAD},
+    batch::MESSAGE_HEADER,
+};
 
 const ROOMY: Limits = Limits { max_request_bytes: 1 << 20, quota_bytes: None, ..LIMITS };
 
@@ -164,11 +171,18 @@ async fn large_answers_are_left_to_the_services() {
 
 #[tokio::test]
 async fn unread_ranges_hold_the_memory_of_their_connection() {
+    for level in [Level::Latest, Level::History] {
+        let served = Served::start(ROOMY).await;
+        served.fake.kv().raise(level);
+        check_unread_ranges(&served).await;
+    }
+}
+
+async fn check_unread_ranges(served: &Served) {
     const ANSWER_KIB: u32 = 512;
-    let served = Served::start(ROOMY).await;
     // The key and its overhead take the last KiB.
     served.kv().put(put("k", vec![0; (ANSWER_KIB as usize - 1) << 10])).await.expect("served");
-    let connection = Connection::with_window(&served, 1 << 10).await;
+    let connection = Connection::with_window(served, 1 << 10).await;
     let mut unread = Vec::new();
     for _ in 0..room::Bounds::default().connection / ANSWER_KIB {
         let head = timeout(BOUND, connection.call(Method::Range, &get("k"))).await;
@@ -179,6 +193,59 @@ async fn unread_ranges_hold_the_memory_of_their_connection() {
     assert!(early.is_err(), "B1: an answer beyond the connection's memory");
     drop(unread);
     timeout(BOUND, waiting).await.expect("the memory is free").expect("the connection lives");
+}
+
+/// Fills values with `byte`, so many that a list of them is not made ahead. Returns the request for that list.
+fn write_long_list(served: &Served, byte: u8) -> RangeRequest {
+    const VALUE: usize = 4 << 10;
+    for number in 0..2 * MADE_AHEAD / VALUE {
+        let put = Command::Put(put(&format!("k{number:05}"), vec![byte; VALUE]));
+        served.fake.kv().apply(&put, Answer::Unwanted).expect("a put");
+    }
+    RangeRequest { range_end: "l".into(), ..get("k") }
+}
+
+/// The body and the code of an answer whose client reads on.
+async fn read_on(answer: axum::http::Response<h2::RecvStream>) -> (Vec<u8>, Code) {
+    let (mut body, mut read) = (answer.into_body(), Vec::new());
+    while let Some(data) = timeout(BOUND, body.data()).await.expect("in time") {
+        let data = data.expect("the connection lives");
+        body.flow_control().release_capacity(data.len()).expect("received");
+        read.extend(data);
+    }
+    let trailers = body.trailers().await.expect("the connection lives").expect("trailers");
+    (read, Code::from_bytes(trailers["grpc-status"].as_bytes()))
+}
+
+#[tokio::test]
+async fn a_long_list_is_read_from_the_store_as_its_client_reads() {
+    let served = at_level_1().await;
+    let list = write_long_list(&served, 1);
+    let connection = Connection::with_window(&served, 64 << 10).await;
+    let begin = async |request: &RangeRequest| {
+        let head = timeout(BOUND, connection.call(Method::Range, request)).await;
+        head.expect("there is memory").expect("the connection lives")
+    };
+    let page = RangeRequest { limit: 500, ..list.clone() };
+    let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..list.clone() };
+    let expected = |request| served.fake.kv().range(request).expect("the latest").kvs;
+    let kvs = |body: &[u8]| RangeResponse::decode(&body[MESSAGE_HEADER..]).expect("whole").kvs;
+
+    let (slow, of_slow) = (begin(&list).await, expected(&list));
+    write_long_list(&served, 2);
+    let (read, code) = read_on(slow).await;
+    assert!(code == Code::Ok && kvs(&read) == of_slow, "K7: not the revision of the request");
+
+    let whole = [(begin(&page).await, expected(&page)), (begin(&sorted).await, expected(&sorted))];
+    let broken = begin(&list).await;
+    served.fake.kv().replace(Store::default());
+    let (read, code) = read_on(broken).await;
+    assert!(read.len() < MADE_AHEAD, "K7: {} bytes were made ahead", read.len());
+    assert_eq!(code, Code::Unavailable, "a part of a list passes for all of it");
+    for (answer, expected) in whole {
+        let (read, code) = read_on(answer).await;
+        assert!(code == Code::Ok && kvs(&read) == expected, "K7: a short or sorted list broke off");
+    }
 }
 
 #[tokio::test]
