@@ -117,7 +117,8 @@ fn conf_changes_that_wait_are_bounded() {
 /// A leader whose heartbeats are not answered remembers each round of reads that followers request.
 #[test]
 fn rounds_of_reads_that_others_ask_for_are_bounded() {
-    let mut sim = Sim::new_with(3, 1, |config| config.check_quorum(false));
+    // Among three members, a follower's request needs no round.
+    let mut sim = Sim::new_with(5, 1, |config| config.check_quorum(false));
     sim.elect(1);
     sim.settle();
     let mut taken = 0;

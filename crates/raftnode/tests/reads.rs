@@ -1,6 +1,6 @@
 //! Linearizable reads, on several cores that are wired by hand.
 
-use oarlock_raftnode::raft::eraftpb::MessageType;
+use oarlock_raftnode::raft::eraftpb::{Message, MessageType};
 
 mod support;
 use support::sim::{Packet, elected};
@@ -16,6 +16,32 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it() {
         let (token, index) = sim.node(id).reads[0];
         assert_eq!(token, u64::from(id == 1) + 40);
         assert!(index >= 5, "three founders, the term's first entry, and ours: {index}");
+    }
+}
+
+/// O24: the leader's answer takes the place of a heartbeat only if the two members are a majority.
+#[test]
+fn a_follower_and_its_leader_confirm_a_read_alone_only_if_they_are_a_majority() {
+    for (members, is_confirmed) in [(2, true), (3, true), (4, false), (5, false)] {
+        let mut sim = elected(members);
+        sim.core(2).handle_read(1);
+        let mut heartbeats = 0;
+        for _ in 0..10 {
+            for id in [1, 2] {
+                sim.poll(id);
+                while sim.write(id) {}
+                sim.sync(id);
+            }
+            for (from, to, packet) in std::mem::take(&mut sim.net) {
+                let is_heartbeat = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeat;
+                heartbeats += usize::from(matches!(&packet, Packet::Raft(it) if is_heartbeat(it)));
+                if to <= 2 {
+                    sim.deliver(from, to, packet);
+                }
+            }
+        }
+        assert_eq!(!sim.node(2).reads.is_empty(), is_confirmed, "two of {members} members");
+        assert_eq!(heartbeats == 0, is_confirmed, "heartbeats among {members} members");
     }
 }
 

@@ -20,7 +20,7 @@
 //! everything sent is lost. The question may wait behind all that was sent before, so it is repeated only after an
 //! election timeout.
 //!
-//! raft-rs repeats a probe whenever a heartbeat is answered, and each read is a round of heartbeats. While the entries
+//! raft-rs repeats a probe whenever a heartbeat is answered, and a read may be a round of heartbeats. While the entries
 //! of the probe are under way, its repetitions have none. If the follower is known to have the entry before them, the
 //! repetition is the question above, and a rejection has them sent again at once. Otherwise it asks for that entry, as
 //! the probe does, and raft-rs goes on from the answer.

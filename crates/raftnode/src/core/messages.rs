@@ -89,6 +89,9 @@ impl Core {
         if self.answer_earlier_term(&message) {
             return Ok(());
         }
+        if message.get_msg_type() == MessageType::MsgReadIndex {
+            return Ok(self.step_read_request(message)?);
+        }
         Ok(self.raw.step(message)?)
     }
 

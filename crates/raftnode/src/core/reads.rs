@@ -1,6 +1,7 @@
 //! Linearizable reads: one ReadIndex round at a time, for all reads that arrived before it began (O24).
 
-use raft::{ReadState, StateRole};
+use raft::eraftpb::Message;
+use raft::{ReadOnlyOption, ReadState, StateRole};
 
 use super::{Core, ReadsConfirmed};
 
@@ -125,6 +126,22 @@ impl Core {
         let context = reads.context(attempt);
         self.lease_asked(&context);
         self.raw.read_index(context);
+    }
+
+    /// Gives another member's request for a read index to raft-rs.
+    ///
+    /// If the leader and that member are a majority, the answer takes the place of the heartbeats (O24). The member
+    /// drops it if it has reached a later term, as it would refuse a heartbeat. So an answer that it accepts shows that
+    /// a majority was still in the leader's term after the reads had arrived.
+    pub(super) fn step_read_request(&mut self, request: Message) -> raft::Result<()> {
+        let raft = &mut self.raw.raft;
+        let is_majority = raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
+        // With this option raft-rs only skips the heartbeats. No lease or clock is involved.
+        let option = if is_majority { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe };
+        let usual = std::mem::replace(&mut raft.read_only.option, option);
+        let stepped = self.raw.step(request);
+        self.raw.raft.read_only.option = usual;
+        stepped
     }
 
     pub(super) fn reads_confirmed(&mut self, states: &[ReadState]) -> Option<ReadsConfirmed> {

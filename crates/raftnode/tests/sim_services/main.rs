@@ -110,7 +110,10 @@ fn a_discarding_rescue_keeps_the_entries_in_own_data() {
 #[test]
 fn a_slow_restore_needs_one_snapshot_while_settings_change() {
     let situations = ["compactions held back for a restore", "changes of settings"];
-    run_until_met("--members 3 --faults partition,snapshots", 6, &situations);
+    let case = "--members 3 --faults partition,snapshots";
+    run_until_met(case, 6, &situations);
+    // One seed in about thirty compacts just after a snapshot was accepted.
+    simulation(case, 26, &Arc::default()).run_once().unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]
