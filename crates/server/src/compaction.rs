@@ -11,7 +11,7 @@ use oarlock_kv::{
 };
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::{api::Error, backend::Backend, freeing::Freeing};
+use crate::{api::Error, backend::Backend, freeing::Freeing, quota};
 
 /// How often the size of the history is looked at.
 const TICK: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ const BETWEEN_REVISIONS: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retention {
     /// The default, with the quota in bytes. History older than an hour is compacted once the history takes a quarter
-    /// of the quota. At half of the quota, newer history is compacted too.
+    /// of the room that the live keys leave. At half of that room, newer history is compacted too.
     Room(u64),
     /// Everything, until a client compacts.
     All,
@@ -40,6 +40,8 @@ struct HistorySize {
     /// The first revision that can be read.
     compacted: i64,
     history_bytes: u64,
+    /// What else counts towards the quota.
+    live_bytes: u64,
 }
 
 /// Decides what to compact and when.
@@ -69,7 +71,8 @@ impl Compactor {
                 let old = self.revision_before(now, kept, seen.revision);
                 old.filter(|_| since_last >= kept.min(HOUR))
             }
-            Retention::Room(room) => {
+            Retention::Room(quota) => {
+                let room = quota.saturating_sub(seen.live_bytes);
                 let old = self.revision_before(now, HOUR, seen.revision);
                 if seen.history_bytes >= room / 2 {
                     // At this rate of writes the quota would soon be full. So the older half is compacted, whatever its
@@ -132,10 +135,12 @@ async fn measure_history(store: &Shared, freeing: &Freeing) -> Option<HistorySiz
     freeing.free_all().await;
     store.with(|store| {
         let size = store.size();
+        let history_bytes = size.history_bytes.saturating_sub(size.pinned_bytes);
         (store.level() > Level::Latest).then(|| HistorySize {
             revision: store.revision(),
             compacted: store.compacted(),
-            history_bytes: size.history_bytes.saturating_sub(size.pinned_bytes),
+            history_bytes,
+            live_bytes: quota::used(store) - history_bytes,
         })
     })
 }
@@ -156,9 +161,8 @@ mod tests {
         for minute in 0..=minutes {
             let (now, revision) = (Duration::from_secs(60 * minute), 60 * minute as i64 + 1);
             let history_bytes = bytes(revision - compacted);
-            if let Some(revision) =
-                compactor.due(now, HistorySize { revision, compacted, history_bytes })
-            {
+            let seen = HistorySize { revision, compacted, history_bytes, live_bytes: 0 };
+            if let Some(revision) = compactor.due(now, seen) {
                 found.push((minute, revision));
                 (compacted, compactor.last) = (revision, now);
             }
@@ -194,6 +198,19 @@ mod tests {
         let found = compactions(Retention::Room(4000), 60, |revisions| revisions as u64);
         let first: Vec<_> = found.into_iter().take(2).collect();
         assert_eq!(first, [(34, 1020), (51, 2040)], "the older half, though it is younger");
+    }
+
+    /// A cluster of the first release may have nine tenths of its quota in keys that it overwrites all day.
+    #[test]
+    fn history_does_not_fill_what_many_live_keys_leave_of_the_quota() {
+        let (quota, live_bytes) = (10_000, 9_000);
+        let (mut compactor, mut compacted) = (Compactor::new(Retention::Room(quota)), 0);
+        for revision in (0..10_000).step_by(100) {
+            let history_bytes = (revision - compacted) as u64;
+            assert!(live_bytes + history_bytes < quota, "full at revision {revision}");
+            let seen = HistorySize { revision, compacted, history_bytes, live_bytes };
+            compacted = compactor.due(Duration::ZERO, seen).unwrap_or(compacted);
+        }
     }
 
     #[tokio::test]
