@@ -9,6 +9,9 @@ mod allocator;
 
 fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    allocator::give_free_memory_back();
+    {
+        allocator::give_free_memory_back();
+        allocator::trim_when_idle();
+    }
     oarlock_server::main()
 }
