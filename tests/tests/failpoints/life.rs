@@ -20,8 +20,6 @@ const WRITES_AROUND_CRASH: u64 = 20;
 /// Frequent snapshots, so that many crashes are near one, and a member that was away soon needs one.
 const FLAGS: &str = "--heartbeat-interval 50 --election-timeout 400 --snapshot-count 25 \
      --snapshot-catchup-entries 5 --strict-reconfig-check=false";
-/// More than a follower can miss without needing a snapshot.
-const WRITES_WHILE_AWAY: u64 = 70;
 
 /// How the server dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +66,7 @@ impl FailpointCluster {
         let writers = Writers::start(&self.cluster, 3, self.round, CALL_TIMEOUT, &mut self.rng);
         writers.wait_for(WRITES_AROUND_CRASH, SOON)?;
         let victim = self.victim()?;
-        let ended = self.die(victim, point, cause, &writers)?;
+        let ended = self.die(victim, point, cause)?;
         check_end(ended, cause, &mut self.cluster.members[victim])?;
         self.cluster.members[victim].flags.failpoints.clear();
         self.cluster.members[victim].spawn()?;
@@ -112,13 +110,7 @@ impl FailpointCluster {
     }
 
     /// Arms the failpoint on the victim, and triggers it until the victim has ended.
-    fn die(
-        &mut self,
-        victim: usize,
-        point: &Point,
-        cause: Cause,
-        writers: &Writers,
-    ) -> Outcome<ExitStatus> {
+    fn die(&mut self, victim: usize, point: &Point, cause: Cause) -> Outcome<ExitStatus> {
         let set = format!("{}={}", point.name, cause.actions());
         // A point that is passed during the start is armed before it; the others while the member serves.
         let at_start = match point.trigger {
@@ -142,7 +134,7 @@ impl FailpointCluster {
                 Trigger::Restart => self.cluster.members[victim].spawn().map(drop)?,
                 Trigger::Election if at_start => self.cluster.members[victim].spawn().map(drop)?,
                 Trigger::Election => self.move_leadership(victim),
-                Trigger::Install => self.fall_behind(victim, writers)?,
+                Trigger::Install => self.fall_behind(victim)?,
                 Trigger::Change => self.change_members(victim)?,
             }
             let process = self.cluster.members[victim].process()?;
@@ -176,11 +168,21 @@ impl FailpointCluster {
         let _ = ask();
     }
 
-    /// Kills a follower, and starts it when the others' logs no longer hold what it needs.
-    fn fall_behind(&mut self, victim: usize, writers: &Writers) -> Outcome {
+    /// Kills a follower, and starts it when the others' logs no longer hold what it needs. No number of writes ensures
+    /// that: a leader keeps its log for a member that has had a snapshot, until it takes the member for lost (O39).
+    fn fall_behind(&mut self, victim: usize) -> Outcome {
         let behind = if self.place == Place::Leader { self.next(victim) } else { victim };
         self.cluster.members[behind].kill();
-        writers.wait_for(WRITES_WHILE_AWAY, SOON)?;
+        let of_others = |field: &str| -> Option<Vec<u64>> {
+            let others = self.cluster.members.iter().enumerate().filter(|(at, _)| *at != behind);
+            others.map(|(_, member)| status(member)?["raft"][field].as_u64()).collect()
+        };
+        // A victim that has died meanwhile answers no more, and the caller sees its end.
+        if let Some(last) = of_others("last_index").and_then(|all| all.into_iter().max()) {
+            let is_gone = |firsts: Vec<u64>| firsts.iter().all(|first| *first > last + 1);
+            let compacted = || of_others("first_index").is_none_or(is_gone).then_some(());
+            eventually("the compaction of the others' logs", SOON, compacted)?;
+        }
         self.cluster.members[behind].spawn()?;
         Ok(())
     }
@@ -209,8 +211,7 @@ impl FailpointCluster {
         let mut last = Vec::new();
         let same = eventually("the same state on every member", SOON, || {
             let states = self.cluster.members.iter().map(|member| {
-                let output = http_get(member.flags.client_port, "/debug/raft/status").ok()?.body;
-                let status: serde_json::Value = serde_json::from_str(&output).ok()?;
+                let status = status(member)?;
                 let kv = ["index", "revision", "digest"].map(|name| status["kv"][name].to_string());
                 Some(kv)
             });
@@ -224,6 +225,10 @@ impl FailpointCluster {
         let lost = self.ledger.read_back(&self.cluster.client(member)?, prefix)?;
         if lost.is_empty() { Ok(()) } else { Err(Failure::new(lost.join("\n"))) }
     }
+}
+
+fn status(member: &Member) -> Option<serde_json::Value> {
+    serde_json::from_str(&http_get(member.flags.client_port, "/debug/raft/status").ok()?.body).ok()
 }
 
 /// Arms a failpoint in a running server, and waits for the confirmation, so that the next step cannot overtake it. The
