@@ -55,6 +55,13 @@ fn the_end_of_a_slow_apply_reaches_reads_and_vitals_at_once() {
         assert!(node.status().applied >= index);
         took
     });
+    assert_prompt("a future of the applied index", || {
+        let (gate, index) = hold_up_an_entry();
+        let applied = node.until_applied(index, PATIENCE);
+        fall_asleep();
+        drop(gate);
+        timed(|| applied.wait().expect("applied"))
+    });
 }
 
 #[test]

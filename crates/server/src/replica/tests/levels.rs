@@ -59,3 +59,21 @@ fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
         assert!(image(other) == expected, "members have different images");
     }
 }
+
+/// Computed with another implementation of XXH3 (`xxhash` for Python).
+#[test]
+fn the_digest_of_entries_at_level_1_never_changes() {
+    assert_eq!(chain(Level::History, 7, 9, b"entry"), 0x902f_5595_3b3d_c048);
+}
+
+#[test]
+fn members_compare_their_states_and_not_their_entries() {
+    let [one, other] = [1, 2].map(|index| {
+        let mut machine = KvMachine::default();
+        apply(&machine, index, put(1)).expect("a put");
+        let digest = machine.published().look(|_, applied| applied.digest);
+        (digest, machine.fingerprint().expect("there is one")())
+    });
+    assert_ne!(one.0, other.0);
+    assert_eq!(one.1, other.1);
+}
