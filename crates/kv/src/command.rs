@@ -23,8 +23,8 @@ pub enum CommandError {
     UnknownKind,
 }
 
-/// Encodes `op`, and checks that [`decode`] can read the entry. An unreadable entry in the log would end every member,
-/// and again at each start.
+/// Encodes `op`. For a transaction, the only kind that nests, it checks that [`decode`] can read the entry. An
+/// unreadable entry in the log would end every member, and again at each start.
 ///
 /// # Errors
 /// [`Refusal::TooDeep`], for transactions that are nested more than 48 levels below the outermost one.

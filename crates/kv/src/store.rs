@@ -142,8 +142,9 @@ impl Store {
         self.table.size
     }
 
-    /// A 64-bit hash of the live keys, leases and alarms, independent of their history. Copies of a store at the same
-    /// level and revision can be compared by it.
+    /// A 64-bit hash of the live keys, leases and alarms, independent of their history. Compare it between copies that
+    /// have applied the same commands. Equal revisions are not enough, because leases and alarms change without a new
+    /// one: see [`hash`](Self::hash) for that.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let (leases, alarms) = (self.leases.digest(), self.alarms.digest());

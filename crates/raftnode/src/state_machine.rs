@@ -186,8 +186,9 @@ pub trait StateMachine: Send + 'static {
 
     /// Shows the data of up to 16 commands that are about to be applied, so that the machine can load what they need
     /// together. It is only a hint, and must not change the state: a command may come without it, and a command that
-    /// was shown may never come. The default does nothing, and costs nothing. It is not called for a machine
-    /// behind [`sessions`](crate::sessions).
+    /// was shown may never come. It may be of a level that the machine has not been told yet, so ignore what does not
+    /// decode. The default does nothing, and costs nothing. It is not called for a machine behind
+    /// [`sessions`](crate::sessions).
     fn prefetch(&mut self, _upcoming: &mut dyn Iterator<Item = Bytes>) {}
 
     /// For state machines with their own storage: the index up to which the state durably contains all entries. These

@@ -26,17 +26,17 @@
 //! # Serving a connection
 //! One task for each connection repeats this:
 //!
-//! 1. While the connection can take another response, call [`Stream::next`] and send what it returns. Fill in the ids
-//!    and the term of the header; the revision is there.
-//! 2. When `next` returns `None`, wait until the stream wakes the task, a request arrives, or [`Stream::next_progress`]
-//!    is due.
-//! 3. Pass requests to [`Stream::receive`], but read them from the connection only while [`Stream::has_room`]. Where
-//!    the client may not read what it wants to watch, call [`Stream::refuse`] instead.
+//! 1. Pass the requests that have arrived to [`Stream::receive`], while [`Stream::has_room`]. Do this before each
+//!    response, so that a client can cancel a busy watch. To deny a request, call [`Stream::refuse`] instead.
+//! 2. When the connection can take a response, call [`Stream::next`] and send what it returns. Fill in the ids and the
+//!    term of the header; the revision is there.
+//! 3. If `next` has returned `None`, wait until the stream wakes the task, a request arrives, or
+//!    [`Stream::next_progress`] is due.
 //!
-//! When the client closes its sending side, go on with the first two steps. When the connection ends, drop the stream.
+//! When the client closes its sending side, go on with steps 2 and 3. When the connection ends, drop the stream.
 //!
 //! # Slow clients
-//! A watch is a position in the history, not a queue, so a client that does not read costs neither memory nor time. If
+//! A watch is a position in the history, so nothing is queued for a client that does not read, and no write waits. If
 //! a compaction overtakes it, the changes that it has not read are kept for it, up to the allowance of
 //! [`Shared`](crate::Shared). Beyond that the watch is canceled with the first revision that can still be read.
 //!

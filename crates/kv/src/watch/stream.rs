@@ -161,8 +161,11 @@ pub(super) fn compacted_response(watch_id: i64, store: &Store) -> WatchResponse 
 }
 
 impl Shared {
-    /// Opens a watch stream for one client. `wake` is called when there may be something to send after [`Stream::next`]
-    /// has returned `None`, often on the thread that changes the store: it should do no more than wake a task.
+    /// Opens a watch stream for one client. `wake` is called when there may be something to send: by the thread that
+    /// changes the store, or by [`Stream::next`] itself before it returns `None` within a long history.
+    ///
+    /// `wake` must not block or use the store. It must remember a call that comes before the task waits, as
+    /// `Thread::unpark` and tokio's `Notify::notify_one` do.
     pub fn watch(&self, settings: Settings, wake: impl Fn() + Send + Sync + 'static) -> Stream {
         let mailbox = Arc::new(Mailbox::new(Box::new(wake)));
         Stream {
