@@ -1,5 +1,7 @@
 //! Speeds up the binary search in sorted names by abbreviating them. It knows nothing of versions or revisions.
 
+use std::hint::black_box;
+
 use bytes::Bytes;
 
 /// For each name of a sorted list, the eight bytes after the prefix that all names share.
@@ -28,8 +30,8 @@ impl Abbreviations {
         if head != self.prefix {
             return if head < &self.prefix[..] { 0 } else { self.parts.len() };
         }
-        let part = part(key, self.prefix.len());
-        let mut low = count_below(&self.parts, part);
+        let search = self.search(key);
+        let (part, mut low) = (search.part, search.finish());
         let mut high = low;
         if self.parts.get(low) == Some(&part) {
             let rest = &self.parts[low + 1..];
@@ -43,9 +45,9 @@ impl Abbreviations {
         low
     }
 
-    /// The position of `key` if it is there and its abbreviation is unique; otherwise any number. Reads no name.
-    pub(crate) fn guess(&self, key: &[u8]) -> usize {
-        count_below(&self.parts, part(key, self.prefix.len()))
+    /// Finds the position of `key` if it is there and its abbreviation is unique; otherwise any number. Reads no name.
+    pub(crate) fn search(&self, key: &[u8]) -> Search<'_> {
+        Search { part: part(key, self.prefix.len()), below: 0, open: &self.parts }
     }
 
     /// Inserts `added` at the position `at`. Returns false, and inserts nothing, if `added` lacks the common prefix.
@@ -65,18 +67,47 @@ impl Abbreviations {
     }
 }
 
-/// How many of the sorted `parts` are less than `part`. A round reads several of them, so its cache misses overlap.
-fn count_below(mut parts: &[u64], part: u64) -> usize {
+/// A search for the number of abbreviations that are less than one. A round reads several, so its cache misses overlap.
+pub(crate) struct Search<'a> {
+    part: u64,
+    /// How many are known to be less, and those that follow and are not decided.
+    below: usize,
+    open: &'a [u64],
+}
+
+impl Search<'_> {
     const WAYS: usize = 8;
-    let mut below = 0;
-    while parts.len() > 2 * WAYS {
-        let step = parts.len().div_ceil(WAYS);
-        let lasts = parts[step - 1..].iter().step_by(step);
-        let skipped = step * lasts.filter(|last| **last < part).count();
-        below += skipped;
-        parts = &parts[skipped..parts.len().min(skipped + step)];
+
+    /// The rounds that leave at most [`Self::WAYS`] of `len` abbreviations.
+    pub(crate) const fn rounds(len: usize) -> u32 {
+        (len - 1).ilog(Self::WAYS)
     }
-    below + parts.iter().filter(|other| **other < part).count()
+
+    /// The last abbreviation of each way, and the length of a way.
+    fn lasts(&self) -> (impl Iterator<Item = &u64>, usize) {
+        let step = self.open.len().div_ceil(Self::WAYS).max(1);
+        (self.open.iter().skip(step - 1).step_by(step), step)
+    }
+
+    /// Brings what the next round reads into the processor's caches.
+    pub(crate) fn load(&self) {
+        black_box(self.lasts().0.fold(0, |sum, last| sum ^ last));
+    }
+
+    /// Takes a round.
+    pub(crate) fn narrow(&mut self) {
+        let (lasts, step) = self.lasts();
+        let skipped = step * lasts.filter(|last| **last < self.part).count();
+        self.below += skipped;
+        self.open = &self.open[skipped..self.open.len().min(skipped + step)];
+    }
+
+    pub(crate) fn finish(mut self) -> usize {
+        while self.open.len() > 2 * Self::WAYS {
+            self.narrow();
+        }
+        self.below + self.open.iter().filter(|other| **other < self.part).count()
+    }
 }
 
 /// The length of the common prefix of `a` and `b`.

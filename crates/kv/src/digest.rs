@@ -12,7 +12,7 @@
 //!
 //! All numbers are little-endian.
 
-use xxhash_rust::xxh3::xxh3_64;
+use twox_hash::XxHash3_64 as Xxh3;
 
 use crate::version::Version;
 
@@ -23,8 +23,9 @@ pub(crate) fn version(key: &[u8], version: &Version<'_>) -> u64 {
     }
     let numbers = [version.created, version.modified, version.version, version.lease];
     let [created, modified, count, lease] = numbers.map(i64::cast_unsigned);
-    let parts = [xxh3_64(key), xxh3_64(&version.value), created, modified, count, lease];
-    xxh3_64(parts.map(u64::to_le_bytes).as_flattened())
+    let parts =
+        [Xxh3::oneshot(key), Xxh3::oneshot(&version.value), created, modified, count, lease];
+    Xxh3::oneshot(parts.map(u64::to_le_bytes).as_flattened())
 }
 
 /// The hash of the change that made `version` of `key`, also of a deletion.
@@ -34,18 +35,18 @@ pub(crate) fn change(key: &[u8], version: &Version<'_>) -> u64 {
 
 /// As [`change`], for a version whose `hash` is known.
 pub(crate) fn change_of(key: &[u8], hash: u64, modified: i64, place: u32) -> u64 {
-    let parts = [xxh3_64(key), hash, modified.cast_unsigned(), place.into()];
-    xxh3_64(parts.map(u64::to_le_bytes).as_flattened())
+    let parts = [Xxh3::oneshot(key), hash, modified.cast_unsigned(), place.into()];
+    Xxh3::oneshot(parts.map(u64::to_le_bytes).as_flattened())
 }
 
 /// The hash of a lease.
 pub(crate) fn lease(id: i64, ttl: i64) -> u64 {
-    xxh3_64(&[&b"lease"[..], &id.to_le_bytes(), &ttl.to_le_bytes()].concat())
+    Xxh3::oneshot(&[&b"lease"[..], &id.to_le_bytes(), &ttl.to_le_bytes()].concat())
 }
 
 /// The hash of an alarm.
 pub(crate) fn alarm(member: u64, kind: i32) -> u64 {
-    xxh3_64(&[&b"alarm"[..], &member.to_le_bytes(), &kind.to_le_bytes()].concat())
+    Xxh3::oneshot(&[&b"alarm"[..], &member.to_le_bytes(), &kind.to_le_bytes()].concat())
 }
 
 #[cfg(test)]
@@ -67,5 +68,10 @@ mod tests {
         };
         assert_eq!(version(b"greeting", &of("hello")), 0xa473_25e3_40dd_c620);
         assert_eq!(version(b"greeting", &of("")), 0xf9a0_9e67_a6bb_c695);
+        // XXH3 has other algorithms above 128 and 240 bytes, and blocks of 1 KiB.
+        let long: Vec<u8> = (0..5000).map(|at| (at % 251) as u8).collect();
+        let hashes = [200, 1024, 5000]
+            .map(|len| version(b"greeting", &Version { value: long[..len].into(), ..of("") }));
+        assert_eq!(hashes, [0x7934_3321_7f4f_a332, 0x9e38_ebcf_2a3b_6ce5, 0xd2e8_0f68_90e7_e8a3]);
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    abbreviations::Abbreviations,
+    abbreviations::{Abbreviations, Search},
     slab::{Id, Slab},
     table::Key,
 };
@@ -50,11 +50,19 @@ impl Order {
         self.normalized(Place { block, at: abbreviations.seek(key, |at| &keys[ids[at]].name) })
     }
 
-    /// The likely place of `key`, found without reading other keys of its block.
-    pub(crate) fn guess(&self, key: &[u8]) -> Option<Place> {
-        let block =
-            self.abbreviations.seek(key, |block| &self.blocks[block].first).checked_sub(1)?;
-        Some(Place { block, at: self.blocks[block].abbreviations.guess(key) })
+    /// The likely places of `keys`, found without reading other keys of their blocks. The searches take their rounds
+    /// together, so that their cache misses overlap.
+    pub(crate) fn guess<const N: usize>(&self, keys: [Option<&[u8]>; N]) -> [Option<Place>; N] {
+        let mut searches = keys.map(|key| {
+            let after = self.abbreviations.seek(key?, |block| &self.blocks[block].first);
+            let block = after.checked_sub(1)?;
+            Some((block, self.blocks[block].abbreviations.search(key?)))
+        });
+        for _ in 0..Search::rounds(BLOCK) {
+            searches.iter().flatten().for_each(|(_, search)| search.load());
+            searches.iter_mut().flatten().for_each(|(_, search)| search.narrow());
+        }
+        searches.map(|it| it.map(|(block, search)| Place { block, at: search.finish() }))
     }
 
     /// The place after all keys.

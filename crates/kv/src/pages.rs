@@ -18,6 +18,9 @@ const SLOTS: usize = 2048;
 /// A page is repacked when removed records take one in this many of its bytes.
 const WASTE_DIVISOR: usize = 3;
 
+/// The unused bytes that a full page keeps. Giving back less is not worth a call of the allocator.
+const MAX_SPARE: usize = 4 << 10;
+
 /// The bytes of the length before each record.
 const LENGTH: usize = size_of::<u16>();
 
@@ -143,8 +146,11 @@ impl Pages {
         });
         self.pages[page].is_roomy = false;
         let bytes = self.pages[page].take_records(PAGE_BYTES);
-        let full = std::mem::replace(&mut self.open, Open { page, bytes, slot: 0 });
-        self.pages[full.page].bytes = full.bytes.into_boxed_slice().into();
+        let mut full = std::mem::replace(&mut self.open, Open { page, bytes, slot: 0 });
+        if full.bytes.capacity() - full.bytes.len() > MAX_SPARE {
+            full.bytes.shrink_to_fit();
+        }
+        self.pages[full.page].bytes = full.bytes.into();
         self.check_waste(full.page);
     }
 

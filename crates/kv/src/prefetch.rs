@@ -1,4 +1,4 @@
-//! Brings the keys of upcoming puts, and the next keys of a read, into the processor's caches.
+//! Brings the keys of upcoming puts and reads, and the next keys of a read, into the processor's caches.
 //!
 //! A lookup is a chain of cache misses. Here each link is followed for several keys at once, so their misses overlap.
 
@@ -18,19 +18,29 @@ impl Store {
     /// Makes the next commands faster to apply, given their [encoded](crate::command::encode) entries. It looks at the
     /// first 16, accepts any bytes, and changes nothing.
     pub fn prefetch(&self, entries: impl IntoIterator<Item = Bytes>) {
-        let (table, mut places) = (&self.table, [None; GROUP]);
-        for (place, entry) in places.iter_mut().zip(entries) {
-            *place = key_of_put(&entry).and_then(|key| table.order.guess(key));
+        let mut entries = entries.into_iter().fuse();
+        let entries = [(); GROUP].map(|()| entries.next());
+        self.table.prefetch_group(entries.each_ref().map(|entry| key_of_put(entry.as_ref()?)));
+    }
+
+    /// Makes the next reads faster, given the keys at which they begin. It changes nothing.
+    pub fn prefetch_reads<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) {
+        let mut keys = keys.into_iter().fuse().peekable();
+        while keys.peek().is_some() {
+            self.table.prefetch_group([(); GROUP].map(|()| keys.next()));
         }
-        let ids = places.map(|place| table.order.get(place?));
-        let keys = ids.map(|id| table.keys.get(id?).map(|key| (key.name.first(), key.newest)));
-        let records = keys.map(|key| table.versions.start(key?.1));
-        black_box(keys.map(|key| key?.0.copied()));
-        black_box(records.map(|record| record.copied()));
     }
 }
 
 impl Table {
+    fn prefetch_group(&self, names: [Option<&[u8]>; GROUP]) {
+        let ids = self.order.guess(names).map(|place| self.order.get(place?));
+        let keys = ids.map(|id| self.keys.get(id?).map(|key| (key.name.first(), key.newest)));
+        let records = keys.map(|key| self.versions.start(key?.1));
+        black_box(keys.map(|key| key?.0.copied()));
+        black_box(records.map(|record| record.copied()));
+    }
+
     /// Makes the next keys from `at` to `end` faster to read. Call it for each key, with the number of keys before it.
     pub(crate) fn prefetch_keys(&self, at: Place, end: Place, visited: usize) {
         // A read of one key gains nothing.
@@ -72,10 +82,11 @@ mod tests {
         let (mut store, entry) = (Store::default(), encode(put(700)).expect("a put"));
         for at in 0..2000 {
             store.prefetch([entry.slice(..at as usize % entry.len()), entry.clone()]);
+            store.prefetch_reads((0..at as usize % 40).map(|len| &entry[..len]));
             store.apply(&put(at), Answer::Unwanted).expect("a put");
         }
         let (order, keys) = (&store.table.order, &store.table.keys);
-        let guessed = key_of_put(&entry).and_then(|key| order.guess(key));
+        let [guessed] = order.guess([key_of_put(&entry)]);
         assert_eq!(guessed, Some(order.seek(b"key 0700", keys)));
     }
 }

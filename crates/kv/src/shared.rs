@@ -1,9 +1,9 @@
 //! A store for one writer and many readers. This module has the locks, but starts no thread and knows no async runtime.
 
-use std::{fmt, io, sync::Arc};
+use std::{fmt, hash::Hasher, io, sync::Arc};
 
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
-use xxhash_rust::xxh3::Xxh3;
+use twox_hash::XxHash3_64 as Xxh3;
 
 use crate::{
     Answer, Fingerprint, Level, Refusal, Reply, Store,
@@ -360,7 +360,7 @@ impl SharedImage {
         struct Hashed(Xxh3);
         impl io::Write for Hashed {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-                self.0.update(bytes);
+                self.0.write(bytes);
                 Ok(bytes.len())
             }
 
@@ -370,7 +370,7 @@ impl SharedImage {
         }
         let mut hashed = Hashed(Xxh3::new());
         self.write_to(&mut hashed)?;
-        Ok(hashed.0.digest())
+        Ok(hashed.0.finish())
     }
 }
 
@@ -383,6 +383,16 @@ mod tests {
         let key = format!("key {:03}", number % 500).into();
         let put = PutRequest { key, value: number.to_string().into(), ..Default::default() };
         shared.apply(&Op::Put(put), Answer::Unwanted).expect("a put");
+    }
+
+    /// Members compare it, so it must not depend on the pieces of the image.
+    #[test]
+    fn the_hash_of_an_image_is_that_of_its_bytes() {
+        let shared = Shared::new(Store::default(), 0);
+        (0..3000).for_each(|number| put(&shared, number));
+        let (mut image, mut bytes) = (shared.image(0), Vec::new());
+        image.write_to(&mut bytes).expect("memory");
+        assert_eq!(image.hash().expect("nothing changes"), Xxh3::oneshot(&bytes));
     }
 
     /// Everything is overwritten and compacted after the first piece.

@@ -9,7 +9,7 @@ use oarlock_raftnode::{
     ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
-use xxhash_rust::xxh3::xxh3_64;
+use twox_hash::XxHash3_64 as Xxh3;
 
 use crate::{freeing::Freeing, leases::Leases, preload::Preload, quota};
 
@@ -189,7 +189,9 @@ impl SnapshotView for View {
 /// Level 0 has the first release's FNV-1a, which takes longer than applying an entry of 1 KiB. Later levels have XXH3.
 fn chain(level: Level, digest: u64, index: u64, data: &[u8]) -> u64 {
     if level > Level::Latest {
-        return xxh3_64([digest, index, xxh3_64(data)].map(u64::to_le_bytes).as_flattened());
+        return Xxh3::oneshot(
+            [digest, index, Xxh3::oneshot(data)].map(u64::to_le_bytes).as_flattened(),
+        );
     }
     let head = digest.to_le_bytes().into_iter().chain(index.to_le_bytes());
     head.chain(data.iter().copied()).fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
