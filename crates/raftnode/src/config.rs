@@ -56,6 +56,7 @@ pub struct Config {
     pub(crate) snapshot_catchup_bytes: u64,
     pub(crate) restore_log_bytes: u64,
     pub(crate) time_proposals: bool,
+    pub(crate) shared_passes: bool,
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) stop_timeout: Duration,
     pub(crate) write_mode: WriteMode,
@@ -188,6 +189,7 @@ impl Config {
             snapshot_catchup_bytes: 16 << 20,
             restore_log_bytes: 1 << 30,
             time_proposals: false,
+            shared_passes: false,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -340,6 +342,19 @@ impl Config {
     /// than some seconds: the state would be written all the time.
     pub const fn small_state_bytes(mut self, bytes: u64) -> Self {
         self.small_state_bytes = bytes;
+        self
+    }
+
+    /// Whether the thread that brings a little work to an idle node does that work itself, in place of waking the node
+    /// thread (O43). This saves about half of the wakes of a lone read or proposal in a cluster. Defaults to `false`.
+    ///
+    /// These threads are the transport's readers, the log's writer, and the callers of
+    /// [`propose_many`](crate::NodeHandle::propose_many), `read_index`, `read_lease` and `confirm_leadership`. They
+    /// never wait for the log or a peer, but they may call the logger, the [`Observer`](crate::Observer),
+    /// [`Results`](crate::Results), wakers and the methods of the [`Transport`](oarlock_transport::Transport). So
+    /// neither these callers nor the transport may hold a lock meanwhile that one of those needs.
+    pub const fn shared_passes(mut self, shared: bool) -> Self {
+        self.shared_passes = shared;
         self
     }
 

@@ -36,6 +36,9 @@ use crate::{Difference, NodeEnd, Vitals};
 ///     }
 /// }
 /// ```
+///
+/// With [`Config::shared_passes`](crate::Config::shared_passes), the methods that say "on the node thread" may also
+/// run on the other threads that make passes.
 pub trait Observer: Send + Sync + 'static {
     /// Term, role or leader changed; called before anything else of that Ready is done (O1). On the node thread.
     fn role_changed(&self, vitals: &Vitals) {

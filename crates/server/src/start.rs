@@ -231,6 +231,7 @@ fn node_config(config: &Config) -> oarlock_raftnode::Config {
         .snapshot_count(config.snapshot_count)
         .small_state_bytes(4 << 20) // 10,000 entries can take a quarter of a second
         .snapshot_catchup_entries(config.snapshot_catchup)
+        .shared_passes(true)
         .max_levels(config.max_levels)
         .comparison_interval(config.corrupt_check)
 }

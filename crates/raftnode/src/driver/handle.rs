@@ -179,6 +179,19 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.read(deadline, ReadKind::Index)
     }
 
+    /// The result of [`read_index`](Self::read_index) without a call to the node thread, if this node is the only
+    /// member, leads, and has applied all committed entries. Otherwise `None`: call `read_index` then.
+    #[must_use]
+    pub fn try_read_index(&self) -> Option<u64> {
+        let shared = self.shared();
+        let (leads_alone, vitals) = shared.read(|it| (it.leads_alone, it.vitals));
+        if !leads_alone || vitals.applied < vitals.commit || shared.inline_write.is_stalled() {
+            return None;
+        }
+        shared.counters.reads.add(1);
+        Some(vitals.commit)
+    }
+
     /// As [`read_index`](Self::read_index), but a leader with a lease answers at once, without asking the other
     /// members. That is linearizable as long as the assumption of [`Config::lease_reads`](crate::Config::lease_reads)
     /// holds; otherwise the read may be stale. Without a lease it is the same as `read_index`: on followers, if leases
@@ -196,7 +209,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     fn read(&self, deadline: Instant, kind: ReadKind) -> Pending<u64, ReadError> {
         let (resolver, pending) = pending();
-        match self.shared().inbox.data(Data::Read { resolver, deadline, kind }) {
+        let read = Data::Read { resolver, deadline, kind };
+        match self.shared().inbox.as_guest(|inbox| inbox.data(read)) {
             Ok(()) => pending.by(deadline),
             Err(NotTaken::Full) => Pending::ready(Err(ReadError::Busy(Busy::Requests))),
             Err(NotTaken::Closed) => Pending::ready(Err(ReadError::Stopped)),

@@ -6,11 +6,15 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use super::events::{Control, Data};
+
+mod guest;
+pub(crate) use guest::Passes;
 
 /// The limit of waiting messages from peers. Further ones are dropped, as in a network.
 const MAX_MESSAGES: usize = 4096;
@@ -32,6 +36,8 @@ pub(crate) struct Inbox {
     /// Whether routine reports may wait for the next wake. Set before the node thread takes the lock to sleep.
     defers_routine: AtomicBool,
     max_requests: usize,
+    /// The node, if guests may make its passes.
+    passes: OnceLock<Weak<dyn Passes>>,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +51,11 @@ struct Queues {
     closed: bool,
     /// Whether the node thread has ended, so that everything is dropped.
     gone: bool,
+    /// Until when the node thread sleeps without holding the node.
+    lent_until: Option<Instant>,
+    has_guest: bool,
+    /// When the node thread has to wake, by the passes of guests that ended while it was awake.
+    due: Option<Instant>,
 }
 
 impl Queues {
@@ -115,6 +126,7 @@ impl Inbox {
             queued: AtomicUsize::new(0),
             defers_routine: AtomicBool::new(false),
             max_requests,
+            passes: OnceLock::new(),
         }
     }
 
@@ -190,28 +202,24 @@ impl Inbox {
         (requests.collect(), reason)
     }
 
-    /// Updates the count, with the lock held, and wakes the node thread.
+    /// Updates the count, with the lock held, and wakes the node thread unless a guest is there.
     fn arrived(&self, queues: &Queues) {
         self.queued.store(queues.control.len() + queues.data.len(), Ordering::Relaxed);
-        self.arrived.notify_one();
+        if !queues.has_guest {
+            self.arrived.notify_one();
+        }
     }
 
-    /// Waits until there is something or `deadline` has passed, then takes everything, in exchange for two empty
-    /// queues.
+    /// Takes everything, in exchange for two empty queues.
     ///
     /// Returns a time at which all of it had arrived. A lease must be in force at that time for the reads in it
     /// ([`Core::set_time`](crate::core::Core::set_time)), because it may have ended while this thread slept.
     pub(crate) fn take(
         &self,
-        deadline: Instant,
         bursts: &mut Bursts,
         control: &mut VecDeque<Control>,
         data: &mut VecDeque<Data>,
     ) -> Instant {
-        self.sleep(deadline);
-        if bursts.expected() {
-            self.linger();
-        }
         let mut queues = self.queues.lock();
         queues.requests = 0;
         queues.messages = 0;
@@ -240,8 +248,11 @@ impl Inbox {
     }
 
     /// Waits while more keeps arriving every few microseconds: what is taken together becomes one message, one write
-    /// and one sync. Returns after the first [`BURST_GAP`] without an arrival.
-    fn linger(&self) {
+    /// and one sync. Returns after the first [`BURST_GAP`] without an arrival, and at once if no burst is expected.
+    pub(crate) fn linger(&self, bursts: &Bursts) {
+        if !bursts.expected() {
+            return;
+        }
         let mut queued = self.queued.load(Ordering::Relaxed);
         let mut now = Instant::now();
         let give_up = now + LINGER;
@@ -307,7 +318,7 @@ mod tests {
 
     fn empty(inbox: &Inbox) -> (usize, usize) {
         let (mut control, mut data) = (VecDeque::new(), VecDeque::new());
-        inbox.take(Instant::now(), &mut Bursts::default(), &mut control, &mut data);
+        inbox.take(&mut Bursts::default(), &mut control, &mut data);
         (control.len(), data.len())
     }
 
@@ -378,7 +389,7 @@ mod tests {
         for _ in 0..Bursts::SINGLE_ARRIVALS_LIMIT {
             inbox.data(read()).expect("there is room");
             inbox.messages([2, 3].map(|from| Data::Message { from, message: Box::default() }));
-            inbox.take(Instant::now(), &mut bursts, &mut VecDeque::new(), &mut VecDeque::new());
+            inbox.take(&mut bursts, &mut VecDeque::new(), &mut VecDeque::new());
         }
         assert!(!bursts.expected(), "a lone caller waits for company");
     }
@@ -397,14 +408,10 @@ mod tests {
             })
         };
         let (mut control, mut data) = (VecDeque::new(), VecDeque::new());
-        let mut taken = inbox.take(Instant::now(), &mut Bursts::default(), &mut control, &mut data);
+        let mut taken = inbox.take(&mut Bursts::default(), &mut control, &mut data);
         while data.is_empty() {
-            taken = inbox.take(
-                Instant::now() + Duration::from_secs(20),
-                &mut Bursts::default(),
-                &mut control,
-                &mut data,
-            );
+            inbox.sleep(Instant::now() + Duration::from_secs(20));
+            taken = inbox.take(&mut Bursts::default(), &mut control, &mut data);
         }
         let arrived = caller.join().expect("it does not panic");
         assert!(taken >= arrived, "a time from before it arrived");

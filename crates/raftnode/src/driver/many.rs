@@ -11,7 +11,8 @@ pub trait Results<R>: Send + Sync {
     /// Takes results that are known at the same time, each with the number of its proposal.
     ///
     /// Called on the node's threads, which wait meanwhile: store the results, and wake the thread that handles them.
-    /// Called during `propose_many` for proposals that are refused at once.
+    /// Called during `propose_many` for proposals that are refused at once. With
+    /// [`Config::shared_passes`](crate::Config::shared_passes), any thread that makes a pass may call it.
     fn take(&self, results: Vec<(u64, Result<Applied<R>, ProposeError>)>);
 }
 

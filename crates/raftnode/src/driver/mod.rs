@@ -18,6 +18,9 @@
 //! The node thread never waits for another of these threads, so no two can wait for each other. It does not wait for a
 //! disk either, except that a sole member has no writer thread, so its node thread writes.
 //!
+//! With [`Config::shared_passes`](crate::Config::shared_passes), another thread may make a pass of the node while the
+//! node thread sleeps (O43). The node thread then waits at most for the end of that pass.
+//!
 //! The modules form layers, and each imports only from earlier ones:
 //!
 //! 1. values without threads, such as `events`, `inbox`, `waiters` and `watch`;

@@ -1,6 +1,7 @@
 //! The node thread: passes everything that arrives to the core, and carries out the effects.
 //!
-//! The loop and the stages of a Ready are here. `control`, `data` and `events` handle the three kinds of input.
+//! The stages of a Ready are here, and the loop is in `passes`. `control`, `data` and `events` handle the three kinds
+//! of input.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use oarlock_transport::Transport;
 use raft::eraftpb::Entry;
 
 use super::conditions::Conditions;
-use super::inbox::Bursts;
+use super::handoff;
 use super::log_sizes::LogSizes;
 use super::outbox::Outbox;
 use super::reader::Reader;
@@ -22,12 +23,10 @@ use super::search::Search;
 use super::shared::Shared;
 use super::shared::watch::Watcher;
 use super::snapshots::SnapshotRequests;
-use super::spin::Spin;
 use super::ticker::Ticker;
 use super::waiters::WaiterTable;
 use super::watch::ApplyWatch;
 use super::writer::{Job, WriterHandle};
-use super::{handoff, panicked};
 use crate::core::{Core, Effects, Held};
 use crate::failpoint::fail_point;
 use crate::levels::Rises;
@@ -44,6 +43,7 @@ mod data;
 mod events;
 mod goals;
 mod levels;
+mod passes;
 mod publish;
 mod routine;
 mod search;
@@ -122,7 +122,7 @@ pub(super) struct Node {
     refused_logged: Option<Instant>,
     ending: Option<NodeEnd>,
     /// The values that were published last.
-    shown: Option<(Vitals, u64)>,
+    shown: Option<(Vitals, u64, bool)>,
     search: Search,
     /// The published entries that raise the levels.
     rises: Rises,
@@ -190,52 +190,6 @@ impl Node {
         node
     }
 
-    /// Runs until the node ends. A panic, here or in raft-rs, ends the node and not the process.
-    pub(super) fn run(mut self) {
-        let run = std::panic::AssertUnwindSafe(|| self.serve());
-        let end = match std::panic::catch_unwind(run) {
-            Ok(Ok(end)) => end,
-            Ok(Err(error)) => NodeEnd::Failed(Arc::new(error)),
-            Err(panic) => {
-                // raft-rs panics when its storage fails; then the storage error is the reason to report.
-                let storage = self.core.take_storage_error().map(|error| Arc::new(error.into()));
-                NodeEnd::Failed(storage.unwrap_or_else(|| panicked("oarlock-node", &*panic)))
-            }
-        };
-        let (shared, waiters) = (Arc::clone(&self.shared), Arc::clone(&self.waiters));
-        let finish = std::panic::AssertUnwindSafe(|| self.finish(end));
-        if let Err(panic) = std::panic::catch_unwind(finish) {
-            // The transport or the observer panicked. Waiting callers must still be answered (O14, O29).
-            waiters.close();
-            let end = NodeEnd::Failed(panicked("oarlock-node", &*panic));
-            shared.publish(|published| published.end = published.end.take().or(Some(end)));
-        }
-    }
-
-    fn serve(&mut self) -> Result<NodeEnd, NodeError> {
-        let (mut control, mut data) = (VecDeque::new(), VecDeque::new());
-        let (mut spin, mut bursts, mut done) = (Spin::new(), Bursts::default(), 0);
-        loop {
-            self.poll()?;
-            if let Some(end) = self.ending.take() {
-                return Ok(end);
-            }
-            let (inbox, wake) = (&self.shared.inbox, self.next_wake());
-            inbox.defer_routine(self.can_defer_routine());
-            if self.threads.writer.is_inline() {
-                spin.wait(done, || (!inbox.is_empty()).then_some(()), || inbox.sleep(wake));
-            }
-            let taken = inbox.take(wake, &mut bursts, &mut control, &mut data);
-            done = data.len();
-            self.core.set_time(taken.saturating_duration_since(self.started));
-            for control in control.drain(..) {
-                self.on_control(control)?;
-            }
-            self.on_data(&mut data);
-            self.on_time(Instant::now());
-        }
-    }
-
     /// Carries out the core's effects until there are none.
     fn poll(&mut self) -> Result<(), NodeError> {
         let pressure = self.pressure();
@@ -243,6 +197,7 @@ impl Node {
         loop {
             self.core.hold_apply(self.is_apply_full());
             if let Some(stage) = self.core.poll_apply() {
+                self.publish(); // no entry is answered before its commit index is published (O24)
                 self.hand_to_apply(stage.entries);
             } else if let Some(effects) = self.core.poll_effects()? {
                 self.carry_out(effects)?;
@@ -400,14 +355,15 @@ impl Node {
     /// Publishes the vitals, if they have changed.
     fn publish(&mut self) {
         let vitals = Vitals { applied: self.applied(), ..self.core.vitals() };
-        let shown = (vitals, self.core.durable_index());
+        let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
+        let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
+        let leads_alone = leadership.0.is_some() && self.core.is_alone();
+        let shown = (vitals, self.core.durable_index(), leads_alone);
         if self.shown != Some(shown) {
             self.shown = Some(shown);
             self.waiters.note_progress(&vitals);
-            self.shared.publish(|published| (published.vitals, published.durable) = shown);
+            self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone) = shown);
         }
-        let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
-        let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
         if std::mem::replace(&mut self.leadership, leadership) != leadership {
             self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41
         }

@@ -103,7 +103,7 @@ impl PeerHandler {
 
     fn pass_on(&self, messages: impl IntoIterator<Item = Data>) {
         self.check_handshake();
-        let shed = self.shared.inbox.messages(messages);
+        let shed = self.shared.inbox.as_guest(|inbox| inbox.messages(messages));
         self.shared.counters.messages_shed.add(shed); // as if the network had lost them
     }
 

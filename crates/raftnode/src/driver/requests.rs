@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::waiter::Resolver;
 use crate::{Busy, ReadError, TransferError};
 
-/// The interval at which the deadlines of reads are checked. A read may end this much after its deadline.
+/// The shortest interval at which the deadlines of reads are checked. A read may end this much after its deadline.
 const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 
 /// Reads, from the request until this node has applied their index (O24), and callers who have this node's leadership
@@ -111,7 +111,8 @@ impl Reads {
 
     /// When to check deadlines again.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        (!self.waiting.is_empty()).then_some(now + DEADLINE_GRAIN)
+        let first = self.waiting.values().map(|waiting| waiting.deadline).min()?;
+        Some(first.max(now + DEADLINE_GRAIN))
     }
 
     pub(super) fn refuse_all(&mut self, error: &ReadError) {

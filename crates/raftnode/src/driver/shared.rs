@@ -100,6 +100,8 @@ pub(crate) struct Published {
     pub(crate) applied_by_loop: u64,
     /// The last index known to be durable on this member.
     pub(crate) durable: u64,
+    /// Whether this node is the only member, leads, and has applied an entry of its term.
+    pub(crate) leads_alone: bool,
     /// The highest index known to be durable on each peer of a leader, published once a tick.
     pub(crate) matched: BTreeMap<u64, u64>,
     /// The term in which the peers acknowledged `matched`.
@@ -169,6 +171,7 @@ impl Shared {
                 vitals,
                 applied_by_loop: 0,
                 durable: recovered.last_index,
+                leads_alone: false,
                 matched: BTreeMap::new(),
                 matched_term: 0,
                 stuck: BTreeMap::new(),

@@ -356,7 +356,10 @@ fn serve(mut writer: Writer, queue: &Receiver<Job>) {
                 group.fill(queue);
                 gather.ended(own, group.own, ended - began);
             }
-            shared.inbox.reports(reports, urgency);
+            match urgency {
+                Urgency::Routine => shared.inbox.reports(reports, urgency),
+                Urgency::Prompt => shared.inbox.as_guest(|inbox| inbox.reports(reports, urgency)),
+            }
         }
         close(writer);
     }));

@@ -82,7 +82,12 @@ impl<R: Send + 'static> NodeHandle<R> {
                 _ => true,
             });
         }
-        let (not_taken, reason) = shared.inbox.requests(requests);
+        // With others in progress, the node thread makes larger batches than a guest would.
+        let (not_taken, reason) = if requests.len() == 1 && self.proposals_pending() == 1 {
+            shared.inbox.as_guest(|inbox| inbox.requests(requests))
+        } else {
+            shared.inbox.requests(requests)
+        };
         let error = match reason {
             NotTaken::Full => ProposeError::Busy(Busy::Requests),
             NotTaken::Closed => ProposeError::Stopped,

@@ -39,6 +39,7 @@ impl Node {
         let timeout = self.shared.config.stop_timeout;
         let id = self.shared.id;
         fail_point!("raftBeforeStop", id);
+        self.shared.publish(|published| published.leads_alone = false);
         for data in self.shared.inbox.close() {
             match data {
                 Data::Propose { proposal, .. } => self.refuse(proposal.id(), ProposeError::Stopped),
