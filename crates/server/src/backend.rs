@@ -56,6 +56,9 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// Resolves when [`kv`](Self::kv) contains everything that was acknowledged before the call (O24).
     fn read_index(&self) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// Whether a linearizable read can do without [`read_index`](Self::read_index) now, as on a sole member.
+    fn is_state_current(&self) -> bool;
+
     /// Waits until the state machine has reached `level`. Fails at once if a member does not support that level.
     fn need_machine_level(&self, level: u32) -> impl Future<Output = Result<(), Error>> + Send;
 

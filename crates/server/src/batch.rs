@@ -11,37 +11,41 @@ use std::{
     collections::HashMap,
     future::pending,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, Instant},
 };
 
 use axum::{
     Router,
     body::Body,
-    http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version, header},
+    http::{Request, Version, header},
 };
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use h2::server::SendResponse;
 use oarlock_kv::{Reply, pb::RangeRequest};
 use oarlock_raftnode::{Applied, ProposeError, Results};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::{runtime::Handle, sync::Notify};
-use tonic::Status;
 
 use crate::{
-    api::{Api, Dispatch, Error, MemberState, Method},
+    api::{Api, Dispatch, Error, Method},
     backend::Backend,
-    connections, http2,
+    http2,
     replica::Outcome,
-    room::{Client, Held, Piece},
+    room::{Client, Held},
 };
+
+mod answers;
+use answers::Answers;
+
+mod reader;
+use reader::{AtOnce, Reader};
+
+mod spin;
+use spin::Spin;
 
 /// How often the task looks for calls whose reply is overdue.
 const OVERDUE_CHECK: Duration = Duration::from_millis(500);
-/// The size of the buffers that answers share, in bytes. An answer that its client does not read keeps its whole
-/// buffer.
-const BUFFER: usize = 1 << 10;
 /// The limit for the reads that wait for one round, in bytes. A read that is cancelled stays until its round ends,
 /// while its client can send the next. The service, which drops cancelled reads, gets those beyond the limit.
 const MAX_ROUND_BYTES: usize = 16 << 20;
@@ -69,12 +73,31 @@ pub(crate) struct Queue {
     calls: Mutex<Vec<Call>>,
     replies: Mutex<Replies>,
     more: Notify,
+    /// Set by the task, which owns it.
+    reader: OnceLock<Weak<dyn AtOnce>>,
 }
 
 impl Queue {
-    pub(crate) fn call(&self, call: Call) {
-        self.calls.lock().push(call);
-        self.more.notify_one();
+    /// Adds the calls of a connection.
+    pub(crate) fn call(&self, calls: Vec<Call>) {
+        if !calls.is_empty() {
+            self.calls.lock().extend(calls);
+            self.more.notify_one();
+        }
+    }
+
+    /// As [`call`](Self::call), but answers several reads at once if they need not wait. Returns whether it has.
+    pub(crate) fn answer_or_call(&self, mut calls: Vec<Call>) -> bool {
+        let before = calls.len();
+        // The answers to single calls of many connections take fewer wakes of their clients if they leave together.
+        if before > 1
+            && let Some(reader) = self.reader.get().and_then(Weak::upgrade)
+        {
+            calls = reader.answer(calls);
+        }
+        let has_answered = calls.len() < before;
+        self.call(calls);
+        has_answered
     }
 
     /// Adds replies, each with the number of its command.
@@ -104,7 +127,10 @@ pub(crate) async fn serve<B: Backend>(
     app: Router,
     workers: Handle,
 ) {
+    let reader = Arc::new(Reader::new(api.clone(), workers.clone()));
+    let _ = queue.reader.set(Arc::downgrade(&reader) as Weak<dyn AtOnce>); // a queue has one task
     let mut batches = Batches {
+        reader,
         reply_timeout: api.reply_timeout(),
         api,
         queue: Arc::clone(&queue),
@@ -116,15 +142,19 @@ pub(crate) async fn serve<B: Backend>(
         read_bytes: 0,
         round: None,
         answers: Answers::new(),
+        spin: Spin::default(),
     };
     let mut checks = tokio::time::interval(OVERDUE_CHECK);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
+        let is_idle = batches.written.is_empty() && batches.round.is_none();
+        let spins = is_idle && batches.spin.is_due(Instant::now());
         tokio::select! {
             biased;
             confirmed = round_end(&mut batches.round) => batches.end_round(&confirmed),
             () = queue.more.notified() => batches.drain_queue(),
             _ = checks.tick() => batches.fail_overdue(Instant::now()),
+            () = spin::turn(), if spins => {}
         }
         batches.begin_round();
     }
@@ -133,6 +163,7 @@ pub(crate) async fn serve<B: Backend>(
 /// The state of the task.
 struct Batches<B> {
     api: Api<B>,
+    reader: Arc<Reader<B>>,
     queue: Arc<Queue>,
     app: Router,
     workers: Handle,
@@ -144,6 +175,7 @@ struct Batches<B> {
     read_bytes: usize,
     round: Option<Round>,
     answers: Answers,
+    spin: Spin,
     /// How long a call waits for its reply. The node ends each by its deadline, unless its thread is blocked (O29).
     reply_timeout: Duration,
 }
@@ -193,7 +225,9 @@ impl<B: Backend> Batches<B> {
         if calls.is_empty() {
             return;
         }
-        let (mut commands, since) = (Vec::new(), Instant::now());
+        let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
+        let lone_client = if let [call] = &calls[..] { Some(call.client.id()) } else { None };
+        self.spin.arrived(lone_client, since);
         for mut call in calls {
             match self.api.begin(&state, &call) {
                 Ok(Dispatch::Write { command, held }) => {
@@ -202,7 +236,7 @@ impl<B: Backend> Batches<B> {
                     self.written.insert(self.next, Written { respond: call.respond, held, since });
                 }
                 Ok(Dispatch::Read(request)) if request.serializable => {
-                    self.read(&request, call, &state);
+                    serializable.push((request, call));
                 }
                 Ok(Dispatch::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
                     self.read_bytes += READ_OVERHEAD + call.body.len();
@@ -215,6 +249,7 @@ impl<B: Backend> Batches<B> {
         if !commands.is_empty() {
             self.api.propose_many(commands, &self.queue);
         }
+        self.reader.read(serializable, &state);
     }
 
     /// Begins a round for the reads that wait, unless one is under way.
@@ -222,32 +257,22 @@ impl<B: Backend> Batches<B> {
         if self.round.is_none() && self.read_bytes > 0 {
             self.read_bytes = 0;
             let (api, reads) = (self.api.clone(), std::mem::take(&mut self.reads));
-            let confirmed = Box::pin(async move { api.read_index().await });
+            let confirmed = Box::pin(async move {
+                if api.is_state_current() { Ok(()) } else { api.read_index().await }
+            });
             self.round = Some(Round { confirmed, reads });
         }
     }
 
     fn end_round(&mut self, confirmed: &Result<(), Error>) {
         let Some(Round { reads, .. }) = self.round.take() else { return };
-        let state = self.api.member_state();
-        for WaitingRead { request, mut call, .. } in reads {
-            match confirmed {
-                Ok(()) => self.read(&request, call, &state),
-                Err(error) => self.answers.error(&mut call.respond, error.clone()),
+        let reads = reads.into_iter().map(|read| (read.request, read.call));
+        match confirmed {
+            Ok(()) => self.reader.read(reads.collect(), &self.api.member_state()),
+            Err(error) => {
+                reads
+                    .for_each(|(_, mut call)| self.answers.error(&mut call.respond, error.clone()));
             }
-        }
-    }
-
-    /// Answers a read from the present state, which is new enough for the read.
-    fn read(&mut self, request: &RangeRequest, mut call: Call, state: &MemberState) {
-        match self.api.read_few(request, &call.client, state) {
-            Ok(Some((response, held))) => self.answers.send(&mut call.respond, &response, held),
-            Ok(None) => {
-                let response = self.api.clone().read_many(request.clone(), call.client);
-                let response = async { Ok(connections::hold_until_sent(response.await)) };
-                self.workers.spawn(http2::respond_with(response, call.respond));
-            }
-            Err(error) => self.answers.error(&mut call.respond, error),
         }
     }
 
@@ -279,73 +304,5 @@ impl<B: Backend> Batches<B> {
                 self.answers.error(&mut late.call.respond, Error::TimedOut);
             }
         }
-    }
-}
-
-/// Writes answers, and holds the headers, trailers and buffer that they share.
-struct Answers {
-    head: HeaderMap,
-    trailers: HeaderMap,
-    buffer: BytesMut,
-}
-
-impl Answers {
-    fn new() -> Self {
-        let kind = (header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        let status = (HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"));
-        Self {
-            head: HeaderMap::from_iter([kind]),
-            trailers: HeaderMap::from_iter([status]),
-            buffer: BytesMut::new(),
-        }
-    }
-
-    fn reply(
-        &mut self,
-        respond: &mut SendResponse<Bytes>,
-        mut reply: Reply,
-        held: Option<Held>,
-        state: &MemberState,
-    ) {
-        state.complete(&mut reply);
-        match &reply {
-            Reply::Put(response) => self.send(respond, response, held),
-            Reply::DeleteRange(response) => self.send(respond, response, held),
-            Reply::Txn(response) => self.send(respond, response, held),
-            other => drop(respond.send_response(crate::api::mismatch(other).into_http(), true)),
-        }
-    }
-
-    /// Sends an answer. An error means that the client has gone, or has cancelled its request.
-    fn send(
-        &mut self,
-        respond: &mut SendResponse<Bytes>,
-        message: &impl Message,
-        held: Option<Held>,
-    ) {
-        let len = message.encoded_len();
-        if self.buffer.capacity() < MESSAGE_HEADER + len {
-            self.buffer = BytesMut::with_capacity(BUFFER.max(MESSAGE_HEADER + len));
-        }
-        self.buffer.put_u8(0); // not compressed
-        self.buffer.put_u32(len as u32);
-        message.encode_raw(&mut self.buffer);
-        let mut data = self.buffer.split().freeze();
-        if let Some(held) = held {
-            data = Bytes::from_owner(Piece::new(data, Arc::new(held)));
-        }
-        let mut head = Response::new(());
-        head.headers_mut().clone_from(&self.head);
-        let send = || {
-            let mut stream = respond.send_response(head, false)?;
-            stream.send_data(data, false)?;
-            stream.send_trailers(self.trailers.clone())
-        };
-        let sent: Result<(), h2::Error> = send();
-        drop(sent);
-    }
-
-    fn error(&self, respond: &mut SendResponse<Bytes>, error: Error) {
-        drop(respond.send_response(Status::from(error).into_http(), true));
     }
 }

@@ -5,7 +5,6 @@
 
 use std::{
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -19,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
     api::{ConnectionWatches, Method},
-    batch::{Call, MESSAGE_HEADER, Queue},
+    batch::{Call, MESSAGE_HEADER},
     connections::Service,
     room::Client,
 };
@@ -62,6 +61,8 @@ pub(crate) struct Http2<T> {
     watches: ConnectionWatches,
     /// Calls whose messages have not arrived completely.
     arriving: Vec<Arriving>,
+    /// Calls whose messages are complete; empty between two polls.
+    arrived: Vec<Call>,
 }
 
 enum State<T> {
@@ -94,7 +95,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
             .max_send_buffer_size(MAX_UNSENT);
         let state = State::Handshake(Box::pin(builder.handshake(io)));
         let (watches, arriving) = (ConnectionWatches::default(), Vec::new());
-        Self { state, service, client, watches, arriving }
+        Self { state, service, client, watches, arriving, arrived: Vec::new() }
     }
 
     /// Accepts no more requests. The connection ends when those in progress are answered.
@@ -114,18 +115,17 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
     ) {
         let (parts, body) = request.into_parts();
         match (&self.service.calls, method(&parts)) {
-            (Some(queue), Some(method)) => {
-                let queue = Arc::clone(queue);
+            (Some(_), Some(method)) => {
                 let (parts, data) = (Box::new(parts), BytesMut::new());
                 let arriving = Arriving { method, parts, body, data, respond };
-                self.collect(&queue, arriving, cx);
+                self.collect(arriving, cx);
             }
             _ => self.pass_on(parts, Upload::new(Bytes::new(), body), respond),
         }
     }
 
     /// Takes what has arrived of a call's message.
-    fn collect(&mut self, queue: &Queue, mut call: Arriving, cx: &mut Context<'_>) {
+    fn collect(&mut self, mut call: Arriving, cx: &mut Context<'_>) {
         let body = match call.read(cx) {
             Read::All(body) => body,
             Read::Part if self.arriving.len() < MAX_ARRIVING => return self.arriving.push(call),
@@ -140,7 +140,23 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
         };
         let Arriving { method, parts, respond, .. } = call;
         let requires_leader = parts.headers.get(&HAS_LEADER).is_some_and(|value| value == "true");
-        queue.call(Call { method, requires_leader, body, client: self.client.clone(), respond });
+        let client = self.client.clone();
+        self.arrived.push(Call { method, requires_leader, body, client, respond });
+    }
+
+    /// Lets the connection read and write, and handles the requests. Ready when the connection has ended.
+    fn accept(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        let earlier = std::mem::take(&mut self.arriving);
+        loop {
+            let State::Open(connection) = &mut self.state else { return Poll::Ready(Ok(())) };
+            match connection.poll_accept(cx)? {
+                Poll::Ready(Some((request, respond))) => self.begin(request, respond, cx),
+                Poll::Ready(None) => return Poll::Ready(Ok(())),
+                Poll::Pending => break,
+            }
+        }
+        earlier.into_iter().for_each(|call| self.collect(call, cx));
+        Poll::Pending
     }
 
     /// Lets the services answer a request.
@@ -164,21 +180,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Future for Http2<T> {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        let earlier = std::mem::take(&mut this.arriving);
-        loop {
-            let State::Open(connection) = &mut this.state else { return Poll::Ready(Ok(())) };
-            match connection.poll_accept(cx)? {
-                Poll::Ready(Some((request, respond))) => this.begin(request, respond, cx),
-                Poll::Ready(None) => return Poll::Ready(Ok(())),
-                Poll::Pending => break,
-            }
+        let mut ended = this.accept(cx);
+        if let Some(queue) = this.service.calls.clone()
+            && queue.answer_or_call(std::mem::take(&mut this.arrived))
+            && ended.is_pending()
+        {
+            // Sends the answers. Calls that arrive meanwhile go to the queue, so that other connections get their turn.
+            ended = this.accept(cx);
+            queue.call(std::mem::take(&mut this.arrived));
         }
-        if let Some(queue) = this.service.calls.clone() {
-            for call in earlier {
-                this.collect(&queue, call, cx);
-            }
-        }
-        Poll::Pending
+        ended
     }
 }
 

@@ -138,6 +138,10 @@ impl Backend for Node {
         self.bounded(self.0.handle.read_index()).await.map(|_| ())
     }
 
+    fn is_state_current(&self) -> bool {
+        self.0.handle.try_read_index().is_some()
+    }
+
     async fn need_machine_level(&self, level: u32) -> Result<(), Error> {
         if self.0.handle.levels().machine >= level {
             return Ok(());

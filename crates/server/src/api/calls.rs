@@ -191,6 +191,19 @@ impl<B: Backend> Api<B> {
         self.backend.read_index().await
     }
 
+    /// Whether the state shows everything that was acknowledged before the call, without a round (O24).
+    pub(crate) fn is_state_current(&self) -> bool {
+        self.backend.is_state_current()
+    }
+
+    /// Looks the keys of reads up together, which is faster than one by one. The reads then find them in the caches.
+    pub(crate) fn prefetch<'a>(&self, reads: impl Iterator<Item = &'a RangeRequest>) {
+        /// More would keep a command waiting for the lock, and push the first keys out of the caches.
+        const MAX_KEYS: usize = 1000;
+        let keys = reads.take(MAX_KEYS).map(|read| &read.key[..]);
+        self.backend.kv().with(|store| store.prefetch_reads(keys));
+    }
+
     /// Answers a read of few keys from the present state. `None` if there are too many, or if there is no memory for
     /// the answer now.
     ///

@@ -131,6 +131,21 @@ async fn reads_share_the_round_after_their_arrival_and_hold_up_no_write() {
 }
 
 #[tokio::test]
+async fn reads_of_a_current_state_need_no_round_and_lose_no_other_call() {
+    let served = Served::start(ROOMY).await;
+    let connection = Connection::open(&served).await;
+    served.fake.0.is_current.store(true, Ordering::Relaxed);
+    let _round = served.fake.0.reading.lock().await;
+    let reads = [(); 30].map(|()| connection.call(Method::Range, &get("k")));
+    let write = connection.call(Method::Put, &put("k", "v"));
+    let unchecked = connection.call(Method::Range, &get(""));
+    let future = connection.call(Method::Range, &RangeRequest { revision: 99, ..get("k") });
+    all_succeed(reads.into_iter().chain([write])).await;
+    let codes = [code(unchecked).await, code(future).await];
+    assert_eq!((codes, rounds(&served)), ([Code::InvalidArgument, Code::OutOfRange], 0));
+}
+
+#[tokio::test]
 async fn reads_that_wait_are_bounded_in_bytes() {
     let served = Served::start(ROOMY).await;
     let connection = Connection::open(&served).await;

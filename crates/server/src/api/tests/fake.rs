@@ -51,6 +51,8 @@ pub(super) struct Inner {
     pub(super) rounds: AtomicU64,
     /// Whether no other member confirms that this one leads.
     pub(super) is_cut_off: AtomicBool,
+    /// Whether reads need no round.
+    pub(super) is_current: AtomicBool,
 }
 
 impl Fake {
@@ -90,6 +92,7 @@ impl Fake {
             confirming: tokio::sync::Mutex::default(),
             rounds: AtomicU64::new(0),
             is_cut_off: AtomicBool::new(false),
+            is_current: AtomicBool::new(false),
         }))
     }
 
@@ -147,6 +150,10 @@ impl Backend for Fake {
         let outcome =
             self.0.machine.apply_entry(index, term, &command, Answer::Wanted).expect("a command");
         outcome.map_err(Error::from)
+    }
+
+    fn is_state_current(&self) -> bool {
+        self.0.is_current.load(Ordering::Relaxed)
     }
 
     fn propose_many(&self, commands: Vec<(u64, Bytes)>, queue: &Arc<Queue>) {

@@ -197,6 +197,10 @@ impl Backend for SimNode {
         self.bounded(self.node_call(propose)).await
     }
 
+    fn is_state_current(&self) -> bool {
+        false
+    }
+
     fn propose_many(&self, _: Vec<(u64, Bytes)>, _: &Arc<crate::batch::Queue>) {
         unreachable!("simulated clients call the services, without connections");
     }
