@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::{Inbox, Queues};
 
-/// The most waiting items for which a guest begins a pass. More are worth a wake, and would keep the guest from its own work.
+/// A guest begins no pass while more items wait. They are worth a wake, and would keep the guest from its own work.
 const MAX_ITEMS: usize = 8;
 /// The most passes of a guest in a row.
 const MAX_PASSES: usize = 3;
