@@ -67,7 +67,7 @@ impl Abbreviations {
     }
 }
 
-/// A search for the number of abbreviations that are less than one. A round reads several, so its cache misses overlap.
+/// A search that counts the abbreviations below `part`. A round reads several, so its cache misses overlap.
 pub(crate) struct Search<'a> {
     part: u64,
     /// How many are known to be less, and those that follow and are not decided.

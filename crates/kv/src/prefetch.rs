@@ -23,7 +23,8 @@ impl Store {
         self.table.prefetch_group(entries.each_ref().map(|entry| key_of_put(entry.as_ref()?)));
     }
 
-    /// Makes the next reads faster, given the keys at which they begin. It changes nothing.
+    /// Brings `keys` into the processor's caches, so that reads which begin at them are faster. Call it just before a
+    /// batch of reads. It changes nothing.
     pub fn prefetch_reads<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) {
         let mut keys = keys.into_iter().fuse().peekable();
         while keys.peek().is_some() {

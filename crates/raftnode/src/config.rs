@@ -348,11 +348,12 @@ impl Config {
     /// Whether the thread that brings a little work to an idle node does that work itself, in place of waking the node
     /// thread (O43). This saves about half of the wakes of a lone read or proposal in a cluster. Defaults to `false`.
     ///
-    /// These threads are the transport's readers, the log's writer, and the callers of
+    /// Such threads are the transport's readers, the log's writer, and the callers of
     /// [`propose_many`](crate::NodeHandle::propose_many), `read_index`, `read_lease` and `confirm_leadership`. They
     /// never wait for the log or a peer, but they may call the logger, the [`Observer`](crate::Observer),
     /// [`Results`](crate::Results), wakers and the methods of the [`Transport`](oarlock_transport::Transport). So
-    /// neither these callers nor the transport may hold a lock meanwhile that one of those needs.
+    /// hold no lock that these callbacks need while you call those methods, or while your transport delivers a
+    /// message: that can deadlock.
     pub const fn shared_passes(mut self, shared: bool) -> Self {
         self.shared_passes = shared;
         self

@@ -3,6 +3,7 @@
 //! The connections of one thread put their calls into a [`Queue`]. One task takes all that have arrived, proposes the
 //! writes among them with one wake of the node's thread, and lets the linearizable reads share one round of messages.
 //! The replies to what was applied together arrive together, too, and each connection sends its answers in one write.
+//! Reads that need no round may be answered in the task of their connection ([`reader`]).
 //!
 //! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
 //! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).

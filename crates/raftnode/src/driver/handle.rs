@@ -180,7 +180,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// The result of [`read_index`](Self::read_index) without a call to the node thread, if this node is the only
-    /// member, leads, and has applied all committed entries. Otherwise `None`: call `read_index` then.
+    /// member, leads, and has applied an entry of its term and all committed entries. Otherwise `None`, also while a
+    /// write hangs or the node stops: call `read_index` then.
     #[must_use]
     pub fn try_read_index(&self) -> Option<u64> {
         let shared = self.shared();

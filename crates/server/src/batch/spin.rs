@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 const LONGEST: Duration = Duration::from_micros(100);
 /// So many calls in a row have to follow their predecessor's answer within [`LONGEST`].
 const QUICK_CALLS: u8 = 2;
-/// A turn that takes this long has lost the core to another program. A sleeping thread would get it back sooner.
+/// A turn that takes this long has lost the core to other work. A sleeping thread would get it back sooner.
 const LOST_CORE: Duration = Duration::from_micros(500);
-/// After such a turn, the thread does not spin for this many times as long.
+/// After such a turn, the thread does not spin for this many times as long, and at most 0.5 s.
 const PAUSE_FACTOR: u32 = 100;
 
 /// Decides whether to spin. It has no clock; the caller passes the time.
 #[derive(Debug, Default)]
 pub(super) struct Spin {
-    /// Since when no call is in progress.
+    /// Since when the task has no write and no round in progress.
     idle_since: Option<Instant>,
     /// The client of the last call, if that came alone.
     client: Option<usize>,

@@ -1,6 +1,6 @@
 //! Lets the thread that adds something to the inbox make the node's pass, in place of waking the node thread (O43).
 //!
-//! Such a thread is a *guest*. There is at most one, and only while the node thread sleeps.
+//! Such a thread is a *guest*. There is at most one, and it is admitted only while the node thread sleeps.
 
 use std::sync::Weak;
 use std::time::Instant;
