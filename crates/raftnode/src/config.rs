@@ -346,7 +346,7 @@ impl Config {
     }
 
     /// Whether the thread that brings a little work to an idle node does that work itself, in place of waking the node
-    /// thread (O43). This saves about half of the wakes of a lone read or proposal in a cluster. Defaults to `false`.
+    /// thread (O43). A lone read or proposal in a cluster then wakes fewer threads. Defaults to `false`.
     ///
     /// Such threads are the transport's readers, the log's writer, and the callers of
     /// [`propose_many`](crate::NodeHandle::propose_many), `read_index`, `read_lease` and `confirm_leadership`. They

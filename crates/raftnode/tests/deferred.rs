@@ -17,8 +17,8 @@ fn without_ticks() -> (TestCluster, u64) {
     (cluster, leader)
 }
 
-/// A node thread that sleeps through a report wakes after 50 ms for a read, and after a second otherwise. So the
-/// quickest of several tries must be far below that, however busy the machine is.
+/// A node thread that sleeps through a report wakes after a second at the latest. So the quickest of several
+/// tries must be far below that, however busy the machine is.
 fn assert_prompt(what: &str, mut wait: impl FnMut() -> Duration) {
     let is_prompt = |_: &usize| wait() < Duration::from_millis(15);
     assert_eq!((0..30).filter(is_prompt).take(10).count(), 10, "{what} waits for a timer");

@@ -19,8 +19,7 @@
 //! disk either, except that a sole member has no writer thread, so its node thread writes.
 //!
 //! With [`Config::shared_passes`](crate::Config::shared_passes), another thread may make a pass of the node while the
-//! node thread sleeps (O43). The end of such a pass is the only thing for which the node thread waits on
-//! another thread.
+//! node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of this pass.
 //!
 //! The modules form layers, and each imports only from earlier ones:
 //!

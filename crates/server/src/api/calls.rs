@@ -196,7 +196,7 @@ impl<B: Backend> Api<B> {
         self.backend.is_state_current()
     }
 
-    /// Looks the keys of reads up together, which is faster than one by one. The reads then find them in the caches.
+    /// Looks the keys of reads up together, so that their cache misses overlap.
     pub(crate) fn prefetch<'a>(&self, reads: impl Iterator<Item = &'a RangeRequest>) {
         /// More would keep a command waiting for the lock, and push the first keys out of the caches.
         const MAX_KEYS: usize = 1000;
