@@ -59,7 +59,9 @@ impl Kind {
 /// Whether the command in `data` is nested deeper than [`MAX_DEPTH`]. False for malformed bytes, which the decoder
 /// reports.
 pub(crate) fn is_too_deep(data: &[u8]) -> bool {
-    Walk { data, at: 0, open: vec![(Kind::Command, data.len())] }.finds_too_deep().unwrap_or(false)
+    let mut open = Vec::with_capacity(4); // enough for the puts of a transaction
+    open.push((Kind::Command, data.len()));
+    Walk { data, at: 0, open }.finds_too_deep().unwrap_or(false)
 }
 
 /// A walk through a command's fields, in their order.

@@ -32,6 +32,7 @@ mod input;
 mod read;
 mod write;
 
+pub use input::ImageSource;
 pub use read::ImageError;
 pub(crate) use write::Image;
 

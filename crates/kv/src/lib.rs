@@ -27,6 +27,7 @@
 mod abbreviations;
 mod alarm;
 pub mod backup;
+mod borrow;
 mod changes;
 mod check;
 pub mod command;
@@ -60,7 +61,7 @@ pub mod watch;
 pub use changes::Change;
 pub use check::{check_delete_range, check_put, check_range, check_txn};
 pub use hash::Fingerprint;
-pub use image::ImageError;
+pub use image::{ImageError, ImageSource};
 pub use lease::Lease;
 pub use lessor::{Lessor, Renewal};
 pub use listing::{Listing, Measuring};

@@ -2,11 +2,14 @@
 //!
 //! An allocation for each record would cost more than a small value, and freeing a million of them stalls `malloc`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
 use crate::slab::Id;
+
+mod borrow;
+pub(crate) use borrow::PageCopy;
 
 /// The size of the blocks in which a store allocates memory for its values. It fills each block soon after, so an
 /// allocator may ask the system for all of it at once.
@@ -36,15 +39,21 @@ pub(crate) struct Pages {
     wasteful: VecDeque<usize>,
     /// The pages that are at least half empty. They are filled before a page is added.
     roomy: Vec<usize>,
+    /// The pages that have had borrowed ends of records since they were last copied.
+    borrowing: BTreeSet<usize>,
     /// The bytes that [`Pages::repack`] may still move.
     credit: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Page {
     /// The records; empty while the page is open. Readers may share these bytes.
     bytes: Bytes,
     offsets: Vec<u32>,
+    /// By slot, the ends of records that are not in `bytes` yet.
+    borrowed: Vec<Bytes>,
+    /// The length of these ends, for which the page keeps room.
+    reserved: usize,
     /// The bytes of removed records.
     waste: usize,
     is_wasteful: bool,
@@ -63,18 +72,20 @@ struct Open {
 impl Pages {
     /// Adds the record that consists of `parts`, which have less than 64 KiB together.
     pub(crate) fn insert(&mut self, parts: [&[u8]; 2]) -> Id {
-        let len = u16::try_from(parts[0].len() + parts[1].len()).expect("records are short");
-        while !self.find_slot() || self.open.bytes.len() + LENGTH + usize::from(len) > PAGE_BYTES {
-            self.open_next();
+        while !self.has_room(parts[0].len() + parts[1].len()) {
+            self.open_next(PAGE_BYTES);
         }
+        self.fill_slot(parts)
+    }
+
+    /// Adds a record in the slot that [`Pages::has_room`] has found.
+    fn fill_slot(&mut self, parts: [&[u8]; 2]) -> Id {
         let Open { page, ref mut bytes, slot } = self.open;
-        self.pages[page].offsets[slot] = bytes.len() as u32;
-        bytes.extend_from_slice(&len.to_le_bytes());
-        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        self.pages[page].offsets[slot] = append(bytes, parts);
         Id::try_from(page * SLOTS + slot).expect("so many pages take hundreds of GB by the quota")
     }
 
-    /// The record `id`, and the bytes of its page if they can be shared.
+    /// The record `id` without a borrowed end, and the bytes of its page if they can be shared.
     pub(crate) fn get(&self, id: Id) -> (&[u8], Option<&Bytes>) {
         let (number, slot) = (id as usize / SLOTS, id as usize % SLOTS);
         let page = &self.pages[number];
@@ -95,6 +106,9 @@ impl Pages {
         let page = &mut self.pages[number];
         page.offsets[id as usize % SLOTS] = FREE;
         page.waste += LENGTH + len;
+        if let Some(end) = page.borrowed.get_mut(id as usize % SLOTS) {
+            page.reserved -= std::mem::take(end).len();
+        }
         if page.waste == page.bytes.len() {
             page.take_records(0);
         }
@@ -114,44 +128,50 @@ impl Pages {
                 let Some(credit) = self.credit.checked_sub(cost) else { return false };
                 self.credit = credit;
                 page.bytes = page.take_records(kept).into();
-                if !page.is_roomy && page.is_half_empty() {
-                    page.is_roomy = true;
-                    self.roomy.push(number);
-                }
+                self.check_room(number);
             }
-            page.is_wasteful = false;
+            self.pages[number].is_wasteful = false;
             self.wasteful.pop_front();
         }
         self.credit = 0;
         true
     }
 
-    /// Moves to a free slot of the open page. Returns whether there is one.
-    fn find_slot(&mut self) -> bool {
+    /// Moves to a free slot of the open page. Returns whether there is one, and room for a record of `len` bytes.
+    fn has_room(&mut self, len: usize) -> bool {
         if self.pages.is_empty() {
             self.pages.push(Page::default()); // grows with its records, so that a small store stays small
         }
-        let (offsets, slot) = (&mut self.pages[self.open.page].offsets, &mut self.open.slot);
+        let Page { offsets, reserved, .. } = &mut self.pages[self.open.page];
+        let slot = &mut self.open.slot;
         *slot += offsets[*slot..].iter().take_while(|offset| **offset != FREE).count();
         if *slot == offsets.len() && *slot < SLOTS {
             offsets.push(FREE);
         }
-        *slot < SLOTS
+        *slot < SLOTS && self.open.bytes.len() + *reserved + LENGTH + len <= PAGE_BYTES
     }
 
-    fn open_next(&mut self) {
+    fn open_next(&mut self, capacity: usize) {
         let page = self.roomy.pop().unwrap_or_else(|| {
             self.pages.push(Page::default());
             self.pages.len() - 1
         });
         self.pages[page].is_roomy = false;
-        let bytes = self.pages[page].take_records(PAGE_BYTES);
+        let bytes = self.pages[page].take_records(capacity);
         let mut full = std::mem::replace(&mut self.open, Open { page, bytes, slot: 0 });
         if full.bytes.capacity() - full.bytes.len() > MAX_SPARE {
             full.bytes.shrink_to_fit();
         }
         self.pages[full.page].bytes = full.bytes.into();
         self.check_waste(full.page);
+    }
+
+    fn check_room(&mut self, number: usize) {
+        let page = &mut self.pages[number];
+        if !page.is_roomy && page.is_half_empty() {
+            page.is_roomy = true;
+            self.roomy.push(number);
+        }
     }
 
     fn check_waste(&mut self, number: usize) {
@@ -181,8 +201,17 @@ impl Page {
 
     fn is_half_empty(&self) -> bool {
         let records = self.offsets.iter().filter(|offset| **offset != FREE).count();
-        self.bytes.len() <= PAGE_BYTES / 2 && records <= SLOTS / 2
+        self.bytes.len() + self.reserved <= PAGE_BYTES / 2 && records <= SLOTS / 2
     }
+}
+
+/// Appends the record that consists of `parts`, and returns its offset.
+fn append(page: &mut Vec<u8>, parts: [&[u8]; 2]) -> u32 {
+    let offset = page.len() as u32;
+    let len = u16::try_from(parts[0].len() + parts[1].len()).expect("records are short");
+    page.extend_from_slice(&len.to_le_bytes());
+    parts.iter().for_each(|part| page.extend_from_slice(part));
+    offset
 }
 
 /// The record at `offset`, with the length before it.

@@ -39,6 +39,7 @@ impl Table {
         let keys = ids.map(|id| self.keys.get(id?).map(|key| (key.name.first(), key.newest)));
         let records = keys.map(|key| self.versions.start(key?.1));
         black_box(keys.map(|key| key?.0.copied()));
+        black_box(keys.map(|key| self.versions.is_borrowed_short(key?.1).then_some(())));
         black_box(records.map(|record| record.copied()));
     }
 

@@ -14,6 +14,7 @@ use crate::{
     read::Read,
     read_txn::ReadTxn,
     table::Table,
+    txn::Values,
     watch::Hub,
 };
 
@@ -73,9 +74,18 @@ impl Shared {
     /// # Errors
     /// The refusal of a command that has no effect.
     pub fn apply(&self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
+        self.apply_with(op, answer, Values::Copied)
+    }
+
+    pub(crate) fn apply_with(
+        &self,
+        op: &Op,
+        answer: Answer,
+        values: Values,
+    ) -> Result<Reply, Refusal> {
         let mut store = self.writable();
         let before = (store.revision(), store.compacted());
-        let reply = store.apply(op, answer);
+        let reply = store.apply_with(op, answer, values);
         if before != (store.revision(), store.compacted()) {
             self.notify(store);
         }
@@ -94,10 +104,15 @@ impl Shared {
 
     /// Frees what was compacted away, as [`Store::purge`] does.
     pub fn purge(&self, events: usize) -> bool {
+        self.maintain(|store| store.purge(events) && !self.enforce_allowance(store))
+    }
+
+    /// Makes a `change` that no reader notices, as one of many in a row.
+    pub(crate) fn maintain<R>(&self, change: impl FnOnce(&mut Store) -> R) -> R {
         let mut store = self.writable();
-        let is_done = store.purge(events) && !self.enforce_allowance(&mut store);
+        let result = change(&mut store);
         RwLockWriteGuard::unlock_fair(store); // or the next call would overtake a command that waits
-        is_done
+        result
     }
 
     /// Puts `store` in the place of the present one. Reads that are not done end with [`ReadError::Replaced`].

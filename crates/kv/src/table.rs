@@ -235,7 +235,7 @@ impl Table {
         let former = self.keys[id].newest;
         let Version { value, created, modified, version, key, place, .. } =
             self.versions.get(former);
-        let value = value.share();
+        let value = value.keep();
         self.subtract_newest(id);
         self.versions.remove(former);
         let value = Value::whole(&value);

@@ -11,8 +11,19 @@ const MAX_PACKED: usize = 2 << 10;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Value<'a> {
     bytes: &'a [u8],
-    /// The store's memory that contains `bytes`, if a reader can share it.
-    owner: Option<&'a Bytes>,
+    owner: Owner<'a>,
+}
+
+/// The memory of a value.
+#[derive(Clone, Copy, Default)]
+enum Owner<'a> {
+    /// It cannot be shared.
+    #[default]
+    None,
+    /// The store's memory that contains the value.
+    Store(&'a Bytes),
+    /// The value in a caller's memory, which the store keeps only until it has made a copy (K8).
+    Caller(&'a Bytes),
 }
 
 /// How a short value enters an answer. A long one is always shared.
@@ -25,11 +36,20 @@ pub(crate) enum Short {
 
 impl<'a> Value<'a> {
     pub(crate) fn within(bytes: &'a [u8], owner: Option<&'a Bytes>) -> Self {
-        Self { bytes, owner }
+        Self { bytes, owner: owner.map_or(Owner::None, Owner::Store) }
     }
 
     pub(crate) fn whole(owner: &'a Bytes) -> Self {
         Self::within(owner, Some(owner))
+    }
+
+    /// A value that the store may keep as `same` for a while. Only `bytes` are read for now.
+    pub(crate) fn borrowed(bytes: &'a [u8], same: &'a Bytes) -> Self {
+        Self { bytes, owner: Owner::Caller(same) }
+    }
+
+    pub(crate) fn is_borrowed(self) -> bool {
+        matches!(self.owner, Owner::Caller(_))
     }
 
     pub(crate) fn is_long(self) -> bool {
@@ -39,9 +59,15 @@ impl<'a> Value<'a> {
     /// The value, copied only if it is not in memory that can be shared.
     pub(crate) fn share(self) -> Bytes {
         match self.owner {
-            Some(owner) => owner.slice_ref(self.bytes),
-            None => Bytes::copy_from_slice(self.bytes),
+            Owner::Store(owner) => owner.slice_ref(self.bytes),
+            Owner::Caller(same) => same.clone(),
+            Owner::None => Bytes::copy_from_slice(self.bytes),
         }
+    }
+
+    /// The value for another version, which may keep it for good.
+    pub(crate) fn keep(self) -> Bytes {
+        if self.is_borrowed() { Bytes::copy_from_slice(self.bytes) } else { self.share() }
     }
 }
 

@@ -58,6 +58,8 @@ pub(crate) struct KvMachine {
     published: Published,
     /// The content of the snapshot that the start restores.
     preload: Option<Preload>,
+    /// The last entry of the log at the start. The store borrows the values of entries up to it (K8).
+    replayed: u64,
 }
 
 impl Default for KvMachine {
@@ -71,11 +73,12 @@ impl KvMachine {
         let store = Shared::new(Store::new(Level::Latest), KEPT_FOR_READERS);
         let freeing = Freeing::new(store.clone());
         let published = Published { store, freeing, leases, applied: Arc::default() };
-        Self { published, preload: None }
+        Self { published, preload: None, replayed: 0 }
     }
 
-    pub(crate) fn with_preload(preload: Option<Preload>) -> Self {
-        Self { preload, ..Self::default() }
+    /// The state machine of a member that starts with a log up to the index `replayed`.
+    pub(crate) fn starting(preload: Option<Preload>, replayed: u64) -> Self {
+        Self { preload, replayed, ..Self::default() }
     }
 
     /// The published state.
@@ -100,7 +103,9 @@ impl KvMachine {
         let mut applied = self.published.applied.lock();
         let digest = chain(level, applied.digest, index, data);
         let outcome = op.and_then(|op| {
-            let reply = self.published.store.apply(&op, answer)?;
+            let apply =
+                if index <= self.replayed { Shared::apply_borrowing } else { Shared::apply };
+            let reply = apply(&self.published.store, &op, answer)?;
             self.published.leases.applied(&op);
             Ok(reply)
         });

@@ -12,6 +12,7 @@ use crate::{
     api::{Api, StreamEnds, explain_unserved},
     backend::Backend,
     backups::Backups,
+    borrowed,
     client_ports::{ClientPorts, Served},
     clients::ConnectionSlots,
     compaction,
@@ -118,6 +119,7 @@ async fn serve(
         .map_err(|error| Failure::new(Kind::Io, format_args!("cannot start threads: {error}")))?;
     let mut tasks = client_ports.serve(&loops, &served, node.refused_clients(), &stopping)?;
     tokio::spawn(node.freeing().clone().run());
+    tokio::spawn(borrowed::copy_values(node.kv().clone()));
     tokio::spawn(compaction::auto_compact(node.clone(), config.retention));
     tokio::spawn(leases::revoke_when_due(node.clone()));
     if let Some(questions) = node.questions() {

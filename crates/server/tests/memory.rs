@@ -24,6 +24,16 @@ fn held(member: &mut Member) -> Outcome<f64> {
     Ok(kib * 1024.0)
 }
 
+/// The memory of a member that has just started, once it has copied enough values to exceed `bytes` (K8). Gives up
+/// after 20 s.
+fn held_once_above(member: &mut Member, bytes: f64) -> Outcome<f64> {
+    let end = Instant::now() + Duration::from_secs(20);
+    while held(member)? <= bytes && Instant::now() < end {
+        thread::sleep(Duration::from_millis(100));
+    }
+    held(member)
+}
+
 fn value(rng: &mut fastrand::Rng) -> String {
     "v".repeat(rng.usize(..14 << 10))
 }
@@ -70,8 +80,7 @@ fn what_is_free_does_not_stay_with_the_process() {
         // A new process with the same state shows how much memory is needed.
         member.kill();
         member.start()?;
-        thread::sleep(Duration::from_secs(1));
-        let fresh = held(&mut member)?;
+        let fresh = held_once_above(&mut member, after_load / MAX_RATIO)?;
         let mib = f64::from(1 << 20);
         let (held, needed) = (after_load / mib, fresh / mib);
         assert!(
@@ -79,5 +88,37 @@ fn what_is_free_does_not_stay_with_the_process() {
             "{held:.0} MiB, of {needed:.0} in use, after {calls} calls"
         );
         Ok(())
+    });
+}
+
+/// K8. A file that stayed mapped would keep its space after its removal.
+#[test]
+fn a_member_that_starts_serves_values_from_its_files_and_then_lets_go_of_the_snapshot() {
+    scenario("borrowed", |scratch| {
+        let mut flags = Flags::new(scratch.path(), "m1")?;
+        flags.extra = vec!["--snapshot-count=200".into()];
+        let mut member = Member::new(scratch, flags)?;
+        member.start()?;
+        let pair = |number: usize| {
+            (format!("k{number:03}"), format!("{number:04}").repeat([100, 1000][number % 2]))
+        };
+        let client = member.client()?;
+        for (key, value) in (0..500).map(pair) {
+            client.put(&key, &value)?;
+        }
+        member.kill();
+        member.start()?;
+        let (client, maps) = (member.client()?, format!("/proc/{}/maps", member.process()?.id()));
+        let end = Instant::now() + Duration::from_secs(20);
+        loop {
+            let is_mapped = fs::read_to_string(&maps)?.contains(".snap");
+            for (key, value) in (0..500).map(pair) {
+                assert!(client.get(&key)?.is_some_and(|found| found.value == value), "{key}");
+            }
+            if !is_mapped {
+                return Ok(());
+            }
+            assert!(Instant::now() < end, "the snapshot stays mapped");
+        }
     });
 }

@@ -365,3 +365,30 @@ fn a_replaced_snapshot_stays_readable_for_who_had_it_open() {
     assert!(bytes == content(150_000));
     assert_eq!(get(&local.store, INDEX, TERM), b"new");
 }
+
+#[test]
+fn a_view_has_only_verified_bytes_of_one_chunk_and_outlives_the_file() {
+    let (fixture, bytes) = (fixture(), content(2 * CHUNK + 100));
+    put(&fixture.store, INDEX, TERM, &bytes);
+    let mut reader = fixture.store.open_file(INDEX, TERM).expect("is there");
+    let view = |reader: &SnapshotReader, offset: usize, len| {
+        let view = reader.view(offset as u64, len).expect("no fault");
+        assert!(view.as_ref().is_none_or(|view| *view == bytes[offset..][..len]), "at {offset}");
+        view
+    };
+    assert!(view(&reader, 0, 1).is_none(), "unverified bytes are given out");
+    reader.read_exact(&mut [0]).expect("whole");
+    assert!(view(&reader, 0, CHUNK).is_some() && view(&reader, CHUNK, 1).is_none());
+
+    io::copy(&mut reader, &mut io::sink()).expect("whole");
+    for (offset, len) in [(CHUNK - 1, 1), (CHUNK, CHUNK), (2 * CHUNK, 100), (bytes.len(), 0)] {
+        assert!(view(&reader, offset, len).is_some(), "{len} bytes at {offset}");
+    }
+    for (offset, len) in [(CHUNK - 1, 2), (2 * CHUNK, 101), (usize::MAX, 1), (1, usize::MAX)] {
+        assert!(view(&reader, offset, len).is_none(), "{len} bytes at {offset}");
+    }
+    let kept = view(&reader, CHUNK + 5, 500).expect("verified");
+    drop(reader);
+    fs::remove_file(fixture.dir.join(NAME)).expect("is there");
+    assert_eq!(kept, bytes[CHUNK + 5..][..500]);
+}

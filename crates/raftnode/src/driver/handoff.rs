@@ -445,6 +445,9 @@ impl<R: Send + 'static> Apply<'_, R> {
     pub(super) fn upcoming(&self, entries: usize) -> Option<impl Iterator<Item = Bytes>> {
         let Work::Entries { rest, .. } = &self.queue.work else { return None };
         let next = rest.as_slice().iter().take(entries);
+        // Entries from the log's files are not in the processor's caches. Here their misses overlap.
+        let ends = next.clone().filter_map(|entry| Some(entry.data.first()? ^ entry.data.last()?));
+        std::hint::black_box(ends.fold(0, |sum, byte| sum ^ byte));
         let normal = next.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
         let commands = normal.filter_map(|entry| match Payload::of(entry) {
             Ok(Payload::Application { data, .. }) => Some(data),

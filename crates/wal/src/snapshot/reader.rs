@@ -3,6 +3,8 @@
 use std::io::{self, BufRead, Read};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::format::{self, BadHeader, CHUNK, CHUNK_HEAD, FOOTER, HEADER, Key};
 use super::store::Pin;
 use super::{Damage, Error, SnapshotFile};
@@ -135,6 +137,24 @@ impl SnapshotReader {
         }
         self.check_content_crc(&self.crc)?;
         Ok(self.description)
+    }
+
+    /// The `len` bytes of content from `offset` on, without a copy: a [`File::view`] of bytes that this reader has
+    /// verified. `None` if it has not reached them yet, or if they cross a multiple of 64 KiB, where the file has a
+    /// checksum.
+    ///
+    /// The view outlives the reader and the file's name, and keeps the file's space in use. Its bytes are not verified
+    /// again, and a disk that fails later raises `SIGBUS`. So keep it for a short time only.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the file cannot be mapped.
+    pub fn view(&self, offset: u64, len: usize) -> Result<Option<Bytes>, Error> {
+        let verified = self.description.len - self.left;
+        let is_verified = offset.checked_add(len as u64).is_some_and(|end| end <= verified);
+        let Some(at) = is_verified.then(|| format::position(offset, len)).flatten() else {
+            return Ok(None);
+        };
+        self.file.view(at, len).map(Some).map_err(Error::io("map", &self.path))
     }
 
     fn next_chunk(&mut self) -> Result<(), Error> {
