@@ -171,6 +171,20 @@ impl Member {
         Ok(begun.elapsed())
     }
 
+    /// Waits until the member has used less than a tenth of a core for two seconds.
+    pub(crate) fn wait_until_idle(&self) -> Result<()> {
+        const PERIOD: Duration = Duration::from_secs(2);
+        let end = Instant::now() + PATIENCE;
+        while Instant::now() < end {
+            let before = self.processor_time()?;
+            std::thread::sleep(PERIOD);
+            if self.processor_time()? - before < PERIOD.as_nanos() as f64 / 10.0 {
+                return Ok(());
+            }
+        }
+        Err(format!("{} stays busy without calls", self.name).into())
+    }
+
     /// How many heartbeats have left late since the start.
     pub(crate) fn late_heartbeats(&self) -> Result<f64> {
         let page =

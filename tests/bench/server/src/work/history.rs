@@ -18,7 +18,8 @@ pub(super) const HISTORY: Work = Work {
     notes: "Memory: resident, 5 s after the last put of 128 B. Start: of other servers, after puts of 1 KiB, which are \
             430 MB of log, with a `--snapshot-count` that is never reached; from the start of the process after an \
             orderly stop to the answer to its first linearizable read. `oarlock` takes snapshots by bytes as well, so \
-            it reads a part of these bytes from a snapshot.",
+            it reads a part of these bytes from a snapshot. It verifies all of them before it answers, and copies the \
+            values into memory afterwards; \"CPU until idle\" includes that.",
     run: |setting, report| {
         let (contenders, puts) = (Contender::both(setting.args)?, setting.args.scaled(PUTS));
         let measure = |case, small: Vec<Member>| {
@@ -33,7 +34,7 @@ pub(super) const HISTORY: Work = Work {
         let start = |contender| Member::with_long_log(contender, setting.dir);
         let mut large: Vec<_> = contenders.iter().map(start).collect::<Result<_>>()?;
         put(&large, Data { value_len: 1 << 10, ..TINY }, puts)?;
-        report.rows.push(starts(HISTORY.name, &mut large, setting.args.repeats(), 0.1)?);
+        report.rows.extend(starts(HISTORY.name, &mut large, setting.args.repeats(), 0.1)?);
         Ok(())
     },
 };

@@ -36,7 +36,7 @@ pub(super) const LARGE: Work = Work {
         }
         std::thread::sleep(SETTLE);
         report.rows.push(memory(LARGE.name, "memory", &members, Some(0.7))?);
-        report.rows.push(starts(LARGE.name, &mut members, setting.args.repeats(), 0.5)?);
+        report.rows.extend(starts(LARGE.name, &mut members, setting.args.repeats(), 0.5)?);
         report.rows.push(memory(LARGE.name, "memory after a start", &members, None)?);
         Ok(())
     },
@@ -60,22 +60,27 @@ pub(super) fn memory(
     Ok(row)
 }
 
-/// How long the members take to start again. `oarlock` may take at most `most` times as long as etcd.
+/// How long the members take to start again, and their processor time until they are idle. `oarlock` may take at most
+/// `most` times as long as etcd.
 pub(super) fn starts(
     work: &'static str,
     members: &mut [Member],
     repeats: usize,
     most: f64,
-) -> Result<Row> {
-    let mut starts = vec![Vec::new(); members.len()];
+) -> Result<[Row; 2]> {
+    let [mut starts, mut used] = [(); 2].map(|()| vec![Vec::new(); members.len()]);
     for _ in 0..repeats {
-        for (member, starts) in members.iter_mut().zip(&mut starts) {
-            starts.push(member.restart()?.as_nanos() as f64);
+        for (at, member) in members.iter_mut().enumerate() {
+            starts[at].push(member.restart()?.as_nanos() as f64);
+            member.wait_until_idle()?; // or the rest of its start would slow the next member's
+            used[at].push(member.processor_time()?);
         }
     }
+    let mut processor = Row::new(work, "start, CPU until idle", Unit::Milliseconds);
+    cells(&mut processor, &rounds(members, &used));
     let mut row = Row::new(work, "start", Unit::Milliseconds);
     let rounds = rounds(members, &starts);
     cells(&mut row, &rounds);
     check(&mut row, "time over etcd's", &rounds, ETCD, most);
-    Ok(row)
+    Ok([row, processor])
 }
