@@ -630,7 +630,8 @@ fn a_leader_that_was_removed_while_away_learns_it() {
 /// O19: the first message that announces the commit of the removal is lost.
 #[test]
 fn the_one_who_is_left_hears_of_the_removal_although_the_news_is_lost() {
-    let mut cluster = TestCluster::new(2, config().election_ticks(200));
+    // An ordinary heartbeat between the commit and the apply would bring the news, too.
+    let mut cluster = TestCluster::new(2, config().heartbeat_interval(Duration::from_millis(500)));
     let leader = cluster.ids()[0];
     let (trace, spy) = cluster.spy_on(leader, false);
     cluster.elect(leader);
