@@ -27,7 +27,8 @@
 mod abbreviations;
 mod alarm;
 pub mod backup;
-mod borrow;
+mod borrowed;
+mod borrowing;
 mod changes;
 mod check;
 pub mod command;
@@ -58,6 +59,7 @@ mod version;
 mod versions;
 pub mod watch;
 
+pub use borrowed::ValueChanged;
 pub use changes::Change;
 pub use check::{check_delete_range, check_put, check_range, check_txn};
 pub use hash::Fingerprint;

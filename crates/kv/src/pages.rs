@@ -6,10 +6,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::slab::Id;
+use crate::{borrowed::Borrowed, slab::Id};
 
-mod borrow;
-pub(crate) use borrow::PageCopy;
+mod borrowing;
+pub(crate) use borrowing::PageCopy;
 
 /// The size of the blocks in which a store allocates memory for its values. It fills each block soon after, so an
 /// allocator may ask the system for all of it at once.
@@ -51,7 +51,7 @@ struct Page {
     bytes: Bytes,
     offsets: Vec<u32>,
     /// By slot, the ends of records that are not in `bytes` yet.
-    borrowed: Vec<Bytes>,
+    borrowed: Vec<Borrowed>,
     /// The length of these ends, for which the page keeps room.
     reserved: usize,
     /// The bytes of removed records.
@@ -107,7 +107,7 @@ impl Pages {
         page.offsets[id as usize % SLOTS] = FREE;
         page.waste += LENGTH + len;
         if let Some(end) = page.borrowed.get_mut(id as usize % SLOTS) {
-            page.reserved -= std::mem::take(end).len();
+            page.reserved -= std::mem::take(end).bytes.len();
         }
         if page.waste == page.bytes.len() {
             page.take_records(0);

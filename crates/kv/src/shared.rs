@@ -350,7 +350,8 @@ impl SharedImage {
     /// Writes the image to `to`, as [`Store::write_image`] does, a piece at a time.
     ///
     /// # Errors
-    /// The errors of `to`, or an error that wraps a [`ReadError`] if writing took too long or the store was replaced.
+    /// The errors of `to`, or an error that wraps a [`ReadError`] if writing took too long or the store was replaced,
+    /// or [`ValueChanged`](crate::ValueChanged).
     pub fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         self.image.rewind();
         let mut piece = Vec::new();

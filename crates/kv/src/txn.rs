@@ -97,11 +97,11 @@ impl<'a> Write<'a> {
         let held = self.store.table.live(spot);
         let shown = held.filter(|_| self.answer == Answer::Wanted && request.prev_kv);
         let prev_kv = shown.map(|held| held.to_key_value(&request.key));
-        let kept = held.filter(|_| request.ignore_value).map(|held| held.value.keep());
+        let kept = held.filter(|_| request.ignore_value).map(|held| held.value.share());
         let value = match (&kept, self.values) {
             (Some(kept), _) => Value::whole(kept),
             (None, Values::Copied) => Value::from(&request.value[..]),
-            (None, Values::Borrowed) => Value::borrowed(&request.value, &request.value),
+            (None, Values::Borrowed) => Value::lent(&request.value, &request.value),
         };
         let from = held.map_or(0, |held| held.lease);
         let lease = if request.ignore_lease { from } else { request.lease };

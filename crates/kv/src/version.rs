@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::{pb::KeyValue, slab::Id};
+use crate::{
+    borrowed::{MIN_BORROWED, ValueChanged, verify},
+    pb::KeyValue,
+    slab::Id,
+};
 
 /// The longest value that is packed into a page with others, in bytes (K6). A longer one has an allocation of its own.
 const MAX_PACKED: usize = 2 << 10;
@@ -22,11 +26,13 @@ enum Owner<'a> {
     None,
     /// The store's memory that contains the value.
     Store(&'a Bytes),
-    /// The value in a caller's memory, which the store keeps only until it has made a copy (K8).
-    Caller(&'a Bytes),
+    /// The same value in a caller's memory, which the store may borrow (K8).
+    Lent(&'a Bytes),
+    /// The store has borrowed it, with this hash. It is never shared, or a slow reader would keep a whole file.
+    Borrowed(u64),
 }
 
-/// How a short value enters an answer. A long one is always shared.
+/// How a short value enters an answer. A long one is shared unless it is borrowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Short {
     Copied,
@@ -43,13 +49,29 @@ impl<'a> Value<'a> {
         Self::within(owner, Some(owner))
     }
 
-    /// A value that the store may keep as `same` for a while. Only `bytes` are read for now.
-    pub(crate) fn borrowed(bytes: &'a [u8], same: &'a Bytes) -> Self {
-        Self { bytes, owner: Owner::Caller(same) }
+    /// A new value that the store may keep as `same` for a while. Only `bytes` are read for now.
+    pub(crate) fn lent(bytes: &'a [u8], same: &'a Bytes) -> Self {
+        Self { bytes, owner: Owner::Lent(same) }
     }
 
-    pub(crate) fn is_borrowed(self) -> bool {
-        matches!(self.owner, Owner::Caller(_))
+    pub(crate) fn borrowed(bytes: &'a [u8], hash: u64) -> Self {
+        Self { bytes, owner: Owner::Borrowed(hash) }
+    }
+
+    /// The caller's memory, if the store should borrow this new value.
+    pub(crate) fn to_borrow(self) -> Option<&'a Bytes> {
+        match self.owner {
+            Owner::Lent(same) if self.len() >= MIN_BORROWED => Some(same),
+            _ => None,
+        }
+    }
+
+    /// Checks that the value has not changed, if it is borrowed.
+    pub(crate) fn verify(self) -> Result<(), ValueChanged> {
+        match self.owner {
+            Owner::Borrowed(hash) => verify(self.bytes, hash),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn is_long(self) -> bool {
@@ -60,14 +82,8 @@ impl<'a> Value<'a> {
     pub(crate) fn share(self) -> Bytes {
         match self.owner {
             Owner::Store(owner) => owner.slice_ref(self.bytes),
-            Owner::Caller(same) => same.clone(),
-            Owner::None => Bytes::copy_from_slice(self.bytes),
+            _ => Bytes::copy_from_slice(self.bytes),
         }
-    }
-
-    /// The value for another version, which may keep it for good.
-    pub(crate) fn keep(self) -> Bytes {
-        if self.is_borrowed() { Bytes::copy_from_slice(self.bytes) } else { self.share() }
     }
 }
 

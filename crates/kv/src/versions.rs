@@ -4,11 +4,12 @@
 //! `place` is doubled, and odd if the last two follow. `apart` is 0, or one more than the id of a long value, which is
 //! not in the record. Records never leave the memory.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use crate::{
+    borrowed::{Borrowed, ValueChanged, verify},
     pages::{PAGE_BYTES, PageCopy, Pages},
     slab::{Id, Slab},
     version::{Value, Version},
@@ -17,43 +18,40 @@ use crate::{
 /// The most bytes that the seven numbers of a record take.
 const MAX_HEAD: usize = 7 * 10;
 
-/// The shortest value that is borrowed, in bytes. To copy a shorter one at once costs no more.
-pub(crate) const MIN_BORROWED: usize = 256;
-
 /// All versions, of all keys.
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     records: Pages,
     long_values: Slab<Bytes>,
-    /// The long values that are borrowed.
-    borrowed: BTreeSet<Id>,
+    /// The long values that are borrowed, with their hashes.
+    borrowed: BTreeMap<Id, u64>,
 }
 
 /// Borrowed values of about the size of a page, and their copies once [`Copies::make`] has run.
 pub(crate) enum Copies {
     Short(PageCopy),
     /// The id, the borrowed bytes and the copy of each value.
-    Long(Vec<(Id, Bytes, Bytes)>),
+    Long(Vec<(Id, Borrowed, Bytes)>),
 }
 
 impl Copies {
-    /// Allocates and copies. This needs no access to the store.
-    pub(crate) fn make(&mut self) {
+    /// Allocates, copies and verifies. This needs no access to the store.
+    pub(crate) fn make(&mut self) -> Result<(), ValueChanged> {
         match self {
             Self::Short(page) => page.make(),
-            Self::Long(values) => {
-                values
-                    .iter_mut()
-                    .for_each(|(_, value, copy)| *copy = Bytes::copy_from_slice(value));
-            }
+            Self::Long(values) => values.iter_mut().try_for_each(|(_, value, copy)| {
+                *copy = Bytes::copy_from_slice(&value.bytes);
+                verify(copy, value.hash)
+            }),
         }
     }
 }
 
 impl Versions {
-    pub(crate) fn insert(&mut self, version: &Version<'_>) -> Id {
+    /// Adds `version`, whose value has the [hash](crate::digest::value) `hash`.
+    pub(crate) fn insert(&mut self, version: &Version<'_>, hash: u64) -> Id {
         let Version { value, created, modified, version, lease, key, place } = *version;
-        let apart = if value.is_long() { self.insert_long(value) + 1 } else { 0 };
+        let apart = if value.is_long() { self.insert_long(value, hash) + 1 } else { 0 };
         let (mut head, mut len) = ([0; MAX_HEAD], 0);
         let rare = (lease != 0 || apart != 0).then_some([lease, apart.into()]);
         let place = i64::from(place) << 1 | i64::from(rare.is_some());
@@ -65,18 +63,17 @@ impl Versions {
         }
         if value.is_long() {
             self.records.insert([&head[..len], &[]])
-        } else if value.is_borrowed() && value.len() >= MIN_BORROWED {
-            self.records.insert_borrowing(&head[..len], value.share())
+        } else if let Some(bytes) = value.to_borrow().cloned() {
+            self.records.insert_borrowing(&head[..len], Borrowed { bytes, hash })
         } else {
             self.records.insert([&head[..len], &value])
         }
     }
 
-    fn insert_long(&mut self, value: Value<'_>) -> Id {
-        let id = self.long_values.insert(value.share());
-        if value.is_borrowed() {
-            self.borrowed.insert(id);
-        }
+    fn insert_long(&mut self, value: Value<'_>, hash: u64) -> Id {
+        let Some(bytes) = value.to_borrow() else { return self.long_values.insert(value.share()) };
+        let id = self.long_values.insert(bytes.clone());
+        self.borrowed.insert(id, hash);
         id
     }
 
@@ -128,8 +125,8 @@ impl Versions {
             return Some(Copies::Short(page));
         }
         let (mut values, mut bytes) = (Vec::new(), 0);
-        for &id in &self.borrowed {
-            values.push((id, self.long_values[id].clone(), Bytes::new()));
+        for (&id, &hash) in &self.borrowed {
+            values.push((id, Borrowed { bytes: self.long_values[id].clone(), hash }, Bytes::new()));
             bytes += self.long_values[id].len();
             if bytes >= PAGE_BYTES {
                 break;
@@ -139,22 +136,20 @@ impl Versions {
     }
 
     /// Replaces borrowed values with their copies, which are made. Anything may have changed since `next_copies`.
-    pub(crate) fn use_copies(&mut self, copies: &mut Copies) {
-        match copies {
-            Copies::Short(page) => self.records.use_copy(page),
-            Copies::Long(values) => {
-                for (id, value, copy) in values {
-                    // The id may have been given to another value.
-                    let is_same = self
-                        .long_values
-                        .get(*id)
-                        .is_some_and(|now| std::ptr::eq(&now[..], &value[..]));
-                    if is_same && self.borrowed.remove(id) {
-                        self.long_values[*id] = std::mem::take(copy);
-                    }
-                }
+    pub(crate) fn use_copies(&mut self, copies: &mut Copies) -> Result<(), ValueChanged> {
+        let values = match copies {
+            Copies::Short(page) => return self.records.use_copy(page),
+            Copies::Long(values) => values,
+        };
+        for (id, value, copy) in values {
+            // The id may have been given to another value.
+            let is_same = |now: &Bytes| std::ptr::eq(&now[..], &value.bytes[..]);
+            if self.long_values.get(*id).is_some_and(is_same) && self.borrowed.remove(id).is_some()
+            {
+                self.long_values[*id] = std::mem::take(copy);
             }
         }
+        Ok(())
     }
 
     /// The version `id`, and the id of its value if that is long.
@@ -164,11 +159,13 @@ impl Versions {
         let [modified, place, key, created, version] = std::array::from_fn(&mut next);
         let [lease, apart] = if place & 1 == 1 { std::array::from_fn(next) } else { [0; 2] };
         let apart = (apart as Id).checked_sub(1);
-        let value = match apart.map(|apart| (&self.long_values[apart], apart)) {
-            Some((long, apart)) if self.borrowed.contains(&apart) => Value::borrowed(long, long),
-            Some((long, _)) => Value::whole(long),
+        let value = match apart {
+            Some(apart) => match self.borrowed.get(&apart) {
+                Some(hash) => Value::borrowed(&self.long_values[apart], *hash),
+                None => Value::whole(&self.long_values[apart]),
+            },
             None => match self.records.borrowed_end(id) {
-                Some(end) => Value::borrowed(end, end),
+                Some(end) => Value::borrowed(&end.bytes, end.hash),
                 None => Value::within(record, page),
             },
         };
@@ -216,7 +213,7 @@ mod tests {
                     lease: number,
                     ..Version::deletion(Id::MAX, number / 5, u32::MAX - 1)
                 };
-                let id = versions.insert(&put);
+                let id = versions.insert(&put, 0);
                 let (got, name) = (versions.get(id), Bytes::new());
                 assert_eq!(got.to_key_value(&name), put.to_key_value(&name));
                 assert_eq!((got.key, versions.made(id)), (put.key, (put.modified, put.place)));
@@ -248,20 +245,23 @@ mod tests {
                 for _ in 0..rng.usize(..=changes) {
                     let bytes =
                         log.slice(rng.usize(..40_000)..).slice(..rng.usize(lengths.clone()));
-                    let value = Value::borrowed(&bytes, &bytes);
-                    let id = versions.insert(&Version { value, ..Version::deletion(0, 2, 0) });
+                    let value = Value::lent(&bytes, &bytes);
+                    let id = versions.insert(
+                        &Version { value, ..Version::deletion(0, 2, 0) },
+                        crate::digest::value(&bytes),
+                    );
                     model.push((id, bytes));
                 }
                 if let Some(copies) = &mut copies {
-                    copies.make();
-                    versions.use_copies(copies);
+                    copies.make().expect("unchanged");
+                    versions.use_copies(copies).expect("unchanged");
                 }
                 let is_right = |(id, bytes): &(Id, Bytes)| versions.get(*id).value[..] == bytes[..];
                 assert!(model.iter().all(is_right), "seed {seed}: a stale copy is used");
             }
             while let Some(mut copies) = versions.next_copies() {
-                copies.make();
-                versions.use_copies(&mut copies);
+                copies.make().expect("unchanged");
+                versions.use_copies(&mut copies).expect("unchanged");
             }
             drop(model);
             assert!(log.is_unique(), "seed {seed}: a buffer is kept");

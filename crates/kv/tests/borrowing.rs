@@ -3,12 +3,16 @@
 #[path = "histories/random.rs"]
 mod random;
 
-use std::io::{self, Cursor, Read};
+use std::{
+    convert::identity,
+    io::{self, Cursor, Read},
+};
 
 use bytes::Bytes;
 use fastrand::Rng;
 use oarlock_kv::{
     Answer, ImageSource, Level, Shared, Store,
+    backup::{Origin, SaveError},
     pb::{PutRequest, RangeRequest, TxnRequest, command::Op, request_op::Request},
 };
 
@@ -42,10 +46,10 @@ fn take_values(op: &mut Op, log: &Bytes, rng: &mut Rng) {
     }
 }
 
-/// An image that lends all its bytes, each time `missing` bytes too few.
+/// An image that lends what `spoil` makes of its bytes.
 struct Lending {
     image: Cursor<Bytes>,
-    missing: usize,
+    spoil: fn(Bytes) -> Bytes,
 }
 
 impl Read for Lending {
@@ -57,7 +61,7 @@ impl Read for Lending {
 impl ImageSource for Lending {
     fn view(&self, offset: u64, len: usize) -> Option<Bytes> {
         assert!(offset + len as u64 <= self.image.position(), "bytes that were not read");
-        Some(self.image.get_ref().slice(offset as usize..).slice(..len - self.missing))
+        Some((self.spoil)(self.image.get_ref().slice(offset as usize..).slice(..len)))
     }
 }
 
@@ -67,8 +71,8 @@ fn image(store: &Store) -> Bytes {
     bytes.into()
 }
 
-fn borrow_from(image: &Bytes, missing: usize) -> Store {
-    let mut source = Lending { image: Cursor::new(image.clone()), missing };
+fn borrow_from(image: &Bytes, spoil: fn(Bytes) -> Bytes) -> Store {
+    let mut source = Lending { image: Cursor::new(image.clone()), spoil };
     Store::read_image_borrowing(&mut source).expect("whole").0
 }
 
@@ -95,15 +99,15 @@ fn a_store_that_borrows_answers_alike_and_gives_everything_back() {
             match rng.u32(..1000) {
                 0 => {
                     images.push(image(&borrowing));
-                    borrowing = borrow_from(images.last().expect("just added"), 0);
+                    borrowing = borrow_from(images.last().expect("just added"), identity);
                     plain = Store::read_image(&mut &image(&plain)[..]).expect("whole").0;
                 }
-                1..5 => drop(borrowing.copy_borrowed()),
+                1..5 => drop(borrowing.copy_borrowed().expect("unchanged")),
                 _ => {}
             }
         }
         assert!(image(&borrowing) == image(&plain), "seed {seed}: another image");
-        while !borrowing.copy_borrowed() {}
+        while !borrowing.copy_borrowed().expect("unchanged") {}
         assert!(image(&borrowing) == image(&plain), "seed {seed}: another image after the copy");
         assert!(images.iter().chain([&log]).all(Bytes::is_unique), "seed {seed}: a buffer is kept");
     }
@@ -118,14 +122,14 @@ fn values_are_borrowed_from_256_bytes_on_and_only_on_request() {
     for (len, is_borrowed) in [(255, false), (256, true), (2048, true), (2049, true)] {
         let (value, mut store) = (Bytes::from(vec![7; len]), Store::default());
         store.apply(&put("key", value.clone()), Answer::Unwanted).expect("a put");
-        assert!(value.is_unique() && store.copy_borrowed(), "{len} bytes");
+        assert!(value.is_unique() && store.copy_borrowed() == Ok(true), "{len} bytes");
 
         let image = image(&store);
-        let restored = borrow_from(&image, 0);
+        let restored = borrow_from(&image, identity);
         assert_eq!(!image.is_unique(), is_borrowed, "{len} bytes of an image");
         drop(restored);
-        let mut restored = borrow_from(&image, 1);
-        assert!(restored.copy_borrowed(), "a view of another length is used");
+        let mut restored = borrow_from(&image, |view| view.slice(1..));
+        assert_eq!(restored.copy_borrowed(), Ok(true), "a view of another length is used");
 
         store.apply_borrowing(&put("key", value.clone()), Answer::Unwanted).expect("a put");
         assert_eq!(!value.is_unique(), is_borrowed, "{len} bytes of an entry");
@@ -133,13 +137,32 @@ fn values_are_borrowed_from_256_bytes_on_and_only_on_request() {
 }
 
 #[test]
-fn a_put_that_keeps_a_borrowed_value_does_not_keep_its_buffer() {
-    let (value, shared) = (Bytes::from(vec![7; 5000]), Shared::new(Store::default(), 0));
-    shared.apply_borrowing(&put("key", value.clone()), Answer::Unwanted).expect("a put");
-    let again = PutRequest { key: "key".into(), ignore_value: true, ..Default::default() };
-    shared.apply(&Op::Put(again), Answer::Unwanted).expect("the key is there");
-    while !shared.copy_borrowed() {}
-    assert!(value.is_unique(), "a buffer is kept");
-    let read = RangeRequest { key: "key".into(), ..Default::default() };
-    assert_eq!(shared.range(&read).expect("the latest").kvs[0].value, value);
+fn no_answer_and_no_later_version_keeps_a_borrowed_buffer() {
+    for len in [1000, 100_000] {
+        let (value, shared) = (Bytes::from(vec![7; len]), Shared::new(Store::default(), 0));
+        shared.apply_borrowing(&put("key", value.clone()), Answer::Unwanted).expect("a put");
+        let read = RangeRequest { key: "key".into(), ..Default::default() };
+        let before = shared.range(&read).expect("the latest");
+        let again = PutRequest { key: "key".into(), ignore_value: true, ..Default::default() };
+        shared.apply(&Op::Put(again), Answer::Unwanted).expect("the key is there");
+        while !shared.copy_borrowed().expect("unchanged") {}
+        assert!(value.is_unique(), "a buffer is kept");
+        let after = shared.range(&read).expect("the latest");
+        assert!(before.kvs[0].value == value && after.kvs[0].value == value);
+    }
+}
+
+/// As if the page cache had dropped a verified page, and the disk returned another byte.
+#[test]
+fn a_borrowed_value_that_has_changed_is_neither_copied_nor_written() {
+    for len in [1000, 5000] {
+        let mut store = Store::default();
+        store.apply(&put("key", vec![7; len].into()), Answer::Unwanted).expect("a put");
+        let mut store = borrow_from(&image(&store), |view| [&view[1..], &[8]].concat().into());
+        assert!(store.write_image(0, &mut Vec::new()).is_err(), "a wrong value is in an image");
+        let backup = store.write_backup(Origin::default(), &mut Cursor::new(Vec::new()));
+        assert!(matches!(backup, Err(SaveError::Changed(_))), "a wrong value is in a backup");
+        assert!(store.copy_borrowed().is_err(), "a wrong value is copied");
+        assert!(Shared::new(store, 0).copy_borrowed().is_err(), "the error is forgotten");
+    }
 }

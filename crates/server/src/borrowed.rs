@@ -2,31 +2,83 @@
 
 use std::time::{Duration, Instant};
 
-use oarlock_kv::Shared;
+use oarlock_kv::{Shared, ValueChanged};
+
+use crate::exit::{Failure, Kind};
 
 /// The time between two checks for borrowed values. The first second after a start belongs to the replay of the log.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long a blocking task copies. A stop waits for it.
 const BURST: Duration = Duration::from_millis(20);
 
-/// Copies borrowed values. It never ends, because a member replays its log only once it knows what is committed.
-pub(crate) async fn copy_values(store: Shared) {
+/// Copies borrowed values until that fails. More may come at any time, because a member replays its log only once it
+/// knows what is committed.
+pub(crate) async fn copy_values(store: Shared) -> Failure {
+    let mut is_done = true;
     loop {
-        tokio::time::sleep(PERIOD).await;
-        while !burst(store.clone()).await {}
+        if is_done {
+            tokio::time::sleep(PERIOD).await;
+        }
+        let store = store.clone();
+        is_done = match tokio::task::spawn_blocking(move || burst(&store)).await {
+            Ok(Ok(is_done)) => is_done,
+            Ok(Err(changed)) => {
+                return Failure::from_error(Kind::Io, &changed)
+                    .context("the snapshot or the log no longer reads as it did at the start")
+                    .help("check the disk, and that no other program writes to the data directory; then start again");
+            }
+            Err(error) => return Failure::new(Kind::Internal, error).context("cannot copy values"),
+        };
     }
 }
 
 /// Returns whether nothing is left to copy.
-async fn burst(store: Shared) -> bool {
-    let copy = move || {
-        let begun = Instant::now();
-        while !store.copy_borrowed() {
-            if begun.elapsed() >= BURST {
-                return false;
-            }
+fn burst(store: &Shared) -> Result<bool, ValueChanged> {
+    let begun = Instant::now();
+    while !store.copy_borrowed()? {
+        if begun.elapsed() >= BURST {
+            return Ok(false);
         }
-        true
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read};
+
+    use bytes::Bytes;
+    use oarlock_kv::{
+        Answer, ImageSource, Store,
+        pb::{PutRequest, command::Op},
     };
-    tokio::task::spawn_blocking(copy).await.unwrap_or(true)
+
+    use super::*;
+
+    /// A file that reads well once, and as zeros afterwards.
+    struct Zeroed<'a>(&'a [u8]);
+
+    impl Read for Zeroed<'_> {
+        fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+            self.0.read(buf)
+        }
+    }
+
+    impl ImageSource for Zeroed<'_> {
+        fn view(&self, _: u64, len: usize) -> Option<Bytes> {
+            Some(vec![0; len].into())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_value_that_has_changed_in_its_file_ends_the_member() {
+        let (mut store, mut image) = (Store::default(), Vec::new());
+        let put =
+            PutRequest { key: "key".into(), value: vec![7; 999].into(), ..Default::default() };
+        store.apply(&Op::Put(put), Answer::Unwanted).expect("a put");
+        store.write_image(0, &mut image).expect("memory");
+        let (store, _) = Store::read_image_borrowing(&mut Zeroed(&image)).expect("whole");
+        let failure = tokio::time::timeout(2 * PERIOD, copy_values(Shared::new(store, 0))).await;
+        assert!(format!("{:?}", failure.expect("the member goes on")).contains("kind: Io"));
+    }
 }

@@ -108,7 +108,7 @@ mod tests {
         let (mut store, _) = preload(id).expect("whole");
         let read = RangeRequest { key: "key".into(), ..Default::default() };
         assert_eq!(store.range(&read).expect("the latest").kvs[0].value, value);
-        assert!(!store.copy_borrowed(), "the value is not borrowed");
+        assert_eq!(store.copy_borrowed(), Ok(false), "the value is not borrowed");
 
         let preloads = |wanted| preload(wanted).is_some();
         assert!(!preloads(SnapshotId::new(id.index, id.term + 1)));

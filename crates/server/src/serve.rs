@@ -119,7 +119,6 @@ async fn serve(
         .map_err(|error| Failure::new(Kind::Io, format_args!("cannot start threads: {error}")))?;
     let mut tasks = client_ports.serve(&loops, &served, node.refused_clients(), &stopping)?;
     tokio::spawn(node.freeing().clone().run());
-    tokio::spawn(borrowed::copy_values(node.kv().clone()));
     tokio::spawn(compaction::auto_compact(node.clone(), config.retention));
     tokio::spawn(leases::revoke_when_due(node.clone()));
     if let Some(questions) = node.questions() {
@@ -142,6 +141,7 @@ async fn serve(
             let reason = format_args!("calls of clients are no longer carried out: {error}");
             verdict = Err(Failure::new(Kind::Internal, reason));
         }
+        failure = borrowed::copy_values(node.kv().clone()) => verdict = Err(failure),
         name = signals.next() => log::info!("stopping on {name}; a leader hands over first"),
     }
     // In this order (O14): transfer leadership, stop the node with everything that waits for it, close the connections.

@@ -27,6 +27,7 @@ fn held(member: &mut Member) -> Outcome<f64> {
 /// The memory of a member that has just started, once it has copied enough values to exceed `bytes` (K8). Gives up
 /// after 20 s.
 fn held_once_above(member: &mut Member, bytes: f64) -> Outcome<f64> {
+    thread::sleep(Duration::from_secs(3)); // the buffers of the start are freed by then
     let end = Instant::now() + Duration::from_secs(20);
     while held(member)? <= bytes && Instant::now() < end {
         thread::sleep(Duration::from_millis(100));
@@ -93,7 +94,7 @@ fn what_is_free_does_not_stay_with_the_process() {
 
 /// K8. A file that stayed mapped would keep its space after its removal.
 #[test]
-fn a_member_that_starts_serves_values_from_its_files_and_then_lets_go_of_the_snapshot() {
+fn a_member_lets_go_of_the_snapshot_that_it_started_from() {
     scenario("borrowed", |scratch| {
         let mut flags = Flags::new(scratch.path(), "m1")?;
         flags.extra = vec!["--snapshot-count=200".into()];

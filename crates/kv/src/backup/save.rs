@@ -25,6 +25,9 @@ pub enum SaveError {
     /// begin again.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The store is damaged: make the backup of another member.
+    #[error(transparent)]
+    Changed(#[from] crate::ValueChanged),
 }
 
 /// A store at one moment, as a backup holds it.
@@ -69,6 +72,9 @@ impl Contents {
         while more {
             versions.sort();
             more = look(&mut |table| versions.step(table, &mut piece))?;
+            if let Some(changed) = piece.changed {
+                return Err(changed.into());
+            }
             for (made, value) in piece.iter() {
                 writer.put(&made.encode(), value)?;
             }

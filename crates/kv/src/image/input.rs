@@ -5,19 +5,46 @@ use std::io::{self, ErrorKind, Read};
 use bytes::Bytes;
 
 use super::MAX_LEN;
-use crate::versions::MIN_BORROWED;
+use crate::borrowed::MIN_BORROWED;
 
 /// The first size of the buffer. It doubles whenever the bytes of one key or value have filled it.
 const CHUNK: usize = 64 << 10;
 
 /// An image whose bytes a store can borrow, such as a mapped file. See
 /// [`Store::read_image_borrowing`](crate::Store::read_image_borrowing).
+///
+/// ```
+/// use std::io::{self, Cursor, Read};
+///
+/// use bytes::Bytes;
+/// use oarlock_kv::{ImageSource, Store};
+///
+/// struct InMemory(Cursor<Bytes>);
+///
+/// impl Read for InMemory {
+///     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+///         self.0.read(buf)
+///     }
+/// }
+///
+/// impl ImageSource for InMemory {
+///     fn view(&self, offset: u64, len: usize) -> Option<Bytes> {
+///         Some(self.0.get_ref().slice(offset as usize..).slice(..len))
+///     }
+/// }
+///
+/// # let mut image = Vec::new();
+/// # Store::default().write_image(0, &mut image)?;
+/// let (mut store, _note) = Store::read_image_borrowing(&mut InMemory(Cursor::new(image.into())))?;
+/// while !store.copy_borrowed()? {}
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub trait ImageSource: Read {
-    /// The `len` bytes from `offset` on, without a copy; `None` if that is not possible. The offset counts from the
-    /// image's first byte.
+    /// The `len` bytes from `offset` on, without a copy. On `None` the store copies them. The offset counts from the
+    /// image's first byte, so add the length of any header before it.
     ///
-    /// The store asks only for bytes that `read` has returned. It verifies those and not the view, so the two
-    /// must be equal.
+    /// The store asks only for values that `read` has returned, and the view must equal them. The store does not look
+    /// at the view until the value is needed.
     fn view(&self, offset: u64, len: usize) -> Option<Bytes>;
 }
 

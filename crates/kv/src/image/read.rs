@@ -240,7 +240,7 @@ impl Loader {
         };
         self.check(follows, "the versions of a key contradict each other")?;
         self.names_leases |= lease != 0;
-        let value = view.as_ref().map_or(bytes.into(), |view| Value::borrowed(bytes, view));
+        let value = view.as_ref().map_or(bytes.into(), |view| Value::lent(bytes, view));
         self.add(|key| Version { value, created, modified, version, lease, key, place });
         Ok(())
     }

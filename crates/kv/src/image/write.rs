@@ -150,6 +150,7 @@ impl Image {
                 if version.modified > self.revision {
                     break;
                 }
+                version.value.verify()?; // the image outlives the store
                 if self.level == Level::Latest {
                     latest(name, &version, out)?;
                 } else {
@@ -210,7 +211,8 @@ impl Store {
     /// reached. [`Store::read_image`] returns both.
     ///
     /// # Errors
-    /// The errors of `to`; keys and values of more than 1 GiB.
+    /// The errors of `to`; keys and values of more than 1 GiB; an error that wraps
+    /// [`ValueChanged`](crate::ValueChanged).
     pub fn write_image(&self, note: u64, to: &mut dyn Write) -> io::Result<()> {
         let mut image = Image::new(self, note);
         let mut piece = Vec::with_capacity(2 * PIECE);

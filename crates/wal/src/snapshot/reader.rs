@@ -140,8 +140,8 @@ impl SnapshotReader {
     }
 
     /// The `len` bytes of content from `offset` on, without a copy: a [`File::view`] of bytes that this reader has
-    /// verified. `None` if it has not reached them yet, or if they cross a multiple of 64 KiB, where the file has a
-    /// checksum.
+    /// verified. `Ok(None)` if the reader has not verified the whole range yet, or if the range crosses a multiple of
+    /// 64 KiB of content. Then copy the bytes from `read`.
     ///
     /// The view outlives the reader and the file's name, and keeps the file's space in use. Its bytes are not verified
     /// again, and a disk that fails later raises `SIGBUS`. So keep it for a short time only.
