@@ -54,7 +54,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let before = store.range(&RangeRequest { revision: seen, ..colour.clone() })?;
     assert_eq!(before.kvs[0].value, "red");
     for change in store.changes(seen + 1)? {
-        println!("revision {}: {:?} changed", change.revision(), change.key());
+        let key = String::from_utf8_lossy(change.key());
+        println!("revision {}: {key:?} changed", change.revision());
     }
     let mut image = Vec::new(); // or a file
     store.write_image(0, &mut image)?;

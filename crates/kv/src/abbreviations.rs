@@ -2,32 +2,32 @@
 
 use std::hint::black_box;
 
-use bytes::Bytes;
+use crate::name::Name;
 
 /// For each name of a sorted list, the eight bytes after the prefix that all names share.
 ///
 /// A cache miss on a name takes longer than the rest of a search, so a name is read only if these bytes are equal.
 #[derive(Debug, Default)]
 pub(crate) struct Abbreviations {
-    prefix: Bytes,
+    prefix: Name,
     /// The eight bytes as big-endian numbers, which sort like the names.
     parts: Vec<u64>,
 }
 
 impl Abbreviations {
     /// Abbreviates `names`, which are sorted.
-    pub(crate) fn new<'a>(names: impl DoubleEndedIterator<Item = &'a Bytes> + Clone) -> Self {
+    pub(crate) fn new<'a>(names: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) -> Self {
         let Some((first, last)) = names.clone().next().zip(names.clone().next_back()) else {
             return Self::default();
         };
-        let prefix = first.slice(..common(first, last));
+        let prefix = Name::new(&first[..common(first, last)]);
         Self { parts: names.map(|name| part(name, prefix.len())).collect(), prefix }
     }
 
     /// How many names are before `key`; `name` gives the one at a position.
-    pub(crate) fn seek<'a>(&self, key: &[u8], name: impl Fn(usize) -> &'a Bytes) -> usize {
+    pub(crate) fn seek<'a>(&self, key: &[u8], name: impl Fn(usize) -> &'a [u8]) -> usize {
         let head = &key[..key.len().min(self.prefix.len())];
-        if head != self.prefix {
+        if *head != *self.prefix {
             return if head < &self.prefix[..] { 0 } else { self.parts.len() };
         }
         let search = self.search(key);
@@ -52,7 +52,7 @@ impl Abbreviations {
 
     /// Inserts `added` at the position `at`. Returns false, and inserts nothing, if `added` lacks the common prefix.
     /// The caller then has to abbreviate all names again.
-    pub(crate) fn insert(&mut self, at: usize, added: &Bytes) -> bool {
+    pub(crate) fn insert(&mut self, at: usize, added: &[u8]) -> bool {
         // The first name sets the prefix, which only gets shorter.
         let fits = !self.parts.is_empty() && added.starts_with(&self.prefix);
         if fits {
@@ -130,17 +130,17 @@ mod tests {
 
     #[test]
     fn names_that_were_inserted_one_by_one_are_found_with_one_look() {
-        let names: Vec<Bytes> =
+        let names: Vec<Vec<u8>> =
             (0..300).map(|at| format!("/a/long/prefix/{at:03}").into()).collect();
         let mut short = Abbreviations::default();
         for (at, name) in names.iter().enumerate() {
             if !short.insert(at, name) {
-                short = Abbreviations::new(names[..=at].iter());
+                short = Abbreviations::new(names[..=at].iter().map(Vec::as_slice));
             }
             for (wanted, key) in names[..=at].iter().enumerate() {
                 let look = |at| {
                     assert_eq!(at, wanted, "another name is read");
-                    key
+                    &key[..]
                 };
                 assert_eq!(short.seek(key, look), wanted);
             }

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use bytes::Bytes;
-
 use crate::{
     Refusal, Store,
+    name::Name,
     pb::{Event, KeyValue, event::EventType},
     table::Table,
     version::{Short, Version},
@@ -31,7 +30,11 @@ impl<'a> Change<'a> {
 
     /// The key that was put or deleted.
     #[must_use]
-    pub fn key(&self) -> &'a Bytes {
+    pub fn key(&self) -> &'a [u8] {
+        self.name()
+    }
+
+    fn name(&self) -> &'a Name {
         &self.table.keys[self.version.key].name
     }
 
@@ -51,7 +54,7 @@ impl<'a> Change<'a> {
 
     pub(crate) fn previous_with(&self, short: Short) -> Option<KeyValue> {
         let version = self.table.at(self.version.key, self.version.modified - 1)?;
-        Some(version.to_key_value_with(self.key(), short))
+        Some(version.to_key_value_with(self.name().to_bytes(), short))
     }
 
     /// The change as the API shows it, without its predecessor.
@@ -64,7 +67,7 @@ impl<'a> Change<'a> {
         let kind = if self.is_put() { EventType::Put } else { EventType::Delete };
         Event {
             r#type: kind.into(),
-            kv: Some(self.version.to_key_value_with(self.key(), short)),
+            kv: Some(self.version.to_key_value_with(self.name().to_bytes(), short)),
             prev_kv: None,
         }
     }

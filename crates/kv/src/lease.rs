@@ -139,7 +139,7 @@ impl Store {
     #[must_use]
     pub fn lease_keys(&self, id: i64) -> Vec<bytes::Bytes> {
         let mut keys: Vec<_> =
-            self.leases.keys(id).map(|key| self.table.keys[key].name.clone()).collect();
+            self.leases.keys(id).map(|key| self.table.keys[key].name.to_bytes()).collect();
         keys.sort_unstable();
         keys
     }

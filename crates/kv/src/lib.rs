@@ -40,6 +40,7 @@ mod image;
 mod lease;
 mod lessor;
 mod listing;
+mod name;
 mod older;
 mod order;
 mod pages;

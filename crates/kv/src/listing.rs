@@ -197,7 +197,7 @@ impl Keys {
                 !piece.is_empty() && piece.len() + len - shared.unwrap_or(0) > PIECE_BYTES;
             let is_complete = is_full || self.long_value.is_some();
             if is_complete || visited == PIECE {
-                self.span.from = name.clone();
+                self.span.from = name.to_bytes();
                 return Ok(is_complete);
             }
             if let Some(version) = version {

@@ -1,9 +1,8 @@
 //! The sorted index of keys. It knows only their names and whether they are live, not their versions.
 
-use bytes::Bytes;
-
 use crate::{
     abbreviations::{Abbreviations, Search},
+    name::Name,
     slab::{Id, Slab},
     table::Key,
 };
@@ -25,7 +24,7 @@ pub(crate) struct Order {
 #[derive(Debug)]
 struct Block {
     /// A lower bound for this block's keys that is greater than all keys of the previous block.
-    first: Bytes,
+    first: Name,
     ids: Vec<Id>,
     abbreviations: Abbreviations,
     live: usize,
@@ -42,7 +41,7 @@ impl Order {
     /// The place of the first key that is not before `key`.
     pub(crate) fn seek(&self, key: &[u8], keys: &Slab<Key>) -> Place {
         let after = self.abbreviations.seek(key, |block| &self.blocks[block].first);
-        if self.blocks.get(after).is_some_and(|block| block.first == key) {
+        if self.blocks.get(after).is_some_and(|block| *block.first == *key) {
             return Place { block: after, at: 0 };
         }
         let Some(block) = after.checked_sub(1) else { return Place { block: 0, at: 0 } };
@@ -103,7 +102,7 @@ impl Order {
         let mut place = place;
         if place.at == 0
             && place.block > 0
-            && self.blocks.get(place.block).is_none_or(|block| *name < block.first)
+            && self.blocks.get(place.block).is_none_or(|block| **name < *block.first)
         {
             // A key between two blocks goes to the end of the earlier block, because it is below the later block's
             // lower bound.
@@ -128,9 +127,9 @@ impl Order {
         block.ids.insert(place.at, id);
         block.live += usize::from(keys[id].live);
         if !block.abbreviations.insert(place.at, name) {
-            block.abbreviations = Abbreviations::new(block.ids.iter().map(|id| &keys[*id].name));
+            block.abbreviations = Abbreviations::new(block.ids.iter().map(|id| &*keys[*id].name));
         }
-        if *name < block.first {
+        if **name < *block.first {
             block.first = name.clone();
             self.abbreviations.remove(place.block);
             self.abbreviate_block(place.block);
@@ -145,7 +144,7 @@ impl Order {
     /// Adds the new `first` name of the block `at` to the abbreviations.
     fn abbreviate_block(&mut self, at: usize) {
         if !self.abbreviations.insert(at, &self.blocks[at].first) {
-            self.abbreviations = Abbreviations::new(self.blocks.iter().map(|block| &block.first));
+            self.abbreviations = Abbreviations::new(self.blocks.iter().map(|block| &*block.first));
         }
     }
 
@@ -191,7 +190,7 @@ impl Order {
 impl Block {
     fn new(ids: Vec<Id>, keys: &Slab<Key>) -> Self {
         let live = ids.iter().filter(|id| keys[**id].live).count();
-        let names = ids.iter().map(|id| &keys[*id].name);
+        let names = ids.iter().map(|id| &*keys[*id].name);
         Self {
             first: keys[ids[0]].name.clone(),
             abbreviations: Abbreviations::new(names),

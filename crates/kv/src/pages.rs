@@ -2,7 +2,10 @@
 //!
 //! An allocation for each record would cost more than a small value, and freeing a million of them stalls `malloc`.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    ops::Range,
+};
 
 use bytes::Bytes;
 
@@ -24,11 +27,29 @@ const WASTE_DIVISOR: usize = 3;
 /// The unused bytes that a full page keeps. Giving back less is not worth a call of the allocator.
 const MAX_SPARE: usize = 4 << 10;
 
-/// The bytes of the length before each record.
-const LENGTH: usize = size_of::<u16>();
+/// The position and the length of a record in its page, in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Slot(u32);
 
-/// The offset in a slot without a record.
-const FREE: u32 = u32::MAX;
+impl Slot {
+    /// A slot without a record.
+    const FREE: Self = Self(u32::MAX);
+    const LENGTH_BITS: u32 = 13;
+
+    /// Appends the record that consists of `parts` to `page`.
+    fn append(page: &mut Vec<u8>, parts: [&[u8]; 2]) -> Self {
+        const { assert!(PAGE_BYTES < 1 << (u32::BITS - Self::LENGTH_BITS)) };
+        let (offset, len) = (page.len(), parts[0].len() + parts[1].len());
+        assert!((1..1 << Self::LENGTH_BITS).contains(&len), "records are short");
+        parts.iter().for_each(|part| page.extend_from_slice(part));
+        Self((offset << Self::LENGTH_BITS | len) as u32)
+    }
+
+    fn range(self) -> Range<usize> {
+        let (offset, len) = (self.0 >> Self::LENGTH_BITS, self.0 % (1 << Self::LENGTH_BITS));
+        offset as usize..(offset + len) as usize
+    }
+}
 
 /// Records that keep their ids until they are removed. An id names a page and a slot in that page.
 #[derive(Debug, Default)]
@@ -49,7 +70,7 @@ pub(crate) struct Pages {
 struct Page {
     /// The records; empty while the page is open. Readers may share these bytes.
     bytes: Bytes,
-    offsets: Vec<u32>,
+    slots: Vec<Slot>,
     /// By slot, the ends of records that are not in `bytes` yet.
     borrowed: Vec<Borrowed>,
     /// The length of these ends, for which the page keeps room.
@@ -70,7 +91,7 @@ struct Open {
 }
 
 impl Pages {
-    /// Adds the record that consists of `parts`, which have less than 64 KiB together.
+    /// Adds the record that consists of `parts`, which have at least one byte and less than 8 KiB together.
     pub(crate) fn insert(&mut self, parts: [&[u8]; 2]) -> Id {
         while !self.has_room(parts[0].len() + parts[1].len()) {
             self.open_next(PAGE_BYTES);
@@ -81,7 +102,7 @@ impl Pages {
     /// Adds a record in the slot that [`Pages::has_room`] has found.
     fn fill_slot(&mut self, parts: [&[u8]; 2]) -> Id {
         let Open { page, ref mut bytes, slot } = self.open;
-        self.pages[page].offsets[slot] = append(bytes, parts);
+        self.pages[page].slots[slot] = Slot::append(bytes, parts);
         Id::try_from(page * SLOTS + slot).expect("so many pages take hundreds of GB by the quota")
     }
 
@@ -91,21 +112,21 @@ impl Pages {
         let page = &self.pages[number];
         let shared = (number != self.open.page).then_some(&page.bytes);
         let bytes = shared.map_or(&self.open.bytes[..], |bytes| bytes);
-        (&with_length(bytes, page.offsets[slot])[LENGTH..], shared)
+        (&bytes[page.slots[slot].range()], shared)
     }
 
     /// The first byte of the record `id` in its page, without reading it; `None` in the open page.
     pub(crate) fn start(&self, id: Id) -> Option<&u8> {
         let page = &self.pages[id as usize / SLOTS];
-        page.bytes.get(page.offsets[id as usize % SLOTS] as usize)
+        page.bytes.get(page.slots[id as usize % SLOTS].range().start)
     }
 
     /// Removes the record `id`. Its memory is freed with the page's last record, or by [`Pages::repack`].
     pub(crate) fn remove(&mut self, id: Id) {
         let (number, len) = (id as usize / SLOTS, self.get(id).0.len());
         let page = &mut self.pages[number];
-        page.offsets[id as usize % SLOTS] = FREE;
-        page.waste += LENGTH + len;
+        page.slots[id as usize % SLOTS] = Slot::FREE;
+        page.waste += len;
         if let Some(end) = page.borrowed.get_mut(id as usize % SLOTS) {
             page.reserved -= std::mem::take(end).bytes.len();
         }
@@ -124,7 +145,7 @@ impl Pages {
             // A page may have been opened while it waited.
             if number != self.open.page {
                 let kept = page.bytes.len() - page.waste;
-                let cost = kept + size_of_val(&page.offsets[..]);
+                let cost = kept + size_of_val(&page.slots[..]);
                 let Some(credit) = self.credit.checked_sub(cost) else { return false };
                 self.credit = credit;
                 page.bytes = page.take_records(kept).into();
@@ -142,13 +163,13 @@ impl Pages {
         if self.pages.is_empty() {
             self.pages.push(Page::default()); // grows with its records, so that a small store stays small
         }
-        let Page { offsets, reserved, .. } = &mut self.pages[self.open.page];
+        let Page { slots, reserved, .. } = &mut self.pages[self.open.page];
         let slot = &mut self.open.slot;
-        *slot += offsets[*slot..].iter().take_while(|offset| **offset != FREE).count();
-        if *slot == offsets.len() && *slot < SLOTS {
-            offsets.push(FREE);
+        *slot += slots[*slot..].iter().take_while(|slot| **slot != Slot::FREE).count();
+        if *slot == slots.len() && *slot < SLOTS {
+            slots.push(Slot::FREE);
         }
-        *slot < SLOTS && self.open.bytes.len() + *reserved + LENGTH + len <= PAGE_BYTES
+        *slot < SLOTS && self.open.bytes.len() + *reserved + len <= PAGE_BYTES
     }
 
     fn open_next(&mut self, capacity: usize) {
@@ -185,39 +206,23 @@ impl Pages {
 }
 
 impl Page {
-    /// Moves the records to a new buffer, to which the offsets then refer.
+    /// Moves the records to a new buffer, to which the slots then refer.
     fn take_records(&mut self, capacity: usize) -> Vec<u8> {
         let (old, mut new) = (std::mem::take(&mut self.bytes), Vec::with_capacity(capacity));
-        for offset in self.offsets.iter_mut().filter(|offset| **offset != FREE) {
-            let from = std::mem::replace(offset, new.len() as u32);
-            new.extend_from_slice(with_length(&old, from));
+        for slot in self.slots.iter_mut().filter(|slot| **slot != Slot::FREE) {
+            *slot = Slot::append(&mut new, [&old[slot.range()], &[]]);
         }
         if new.is_empty() {
-            self.offsets = Vec::new();
+            self.slots = Vec::new();
         }
         self.waste = 0;
         new
     }
 
     fn is_half_empty(&self) -> bool {
-        let records = self.offsets.iter().filter(|offset| **offset != FREE).count();
+        let records = self.slots.iter().filter(|slot| **slot != Slot::FREE).count();
         self.bytes.len() + self.reserved <= PAGE_BYTES / 2 && records <= SLOTS / 2
     }
-}
-
-/// Appends the record that consists of `parts`, and returns its offset.
-fn append(page: &mut Vec<u8>, parts: [&[u8]; 2]) -> u32 {
-    let offset = page.len() as u32;
-    let len = u16::try_from(parts[0].len() + parts[1].len()).expect("records are short");
-    page.extend_from_slice(&len.to_le_bytes());
-    parts.iter().for_each(|part| page.extend_from_slice(part));
-    offset
-}
-
-/// The record at `offset`, with the length before it.
-fn with_length(page: &[u8], offset: u32) -> &[u8] {
-    let rest = &page[offset as usize..];
-    &rest[..LENGTH + usize::from(u16::from_le_bytes([rest[0], rest[1]]))]
 }
 
 #[cfg(test)]
@@ -246,7 +251,7 @@ mod tests {
                 }
                 if random.bool() {
                     assert!(pages.repack(usize::MAX));
-                    let needed: usize = model.iter().map(|(_, record)| LENGTH + record.len()).sum();
+                    let needed: usize = model.iter().map(|(_, record)| record.len()).sum();
                     assert!(
                         held(&pages) <= needed * 3 / 2,
                         "seed {seed}: removed records are kept"

@@ -36,10 +36,12 @@ impl Store {
 impl Table {
     fn prefetch_group(&self, names: [Option<&[u8]>; GROUP]) {
         let ids = self.order.guess(names).map(|place| self.order.get(place?));
-        let keys = ids.map(|id| self.keys.get(id?).map(|key| (key.name.first(), key.newest)));
-        let records = keys.map(|key| self.versions.start(key?.1));
-        black_box(keys.map(|key| key?.0.copied()));
-        black_box(keys.map(|key| self.versions.is_borrowed_short(key?.1).then_some(())));
+        let keys = ids.map(|id| self.keys.get(id?));
+        // A key lies in two cache lines.
+        black_box(keys.map(|key| key.map(|key| (key.hash, key.newest, key.name.len()))));
+        let records = keys.map(|key| self.versions.start(key?.newest));
+        black_box(keys.map(|key| key?.name.last().copied()));
+        black_box(keys.map(|key| self.versions.borrowed_hash(key?.newest)));
         black_box(records.map(|record| record.copied()));
     }
 

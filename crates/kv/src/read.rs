@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     Refusal, Store, listing,
+    name::Name,
     pb::{
         KeyValue, RangeRequest, RangeResponse, ResponseHeader,
         range_request::{SortOrder, SortTarget},
@@ -150,7 +151,7 @@ impl Read {
             at = table.order.after(at);
         }
         match table.order.get(at).filter(|_| at < end) {
-            Some(id) => self.span.from = table.keys[id].name.clone(),
+            Some(id) => self.span.from = table.keys[id].name.to_bytes(),
             None => return true,
         }
         false
@@ -172,7 +173,7 @@ impl Read {
         }
     }
 
-    fn take(&mut self, mut version: Version<'_>, key: &Bytes, short: Short) {
+    fn take(&mut self, mut version: Version<'_>, key: &Name, short: Short) {
         self.count += i64::from(!self.is_counted);
         if self.request.count_only || self.has_enough() || !passes(&self.request, &version) {
             return;
@@ -189,7 +190,7 @@ impl Read {
             *len += listing::encoded_len(key, &version);
             return;
         }
-        let kv = version.to_key_value_with(key, short);
+        let kv = version.to_key_value_with(key.to_bytes(), short);
         self.bytes += size(&kv);
         self.found.push(kv);
         if let Some(limit) = self.limit()
@@ -336,7 +337,7 @@ impl Store {
             at = self.table.order.after(at);
         }
         let next = self.table.order.get(at).filter(|_| at < end);
-        part.next = next.map(|id| self.table.keys[id].name.clone());
+        part.next = next.map(|id| self.table.keys[id].name.to_bytes());
         Ok(part)
     }
 

@@ -1,11 +1,10 @@
 //! Keys and their versions, in two orders: by key for ranges, and by revision for readers of changes. The table knows
 //! nothing of requests, levels or locks.
 
-use bytes::Bytes;
-
 use crate::{
     digest,
     events::Events,
+    name::Name,
     older::Older,
     order::{Order, Place},
     slab::{Id, Slab},
@@ -28,7 +27,7 @@ const STORE_PER_SHARING_ANSWER: u64 = 64;
 /// A key that has a version.
 #[derive(Debug)]
 pub(crate) struct Key {
-    pub(crate) name: Bytes,
+    pub(crate) name: Name,
     pub(crate) newest: Id,
     /// Whether its newest version has a value.
     pub(crate) live: bool,
@@ -91,7 +90,7 @@ impl Table {
     /// Where `name` is.
     pub(crate) fn find(&self, name: &[u8]) -> KeyLookup {
         let place = self.order.seek(name, &self.keys);
-        KeyLookup { place, key: self.order.get(place).filter(|id| self.keys[*id].name == name) }
+        KeyLookup { place, key: self.order.get(place).filter(|id| *self.keys[*id].name == *name) }
     }
 
     /// The latest version of the key at `spot`, if that is live.
@@ -170,7 +169,7 @@ impl Table {
         let from = self.order.seek(&span.from, &self.keys);
         let to = match &span.end {
             End::Here => match self.order.get(from) {
-                Some(id) if self.keys[id].name == span.from => self.order.after(from),
+                Some(id) if *self.keys[id].name == span.from => self.order.after(from),
                 _ => from,
             },
             End::Before(end) => self.order.seek(end, &self.keys),
@@ -224,8 +223,7 @@ impl Table {
                 self.replace(spot.place, id, version(id));
                 id
             }
-            // Copies the name, which may be a slice that would keep a whole message in memory.
-            None => self.add(spot.place, Bytes::copy_from_slice(name), version),
+            None => self.add(spot.place, Name::new(name), version),
         }
     }
 
@@ -247,7 +245,7 @@ impl Table {
     pub(crate) fn add<'v>(
         &mut self,
         place: Place,
-        name: Bytes,
+        name: Name,
         version: impl FnOnce(Id) -> Version<'v>,
     ) -> Id {
         let id = self.keys.insert(Key { name, newest: 0, live: true, hash: 0, older: Older::NONE });

@@ -59,7 +59,7 @@ impl<'a> Write<'a> {
             if let Some(version) = table.at(id, i64::MAX) {
                 let name = table.keys[id].name.clone();
                 let short = table.short_values(bytes);
-                prev_kvs.extend(shown.then(|| version.to_key_value_with(&name, short)));
+                prev_kvs.extend(shown.then(|| version.to_key_value_with(name.to_bytes(), short)));
                 bytes += version.value.len() as u64;
                 to_delete.push(name);
             }
@@ -96,7 +96,7 @@ impl<'a> Write<'a> {
         let spot = self.store.table.find(&request.key);
         let held = self.store.table.live(spot);
         let shown = held.filter(|_| self.answer == Answer::Wanted && request.prev_kv);
-        let prev_kv = shown.map(|held| held.to_key_value(&request.key));
+        let prev_kv = shown.map(|held| held.to_key_value(request.key.clone()));
         let kept = held.filter(|_| request.ignore_value).map(|held| held.value.share());
         let value = match (&kept, self.values) {
             (Some(kept), _) => Value::whole(kept),

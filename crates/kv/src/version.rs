@@ -132,14 +132,14 @@ impl Version<'_> {
     }
 
     /// The version as the API shows it. The result keeps no other value in memory.
-    pub(crate) fn to_key_value(self, key: &Bytes) -> KeyValue {
+    pub(crate) fn to_key_value(self, key: Bytes) -> KeyValue {
         self.to_key_value_with(key, Short::Copied)
     }
 
-    pub(crate) fn to_key_value_with(self, key: &Bytes, short: Short) -> KeyValue {
+    pub(crate) fn to_key_value_with(self, key: Bytes, short: Short) -> KeyValue {
         let is_shared = short == Short::Shared || self.value.is_long();
         KeyValue {
-            key: key.clone(),
+            key,
             create_revision: self.created,
             mod_revision: self.modified,
             version: self.version,

@@ -109,9 +109,9 @@ impl Versions {
         self.records.start(id)
     }
 
-    /// Whether the value of the version `id` is short and borrowed. Does not read the record.
-    pub(crate) fn is_borrowed_short(&self, id: Id) -> bool {
-        self.records.borrowed_end(id).is_some()
+    /// The hash of the value of the version `id`, if that is short and borrowed. Does not read the record.
+    pub(crate) fn borrowed_hash(&self, id: Id) -> Option<u64> {
+        self.records.borrowed_end(id).map(|end| end.hash)
     }
 
     /// As [`Pages::repack`].
@@ -215,7 +215,7 @@ mod tests {
                 };
                 let id = versions.insert(&put, 0);
                 let (got, name) = (versions.get(id), Bytes::new());
-                assert_eq!(got.to_key_value(&name), put.to_key_value(&name));
+                assert_eq!(got.to_key_value(name.clone()), put.to_key_value(name));
                 assert_eq!((got.key, versions.made(id)), (put.key, (put.modified, put.place)));
                 assert_eq!(versions.remove(id), len);
             }

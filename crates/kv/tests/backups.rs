@@ -99,8 +99,9 @@ fn a_backup_of_etcd_reads_as_what_etcd_had() {
         assert_eq!(keys(&store, 0)[2].value.len(), 9000);
 
         let deleted = store.changes(9).expect("it is not compacted").take(2);
-        let deleted: Vec<_> =
-            deleted.map(|change| (change.key().clone(), change.is_put())).collect();
+        let deleted: Vec<_> = deleted
+            .map(|change| (change.to_event().kv.expect("a key").key, change.is_put()))
+            .collect();
         assert_eq!(deleted, [("/dir/a".into(), false), ("/dir/b".into(), false)]);
         let leases: Vec<_> =
             store.leases().map(|lease| (lease.ttl, store.lease_keys(lease.id))).collect();

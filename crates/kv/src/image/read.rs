@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     Level, Store, digest,
+    name::Name,
     pb::{AlarmChange, AlarmMember},
     slab::Id,
     version::{Value, Version},
@@ -116,7 +117,7 @@ enum Last {
     None,
     Lease(i64),
     Alarm(AlarmMember),
-    Key(Bytes),
+    Key(Name),
     /// A version of this key.
     Version(Id),
 }
@@ -215,12 +216,12 @@ impl Loader {
     fn key(&mut self, key: &[u8]) -> Result<(), ImageError> {
         let is_next = match &self.last {
             Last::Key(_) => return self.check(false, "a key has no version"),
-            Last::Version(id) => self.store.table.keys[*id].name < *key,
+            Last::Version(id) => *self.store.table.keys[*id].name < *key,
             _ => true,
         };
         self.check(is_next, "keys are out of order")?;
         self.keys += 1;
-        self.last = Last::Key(Bytes::copy_from_slice(key));
+        self.last = Last::Key(Name::new(key));
         Ok(())
     }
 

@@ -136,15 +136,15 @@ impl Image {
         let (mut at, mut looks) = (table.order.seek(&key, &table.keys), 0);
         while let Some(id) = table.order.get(at) {
             let name = &table.keys[id].name;
-            if after.is_some() && *name != key {
+            if after.is_some() && **name != key {
                 after = None; // the key was deleted after the image, and nothing of it is left
             }
             if looks >= VISITS_PER_PIECE {
-                return Ok(Some(Rest { key: name.clone(), after }));
+                return Ok(Some(Rest { key: name.to_bytes(), after }));
             }
             for version in table.history(id, from, after) {
                 if out.len() >= PIECE || looks > VISITS_PER_PIECE {
-                    return Ok(Some(Rest { key: name.clone(), after }));
+                    return Ok(Some(Rest { key: name.to_bytes(), after }));
                 }
                 looks += 1;
                 if version.modified > self.revision {
@@ -190,7 +190,7 @@ impl Image {
 }
 
 /// Adds a key in the first format.
-fn latest(name: &Bytes, version: &Version<'_>, out: &mut Vec<u8>) -> io::Result<()> {
+fn latest(name: &[u8], version: &Version<'_>, out: &mut Vec<u8>) -> io::Result<()> {
     out.extend(length(name)?.to_le_bytes());
     out.extend(length(&version.value)?.to_le_bytes());
     out.extend(version.created.to_le_bytes());

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{FREE, LENGTH, MAX_SPARE, PAGE_BYTES, Page, Pages, SLOTS, append, with_length};
+use super::{MAX_SPARE, PAGE_BYTES, Page, Pages, SLOTS, Slot};
 use crate::{
     borrowed::{Borrowed, ValueChanged, verify},
     slab::Id,
@@ -16,8 +16,8 @@ pub(crate) struct PageCopy {
     whole: Whole,
 }
 
-/// The records of a page with their ends, and their offsets.
-type Whole = (Vec<u8>, Vec<u32>);
+/// The records of a page with their ends, and their slots.
+type Whole = (Vec<u8>, Vec<Slot>);
 
 impl PageCopy {
     pub(crate) fn make(&mut self) -> Result<(), ValueChanged> {
@@ -36,11 +36,13 @@ impl Pages {
         if page.borrowed.is_empty() {
             self.borrowing.insert(self.open.page);
         }
-        if page.borrowed.len() <= slot {
-            page.borrowed.resize(slot + 1, Borrowed::default());
-        }
         page.reserved += end.bytes.len();
-        page.borrowed[slot] = end;
+        if let Some(unused) = page.borrowed.get_mut(slot) {
+            *unused = end;
+        } else {
+            page.borrowed.resize_with(slot, Borrowed::default);
+            page.borrowed.push(end);
+        }
         self.fill_slot([head, &[]])
     }
 
@@ -68,14 +70,14 @@ impl Pages {
         }
         let page = &mut self.pages[number];
         if number == self.open.page {
-            (self.open.bytes, page.offsets) = page.join(&self.open.bytes)?;
+            (self.open.bytes, page.slots) = page.join(&self.open.bytes)?;
         } else {
             // `original` keeps its bytes, so no others have their address. Only removals change a page that keeps them.
-            let is_unchanged = std::ptr::eq(&page.bytes[..], &original.bytes[..])
-                && page.offsets == original.offsets;
-            let (bytes, offsets) =
+            let is_unchanged =
+                std::ptr::eq(&page.bytes[..], &original.bytes[..]) && page.slots == original.slots;
+            let (bytes, slots) =
                 if is_unchanged { std::mem::take(whole) } else { page.join(&page.bytes)? };
-            (page.bytes, page.offsets) = (bytes.into(), offsets);
+            (page.bytes, page.slots) = (bytes.into(), slots);
         }
         (page.borrowed, page.reserved, page.waste) = (Vec::new(), 0, 0);
         if number != self.open.page {
@@ -97,16 +99,15 @@ impl Page {
         // An allocator may serve the size of a whole page faster.
         let mut bytes =
             Vec::with_capacity(if len + MAX_SPARE >= PAGE_BYTES { PAGE_BYTES } else { len });
-        let mut offsets = self.offsets.clone();
-        for (slot, offset) in offsets.iter_mut().enumerate().filter(|(_, offset)| **offset != FREE)
-        {
-            let (head, end) = (&with_length(records, *offset)[LENGTH..], self.end(slot));
-            *offset = append(&mut bytes, [head, end.map_or(&[], |end| &end.bytes)]);
+        let mut slots = self.slots.clone();
+        for (at, slot) in slots.iter_mut().enumerate().filter(|(_, slot)| **slot != Slot::FREE) {
+            let (head, end) = (&records[slot.range()], self.end(at));
+            *slot = Slot::append(&mut bytes, [head, end.map_or(&[], |end| &end.bytes)]);
             if let Some(end) = end {
                 verify(&bytes[bytes.len() - end.bytes.len()..], end.hash)?;
             }
         }
-        Ok((bytes, offsets))
+        Ok((bytes, slots))
     }
 }
 
@@ -155,6 +156,6 @@ mod tests {
         let mut copy = made_copy(&pages).expect("borrowed");
         pages.remove(0);
         pages.use_copy(&mut copy).expect("unchanged");
-        assert_eq!(pages.pages[0].offsets[..2], [FREE, 0], "a removed record is back");
+        assert_eq!(pages.pages[0].slots[0], Slot::FREE, "a removed record is back");
     }
 }
