@@ -34,7 +34,8 @@ pub(super) const HISTORY: Work = Work {
         let start = |contender| Member::with_long_log(contender, setting.dir);
         let mut large: Vec<_> = contenders.iter().map(start).collect::<Result<_>>()?;
         put(&large, Data { value_len: 1 << 10, ..TINY }, puts)?;
-        report.rows.extend(starts(HISTORY.name, &mut large, setting.args.repeats(), 0.1)?);
+        let repeats = 2 * setting.args.repeats() - 1; // etcd's starts vary by half
+        report.rows.extend(starts(HISTORY.name, &mut large, repeats, 0.1)?);
         Ok(())
     },
 };
