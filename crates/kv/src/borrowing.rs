@@ -30,12 +30,15 @@ impl Store {
     }
 
     /// Copies about 256 KiB of borrowed values, or one longer value. Call it until it returns true: nothing was left to
-    /// copy. A value that is never copied keeps the whole buffer or map of which it is a slice.
+    /// copy. A value that is never copied keeps the whole buffer or map of which it is a slice, and so does an answer
+    /// that was made before the copy.
     ///
     /// # Errors
-    /// [`ValueChanged`] if a copy is not the value that the store was given. Images and backups make the same check;
-    /// answers do not.
+    /// [`ValueChanged`] if a copy is not the value that the store was given. Images, backups and puts with
+    /// `ignore_value` make the same check, and this call also reports what they have found. Reads and comparisons do
+    /// not check.
     pub fn copy_borrowed(&mut self) -> Result<bool, ValueChanged> {
+        self.table.versions.check_unchanged()?;
         let Some(mut copies) = self.table.versions.next_copies() else { return Ok(true) };
         copies.make()?;
         self.table.versions.use_copies(&mut copies).map(|()| false)
@@ -58,6 +61,7 @@ impl Shared {
     /// # Errors
     /// [`ValueChanged`]
     pub fn copy_borrowed(&self) -> Result<bool, ValueChanged> {
+        self.with(|store| store.table.versions.check_unchanged())?;
         let next = self.with(|store| store.table.versions.next_copies());
         let Some(mut copies) = next else { return Ok(true) };
         copies.make()?;

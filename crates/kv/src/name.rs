@@ -5,8 +5,8 @@ use bytes::Bytes;
 /// The longest name that is kept in place. With it a [`Name`] is as large as `Bytes`.
 const MAX_INLINE: usize = 30;
 
-/// The longest name that answers copy, like a value that is packed (K6).
-const MAX_COPIED: usize = 2 << 10;
+/// The longest name that answers copy. Budgets for answers count about as much for each key anyway.
+const MAX_COPIED: usize = 128;
 
 /// A key. A short one needs no allocation, and a lookup no second cache miss for it.
 #[derive(Clone, Debug)]

@@ -233,7 +233,7 @@ impl Table {
         let former = self.keys[id].newest;
         let Version { value, created, modified, version, key, place, .. } =
             self.versions.get(former);
-        let value = value.share();
+        let value = self.versions.keep(value);
         self.subtract_newest(id);
         self.versions.remove(former);
         let value = Value::whole(&value);

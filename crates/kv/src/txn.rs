@@ -97,7 +97,9 @@ impl<'a> Write<'a> {
         let held = self.store.table.live(spot);
         let shown = held.filter(|_| self.answer == Answer::Wanted && request.prev_kv);
         let prev_kv = shown.map(|held| held.to_key_value(request.key.clone()));
-        let kept = held.filter(|_| request.ignore_value).map(|held| held.value.share());
+        let kept = held
+            .filter(|_| request.ignore_value)
+            .map(|held| self.store.table.versions.keep(held.value));
         let value = match (&kept, self.values) {
             (Some(kept), _) => Value::whole(kept),
             (None, Values::Copied) => Value::from(&request.value[..]),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    borrowed::{MIN_BORROWED, ValueChanged, verify},
+    borrowed::{Borrowed, MIN_BORROWED},
     pb::KeyValue,
     slab::Id,
 };
@@ -28,11 +28,11 @@ enum Owner<'a> {
     Store(&'a Bytes),
     /// The same value in a caller's memory, which the store may borrow (K8).
     Lent(&'a Bytes),
-    /// The store has borrowed it, with this hash. It is never shared, or a slow reader would keep a whole file.
-    Borrowed(u64),
+    /// The store has borrowed it. Answers share it too: they are gathered before their memory is reserved.
+    Borrowed(&'a Borrowed),
 }
 
-/// How a short value enters an answer. A long one is shared unless it is borrowed.
+/// How a short value enters an answer. A long one is always shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Short {
     Copied,
@@ -54,8 +54,8 @@ impl<'a> Value<'a> {
         Self { bytes, owner: Owner::Lent(same) }
     }
 
-    pub(crate) fn borrowed(bytes: &'a [u8], hash: u64) -> Self {
-        Self { bytes, owner: Owner::Borrowed(hash) }
+    pub(crate) fn borrowed(value: &'a Borrowed) -> Self {
+        Self { bytes: &value.bytes, owner: Owner::Borrowed(value) }
     }
 
     /// The caller's memory, if the store should borrow this new value.
@@ -66,11 +66,11 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Checks that the value has not changed, if it is borrowed.
-    pub(crate) fn verify(self) -> Result<(), ValueChanged> {
+    /// The hash that the value must have, if it is borrowed.
+    pub(crate) fn borrowed_hash(self) -> Option<u64> {
         match self.owner {
-            Owner::Borrowed(hash) => verify(self.bytes, hash),
-            _ => Ok(()),
+            Owner::Borrowed(value) => Some(value.hash),
+            _ => None,
         }
     }
 
@@ -82,7 +82,8 @@ impl<'a> Value<'a> {
     pub(crate) fn share(self) -> Bytes {
         match self.owner {
             Owner::Store(owner) => owner.slice_ref(self.bytes),
-            _ => Bytes::copy_from_slice(self.bytes),
+            Owner::Borrowed(value) => value.bytes.clone(),
+            Owner::None | Owner::Lent(_) => Bytes::copy_from_slice(self.bytes),
         }
     }
 }

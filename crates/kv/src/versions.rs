@@ -4,7 +4,10 @@
 //! `place` is doubled, and odd if the last two follow. `apart` is 0, or one more than the id of a long value, which is
 //! not in the record. Records never leave the memory.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
 
@@ -23,8 +26,10 @@ const MAX_HEAD: usize = 7 * 10;
 pub(crate) struct Versions {
     records: Pages,
     long_values: Slab<Bytes>,
-    /// The long values that are borrowed, with their hashes.
-    borrowed: BTreeMap<Id, u64>,
+    /// The long values that are borrowed.
+    borrowed: BTreeMap<Id, Borrowed>,
+    /// Set for good when a borrowed value is found changed. Its version may be freed before it would be copied.
+    has_changed: AtomicBool,
 }
 
 /// Borrowed values of about the size of a page, and their copies once [`Copies::make`] has run.
@@ -73,7 +78,7 @@ impl Versions {
     fn insert_long(&mut self, value: Value<'_>, hash: u64) -> Id {
         let Some(bytes) = value.to_borrow() else { return self.long_values.insert(value.share()) };
         let id = self.long_values.insert(bytes.clone());
-        self.borrowed.insert(id, hash);
+        self.borrowed.insert(id, Borrowed { bytes: bytes.clone(), hash });
         id
     }
 
@@ -119,15 +124,37 @@ impl Versions {
         self.records.repack(bytes)
     }
 
+    /// Fails if `value` is borrowed and has changed, or if that was found of any value before.
+    pub(crate) fn verify(&self, value: Value<'_>) -> Result<(), ValueChanged> {
+        if value.borrowed_hash().is_some_and(|hash| verify(&value, hash).is_err()) {
+            self.has_changed.store(true, Ordering::Relaxed);
+        }
+        self.check_unchanged()
+    }
+
+    /// Fails if a borrowed value was found changed.
+    pub(crate) fn check_unchanged(&self) -> Result<(), ValueChanged> {
+        if self.has_changed.load(Ordering::Relaxed) { Err(ValueChanged) } else { Ok(()) }
+    }
+
+    /// `value` for another version, which may keep it for good.
+    pub(crate) fn keep(&self, value: Value<'_>) -> Bytes {
+        if value.borrowed_hash().is_none() {
+            return value.share();
+        }
+        let _ = self.verify(value); // a command cannot fail for this; the next copy, image or backup does
+        Bytes::copy_from_slice(&value)
+    }
+
     /// The next borrowed values to copy, if there are any.
     pub(crate) fn next_copies(&self) -> Option<Copies> {
         if let Some(page) = self.records.next_copy() {
             return Some(Copies::Short(page));
         }
         let (mut values, mut bytes) = (Vec::new(), 0);
-        for (&id, &hash) in &self.borrowed {
-            values.push((id, Borrowed { bytes: self.long_values[id].clone(), hash }, Bytes::new()));
-            bytes += self.long_values[id].len();
+        for (&id, value) in &self.borrowed {
+            values.push((id, value.clone(), Bytes::new()));
+            bytes += value.bytes.len();
             if bytes >= PAGE_BYTES {
                 break;
             }
@@ -161,11 +188,11 @@ impl Versions {
         let apart = (apart as Id).checked_sub(1);
         let value = match apart {
             Some(apart) => match self.borrowed.get(&apart) {
-                Some(hash) => Value::borrowed(&self.long_values[apart], *hash),
+                Some(long) => Value::borrowed(long),
                 None => Value::whole(&self.long_values[apart]),
             },
             None => match self.records.borrowed_end(id) {
-                Some(end) => Value::borrowed(&end.bytes, end.hash),
+                Some(end) => Value::borrowed(end),
                 None => Value::within(record, page),
             },
         };

@@ -136,33 +136,49 @@ fn values_are_borrowed_from_256_bytes_on_and_only_on_request() {
     }
 }
 
-#[test]
-fn no_answer_and_no_later_version_keeps_a_borrowed_buffer() {
-    for len in [1000, 100_000] {
-        let (value, shared) = (Bytes::from(vec![7; len]), Shared::new(Store::default(), 0));
-        shared.apply_borrowing(&put("key", value.clone()), Answer::Unwanted).expect("a put");
-        let read = RangeRequest { key: "key".into(), ..Default::default() };
-        let before = shared.range(&read).expect("the latest");
-        let again = PutRequest { key: "key".into(), ignore_value: true, ..Default::default() };
-        shared.apply(&Op::Put(again), Answer::Unwanted).expect("the key is there");
-        while !shared.copy_borrowed().expect("unchanged") {}
-        assert!(value.is_unique(), "a buffer is kept");
-        let after = shared.range(&read).expect("the latest");
-        assert!(before.kvs[0].value == value && after.kvs[0].value == value);
-    }
+fn keep_value() -> Op {
+    Op::Put(PutRequest { key: "key".into(), ignore_value: true, ..Default::default() })
 }
 
-/// As if the page cache had dropped a verified page, and the disk returned another byte.
+/// Answers are gathered before their memory is reserved, so a copy for each would escape every budget.
+#[test]
+fn an_answer_shares_a_long_borrowed_value_and_a_later_version_does_not() {
+    let (value, shared) = (Bytes::from(vec![7; 5000]), Shared::new(Store::default(), 0));
+    shared.apply_borrowing(&put("key", value.clone()), Answer::Unwanted).expect("a put");
+    let request = RangeRequest { key: "key".into(), ..Default::default() };
+    let read = || shared.range(&request).expect("the latest").kvs.remove(0).value;
+    assert_eq!(read().as_ptr(), value.as_ptr(), "an answer copies the value");
+    shared.apply(&keep_value(), Answer::Unwanted).expect("the key is there");
+    while !shared.copy_borrowed().expect("unchanged") {}
+    assert!(value.is_unique(), "a buffer is kept");
+    assert!(read() == value);
+}
+
+/// A store whose one value has changed, as if the page cache had dropped it and the disk returned another byte.
+fn with_changed_value(level: Level, len: usize) -> Store {
+    let mut store = Store::new(level);
+    store.apply(&put("key", vec![7; len].into()), Answer::Unwanted).expect("a put");
+    borrow_from(&image(&store), |view| [&view[1..], &[8]].concat().into())
+}
+
+#[test]
+fn a_changed_value_is_noticed_although_only_a_later_version_still_has_it() {
+    let mut store = with_changed_value(Level::Latest, 1000);
+    for _ in 0..3 {
+        store.apply(&keep_value(), Answer::Unwanted).expect("the key is there");
+    }
+    assert!(store.write_image(0, &mut Vec::new()).is_err(), "a wrong value is in an image");
+    assert!(store.copy_borrowed().is_err() && Shared::new(store, 0).copy_borrowed().is_err());
+}
+
 #[test]
 fn a_borrowed_value_that_has_changed_is_neither_copied_nor_written() {
     for len in [1000, 5000] {
-        let mut store = Store::default();
-        store.apply(&put("key", vec![7; len].into()), Answer::Unwanted).expect("a put");
-        let mut store = borrow_from(&image(&store), |view| [&view[1..], &[8]].concat().into());
-        assert!(store.write_image(0, &mut Vec::new()).is_err(), "a wrong value is in an image");
-        let backup = store.write_backup(Origin::default(), &mut Cursor::new(Vec::new()));
+        let store = || with_changed_value(Level::History, len);
+        assert!(store().write_image(0, &mut Vec::new()).is_err(), "a wrong value is in an image");
+        let backup = store().write_backup(Origin::default(), &mut Cursor::new(Vec::new()));
         assert!(matches!(backup, Err(SaveError::Changed(_))), "a wrong value is in a backup");
-        assert!(store.copy_borrowed().is_err(), "a wrong value is copied");
-        assert!(Shared::new(store, 0).copy_borrowed().is_err(), "the error is forgotten");
+        assert!(store().copy_borrowed().is_err(), "a wrong value is copied");
+        assert!(Shared::new(store(), 0).copy_borrowed().is_err(), "a wrong value is copied");
     }
 }

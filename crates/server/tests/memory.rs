@@ -1,11 +1,16 @@
 //! The memory that a member keeps after load, compared with what it needs.
 
 use std::{
-    fs, thread,
+    fs,
+    os::unix::fs::FileExt,
+    thread,
     time::{Duration, Instant},
 };
 
 use oarlock_tests::{Flags, Member, Outcome, scenario};
+
+mod sysexits;
+use sysexits::EX_IOERR;
 
 /// The number of keys. With values of 7 KiB on average, they take 28 MiB.
 const KEYS: u64 = 4_000;
@@ -121,5 +126,32 @@ fn a_member_lets_go_of_the_snapshot_that_it_started_from() {
             }
             assert!(Instant::now() < end, "the snapshot stays mapped");
         }
+    });
+}
+
+/// K8. On a busy machine the value may be copied before the test has changed it; then the test tries again.
+#[test]
+fn a_value_that_has_changed_in_its_file_ends_the_member() {
+    scenario("changed", |scratch| {
+        for attempt in 0..10 {
+            let flags = Flags::new(scratch.path(), &format!("m{attempt}"))?;
+            let path = flags.data_dir.join("member/wal/00000001.wal");
+            let mut member = Member::new(scratch, flags)?;
+            member.start()?;
+            member.client()?.put("key", &"v".repeat(1000))?;
+            member.kill();
+            let mut log = vec![0; 64 << 10];
+            fs::File::open(&path)?.read_exact_at(&mut log, 0)?;
+            let at = log.windows(1000).position(|bytes| bytes == [b'v'; 1000]).expect("logged");
+
+            member.start()?;
+            member.client()?.get("key")?; // the entry is verified and applied
+            fs::OpenOptions::new().write(true).open(&path)?.write_all_at(b"w", at as u64)?;
+            if let Ok(end) = member.process()?.wait(Duration::from_secs(4)) {
+                assert_eq!(end.code(), Some(EX_IOERR), "{}", member.process()?.log_text());
+                return Ok(());
+            }
+        }
+        panic!("the member goes on");
     });
 }

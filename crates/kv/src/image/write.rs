@@ -150,7 +150,7 @@ impl Image {
                 if version.modified > self.revision {
                     break;
                 }
-                version.value.verify()?; // the image outlives the store
+                table.versions.verify(version.value)?; // the image outlives the store
                 if self.level == Level::Latest {
                     latest(name, &version, out)?;
                 } else {
