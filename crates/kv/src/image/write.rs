@@ -196,7 +196,7 @@ fn latest(name: &[u8], version: &Version<'_>, out: &mut Vec<u8>) -> io::Result<(
     out.extend(version.created.to_le_bytes());
     out.extend(version.modified.to_le_bytes());
     out.extend(version.version.to_le_bytes());
-    out.extend(&name[..]);
+    out.extend(name);
     out.extend(&version.value[..]);
     Ok(())
 }
