@@ -7,7 +7,7 @@ use oarlock_raftnode::bootstrap::{Boot, Unwelcome, boot};
 use oarlock_raftnode::membership::{Change, ChangeError};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer,
+    Busy, ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer,
     ProposeError, ReadError, Role, TransferError,
 };
 
@@ -161,7 +161,15 @@ fn members_are_added_promoted_and_removed() {
     assert_eq!(members.expect("added").learners().count(), 1);
     cluster.join(&learner);
     cluster.settle(5);
-    cluster.handle(first).change_members(Change::Promote(JOINER)).wait().expect("promoted");
+    // The learner may have applied entries before the leader hears that it holds them.
+    let promoted =
+        wait_for("the leader to know that the learner has caught up", || {
+            match cluster.handle(first).change_members(Change::Promote(JOINER)).wait() {
+                Err(ChangeMembersError::Propose(ProposeError::Busy(Busy::LearnerBehind))) => None,
+                result => Some(result),
+            }
+        });
+    promoted.expect("promoted");
     cluster.handle(JOINER).propose("from the new one").wait().expect("it forwards");
     cluster.settle(6);
 
