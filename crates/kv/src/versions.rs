@@ -124,7 +124,8 @@ impl Versions {
         self.records.repack(bytes)
     }
 
-    /// Fails if `value` is borrowed and has changed, or if that was found of any value before.
+    /// Fails if `value` is borrowed and has changed, or if that was found of any value before. Call it after copying
+    /// the value, so that a change just before the copy is noticed too.
     pub(crate) fn verify(&self, value: Value<'_>) -> Result<(), ValueChanged> {
         if value.borrowed_hash().is_some_and(|hash| verify(&value, hash).is_err()) {
             self.has_changed.store(true, Ordering::Relaxed);
@@ -142,8 +143,9 @@ impl Versions {
         if value.borrowed_hash().is_none() {
             return value.share();
         }
+        let copy = Bytes::copy_from_slice(&value);
         let _ = self.verify(value); // a command cannot fail for this; the next copy, image or backup does
-        Bytes::copy_from_slice(&value)
+        copy
     }
 
     /// The next borrowed values to copy, if there are any.

@@ -33,8 +33,8 @@ impl Piece {
 
     fn push(&mut self, table: &Table, version: &Version<'_>, (revision, place): (i64, i64)) {
         let is_deletion = !version.is_live();
-        self.changed = self.changed.or(table.versions.verify(version.value).err());
         encode_key_value(&table.keys[version.key].name, version, &mut self.bytes);
+        self.changed = self.changed.or(table.versions.verify(version.value).err());
         self.versions.push((RevisionKey { revision, place, is_deletion }, self.bytes.len()));
     }
 }

@@ -150,7 +150,6 @@ impl Image {
                 if version.modified > self.revision {
                     break;
                 }
-                table.versions.verify(version.value)?; // the image outlives the store
                 if self.level == Level::Latest {
                     latest(name, &version, out)?;
                 } else {
@@ -161,6 +160,7 @@ impl Image {
                     }
                     self.version(&version, out)?;
                 }
+                table.versions.verify(version.value)?; // the image outlives the store
                 after = Some((version.modified, version.place));
             }
             (at, after, looks) = (table.order.after(at), None, looks + 1);
