@@ -32,8 +32,11 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-/// The commit of the first release. Its data, its peers and programs written against it work with every later version.
-const FIRST_RELEASE: &str = "33947b4";
+/// The commits of the releases, oldest first. Their data, their peers and programs written against them work with every
+/// later version.
+const RELEASES: [&str; 2] = ["33947b4", "cebf256"];
+
+const FIRST_RELEASE: &str = RELEASES[0];
 
 const USAGE: &str = "\
 usage: cargo xtask <task>
