@@ -34,7 +34,12 @@ pub(crate) fn reached(name: &str, id: u64) -> bool {
         fail::fail_point!(name, Some);
         None
     };
-    let action = evaluate(name).or_else(|| evaluate(&format!("{name}@{id:x}")));
+    let action = evaluate(name).or_else(|| {
+        // On the stack: the test that counts a proposal's allocations runs with the failpoints compiled in.
+        let mut text = std::io::Cursor::new([0; 128]);
+        std::io::Write::write_fmt(&mut text, format_args!("{name}@{id:x}")).ok()?;
+        evaluate(str::from_utf8(&text.get_ref()[..text.position() as usize]).ok()?)
+    });
     if action.as_ref().is_some_and(|what| what.as_deref() == Some("abort")) {
         std::process::abort();
     }

@@ -1,8 +1,4 @@
 //! Counts the allocations of a proposal. The test has its own program, because it counts those of all threads.
-//!
-//! It is left out with failpoints, which allocate whenever one is passed.
-
-#![cfg(not(feature = "failpoints"))]
 
 use std::alloc::System;
 use std::io::Read;

@@ -6,7 +6,7 @@
 
 mod backups;
 mod calls;
-#[path = "../../../crates/kv/tests/histories/random.rs"]
+#[path = "../../../crates/kv/tests/store/random.rs"]
 mod random;
 mod ties;
 

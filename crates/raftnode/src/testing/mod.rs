@@ -24,7 +24,7 @@
 //! of a [`StateMachine`](crate::StateMachine) in one thread, under faults.
 //!
 //! The suites themselves are tested as well: for each check there is an implementation that fails it
-//! (`tests/conformance`).
+//! (`tests/storage/conformance`).
 
 use std::fmt;
 

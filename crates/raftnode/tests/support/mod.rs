@@ -131,7 +131,7 @@ pub(crate) fn config() -> Config {
 impl TestCluster {
     /// Founds a cluster of `count` members and waits for nothing.
     pub(crate) fn new(count: usize, config: Config) -> Self {
-        let _ = env_logger::builder().is_test(true).try_init();
+        lines::install();
         let list: Vec<(String, [String; 1])> =
             (1..=count).map(|n| (format!("m{n}"), [format!("http://127.0.0.1:{n}")])).collect();
         let cluster = Cluster::from_initial("test", &list).expect("a valid list");

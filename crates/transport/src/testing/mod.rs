@@ -26,7 +26,7 @@
 //! The suite cannot break your network or measure your memory. So it does not check damaged bytes, broken connections,
 //! the bounds of queues, or the optional methods.
 //!
-//! The suite itself is tested: for each check there is a transport that fails it (`tests/conformance`).
+//! The suite itself is tested: for each check there is a transport that fails it (`tests/peers/conformance`).
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};

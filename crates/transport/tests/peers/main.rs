@@ -1,8 +1,10 @@
 //! Transports and their handlers, over real sockets and over the in-memory network.
 
 mod bandwidth;
+mod certificates;
 mod changes;
 mod common;
+mod conformance;
 mod faults;
 mod hostile;
 mod limits;

@@ -14,8 +14,8 @@ mod workloads;
 use checker::{Checker, Crash};
 use player::Player;
 
-/// States that are tried by default, which is in a debug build.
-const STATES: u64 = 1_600;
+/// States that are tried by default.
+const STATES: u64 = 100_000;
 
 fn env_number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {

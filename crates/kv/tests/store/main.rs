@@ -1,0 +1,14 @@
+//! The store through its public API.
+
+mod backups;
+mod borrowing;
+mod golden;
+mod histories;
+mod images;
+mod leases;
+mod listings;
+mod model;
+mod random;
+mod rules;
+mod shared;
+mod watches;

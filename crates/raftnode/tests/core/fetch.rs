@@ -1,0 +1,571 @@
+//! Entries that are not in memory are read by another thread, for followers and for the state machine. No other work
+//! waits for these reads (O12).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::bootstrap::Boot;
+use oarlock_raftnode::membership::{Change, ChangeEntry};
+use oarlock_raftnode::raft::eraftpb::{Entry, MessageType};
+use oarlock_raftnode::{
+    Applied, Config, Fetch, LogError, LogReader, LogStore, NodeEnd, NodeError, Pending,
+    ProposeError, Role,
+};
+use parking_lot::{Condvar, Mutex};
+
+use crate::support::read_through::ReadThrough;
+use crate::support::sim::{Packet, Sim};
+use crate::support::{PATIENCE, TestCluster, config, wait_for};
+
+/// More entries than a simulated node keeps in memory.
+const MANY: usize = 60;
+
+/// Member 1 leads, and the members in `away` have missed `MANY` entries. They are connected again, and a heartbeat is
+/// on its way.
+fn behind(count: u64, away: &[u64]) -> Sim {
+    let mut sim = Sim::new(count, 1);
+    sim.elect(1);
+    sim.slow_reads = true;
+    sim.cut = away.to_vec();
+    for n in 0..MANY {
+        sim.propose(1, &format!("{n}"));
+    }
+    sim.settle();
+    away.iter().for_each(|id| sim.core(1).handle_unreachable(*id));
+    sim.cut.clear();
+    sim.tick(1);
+    sim
+}
+
+/// Does all work except reads, until `until` returns a value.
+fn without_reads<T>(sim: &mut Sim, mut until: impl FnMut(&mut Sim) -> Option<T>) -> Option<T> {
+    for _ in 0..100 {
+        for id in sim.nodes.keys().copied().collect::<Vec<_>>() {
+            while sim.write(id) || sim.sync(id) || sim.apply(id) {}
+        }
+        for (from, to, packet) in std::mem::take(&mut sim.net) {
+            sim.deliver(from, to, packet);
+        }
+        if let Some(found) = until(sim) {
+            return Some(found);
+        }
+    }
+    None
+}
+
+fn first_fetch(sim: &mut Sim) -> Fetch {
+    let fetch = |sim: &mut Sim| {
+        let fetches = &mut sim.nodes.get_mut(&1).expect("a node").fetches;
+        let at = fetches.iter().position(|fetch| !fetch.is_to_apply())?;
+        fetches.remove(at)
+    };
+    without_reads(sim, fetch).expect("something is to be read")
+}
+
+fn read(sim: &Sim, fetch: &Fetch) -> Result<Vec<Entry>, LogError> {
+    fetch.read(&*sim.node(1).store.reader())
+}
+
+fn answer(sim: &mut Sim, fetch: Fetch, entries: Result<Vec<Entry>, LogError>) {
+    sim.core(1).handle_fetched(fetch, entries).expect("the log is well");
+    sim.poll(1);
+}
+
+/// The receiver and the first index of each append from member 1 that is in flight.
+fn appends(sim: &Sim) -> Vec<(u64, u64)> {
+    let append = |packet: &Packet| match packet {
+        Packet::Raft(message) if message.get_msg_type() == MessageType::MsgAppend => {
+            message.entries.first().map(|first| first.index)
+        }
+        _ => None,
+    };
+    let sent = sim.net.iter().filter(|(from, _, _)| *from == 1);
+    sent.filter_map(|(_, to, packet)| Some((*to, append(packet)?))).collect()
+}
+
+/// Checks that every member ends up with `MANY + extra` lines.
+fn assert_all_applied(sim: &mut Sim, extra: usize) {
+    let leader = sim.leader().expect("somebody leads");
+    for _ in 0..5 {
+        sim.settle();
+        sim.tick(leader);
+    }
+    sim.settle();
+    for (id, node) in &sim.nodes {
+        assert_eq!(node.lines.len(), MANY + extra, "node {id}");
+    }
+}
+
+#[test]
+fn a_leader_keeps_in_memory_what_some_member_lacks_and_no_more() {
+    const LINE: usize = 1000;
+    let mut sim = Sim::with_cache(3, 1, u64::MAX, |config| config);
+    sim.elect(1);
+    let propose = |sim: &mut Sim, lines: usize| {
+        for _ in 0..lines {
+            sim.propose(1, &"x".repeat(LINE));
+        }
+        sim.settle();
+        sim.core(1).cached_bytes()
+    };
+    sim.cut = vec![3];
+    assert!(propose(&mut sim, MANY) > (MANY * LINE) as u64, "3 lacks all of them");
+    sim.cut.clear();
+    sim.tick(1);
+    sim.settle();
+    let kept = propose(&mut sim, 1);
+    assert!(kept < 3 * LINE as u64, "{kept} bytes, although everybody has them");
+    assert_all_applied(&mut sim, 1);
+}
+
+#[test]
+fn who_is_far_behind_is_served_once_it_was_read() {
+    let mut sim = behind(3, &[3]);
+    let fetch = first_fetch(&mut sim);
+    assert!(appends(&sim).is_empty(), "nothing was read yet");
+    let low = fetch.range().start;
+    let entries = read(&sim, &fetch);
+    answer(&mut sim, fetch, entries);
+    assert_eq!(appends(&sim), [(3, low)]);
+    assert_all_applied(&mut sim, 0);
+}
+
+#[test]
+fn what_several_lack_is_read_once_for_all_of_them() {
+    let mut sim = behind(5, &[4, 5]);
+    let fetch = first_fetch(&mut sim);
+    sim.tick(1);
+    sim.settle(); // all followers have answered, and no other read is pending
+    let low = fetch.range().start;
+    let entries = read(&sim, &fetch);
+    answer(&mut sim, fetch, entries);
+    assert_eq!(appends(&sim), [(4, low), (5, low)], "one of them was forgotten");
+    assert_all_applied(&mut sim, 0);
+}
+
+/// The same node may lead again in a later term, with other entries, and another follower may need the same indexes.
+#[test]
+fn what_was_read_before_it_was_overwritten_is_not_sent() {
+    let mut sim = Sim::new(5, 1);
+    sim.elect(1);
+    sim.slow_reads = true;
+    // The leader appends many entries alone, and then reaches one follower that lacks them.
+    sim.cut = vec![1];
+    for n in 0..MANY {
+        sim.propose(1, &format!("lost {n}"));
+    }
+    while sim.write(1) || sim.sync(1) {}
+    sim.core(1).handle_unreachable(2);
+    sim.net.clear();
+    sim.cut = vec![3, 4, 5];
+    sim.tick(1);
+    let fetch = first_fetch(&mut sim);
+    let (low, old) = (fetch.range().start, read(&sim, &fetch));
+
+    sim.net.clear();
+    sim.cut = vec![1, 3];
+    sim.elect(2);
+    for n in 0..MANY {
+        sim.propose(2, &format!("kept {n}"));
+    }
+    sim.settle();
+    sim.cut = vec![3];
+    for _ in 0..3 {
+        sim.tick(2);
+        sim.settle();
+    }
+    sim.elect(1);
+    assert!(sim.node(1).lines.iter().any(|line| line.starts_with("kept")), "it follows");
+
+    sim.cut.clear();
+    sim.tick(1);
+    without_reads(&mut sim, |_| None::<()>); // until nothing more happens
+    answer(&mut sim, fetch, old);
+    assert_eq!(appends(&sim), [], "what was overwritten is sent");
+    assert_eq!(sim.node(1).fetches.front().map(|fetch| fetch.range().start), Some(low));
+    for _ in 0..5 {
+        sim.settle();
+        sim.tick(1);
+    }
+    for (id, node) in &sim.nodes {
+        assert_eq!(node.lines, sim.node(1).lines, "node {id}");
+    }
+}
+
+#[test]
+fn what_is_compacted_while_it_is_read_comes_as_a_snapshot() {
+    let mut sim = behind(3, &[3]);
+    let fetch = first_fetch(&mut sim);
+    sim.snapshot(1);
+    let gone = read(&sim, &fetch);
+    assert!(matches!(gone, Err(LogError::Compacted { .. })), "{gone:?}");
+    answer(&mut sim, fetch, gone);
+    assert_all_applied(&mut sim, 0);
+    assert!(sim.node(3).core.log_bounds().0 > 10, "it got all of the entries");
+}
+
+#[test]
+fn what_is_read_for_a_leader_that_was_deposed_is_for_nobody() {
+    let mut sim = behind(3, &[3]);
+    let fetch = first_fetch(&mut sim);
+    sim.elect(2);
+    sim.settle();
+    let entries = read(&sim, &fetch);
+    answer(&mut sim, fetch, entries);
+    assert!(appends(&sim).is_empty(), "it does not lead");
+    assert_all_applied(&mut sim, 0);
+}
+
+#[test]
+fn what_is_read_for_one_who_was_removed_is_for_nobody() {
+    let mut sim = behind(3, &[3]);
+    let fetch = first_fetch(&mut sim);
+    sim.change(1, ChangeEntry::new(Change::Remove(3)));
+    sim.cut = vec![3];
+    for _ in 0..3 {
+        sim.settle();
+        sim.tick(1);
+    }
+    assert!(sim.node(1).core.gone().contains(&3));
+    let entries = read(&sim, &fetch);
+    answer(&mut sim, fetch, entries);
+    assert!(appends(&sim).iter().all(|(to, _)| *to != 3));
+}
+
+#[test]
+fn a_log_that_does_not_read_back_ends_the_node() {
+    let mut sim = behind(3, &[3]);
+    let fetch = first_fetch(&mut sim);
+    let damage = || LogError::Corrupt { detail: "entry 7".into(), place: None };
+    assert!(matches!(
+        sim.core(1).handle_fetched(fetch, Err(damage())),
+        Err(LogError::Corrupt { .. })
+    ));
+    for wrong in [0, 1] {
+        let mut sim = behind(3, &[3]);
+        let fetch = first_fetch(&mut sim);
+        let entries = read(&sim, &fetch).expect("whole").into_iter().skip(1);
+        let entries = entries.take(wrong).collect(); // none, or one that was not asked for
+        let answer = sim.core(1).handle_fetched(fetch, Ok(entries));
+        assert!(matches!(answer, Err(LogError::Corrupt { .. })), "{answer:?}");
+    }
+}
+
+/// A lone member after a restart, with more entries to apply than one read returns.
+fn restarted() -> Sim {
+    let mut sim = Sim::new_with(1, 1, |config| config.max_apply_bytes(100));
+    sim.elect(1);
+    for n in 0..MANY {
+        sim.propose(1, &format!("{n}"));
+    }
+    sim.settle();
+    sim.slow_reads = true;
+    sim.crash(1, 0);
+    sim
+}
+
+/// One read is in flight at a time, and each entry is applied once and in order (O23).
+#[test]
+fn what_is_to_be_applied_is_read_a_piece_at_a_time() {
+    let mut sim = restarted();
+    let (mut pieces, mut next) = (0, 1);
+    while sim.node(1).lines.len() < MANY {
+        assert_eq!(sim.node(1).fetches.len(), 1, "after {next}");
+        let fetch = sim.nodes.get_mut(&1).and_then(|node| node.fetches.pop_front());
+        let fetch = fetch.expect("counted");
+        assert!(fetch.is_to_apply());
+        assert_eq!(fetch.range().start, next);
+        sim.tick(1);
+        assert!(!sim.apply(1), "applied before it was read");
+        let entries = read(&sim, &fetch).expect("whole");
+        next += entries.len() as u64;
+        pieces += 1;
+        answer(&mut sim, fetch, Ok(entries));
+        while sim.apply(1) {}
+        assert_eq!(sim.node(1).core.applied(), next - 1);
+    }
+    assert!(pieces > 3, "{pieces} pieces");
+    sim.elect(1);
+    sim.propose(1, "more");
+    sim.settle();
+    assert_eq!(sim.node(1).lines.len(), MANY + 1);
+}
+
+#[test]
+fn nothing_is_read_for_apply_while_it_is_held() {
+    let mut sim = restarted();
+    let fetch = sim.nodes.get_mut(&1).and_then(|node| node.fetches.pop_front());
+    let fetch = fetch.expect("something is to be read");
+    let entries = read(&sim, &fetch);
+    let core = sim.core(1);
+    core.hold_apply(true);
+    core.handle_fetched(fetch, entries).expect("the log is well");
+    assert!(core.poll_apply().is_none() && core.poll_fetch().is_none(), "it is held");
+    core.hold_apply(false);
+    let (stage, next) = (core.poll_apply().expect("it is here"), core.poll_fetch());
+    assert_eq!(next.map(|next| next.range().start), stage.entries.last().map(|e| e.index + 1));
+}
+
+/// Controls a log whose reads can be blocked, or made to fail.
+#[derive(Clone, Default)]
+struct Cold(Arc<Gate>);
+
+#[derive(Default)]
+struct Gate {
+    shut: Mutex<bool>,
+    opened: Condvar,
+    waiting: AtomicU64,
+    /// The next read panics, or fails.
+    panics: AtomicBool,
+    fails: AtomicBool,
+}
+
+impl Cold {
+    fn shut(&self, shut: bool) {
+        *self.0.shut.lock() = shut;
+        self.0.opened.notify_all();
+    }
+
+    fn waiting(&self) -> Option<()> {
+        (self.0.waiting.load(Ordering::Relaxed) > 0).then_some(())
+    }
+}
+
+impl Gate {
+    fn read(
+        &self,
+        log: &dyn LogReader,
+        (low, high, max_bytes): (u64, u64, u64),
+    ) -> Result<Vec<Entry>, LogError> {
+        assert!(!self.panics.load(Ordering::Relaxed), "asked to panic");
+        if self.fails.load(Ordering::Relaxed) {
+            return Err(LogError::Corrupt { detail: "asked to fail".into(), place: None });
+        }
+        if !std::thread::current().name().is_some_and(|name| name.starts_with("oarlock-")) {
+            return log.entries(low, high, max_bytes); // a boot
+        }
+        let mut shut = self.shut.lock();
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        while *shut {
+            self.opened.wait(&mut shut);
+        }
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        drop(shut);
+        log.entries(low, high, max_bytes)
+    }
+}
+
+impl Drop for Cold {
+    fn drop(&mut self) {
+        self.shut(false); // a test that fails does not hang
+    }
+}
+
+const LINES: usize = 300;
+
+/// Memory holds about twenty entries. That is too little for the `LINES`, and enough for the writes during their read,
+/// even if a busy machine applies those late. Catching up takes many messages. The election timeout is long, because a
+/// leader hands over when a read for apply has hung that long, and on a busy machine `ROUNDS` take seconds.
+fn cold_config() -> Config {
+    let config = config().tail_cache_bytes(8 << 10).max_size_per_msg(1024).election_ticks(500);
+    config.stop_timeout(Duration::from_millis(500))
+}
+
+fn restart_cold(cluster: &mut TestCluster, id: u64, cold: &Cold) {
+    cluster.stop(id);
+    let node = &cluster.nodes[&id];
+    let (store, snapshots) = (node.store.clone(), node.snapshots.clone());
+    let gate = Arc::clone(&cold.0);
+    let log = Box::new(ReadThrough::new(store.clone(), move |log, range| gate.read(log, range)));
+    cluster.boot_with(id, store, log, snapshots, &Boot::Restart);
+    wait_for("it to follow", || (cluster.handle(id).leader() != 0).then_some(())); // earlier messages are lost
+}
+
+/// Restarts a member with a `Cold` log, and makes it the leader when it has applied all committed entries. Before that
+/// it would ignore the transfer, because it must not campaign with conf changes to apply.
+fn lead_cold(cluster: &mut TestCluster, id: u64, cold: &Cold) {
+    let commit = cluster.handle(cluster.leader()).vitals().commit;
+    restart_cold(cluster, id, cold);
+    wait_for("it to apply", || (cluster.handle(id).vitals().applied >= commit).then_some(()));
+    cluster.lead(id);
+}
+
+/// A cluster, its leader with a `Cold` log, and an isolated follower that lacks most entries.
+fn cold_cluster(cold: &Cold) -> (TestCluster, u64, u64) {
+    let mut cluster = TestCluster::new(3, cold_config());
+    let leader = cluster.ids()[0];
+    cluster.elect(cluster.ids()[2]);
+    lead_cold(&mut cluster, leader, cold);
+    let away = cluster.ids()[1];
+    cluster.network.isolate(away);
+    write(&cluster, leader, LINES);
+    (cluster, leader, away)
+}
+
+fn write(cluster: &TestCluster, leader: u64, count: usize) {
+    let pending: Vec<_> =
+        (0..count).map(|n| cluster.handle(leader).propose(format!("{n}"))).collect();
+    for pending in pending {
+        pending.wait().expect("two of three");
+    }
+}
+
+/// Rounds of heartbeats that a leader has to complete while a read hangs.
+const ROUNDS: usize = 20;
+
+/// Checks that the leader keeps leading while a read of its log hangs. For each `read_index` of a follower, its node
+/// thread has to send heartbeats and handle their answers.
+fn assert_keeps_leading(cluster: &TestCluster, leader: u64, cold: &Cold, mut each: impl FnMut()) {
+    wait_for("the log to be read", || cold.waiting());
+    let before = cluster.handle(leader).vitals().term;
+    let follower = cluster.ids()[2]; // this follower has all entries
+    for _ in 0..ROUNDS {
+        each();
+        let read = cluster.handle(follower).read_index_by(Instant::now() + PATIENCE).wait();
+        assert!(read.is_ok(), "{read:?}: the node thread waits for the cold log");
+    }
+    let vitals = cluster.handle(leader).vitals();
+    assert_eq!((vitals.role, vitals.term), (Role::Leader, before), "it was deposed");
+    assert!(cold.waiting().is_some(), "it was read in the meantime");
+}
+
+/// O12: neither heartbeats nor writes wait for the reads for a follower that is far behind.
+#[test]
+fn heartbeats_and_writes_go_on_while_the_log_is_read() {
+    let cold = Cold::default();
+    let (cluster, leader, _) = cold_cluster(&cold);
+    cold.shut(true);
+    cluster.network.heal();
+    let mut written = 0;
+    assert_keeps_leading(&cluster, leader, &cold, || {
+        let pending = cluster.handle(leader).propose(format!("meanwhile {written}"));
+        let answer = pending.wait_timeout(PATIENCE);
+        assert!(answer.is_ok_and(|answer| answer.is_ok()), "waits for the cold log");
+        written += 1;
+    });
+    cold.shut(false);
+    cluster.settle(LINES + written);
+}
+
+/// O12: committed entries that are neither applied nor in memory are read for the state machine.
+#[test]
+fn a_member_that_starts_with_a_long_log_leads_while_it_is_read() {
+    let cold = Cold::default();
+    // The member needs a snapshot. Otherwise it would have to apply the founding changes before it may campaign.
+    let mut cluster = TestCluster::new(3, cold_config().snapshot_count(5));
+    let (id, other) = (cluster.ids()[0], cluster.ids()[2]);
+    cluster.elect(other);
+    write(&cluster, other, 5);
+    wait_for("a snapshot", || (cluster.handle(id).status().snapshot_index > 3).then_some(()));
+    cluster.config = cold_config();
+    cluster.stop(id);
+    cluster.restart(id);
+    write(&cluster, other, LINES);
+    let last = cluster.handle(other).vitals().commit;
+    wait_for("it to have them", || (cluster.handle(id).vitals().commit >= last).then_some(()));
+    cold.shut(true);
+    restart_cold(&mut cluster, id, &cold);
+    cluster.lead(id);
+    let mut pending = Vec::new();
+    assert_keeps_leading(&cluster, id, &cold, || {
+        pending.push(cluster.handle(id).propose("meanwhile"));
+    });
+    wait_for("the writes to be committed, though they cannot be applied here", || {
+        let vitals = cluster.handle(id).vitals();
+        (vitals.commit >= vitals.applied + (LINES + pending.len()) as u64).then_some(())
+    });
+    cold.shut(false);
+    let written = pending.len();
+    assert!(pending.into_iter().all(|pending| pending.wait().is_ok()));
+    cluster.settle(5 + LINES + written);
+}
+
+/// A leader whose apply loop fell so far behind that its next entries are no longer in memory. Their read is about to
+/// hang.
+fn left_behind(
+    cold: &Cold,
+    config: Config,
+) -> (TestCluster, u64, Vec<Pending<Applied<usize>, ProposeError>>) {
+    let config = config.max_apply_backlog(2000).max_apply_bytes(1000);
+    let mut cluster = TestCluster::new(3, config);
+    let leader = cluster.ids()[0];
+    cluster.elect(cluster.ids()[2]);
+    lead_cold(&mut cluster, leader, cold);
+    let journal = cluster.nodes[&leader].journal.clone();
+    let gate = journal.gate.lock();
+    // Proposes all lines before any is committed, because the backlog would make the leader refuse more.
+    cluster.network.isolate(leader);
+    let lines = std::iter::once("wait".to_owned()).chain((1..LINES).map(|n| format!("{n}")));
+    let pending = lines.map(|line| cluster.handle(leader).propose(line)).collect();
+    let last = wait_for("the entries", || {
+        let status = cluster.handle(leader).status();
+        (status.last_index >= status.applied + LINES as u64).then_some(status.last_index)
+    });
+    cluster.network.heal();
+    // Waits for all members, so that nothing is read for followers.
+    let all = || cluster.nodes.values().all(|node| node.handle().vitals().commit >= last);
+    wait_for("the commit", || all().then_some(()));
+    cold.shut(true);
+    drop(gate);
+    (cluster, leader, pending)
+}
+
+#[test]
+fn heartbeats_go_on_while_what_apply_left_behind_is_read() {
+    let cold = Cold::default();
+    let (cluster, leader, pending) = left_behind(&cold, cold_config());
+    assert_keeps_leading(&cluster, leader, &cold, || ());
+    cold.shut(false);
+    assert!(pending.into_iter().all(|pending| pending.wait().is_ok()));
+    cluster.settle(LINES);
+}
+
+/// O12: a leader that cannot read its entries cannot apply or answer them, but another member can.
+#[test]
+fn a_leader_that_cannot_read_what_it_is_to_apply_hands_over() {
+    let cold = Cold::default();
+    let (cluster, leader, pending) = left_behind(&cold, cold_config().election_ticks(30));
+    let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
+    let leads = |id: &&u64| cluster.handle(**id).vitals().role == Role::Leader;
+    let next = *wait_for("another leader", || others.iter().find(leads));
+    assert!(cluster.handle(leader).stats().disk_stalls > 0);
+    cluster.handle(next).propose("elsewhere").wait().expect("two of three");
+    cold.shut(false);
+    assert!(pending.into_iter().all(|pending| pending.wait().is_ok()), "they were committed");
+    cluster.settle(LINES + 1);
+}
+
+#[test]
+fn a_node_stops_while_its_log_is_read() {
+    let cold = Cold::default();
+    let (mut cluster, leader, away) = cold_cluster(&cold);
+    cold.shut(true);
+    cluster.network.heal();
+    wait_for("the log to be read", || cold.waiting());
+    let began = Instant::now();
+    assert!(matches!(cluster.stop(leader), NodeEnd::Stopped));
+    assert!(began.elapsed() < PATIENCE / 2, "it took {:?}", began.elapsed());
+    // The others go on, and the one that was behind gets everything from them.
+    cluster.elect(cluster.ids()[2]);
+    wait_for("the lines", || (cluster.nodes[&away].lines().len() == LINES).then_some(()));
+    cold.shut(false);
+}
+
+#[test]
+fn a_reader_that_fails_or_panics_ends_the_node() {
+    let cases: [fn(&Gate) -> &AtomicBool; 2] = [|gate| &gate.fails, |gate| &gate.panics];
+    for (n, how) in cases.into_iter().enumerate() {
+        let cold = Cold::default();
+        let (cluster, leader, _) = cold_cluster(&cold);
+        how(&cold.0).store(true, Ordering::Relaxed);
+        cluster.network.heal();
+        let end = wait_for("the node to end", || cluster.handle(leader).end());
+        let NodeEnd::Failed(error) = end else { panic!("{end:?}") };
+        match (n, &*error) {
+            (0, NodeError::Log(LogError::Corrupt { .. }))
+            | (1, NodeError::Panicked { thread: "oarlock-reader", .. }) => {}
+            other => panic!("{other:?}"),
+        }
+    }
+}

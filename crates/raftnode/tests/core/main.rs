@@ -1,0 +1,18 @@
+//! Several cores without threads, wired by hand. Each test chooses every step, so every run is the same.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod admission;
+mod basics;
+mod campaign;
+mod fetch;
+mod inflight;
+mod leadership;
+mod lease;
+mod proposals;
+mod reads;
+mod schedules;
+mod snapshots;
+mod synchronous;
+mod terms;

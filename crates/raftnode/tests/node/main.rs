@@ -1,0 +1,26 @@
+//! Nodes with all their threads, over a network and disks in memory.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod backup;
+mod batches;
+mod big_writes;
+mod bounds;
+mod catch_up;
+mod cluster;
+mod comparison;
+mod contracts;
+mod deferred;
+mod examples;
+mod guests;
+mod handoff;
+mod levels;
+mod log_lines;
+mod many;
+mod order;
+mod outputs;
+mod questions;
+mod services;
+mod stall;
+mod start;

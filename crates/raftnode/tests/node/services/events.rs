@@ -1,0 +1,135 @@
+//! Events for subscribers (O41), the times of proposals, and a transport without handshakes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::raft::eraftpb::{Message, MessageType};
+use oarlock_raftnode::transport::{Handler, MemNetwork};
+use oarlock_raftnode::{
+    MemSnapshots, MemStore, NodeBuilder, NodeEvent, NodeHandle, Observer, ProposalTimes,
+    Subscription, wire,
+};
+use parking_lot::Mutex;
+
+use crate::services::waits::block_on;
+use crate::support::sim::founders;
+use crate::support::{Journal, PATIENCE, TestCluster, config, wait_for};
+
+#[track_caller]
+fn skip_to(events: &mut Subscription, wanted: &NodeEvent) {
+    while events.wait(PATIENCE).expect("an event") != *wanted {}
+}
+
+#[test]
+fn every_subscriber_hears_of_leadership_peers_members_and_snapshots() {
+    let mut cluster = TestCluster::new(3, config());
+    let [first, second, third] = cluster.ids()[..] else { panic!("three members") };
+    let mut early = cluster.handle(first).subscribe();
+    cluster.elect(first);
+    let term = cluster.handle(first).confirm_leadership().wait().expect("it leads");
+    let mut late = cluster.handle(first).subscribe();
+    skip_to(&mut late, &NodeEvent::LeadershipGained { term });
+    skip_to(&mut cluster.handle(first).subscribe(), &NodeEvent::PeerSeen { id: third });
+    cluster.stop(third);
+    skip_to(&mut late, &NodeEvent::PeerLost { id: third });
+    let members = cluster.handle(first).publish("renamed", Vec::new()).wait().expect("published");
+    skip_to(&mut late, &NodeEvent::MembersChanged(members));
+    let index = cluster.handle(first).snapshot_now(PATIENCE).wait().expect("taken");
+    skip_to(&mut late, &NodeEvent::SnapshotTaken { index });
+    cluster.lead(second);
+    skip_to(&mut late, &NodeEvent::LeadershipLost { term });
+    cluster.lead(first);
+    cluster.handle(first).confirm_leadership().wait().expect("it leads");
+    cluster.stop(first);
+
+    let gains = std::iter::from_fn(|| block_on(early.recv())).filter_map(|event| match event {
+        NodeEvent::LeadershipGained { .. } => Some(true),
+        NodeEvent::LeadershipLost { .. } => Some(false),
+        _ => None,
+    });
+    let gains: Vec<bool> = gains.collect();
+    assert!(gains.len() >= 4 && gains.chunks(2).all(|pair| pair == [true, false]), "{gains:?}");
+}
+
+#[test]
+fn leadership_is_gained_only_when_earlier_entries_are_applied() {
+    let cluster = TestCluster::new(2, config());
+    let [first, second] = cluster.ids()[..] else { panic!("two members") };
+    cluster.elect(first);
+    cluster.handle(second).read_index().wait().expect("the founding is applied");
+    let gate = cluster.nodes[&second].journal.gate.lock();
+    cluster.handle(first).propose("wait").wait().expect("applied");
+    cluster.lead(second);
+    let term = cluster.handle(second).status().term;
+    let mut events = cluster.handle(second).subscribe();
+    let gained = NodeEvent::LeadershipGained { term };
+    assert!(
+        std::iter::from_fn(|| events.try_recv()).all(|event| event != gained),
+        "gained with an old state"
+    );
+    drop(gate);
+    skip_to(&mut events, &gained);
+}
+
+#[derive(Default)]
+struct Times(Mutex<Vec<ProposalTimes>>);
+
+impl Observer for Times {
+    fn proposal_timed(&self, times: &ProposalTimes) {
+        self.0.lock().push(*times);
+    }
+}
+
+/// Starts the first of so many founders. Returns its node, and the handler that its transport got.
+fn start(count: u64, journal: Journal, times: Arc<Times>) -> (NodeHandle<usize>, Arc<dyn Handler>) {
+    let (mut log, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
+    let recovered = boot(&mut log, &snapshots, &Boot::New { id: 1, cluster: founders(count) })
+        .expect("it boots");
+    let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));
+    let mut given = None;
+    let builder =
+        NodeBuilder::new(config().time_proposals(true), recovered, Box::new(log), snapshots);
+    let node = builder.observer(times).start(journal, |handler| {
+        given = Some(handler);
+        Ok(transport)
+    });
+    (node.expect("it starts"), given.expect("connected"))
+}
+
+#[test]
+fn the_time_to_commit_leaves_out_a_slow_apply() {
+    const APPLY: Duration = Duration::from_millis(100);
+    let (journal, times) = (Journal::default(), Arc::<Times>::default());
+    let (node, _) = start(1, journal.clone(), Arc::clone(&times));
+    node.publish("first", Vec::new()).wait().expect("no entry of the node's own follows");
+    let (gate, before) = (journal.gate.lock(), node.vitals().commit);
+    let slow = node.propose("wait");
+    wait_for("the commit", || (node.vitals().commit > before).then_some(()));
+    drop([node.status(), node.status()]); // the node thread has handled the proposal
+    std::thread::sleep(APPLY);
+    drop(gate);
+    let index = slow.wait().expect("applied").index;
+    let [timed] = times.0.lock()[..] else { panic!("one proposal") };
+    assert!(
+        timed.index == index
+            && !timed.to_commit.is_zero()
+            && timed.to_apply >= timed.to_commit + APPLY,
+        "{timed:?}"
+    );
+}
+
+#[test]
+fn a_transport_without_handshakes_is_noticed_at_its_first_message() {
+    let (node, handler) = start(2, Journal::default(), Arc::default());
+    assert!(!node.status().handshake_skipped);
+    let mut heartbeat = Message { from: 2, to: 1, term: 5, ..Message::default() };
+    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+    let envelope = wire::encode(&heartbeat).expect("encoded");
+    handler.receive(2, envelope.lane, envelope.head, envelope.payloads).expect("taken");
+    assert!(node.request_status().wait().expect("a status").handshake_skipped);
+
+    let cluster = TestCluster::new(2, config());
+    cluster.elect(cluster.ids()[0]);
+    assert!(cluster.nodes.values().all(|node| !node.handle().status().handshake_skipped));
+}

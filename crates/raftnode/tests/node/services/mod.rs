@@ -1,0 +1,10 @@
+//! What a service asks of the library: state in a database, sessions, events, joins, priorities, waits and settings.
+
+mod database;
+mod events;
+mod members;
+mod own_data;
+mod priorities;
+mod restores;
+mod sessions;
+mod waits;

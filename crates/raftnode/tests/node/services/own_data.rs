@@ -1,0 +1,159 @@
+//! A state machine that keeps its own data (O36 to O38).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use oarlock_raftnode::bootstrap::{Boot, BootError, Standalone, boot};
+use oarlock_raftnode::membership::UncommittedTail;
+use oarlock_raftnode::{Levels, LogBatch, LogStore, StartError};
+
+use crate::services::database::{Disk, Rows, Service};
+use crate::support::{PATIENCE, config, wait_for};
+
+/// Ten ticks: long enough for a step that must not happen.
+const A_WHILE: Duration = Duration::from_millis(200);
+
+fn service() -> Service {
+    Service::on_disk(config().snapshot_count(10).snapshot_catchup_entries(0))
+}
+
+#[test]
+fn own_data_is_compacted_without_a_copy() {
+    let service = service();
+    let mut host = service.found();
+    host.node().reconfigure(service.config.clone()).expect("the configuration of the start");
+    host.write(105);
+    wait_for("compaction", || (host.node().status().first_index > 90).then_some(()));
+    assert!(host.node().stats().bare_heads > 0);
+    host.cut_power();
+    service.start(&mut host, &Boot::Restart).expect("the data reaches its head");
+    host.wait_for_count(105);
+    assert_eq!((host.disk.copies.calls(), host.disk.restores.calls()), (0, 0));
+}
+
+#[test]
+fn no_head_is_written_before_the_data_is_durable() {
+    let host = Service::on_disk(config()).found();
+    let index = host.write(3);
+    let flush = host.disk.flushes.lock.lock();
+    let compacted = host.node().compact_log(index, PATIENCE);
+    host.disk.flushes.wait_for_call();
+    std::thread::sleep(A_WHILE);
+    assert!(host.snapshots.ids().is_empty() && !compacted.is_ready(), "a head before the flush");
+    drop(flush);
+    assert_eq!(compacted.wait(), Ok(index));
+}
+
+#[test]
+fn below_its_level_own_data_is_copied_as_before() {
+    let host = Service::on_disk(config().max_levels(Levels::ZERO)).found();
+    host.write(3);
+    host.node().snapshot_now(PATIENCE).wait().expect("taken");
+    std::thread::sleep(A_WHILE);
+    assert_eq!(host.stored_copies(), 1, "a head that the first release cannot read");
+}
+
+#[test]
+fn an_empty_member_causes_one_copy_while_the_log_moves_on() {
+    let service = service();
+    let founder = service.found();
+    let mut count = 50;
+    founder.node().compact_log(founder.write(count), PATIENCE).wait().expect("compacted");
+    let joiner = service.join(&founder, &Arc::default());
+    wait_for("the promotion", || {
+        founder.write(10);
+        count += 10;
+        (founder.node().cluster().voters().count() == 2).then_some(())
+    });
+    joiner.wait_for_count(count as u64);
+    assert_eq!((founder.disk.copies.calls(), joiner.disk.restores.calls()), (1, 1));
+    wait_for("the copies to be removed", || {
+        (founder.stored_copies() + joiner.stored_copies() == 0).then_some(())
+    });
+}
+
+#[test]
+fn received_content_stays_until_the_data_is_durable() {
+    let service = Service::on_disk(config());
+    let founder = service.found();
+    founder.node().compact_log(founder.write(5), PATIENCE).wait().expect("compacted");
+    let disk = Arc::<Disk>::default();
+    let flush = disk.flushes.lock.lock();
+    let mut joiner = service.join(&founder, &disk);
+    disk.flushes.wait_for_call();
+    std::thread::sleep(A_WHILE);
+    let copies = joiner.stored_copies();
+    drop(flush);
+    assert_eq!(copies, 1, "the content went before the flush");
+    wait_for("the copies to be removed", || {
+        (founder.stored_copies() + joiner.stored_copies() == 0).then_some(())
+    });
+    joiner.cut_power();
+    service.start(&mut joiner, &Boot::Restart).expect("the data reaches its head");
+    joiner.wait_for_count(5);
+    assert_eq!(disk.restores.calls(), 1);
+}
+
+#[test]
+fn data_older_than_its_head_is_refused_with_both_indexes() {
+    let service = Service::on_disk(config());
+    let mut host = service.found();
+    host.write(2);
+    let old_copy = host.disk.committed.lock().clone();
+    host.write(2);
+    host.node().snapshot_now(PATIENCE).wait().expect("taken");
+    let head = host.node().status().snapshot_index;
+    host.cut_power();
+    for rows in [old_copy, Rows::default()] {
+        let expected = (rows.applied, head);
+        let rescue =
+            Standalone { tail: UncommittedTail::Discard, keep_cluster_id: false, again: false };
+        let rescued = boot(
+            &mut host.log,
+            &host.snapshots,
+            &Boot::StandaloneWithData { rescue, applied: rows.applied },
+        );
+        assert!(
+            matches!(rescued, Err(BootError::OwnData(_))),
+            "old data was not refused as such: {rescued:?}"
+        );
+        *host.disk.flushed.lock() = rows;
+        match service.start(&mut host, &Boot::Restart) {
+            Err(StartError::StateMachineBehind { applied, snapshot }) => {
+                assert_eq!((applied, snapshot), expected);
+            }
+            other => panic!("old data was not refused as such: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_rescue_keeps_what_own_data_has_applied() {
+    let service = Service::on_disk(config());
+    let mut host = service.found();
+    let commit = host.write(1);
+    let applied = host.write(2);
+    *host.disk.flushed.lock() = host.disk.committed.lock().clone(); // the database has synced by itself
+    host.write(2);
+    host.cut_power();
+    // The commit index is not synced, so a power cut can leave an earlier one.
+    let mut hard_state = host.log.state().expect("readable").hard_state;
+    hard_state.commit = commit;
+    host.log
+        .append(&LogBatch { hard_state: Some(hard_state), ..LogBatch::default() })
+        .expect("written");
+    boot(&mut host.log, &host.snapshots, &Boot::Restart)
+        .expect("a restart keeps the record of own data");
+
+    let rescue =
+        Standalone { tail: UncommittedTail::Discard, keep_cluster_id: false, again: false };
+    let blind = boot(&mut host.log, &host.snapshots, &Boot::Standalone(rescue));
+    assert!(matches!(blind, Err(BootError::AppliedUnknown { .. })), "{blind:?}");
+    let rescued =
+        boot(&mut host.log, &host.snapshots, &Boot::StandaloneWithData { rescue, applied })
+            .expect("rescued");
+    let discarded = rescued.rescued.and_then(|plan| plan.discarded).expect("two entries");
+    assert_eq!(discarded.first, applied + 1, "applied entries were discarded");
+    service.start(&mut host, &Boot::Restart).expect("it starts");
+    assert_eq!(host.node().propose("next").wait().expect("applied").output.into_output(), Some(4));
+}

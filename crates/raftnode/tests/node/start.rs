@@ -1,0 +1,318 @@
+//! The mistakes for which a node refuses to start. Each would otherwise lose data or stop the cluster later.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use oarlock_raftnode::bootstrap::{
+    Boot, FieldChanged, MetadataError, Recovered, boot, forget_promises, record_own_data,
+};
+use oarlock_raftnode::membership::{Cluster, Levels, ProposalId};
+use oarlock_raftnode::raft::eraftpb::{ConfState, Entry};
+use oarlock_raftnode::transport::{Identity, MemNetwork, TcpOptions, TcpTransport};
+use oarlock_raftnode::{
+    Config, ConfigError, LogBatch, LogError, LogReader, LogState, LogStore, MemSnapshots, MemStore,
+    NodeBuilder, NodeHandle, SnapshotHead, SnapshotId, SnapshotMark, SnapshotStore, StartError,
+    Window,
+};
+
+use crate::support::{Journal, config};
+
+fn cluster() -> Cluster {
+    Cluster::from_initial("start", &[("a", ["http://127.0.0.1:1"])]).expect("a valid list")
+}
+
+fn found(log: &mut dyn LogStore) -> Recovered {
+    let cluster = cluster();
+    let id = cluster.members().next().expect("one").id;
+    boot(log, &MemSnapshots::new(), &Boot::New { id, cluster }).expect("it boots")
+}
+
+fn start(
+    config: Config,
+    recovered: Recovered,
+    log: impl LogStore,
+) -> Result<NodeHandle<usize>, StartError> {
+    let identity = Identity::new(recovered.id, recovered.cluster.id());
+    let transport = Arc::new(MemNetwork::new(1).endpoint(identity));
+    NodeBuilder::new(config, recovered, Box::new(log), Arc::new(MemSnapshots::new())).start(
+        Journal::default(),
+        |handler| {
+            transport.start(handler);
+            Ok(transport)
+        },
+    )
+}
+
+/// The node would reuse the incarnation of the last start. Its first proposal would get the result of that start's
+/// first proposal, and have no effect.
+#[test]
+fn a_log_that_was_started_since_it_was_booted_is_booted_again() {
+    let mut log = MemStore::new();
+    let old = found(&mut log);
+    let recovered = boot(&mut log, &MemSnapshots::new(), &Boot::Restart).expect("it boots");
+    let refused = start(config(), old, log.clone()).expect_err("the old one is of no use");
+    assert!(matches!(refused, StartError::NotRecovered), "{refused:?}");
+
+    let node = start(config(), recovered, log.clone()).expect("the new one is");
+    assert_eq!(node.propose("one").wait().expect("applied").output, 1);
+    node.shutdown();
+}
+
+/// The node's term and vote would be those of the other log.
+#[test]
+fn another_log_than_was_booted_is_refused() {
+    let recovered = found(&mut MemStore::new());
+    let refused = start(config(), recovered, MemStore::new()).expect_err("it is empty");
+    assert!(matches!(refused, StartError::NotRecovered), "{refused:?}");
+
+    let (recovered, mut other) = (found(&mut MemStore::new()), MemStore::new());
+    found(&mut other);
+    let refused = start(config(), recovered, other).expect_err("it has another birth");
+    assert!(matches!(refused, StartError::NotRecovered), "{refused:?}");
+}
+
+/// A log with a snapshot at its end, and its snapshots.
+fn with_snapshot(token: &str) -> (MemStore, MemSnapshots) {
+    let cluster = Cluster::from_initial(token, &[("a", ["http://127.0.0.1:1"])]).expect("valid");
+    let id = cluster.members().next().expect("one").id;
+    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+    boot(&mut log, &snapshots, &Boot::New { id, cluster: cluster.clone() }).expect("it boots");
+    let mark = SnapshotMark { index: 1, term: 1, conf_state: ConfState::from((vec![id], vec![])) };
+    let head =
+        SnapshotHead { mark: mark.clone(), cluster, window: Window::new(), births: [].into() };
+    let mut sink = snapshots.create(head.id()).expect("there is room");
+    head.write_to(&mut *sink).expect("there is room");
+    sink.commit().expect("there is room");
+    log.append(&LogBatch { compact: Some(mark), ..LogBatch::default() }).expect("it fits");
+    log.sync().expect("no fault");
+    (log, snapshots)
+}
+
+/// A follower that is far behind would wait in vain for a snapshot that the node lacks, and the node would purge
+/// another member's snapshots.
+#[test]
+fn other_snapshots_than_were_booted_with_are_refused() {
+    let start = |log: &MemStore, booted: &MemSnapshots, given: &MemSnapshots| {
+        let mut log = log.clone();
+        let recovered = boot(&mut log, booted, &Boot::Restart).expect("it boots");
+        let identity = Identity::new(recovered.id, recovered.cluster.id());
+        let transport = Arc::new(MemNetwork::new(1).endpoint(identity));
+        // The state contains all entries already, so the start does not restore the snapshot.
+        let node = NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(given.clone()));
+        node.start_handoff::<(), _>(1, |handler| {
+            transport.start(handler);
+            Ok(transport)
+        })
+        .map(|(node, queue)| {
+            drop(queue);
+            node.shutdown();
+        })
+    };
+    let ((log, own), (other_log, other)) = (with_snapshot("one"), with_snapshot("another"));
+    for given in [MemSnapshots::new(), other.clone()] {
+        let refused = start(&log, &own, &given).expect_err("these are others");
+        let needed = SnapshotId { index: 1, term: 1 };
+        assert!(
+            matches!(refused, StartError::OtherSnapshots { needed: id } if id == needed),
+            "{refused:?}"
+        );
+    }
+    start(&log, &own, &own).expect("its own");
+    start(&other_log, &other, &other).expect("its own");
+
+    let mut young = MemStore::new();
+    found(&mut young);
+    let refused = start(&young, &MemSnapshots::new(), &other).expect_err("of another cluster");
+    assert!(matches!(refused, StartError::ForeignSnapshots { .. }), "{refused:?}");
+    start(&young, &MemSnapshots::new(), &MemSnapshots::new()).expect("none yet");
+}
+
+/// A log whose readers see fewer entries than its state reports, which makes raft-rs panic.
+struct Contradiction(MemStore);
+
+impl LogStore for Contradiction {
+    fn state(&self) -> Result<LogState, LogError> {
+        self.0.state()
+    }
+
+    fn reader(&self) -> Arc<dyn LogReader> {
+        Arc::new(Nothing)
+    }
+
+    fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
+        self.0.append(batch)
+    }
+
+    fn sync(&mut self) -> Result<(), LogError> {
+        self.0.sync()
+    }
+
+    fn release(&mut self, before: u64) -> Result<(), LogError> {
+        self.0.release(before)
+    }
+
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    fn close(self: Box<Self>) -> Result<(), LogError> {
+        Box::new(self.0).close()
+    }
+}
+
+struct Nothing;
+
+impl LogReader for Nothing {
+    fn entries(&self, low: u64, _: u64, _: u64) -> Result<Vec<Entry>, LogError> {
+        Err(LogError::Unavailable { index: low, last: 0 })
+    }
+
+    fn term(&self, index: u64) -> Result<u64, LogError> {
+        Err(LogError::Unavailable { index, last: 0 })
+    }
+
+    fn first_index(&self) -> u64 {
+        1
+    }
+
+    fn last_index(&self) -> u64 {
+        0
+    }
+}
+
+#[test]
+fn what_raft_panics_about_is_an_error_of_the_start() {
+    let mut log = Contradiction(MemStore::new());
+    let recovered = found(&mut log);
+    let refused = start(config(), recovered, log).expect_err("its readers contradict it");
+    assert!(
+        matches!(&refused, StartError::Raft(why) if why.contains("out of range")),
+        "{refused:?}"
+    );
+}
+
+/// The leader would append such a request, could never send it, and would commit nothing any more.
+#[test]
+fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
+    let start = |config: Config| {
+        let mut log = MemStore::new();
+        let recovered = found(&mut log);
+        let identity = Identity::new(recovered.id, recovered.cluster.id());
+        NodeBuilder::new(config, recovered, Box::new(log), Arc::new(MemSnapshots::new())).start(
+            Journal::default(),
+            |handler| {
+                let options = TcpOptions::new().max_frame(1 << 20);
+                let transport = TcpTransport::bind(identity, "127.0.0.1:0", options)?;
+                transport.start(handler)?;
+                Ok(Arc::new(transport))
+            },
+        )
+    };
+    let fitting = config().max_request_bytes(1000 << 10).max_size_per_msg(1000 << 10);
+    for config in
+        [fitting.clone().max_request_bytes(1 << 20), fitting.clone().max_size_per_msg(1 << 20)]
+    {
+        let refused = start(config).expect_err("a frame holds a mebibyte");
+        assert!(
+            matches!(
+                refused,
+                StartError::Config(ConfigError::MessageBeyondFrame { message, frame: 0x10_0000 })
+                    if message > 0x10_0000
+            ),
+            "{refused:?}"
+        );
+    }
+    start(fitting).expect("it fits").shutdown();
+}
+
+/// With any of these changes the node would skip or repeat entries, or disagree with the other members.
+#[test]
+fn a_recovered_state_whose_fields_were_changed_is_refused() {
+    type Change = fn(&mut Recovered);
+    let changes: [(&str, Change); 9] = [
+        ("snapshot", |recovered| recovered.snapshot = None),
+        ("head", |recovered| recovered.head = None),
+        ("snapshot_len", |recovered| recovered.snapshot_len += 1),
+        ("hard_state", |recovered| recovered.hard_state.commit += 1),
+        ("first_index", |recovered| recovered.first_index += 1),
+        ("rescue_epoch", |recovered| recovered.rescue_epoch += 1),
+        ("cluster", |recovered| recovered.cluster.raise_levels(Levels::new(1, 0))),
+        ("births", |recovered| recovered.births = [(recovered.id, 1)].into()),
+        ("window", |recovered| _ = recovered.window.accept(ProposalId::new(1, 1, 1))),
+    ];
+    for (field, change) in changes {
+        let (mut log, snapshots) = with_snapshot("changed");
+        let mut recovered = boot(&mut log, &snapshots, &Boot::Restart).expect("the log boots");
+        assert_eq!(recovered.check_unchanged(), Ok(()));
+        change(&mut recovered);
+        assert_eq!(recovered.check_unchanged().map_err(|changed| changed.field), Err(field));
+
+        let view = recovered.view(log.reader(), 0);
+        let has_no_view = matches!(view, Err(LogError::Other(error)) if error.is::<FieldChanged>());
+        assert_eq!(has_no_view, ["snapshot", "hard_state"].contains(&field), "{field}");
+
+        let node = NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(snapshots));
+        let started =
+            node.start::<_, TcpTransport>(Journal::default(), |_| Err("all checks passed".into()));
+        assert!(matches!(started, Err(StartError::NotRecovered)), "{field}: {started:?}");
+    }
+}
+
+#[test]
+fn contacts_and_the_limit_of_learners_may_be_changed_before_the_start() {
+    let mut log = MemStore::new();
+    let mut recovered = found(&mut log);
+    recovered.contacts[0].peer_urls = vec!["http://127.0.0.1:2".into()];
+    recovered.cluster = recovered.cluster.with_max_learners(3);
+    recovered.promised = Duration::from_millis(1);
+    let node = start(config(), recovered, log).expect("these fields do not describe the log");
+    assert_eq!(node.propose("one").wait().expect("applied").output, 1);
+    node.shutdown();
+}
+
+/// If such metadata counted as none, these calls would report success without having recorded anything.
+#[test]
+fn undecodable_metadata_is_an_error_and_is_not_overwritten() {
+    let (no_protobuf, version_two) = (&b"\xff"[..], &b"\x08\x02"[..]);
+    for metadata in [no_protobuf, version_two] {
+        let mut log = MemStore::new();
+        let mut recovered = found(&mut log);
+        let batch = LogBatch { metadata: Some(metadata.into()), ..LogBatch::default() };
+        log.append(&batch).expect("metadata is opaque to the log");
+        for (call, result) in [
+            ("promise", recovered.promise(&mut log, &config())),
+            ("forget_promises", forget_promises(&mut log, Duration::ZERO)),
+            ("record_own_data", record_own_data(&mut log)),
+        ] {
+            let is_refused =
+                matches!(&result, Err(LogError::Other(error)) if error.is::<MetadataError>());
+            assert!(is_refused, "{call} ignores undecodable metadata: {result:?}");
+        }
+        assert_eq!(log.state().expect("readable").metadata, metadata);
+    }
+}
+
+/// The rule that `WalOptions::segment_size` documents.
+#[cfg(feature = "wal")]
+#[test]
+fn a_segment_must_exceed_the_largest_request_by_its_headers() {
+    use oarlock_raftnode::{WalOptions, wal::testing::SimDisk};
+    const REQUEST: usize = 64 << 10;
+    const HEADROOM: usize = 32 << 10;
+    const NAMES_AND_URLS: usize = 8 << 10;
+    let start_with_segments = |bytes: usize| {
+        let options = WalOptions::new("/data").vfs(Arc::new(SimDisk::new()));
+        let mut log = options.segment_size(bytes as u64).create().expect("an empty disk");
+        let members = [("a".repeat(NAMES_AND_URLS), ["http://127.0.0.1:1"])];
+        let cluster = Cluster::from_initial("start", &members).expect("a valid list");
+        let id = cluster.members().next().expect("one member").id;
+        let recovered = boot(&mut log, &MemSnapshots::new(), &Boot::New { id, cluster });
+        start(config().max_request_bytes(REQUEST), recovered.expect("the log boots"), log)
+    };
+    let refused = start_with_segments(REQUEST).expect_err("no room for the headers");
+    assert!(
+        matches!(refused, StartError::Config(ConfigError::RequestBeyondLog { .. })),
+        "{refused:?}"
+    );
+    start_with_segments(REQUEST + HEADROOM).expect("the request fits").shutdown();
+}

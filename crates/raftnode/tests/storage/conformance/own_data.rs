@@ -1,0 +1,143 @@
+//! State machines with their own data that neglect one duty each.
+
+use std::io::{self, Read, Write};
+
+use bytes::Bytes;
+use oarlock_raftnode::testing::{Check, MachineFixture, state_machine, state_machine_checks};
+use oarlock_raftnode::{
+    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
+};
+
+use crate::conformance::each_check_catches_its_bug;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Bug {
+    FlushIgnoresItsIndex,
+    NeverSyncs,
+    SyncsOnlyForANewIndex,
+    CommitsWithoutIndex,
+    RestoresTheIndexOfTheContent,
+    RestoresInTwoCommits,
+}
+
+const BUGS: [(&str, Bug); 6] = [
+    ("a flush stores its index", Bug::FlushIgnoresItsIndex),
+    ("flushed data survives a crash", Bug::NeverSyncs),
+    ("flushed data survives a crash", Bug::SyncsOnlyForANewIndex),
+    ("data and index are committed together", Bug::CommitsWithoutIndex),
+    ("a restore stores its index", Bug::RestoresTheIndexOfTheContent),
+    ("a restore is one atomic step", Bug::RestoresInTwoCommits),
+];
+
+/// Whether this file has the bugs for a check.
+pub(crate) fn covers<F>(check: &Check<F>) -> bool {
+    BUGS.iter().any(|(promise, _)| *promise == check.promise())
+}
+
+#[derive(Clone, Copy, Default)]
+struct Data {
+    sum: u64,
+    index: u64,
+}
+
+#[derive(Default)]
+struct Database {
+    bug: Option<Bug>,
+    committed: Data,
+    synced: Data,
+}
+
+impl StateMachine for Database {
+    type Output = ();
+
+    fn apply(&mut self, entry: &Committed<'_>) -> Result<(), ApplyError> {
+        self.committed.sum += std::str::from_utf8(entry.data)?.parse::<u64>()?;
+        if self.bug != Some(Bug::CommitsWithoutIndex) {
+            self.committed.index = entry.index;
+        }
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Ok(Box::new(self.committed))
+    }
+
+    fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
+        let text = io::read_to_string(content)?;
+        let (sum, index) = text.split_once(' ').ok_or("damaged")?;
+        self.committed.sum = sum.parse()?;
+        if self.bug == Some(Bug::RestoresInTwoCommits) {
+            self.synced = self.committed;
+        }
+        self.committed.index = match self.bug {
+            Some(Bug::RestoresTheIndexOfTheContent) => index.parse()?,
+            _ => at.index,
+        };
+        Ok(())
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.committed.index
+    }
+
+    fn keeps_own_data(&self) -> bool {
+        true
+    }
+
+    fn flush(&mut self, index: u64) -> Result<(), ApplyError> {
+        match self.bug {
+            Some(Bug::SyncsOnlyForANewIndex) if index == self.committed.index => return Ok(()),
+            Some(Bug::FlushIgnoresItsIndex) => {}
+            _ => self.committed.index = index,
+        }
+        if self.bug != Some(Bug::NeverSyncs) {
+            self.synced = self.committed;
+        }
+        Ok(())
+    }
+}
+
+impl SnapshotView for Data {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        write!(to, "{} {}", self.sum, self.index)
+    }
+}
+
+struct Fixture(Option<Bug>);
+
+impl MachineFixture for Fixture {
+    type Machine = Database;
+    type State = u64;
+
+    fn create(&mut self) -> Database {
+        Database { bug: self.0, ..Database::default() }
+    }
+
+    fn command(&self, n: u64) -> Bytes {
+        (n + 1).to_string().into()
+    }
+
+    fn state(&self, machine: &Database) -> u64 {
+        machine.committed.sum
+    }
+
+    fn reopen(&mut self, machine: Database) -> Option<Database> {
+        Some(machine)
+    }
+
+    fn crash(&mut self, machine: Database) -> Option<Database> {
+        Some(Database { committed: machine.synced, ..machine })
+    }
+}
+
+#[test]
+fn a_machine_with_its_own_data_passes() {
+    state_machine(&mut Fixture(None));
+}
+
+#[test]
+fn each_check_of_own_data_catches_a_neglected_duty() {
+    let mut checks = state_machine_checks();
+    checks.retain(covers);
+    each_check_catches_its_bug(&checks, &BUGS, Fixture);
+}

@@ -1,0 +1,18 @@
+//! The program `oarlock`, as clients and operators use it.
+
+mod answers;
+mod backup;
+mod crowd;
+mod earlier_data;
+mod etcdctl;
+mod exits;
+mod kubernetes;
+mod level_0;
+mod memory;
+mod no_room;
+mod rescue;
+mod serving;
+mod sysexits;
+mod tls;
+mod unit_file;
+mod wal_tools;
