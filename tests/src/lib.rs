@@ -51,6 +51,9 @@ pub use patroni::{Connections, PatroniPrograms, patroni};
 
 mod pb;
 
+mod ports;
+pub use ports::free_port;
+
 mod process;
 pub use process::Process;
 
@@ -66,7 +69,7 @@ pub use scratch::{Scratch, scenario};
 pub mod script;
 
 mod server;
-pub use server::{Accepts, ClientTls, Flags, PeerTls, failpoint_binary, free_port, server_binary};
+pub use server::{Accepts, ClientTls, Flags, PeerTls, failpoint_binary, server_binary};
 
 mod sharers;
 pub use sharers::Sharers;

@@ -1,23 +1,17 @@
 //! The binary under test and how it is started.
 
 use crate::scratch::target_dir;
-use crate::{Failure, Outcome};
-use std::net::{Ipv4Addr, TcpListener};
+use crate::{Failure, Outcome, free_port};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The `oarlock` to test: the program in `OARLOCK_BIN`, or else that of this workspace, rebuilt if necessary.
+/// The `oarlock` to test: the program in `OARLOCK_BIN`, or else that of this workspace.
 ///
 /// # Errors
 /// If it does not build.
 pub fn server_binary() -> Outcome<PathBuf> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let built = BUILT.get_or_init(|| match std::env::var_os("OARLOCK_BIN") {
-        Some(binary) => Ok(binary.into()),
-        None => build("oarlock", &[]),
-    });
-    built.clone().map_err(Failure::new)
+    std::env::var_os("OARLOCK_BIN").map_or_else(|| built("oarlock"), |binary| Ok(binary.into()))
 }
 
 /// The server with failpoints. The variable `FAILPOINTS` sets points at its start, and
@@ -26,46 +20,31 @@ pub fn server_binary() -> Outcome<PathBuf> {
 /// # Errors
 /// If it does not build.
 pub fn failpoint_binary() -> Outcome<PathBuf> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let built = BUILT.get_or_init(|| build("oarlock-failpoints", &["--features", "failpoints"]));
-    built.clone().map_err(Failure::new)
+    built("oarlock-failpoints")
 }
 
-/// Builds the server alone, without the test features that the rest of the workspace switches on.
-fn build(binary: &str, features: &[&str]) -> Result<PathBuf, String> {
+/// `cargo xtask test` builds the servers before any test runs, and names them as cargo does for a package's own tests.
+/// Under plain `cargo test` the first test that needs one builds both.
+fn built(binary: &str) -> Outcome<PathBuf> {
+    static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
+    if let Some(path) = std::env::var_os(format!("CARGO_BIN_EXE_{binary}")) {
+        return Ok(path.into());
+    }
+    BUILT.get_or_init(build).clone().map_err(Failure::new)?;
+    Ok(target_dir().join("debug").join(binary))
+}
+
+fn build() -> Result<(), String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(env!("CARGO_MANIFEST_DIR")).env_remove("PROTOC");
-    cargo.args(["build", "--quiet", "--package", "oarlock-server", "--bin", binary]).args(features);
+    cargo.args(["build", "--quiet", "--package", "oarlock-server", "--features", "failpoints"]);
     match cargo.output() {
-        Ok(output) if output.status.success() => Ok(target_dir().join("debug").join(binary)),
+        Ok(output) if output.status.success() => Ok(()),
         Ok(output) => {
             Err(format!("the server does not build:\n{}", String::from_utf8_lossy(&output.stderr)))
         }
         Err(error) => Err(format!("cannot run cargo: {error}")),
     }
-}
-
-/// A port on which nobody listens now.
-///
-/// Taken from below the range that the system gives to outgoing connections, so that none of those takes it between
-/// now and the moment the server binds it.
-///
-/// # Errors
-/// If a thousand ports in a row are taken.
-pub fn free_port() -> Outcome<u16> {
-    use std::sync::atomic::{AtomicU32, Ordering};
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    const FIRST: u32 = 15_000;
-    const COUNT: u32 = 15_000;
-    let start = std::process::id().wrapping_mul(37);
-    for _ in 0..1000 {
-        let offset = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        let port = u16::try_from(FIRST + offset)?;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    Err(Failure::new("no free port on 127.0.0.1"))
 }
 
 /// The connections that a peer port accepts.
@@ -241,18 +220,6 @@ impl Flags {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ports_differ_and_are_free() {
-        let ports: Vec<u16> = (0..20).map(|_| free_port().expect("one of many")).collect();
-        let mut sorted = ports.clone();
-        sorted.sort_unstable();
-        sorted.dedup();
-        assert_eq!(sorted.len(), ports.len());
-        for port in ports {
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("free");
-        }
-    }
 
     #[test]
     fn a_member_is_alone_until_told_otherwise() {

@@ -1,0 +1,65 @@
+//! Ports that belong to one test process, also while the server that listens on them is down.
+
+use crate::{Failure, Outcome};
+use parking_lot::Mutex;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::ops::Range;
+
+/// Below the range that the system gives to outgoing connections, so that none of those takes a port.
+const PORTS: Range<u16> = 15_000..30_000;
+
+/// Ports are reserved in blocks, so that a process needs few files for them.
+const BLOCK: u16 = 20;
+
+/// The blocks of one process. A UDP socket on the first port of a block keeps other processes out of it, until the
+/// system closes the socket at the end of this one.
+#[derive(Default)]
+struct Reservation {
+    sockets: Vec<UdpSocket>,
+    unused: Range<u16>,
+}
+
+impl Reservation {
+    fn take(&mut self) -> Option<u16> {
+        loop {
+            let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
+            if let Some(port) = self.unused.find(is_free) {
+                return Some(port);
+            }
+            // Not always the first block: the servers of a test that has just ended may still be dialled.
+            let blocks = PORTS.step_by(BLOCK.into());
+            let count = blocks.len();
+            let mut blocks = blocks.cycle().skip(std::process::id() as usize % count).take(count);
+            let bind = |first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?));
+            let (first, socket) = blocks.find_map(bind)?;
+            self.sockets.push(socket);
+            self.unused = first..first + BLOCK;
+        }
+    }
+}
+
+/// A port on which nobody listens, and which no other test is given while this process lives.
+///
+/// # Errors
+/// If all ports are taken.
+pub fn free_port() -> Outcome<u16> {
+    static OURS: Mutex<Option<Reservation>> = Mutex::new(None);
+    let port = OURS.lock().get_or_insert_default().take();
+    port.ok_or_else(|| Failure::new("no free port on 127.0.0.1"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn two_processes_get_no_port_twice_though_nobody_listens() {
+        let mut processes = [Reservation::default(), Reservation::default()];
+        let mut ports = BTreeSet::new();
+        for turn in 0..100 {
+            let port = processes[turn % 2].take().expect("one of many");
+            assert!(ports.insert(port), "{port} is given twice");
+        }
+    }
+}
