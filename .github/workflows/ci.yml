@@ -22,8 +22,11 @@ jobs:
     timeout-minutes: 90
     env:
       OARLOCK_REQUIRE: all # a test that cannot find its tool fails here; on a developer's machine it is counted
+      OARLOCK_SINCE: ${{ github.event.pull_request.base.sha || github.event.before }}
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the commits after OARLOCK_SINCE choose the planted bugs
       - uses: dtolnay/rust-toolchain@1.95.0
         with:
           components: rustfmt, clippy
@@ -33,7 +36,7 @@ jobs:
       - run: .ci/run
 
   semver:
-    name: the API of the first release is kept
+    name: the released API is kept
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     env:
@@ -41,7 +44,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the first release is the baseline
+          fetch-depth: 0 # the last release is the baseline
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - uses: taiki-e/install-action@cargo-semver-checks

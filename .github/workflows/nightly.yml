@@ -44,7 +44,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # `upgrade` builds the first release
+          fetch-depth: 0 # `upgrade` builds the releases
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && sudo apt-get install --yes $(cut -d ' ' -f 1 .ci/packages)

@@ -12,8 +12,17 @@ pub(crate) struct Program {
     pub(crate) path: PathBuf,
     /// The directory of its package, in which cargo would start it.
     pub(crate) package: PathBuf,
-    /// Whether it has a test harness.
-    pub(crate) is_test: bool,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It has a test harness.
+    Tests,
+    /// It checks its own results, and exits with 0 if they are right.
+    Example,
+    /// Tests may start it.
+    Binary,
 }
 
 impl Program {
@@ -23,9 +32,14 @@ impl Program {
         format!("{package}, {}", self.name)
     }
 
-    /// Whether both hold the same tests, however they were built.
-    pub(crate) fn is_same_test(&self, other: &Self) -> bool {
-        (&self.package, &self.name, self.is_test) == (&other.package, &other.name, other.is_test)
+    /// The command that starts it as cargo would: in its package, and with the paths of the binaries among `built`.
+    pub(crate) fn command(&self, built: &[Self]) -> Command {
+        let mut command = Command::new(&self.path);
+        command.current_dir(&self.package);
+        for binary in built.iter().filter(|program| program.kind == Kind::Binary) {
+            command.env(format!("CARGO_BIN_EXE_{}", binary.name), &binary.path);
+        }
+        command
     }
 }
 
@@ -41,6 +55,7 @@ struct Message {
 #[derive(Deserialize)]
 struct Target {
     name: String,
+    kind: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -72,7 +87,12 @@ fn programs(messages: &str) -> Result<Vec<Program>, String> {
         } = message
         {
             let package = manifest.parent().unwrap_or(Path::new("/")).to_owned();
-            programs.push(Program { name: target.name, path, package, is_test: profile.test });
+            let kind = match (profile.test, target.kind == ["example"]) {
+                (true, _) => Kind::Tests,
+                (false, true) => Kind::Example,
+                (false, false) => Kind::Binary,
+            };
+            programs.push(Program { name: target.name, path, package, kind });
         }
     }
     Ok(programs)
@@ -86,10 +106,10 @@ mod tests {
     fn programs_are_found_among_cargos_messages() {
         let output = concat!(
             r#"{"reason":"compiler-artifact","manifest_path":"/w/wal/Cargo.toml","#,
-            r#""target":{"name":"oarlock_wal"},"profile":{"test":false},"executable":null}"#,
+            r#""target":{"name":"wal","kind":["lib"]},"profile":{"test":false},"executable":null}"#,
             "\n",
             r#"{"reason":"compiler-artifact","manifest_path":"/w/wal/Cargo.toml","#,
-            r#""target":{"name":"log"},"profile":{"test":true},"executable":"/t/log-1e"}"#,
+            r#""target":{"name":"log","kind":["test"]},"profile":{"test":true},"executable":"/t/log-1e"}"#,
             "\n",
             r#"{"reason":"build-finished","success":true}"#,
             "\n",
@@ -98,7 +118,7 @@ mod tests {
             name: "log".into(),
             path: "/t/log-1e".into(),
             package: "/w/wal".into(),
-            is_test: true,
+            kind: Kind::Tests,
         };
         assert_eq!(programs(output), Ok(vec![log]));
         programs("{not json").expect_err("unreadable");

@@ -1,6 +1,7 @@
 //! The example projects: the packages in `docs/examples/*/`. Each is a workspace of its own with its own lock file, as
 //! a user's program is, so `cargo --workspace` does not reach them.
 
+use crate::programs::Program;
 use crate::sh;
 use crate::steps::Steps;
 use std::fs;
@@ -28,16 +29,20 @@ pub(crate) fn find(root: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(projects)
 }
 
-/// Runs `cargo test` with `args` in each project below `tree`, which is the workspace at `root` or a copy of it.
-pub(crate) fn test(root: &Path, tree: &Path, args: &[&str], steps: &mut Steps) {
-    let projects = match find(tree) {
-        Ok(projects) => projects,
-        Err(error) => return steps.count("example projects", || Err(error)),
+/// Builds the tests of the project in `dir`, with `args` for cargo, and runs those in its documentation. `dir` is in the
+/// workspace at `root`, or in a copy of it.
+pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -> Vec<Program> {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let cargo = |mode| {
+        let mut cargo = sh::cargo_sharing_target(root, dir);
+        cargo.args(["test", "--quiet", mode]).args(args);
+        cargo
     };
-    for project in projects {
-        let mut cargo = sh::cargo_sharing_target(root, &tree.join(&project));
-        steps.run(&project.to_string_lossy(), cargo.args(["test", "--no-fail-fast"]).args(args));
+    let programs = steps.build(&name, &mut cargo("--no-run"));
+    if dir.join("src/lib.rs").is_file() {
+        steps.run(&format!("documentation: {name}"), &mut cargo("--doc"));
     }
+    programs
 }
 
 /// Runs cargo with `args` in each project. Returns the output of the runs that failed.

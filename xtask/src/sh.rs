@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -83,12 +84,15 @@ pub(crate) fn capture(command: &mut Command) -> Result<String, String> {
 }
 
 /// Runs `command` for at most `limit`. Returns its status (`None` if it had to be killed) and its output on both
-/// streams. While the command runs, the output is in `output_file`.
+/// streams.
 pub(crate) fn run_within(
     limit: Duration,
     command: &mut Command,
-    output_file: &Path,
 ) -> Result<(Option<ExitStatus>, String), String> {
+    // A file, since a pipe stays open for as long as a child of the command lives.
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let name = format!("output-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    let output_file = &target_dir(&root()).join(name);
     let fault = |error| format!("{}: {error}", output_file.display());
     let file = fs::File::create(output_file).map_err(fault)?;
     command.stdin(Stdio::null()).stderr(file.try_clone().map_err(fault)?).stdout(file);
@@ -103,7 +107,7 @@ pub(crate) fn run_within(
                 let _ = child.wait();
                 break None;
             }
-            None => thread::sleep(Duration::from_millis(20)),
+            None => thread::sleep(Duration::from_millis(5)),
         }
     };
     let output =

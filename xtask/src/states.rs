@@ -13,12 +13,6 @@ const USAGE: &str =
 /// How many states one run tries.
 const STATES: u64 = 2_000_000;
 
-/// How many states `cargo xtask test` tries.
-pub(crate) const IN_TEST: &str = "100000";
-
-/// `cargo xtask test` tries only every 17th flipped bit and truncated length.
-pub(crate) const STRIDE_IN_TEST: &str = "17";
-
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let mut states = STATES;
     let mut command = sh::cargo(&sh::root());
@@ -55,8 +49,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
 }
 
 /// The arguments with which cargo builds the test binary.
-pub(crate) const TARGET: [&str; 6] =
-    ["--package", "oarlock-wal", "--profile", "checked", "--test", "log"];
+const TARGET: [&str; 6] = ["--package", "oarlock-wal", "--profile", "checked", "--test", "log"];
 
 /// Adds up the numbers of states in the workloads' lines, such as `states: roll: 2012 of 12 seeds …`.
 pub(crate) fn count(output: &str) -> u64 {

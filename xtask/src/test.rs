@@ -1,94 +1,122 @@
-//! `cargo xtask test`: every behaviour, with one line at the end that says how much ran and what did not.
+//! `cargo xtask test [NAME]`: every behaviour, or that of one package. Each test runs once, and one that fails fails the
+//! run. The end says where the time went, and how much ran and what did not.
 //!
-//! It takes about twenty minutes on two processors, with all dependencies built. Longer tests belong to
-//! `cargo xtask prove`.
+//! The whole run may take eight minutes on two processors, with the dependencies built and our own code not. A longer
+//! test belongs to `cargo xtask prove`, with a short form here.
 
 use crate::programs::Program;
 use crate::steps::Steps;
-use crate::{projects, sh, states};
+use crate::{projects, sh};
+use std::path::Path;
 
-/// A named set of arguments for `cargo test --no-run`.
-struct Build {
-    name: &'static str,
-    args: &'static [&'static str],
+/// The features with which the workspace's tests are built. One build serves all, so the failpoints are compiled in;
+/// `cargo xtask prove features` runs the tests without them.
+pub(crate) fn features() -> String {
+    format!("{},oarlock-server/failpoints", sh::TESTING)
 }
 
-/// In the dev profile and one target directory, so that nothing is built twice without a reason.
-const BUILDS: &[Build] = &[
-    // Unit, integration, compatibility; the cluster tests, the short crash loop and etcdctl are in oarlock-tests.
-    Build { name: "workspace", args: &["--workspace", "--features", sh::TESTING] },
-    // The failpoints compile to nothing above.
-    Build {
-        name: "raftnode, failpoints",
-        args: &[
-            "-p",
-            "oarlock-raftnode",
-            "--features",
-            "testing,failpoints",
-            "--test",
-            "failpoints",
-        ],
-    },
-];
-
 /// The tests that convert, store and send messages, with raft-rs's other codec. It needs a protoc 3.x.
-const PROST: Build = Build {
-    name: "raftnode, prost-codec",
-    args: &[
-        "-p",
-        "oarlock-raftnode",
-        "--no-default-features",
-        "--features",
-        "prost-codec,wal,testing",
-        "--lib",
-        "--test",
-        "conformance",
-        "--test",
-        "log_stores",
-        "--test",
-        "core",
-    ],
-};
+const PROST: &str = "--package oarlock-raftnode --no-default-features --features prost-codec,wal,testing \
+                     --lib --test storage --test core";
 
-/// The slowest test binaries. They start first, so that none of them runs alone at the end.
-const LONGEST: [&str; 5] = ["failpoints", "cluster", "log", "simdisk_log", "crowd"];
+/// The packages whose tests start processes and take longest. They begin first, and short tests fill the end.
+const LONGEST: [&str; 3] = ["tests", "server", "raftnode"];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
-    if let Some(arg) = args.first() {
-        return Err(format!(
-            "`cargo xtask test` runs everything and takes no {arg}; `cargo test` takes filters"
-        ));
-    }
     let root = sh::root();
     let mut steps = Steps::new(&root);
-    // The log is crashed and damaged many thousand times, which takes minutes unless it is optimized.
-    let optimized = ["test", "--no-run", "--test", "simdisk_log"];
-    let mut programs =
-        steps.build("wal, optimized", sh::cargo(&root).args(optimized).args(states::TARGET));
-    programs.retain(|program| program.is_test);
-    let of_wal = programs.clone();
-    let is_new = |program: &Program| !of_wal.iter().any(|other| other.is_same_test(program));
-    let prost = sh::has_protoc().then_some(&PROST);
-    for build in BUILDS.iter().chain(prost) {
-        let built =
-            steps.build(build.name, sh::cargo(&root).args(["test", "--no-run"]).args(build.args));
-        programs.extend(built.into_iter().filter(|program| program.is_test && is_new(program)));
-    }
-    if prost.is_none() {
-        steps.skip("protoc 3.x", PROST.name);
-    }
-    let examples = ["build", "--workspace", "--examples", "--features", sh::TESTING];
-    programs.extend(steps.build("examples", sh::cargo(&root).args(examples)));
+    let mut programs = match args {
+        [] => build_all(&root, &mut steps)?,
+        [name] => build_one(&root, name, &mut steps)?,
+        _ => return Err("usage: cargo xtask test [NAME]; `cargo test` takes filters".to_owned()),
+    };
     programs.sort_by_key(|program| {
-        LONGEST.iter().position(|name| *name == program.name).unwrap_or(LONGEST.len())
+        LONGEST.iter().position(|name| program.package.ends_with(name)).unwrap_or(LONGEST.len())
     });
-    steps.run_side_by_side(&programs, |command| {
-        command
-            .env("OARLOCK_STATES", states::IN_TEST)
-            .env("OARLOCK_STRIDE", states::STRIDE_IN_TEST);
-    });
-    let documented = ["test", "--workspace", "--doc", "--features", sh::TESTING];
-    steps.run("examples in the documentation", sh::cargo(&root).args(documented));
-    projects::test(&root, &root, &["--locked"], &mut steps);
+    steps.run_side_by_side(&programs);
     steps.conclude()
+}
+
+fn build_all(root: &Path, steps: &mut Steps) -> Result<Vec<Program>, String> {
+    let mut programs = build(root, "workspace", &["--workspace", "--features", &features()], steps);
+    programs.extend(build_with_prost(root, steps));
+    for project in projects::find(root)? {
+        programs.extend(projects::build(root, &root.join(project), &["--locked"], steps));
+    }
+    Ok(programs)
+}
+
+/// Builds the tests of the crate, the package of tests or the example project in the directory called `name`.
+fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>, String> {
+    let name = name.trim_start_matches("oarlock-");
+    let is_package =
+        |dir: &Path| dir.file_name() == Some(name.as_ref()) && dir.join("Cargo.toml").is_file();
+    let project = root.join(projects::DIRECTORY).join(name);
+    if is_package(&project) {
+        return Ok(projects::build(root, &project, &["--locked"], steps));
+    }
+    let dirs = ["crates", "tests", ""].map(|parent| root.join(parent).join(name));
+    let Some(dir) = dirs.iter().find(|dir| is_package(dir)) else {
+        return Err(format!(
+            "no package is called {name}: name a directory in crates/ (such as `wal`) or in {}/, or `tests` or `xtask`",
+            projects::DIRECTORY
+        ));
+    };
+    let manifest = dir.join("Cargo.toml");
+    let manifest = manifest.to_string_lossy();
+    let mut args = vec!["--manifest-path", &manifest];
+    if matches!(name, "raftnode" | "server") {
+        args.extend(["--features", "failpoints"]);
+    }
+    let mut programs = build(root, name, &args, steps);
+    match name {
+        "raftnode" => programs.extend(build_with_prost(root, steps)),
+        "tests" => {
+            let servers = ["build", "--quiet", "--package=oarlock-server", "--features=failpoints"];
+            programs.extend(steps.build("servers", sh::cargo(root).args(servers)));
+        }
+        _ => {}
+    }
+    Ok(programs)
+}
+
+/// Builds the tests, examples and binaries that `args` select, and runs the examples in their documentation.
+fn build(root: &Path, name: &str, args: &[&str], steps: &mut Steps) -> Vec<Program> {
+    let cargo = |mode| {
+        let mut cargo = sh::cargo(root);
+        cargo.args(["test", "--quiet", mode]).args(args);
+        cargo
+    };
+    let programs = steps.build(name, &mut cargo("--no-run"));
+    if name != "xtask" {
+        steps.run(&format!("documentation: {name}"), cargo("--doc").arg("--no-fail-fast"));
+    }
+    programs
+}
+
+fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
+    const NAME: &str = "raftnode with prost-codec";
+    if !sh::has_protoc() {
+        steps.skip("protoc 3.x", NAME);
+        return Vec::new();
+    }
+    let mut cargo = sh::cargo(root);
+    cargo.args(["test", "--quiet", "--no-run"]).args(PROST.split_whitespace());
+    let mut programs = steps.build(NAME, &mut cargo);
+    programs.iter_mut().for_each(|program| program.name += " with prost-codec");
+    programs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_is_no_package_is_refused() {
+        for name in ["wall", "docs", ""] {
+            let mut steps = Steps::at(sh::root().join("unused"));
+            let error = build_one(&sh::root(), name, &mut steps).expect_err(name);
+            assert!(error.starts_with("no package is called"), "{error}");
+        }
+    }
 }

@@ -19,8 +19,7 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
     let mut edits: BTreeMap<PathBuf, Vec<(&Bug, &Edit)>> = BTreeMap::new();
     for bug in bugs {
         for edit in &bug.edits {
-            let file = Path::new("crates").join(&bug.crate_name).join(&edit.file);
-            edits.entry(file).or_default().push((bug, edit));
+            edits.entry(bug.file_of(edit)).or_default().push((bug, edit));
         }
     }
     let (mut edited, mut faults) = (BTreeMap::new(), Vec::new());

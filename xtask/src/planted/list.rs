@@ -20,6 +20,8 @@ const SHIPPED_LIMIT: Duration = Duration::from_secs(60);
 pub(super) struct Bug {
     /// The directory of its crate below `crates/`.
     pub(super) crate_name: String,
+    /// The file that lists it, below the root of the workspace.
+    pub(super) list: PathBuf,
     pub(super) name: String,
     /// The behaviour that the bug breaks.
     pub(super) why: String,
@@ -33,6 +35,11 @@ pub(super) struct Bug {
 impl Bug {
     pub(super) fn is_called(&self, name: &str) -> bool {
         self.name == name || self.crate_name == name
+    }
+
+    /// The file that one of its edits changes, below the root of the workspace.
+    pub(super) fn file_of(&self, edit: &Edit) -> PathBuf {
+        Path::new("crates").join(&self.crate_name).join(&edit.file)
     }
 
     /// A bug that others shipped, with the one test that has to find it in time.
@@ -118,7 +125,8 @@ pub(super) fn read(root: &Path) -> Result<Vec<Bug>, String> {
             let text = text.map_err(|error| format!("{}: {error}", file.display()))?;
             let found =
                 parse(&crate_name, &text).map_err(|why| format!("{}: {why}", file.display()))?;
-            bugs.extend(found);
+            let list = file.strip_prefix(root).unwrap_or(&file);
+            bugs.extend(found.into_iter().map(|bug| Bug { list: list.to_owned(), ..bug }));
         }
     }
     Ok(bugs)
@@ -169,7 +177,16 @@ impl Listed {
                 _ => return Err(format!("{name}: another test needs build, test and says")),
             }
         }
-        Ok(Bug { crate_name: crate_name.to_owned(), name, why, edits, catches, shipped: number })
+        let list = Path::new(LISTS).join(crate_name);
+        Ok(Bug {
+            crate_name: crate_name.to_owned(),
+            list,
+            name,
+            why,
+            edits,
+            catches,
+            shipped: number,
+        })
     }
 }
 

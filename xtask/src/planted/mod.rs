@@ -1,79 +1,92 @@
 //! `cargo xtask planted [crate ...] [bug ...]`: deliberate bugs, each of which its named test must catch. With
-//! `--changed` only those of crates that changed since all their bugs were caught; with `--shipped` those that others
-//! shipped, which `docs/shipped-bugs.md` lists, each within its time.
+//! `--changed [COMMIT]` only those whose files the latest commits changed, for at most ten minutes; with `--shipped`
+//! those that others shipped, which `docs/shipped-bugs.md` lists, each within its time.
 //!
 //! A bug is an edit of a crate's source, listed below `tests/planted/<crate>`. All edits are made together in a copy of
 //! the workspace below `target/`, where each test binary is built once. The environment variable `OARLOCK_PLANTED`
 //! names the bug that is switched on while a test runs. Every test must pass without a bug. With its bug it must fail,
 //! and print the text that the list expects.
 
+mod changed;
 mod copy;
 mod edit;
 mod list;
-mod proved;
 mod shipped;
 mod trial;
 
-use crate::programs::Program;
 use crate::sh;
-use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZero;
+use crate::steps::side_by_side;
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use list::{Bug, Catch, Target};
+use list::Bug;
+use trial::{Outcome, Trials};
 
 /// Set while the copy is built, and names the bug that is switched on while a test runs.
 const SWITCH: &str = "OARLOCK_PLANTED";
 
-/// Asks for the bugs of changed crates alone.
-pub(crate) const CHANGED: &str = "--changed";
+/// Asks for the bugs whose files have changed.
+const CHANGED: &str = "--changed";
+
+/// The time that `--changed` has, its build included.
+const CHANGED_LIMIT: Duration = Duration::from_secs(590);
 
 /// Asks for the bugs that others shipped alone.
 const SHIPPED: &str = "--shipped";
 
+/// A test with its bug mostly waits in vain. Some have a limit on their time, so fewer run at once than usual.
+const TRIALS_PER_PROCESSOR: usize = 3;
+
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let all = list::read(&root)?;
-    let states: BTreeMap<&str, Option<String>> = all
-        .iter()
-        .map(|bug| (bug.crate_name.as_str(), proved::state(&root, &bug.crate_name)))
-        .collect();
-    let bugs: Vec<Bug> = match args {
-        [flag] if flag == CHANGED => {
-            let proved =
-                |crate_name: &str| proved::holds(&root, crate_name, states[crate_name].as_deref());
-            all.iter().filter(|bug| !proved(&bug.crate_name)).cloned().collect()
+    let (bugs, deadline) = match args {
+        [flag, since @ ..] if flag == CHANGED && since.len() <= 1 => {
+            let deadline = Instant::now() + CHANGED_LIMIT;
+            (changed::select(&root, &all, since.first().map(String::as_str))?, Some(deadline))
         }
-        [flag] if flag == SHIPPED => all.iter().filter_map(Bug::as_shipped).collect(),
-        args => select(&all, args)?,
+        [flag] if flag == SHIPPED => (all.iter().filter_map(Bug::as_shipped).collect(), None),
+        args => (select(&all, args)?, None),
     };
-    let copy = sh::target_dir(&root).join("planted").join("workspace");
-    // All of a crate's edits are made, also those not selected, so that a run with another selection reuses the build.
-    let crates: BTreeSet<&str> = bugs.iter().map(|bug| bug.crate_name.as_str()).collect();
-    let edited: Vec<&Bug> =
-        all.iter().filter(|bug| crates.contains(bug.crate_name.as_str())).collect();
-    let files = edit::files(&root, &edited).map_err(|faults| faults.join("\n"))?;
-    copy::write(&root, &copy, &files)?;
-    let mut faults = Vec::new();
-    for crate_name in crates {
-        let bugs: Vec<&Bug> = bugs.iter().filter(|bug| bug.crate_name == crate_name).collect();
-        let found = try_bugs(&root, &copy, &bugs)?;
-        let all_caught =
-            found.is_empty() && all.iter().filter(|bug| bug.crate_name == crate_name).eq(bugs);
-        if let Some(state) = states[crate_name].as_ref().filter(|_| all_caught) {
-            proved::note(&root, crate_name, state)?;
-        }
-        faults.extend(found);
-    }
-    if faults.is_empty() {
-        println!("{} planted bugs, each caught by its test", bugs.len());
+    println!("planted: {} of {} bugs are to be tried", bugs.len(), all.len());
+    if bugs.is_empty() {
         return Ok(());
     }
-    Err(faults.join("\n\n"))
+    // All edits are made, also those not selected, so that a run with another selection reuses the build.
+    let files = edit::files(&root, &all.iter().collect::<Vec<_>>());
+    let copy = sh::target_dir(&root).join("planted").join("workspace");
+    copy::write(&root, &copy, &files.map_err(|faults| faults.join("\n"))?)?;
+    let trials = Trials::build(&root, &copy, &bugs, deadline)?;
+    let outcomes = side_by_side(&bugs, TRIALS_PER_PROCESSOR, |bug| trials.try_bug(bug));
+    conclude(&bugs, outcomes)
+}
+
+/// Prints which bugs there was no time for. An error if one escaped, or if there was time for none.
+fn conclude(bugs: &[Bug], outcomes: Vec<Outcome>) -> Result<(), String> {
+    let (mut faults, mut untried) = (Vec::new(), Vec::new());
+    for (bug, outcome) in bugs.iter().zip(outcomes) {
+        match outcome {
+            Outcome::Caught => {}
+            Outcome::OutOfTime => untried.push(bug.name.as_str()),
+            Outcome::Failed(why) => faults.push(format!("{} ({}): {why}", bug.name, bug.why)),
+        }
+    }
+    if !untried.is_empty() {
+        println!(
+            "no time for {} bugs; to try them: cargo xtask planted {}",
+            untried.len(),
+            untried.join(" ")
+        );
+    }
+    if untried.len() == bugs.len() {
+        faults.push("the time was over before a single bug was tried".to_owned());
+    }
+    if !faults.is_empty() {
+        return Err(faults.join("\n\n"));
+    }
+    println!("{} planted bugs, each caught by its test", bugs.len() - untried.len());
+    Ok(())
 }
 
 /// The check behind `cargo xtask lint planted`: every edit finds its text exactly once, no two edits overlap, and
@@ -102,102 +115,17 @@ fn select(all: &[Bug], args: &[String]) -> Result<Vec<Bug>, String> {
     Ok(all.iter().filter(wanted).cloned().collect())
 }
 
-/// Builds the test binaries that are to catch `bugs`, which are edited into `copy`, and tries each bug. Returns what
-/// went wrong.
-fn try_bugs(root: &Path, copy: &Path, bugs: &[&Bug]) -> Result<Vec<String>, String> {
-    let trials: Vec<(&Bug, &Catch)> =
-        bugs.iter().flat_map(|bug| bug.catches.iter().map(move |catch| (*bug, catch))).collect();
-    let targets: BTreeSet<&Target> = trials.iter().map(|(_, catch)| &catch.target).collect();
-    let begin = Instant::now();
-    let programs = trial::build(root, copy, &targets)?;
-    println!(
-        "planted: {} test binaries built ({:.0} s)",
-        programs.len(),
-        begin.elapsed().as_secs_f64()
-    );
-    let targets: Vec<(&Target, &Program)> = programs.iter().collect();
-    let begin = Instant::now();
-    let mut faults = side_by_side(&targets, |(target, program)| {
-        passes_without_bugs(copy, &trials, target, program)
-    });
-    println!("planted: their tests pass without a bug ({:.0} s)", begin.elapsed().as_secs_f64());
-    let each =
-        |(bug, catch): &(&Bug, &Catch)| fails_with_bug(copy, bug, catch, &programs[&catch.target]);
-    faults.extend(side_by_side(&trials, each));
-    Ok(faults)
-}
-
-/// Runs the tests of `trials` that `program` holds, with no bug switched on: they must pass.
-fn passes_without_bugs(
-    copy: &Path,
-    trials: &[(&Bug, &Catch)],
-    target: &Target,
-    program: &Program,
-) -> Result<(), String> {
-    let catches = trials.iter().map(|(_, catch)| catch).filter(|catch| catch.target == *target);
-    let tests: BTreeSet<&str> = catches.map(|catch| catch.test.as_str()).collect();
-    let tests: Vec<&str> = tests.into_iter().collect();
-    let ran = trial::execute(copy, program, &tests, None, list::LIMIT)?;
-    if ran.passed && ran.output.contains(&format!(". {} passed; ", tests.len())) {
-        return Ok(());
-    }
-    Err(format!("without any bug, of {tests:?} not all ran and passed:\n{}", ran.output))
-}
-
-/// Runs a test of `bug` with the bug switched on: it must fail in time, and for the reason that is listed.
-fn fails_with_bug(copy: &Path, bug: &Bug, catch: &Catch, program: &Program) -> Result<(), String> {
-    let begin = Instant::now();
-    let ran = trial::execute(copy, program, &[&catch.test], Some(bug), catch.within)?;
-    let (name, test, took) = (&bug.name, &catch.test, begin.elapsed().as_secs_f64());
-    match ran.verdict(catch) {
-        Ok(()) => {
-            println!("planted: {name}: caught by {test} ({took:.1} s)");
-            Ok(())
-        }
-        Err(why) => {
-            println!("planted: {name}: NOT CAUGHT by {test} ({took:.1} s)");
-            Err(format!("{name} ({}): {why}:\n{}", bug.why, ran.output))
-        }
-    }
-}
-
-/// Does `work` on each of `items`, as many at a time as there are processors, and returns the errors. The tests mostly
-/// wait for timeouts, and each is a process of its own. A failed item is retried alone, because some tests measure
-/// time.
-fn side_by_side<T: Sync>(
-    items: &[T],
-    work: impl Fn(&T) -> Result<(), String> + Sync,
-) -> Vec<String> {
-    let next = AtomicUsize::new(0);
-    let failed = Mutex::new(Vec::new());
-    let worker = || {
-        while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if work(item).is_err() {
-                failed.lock().unwrap_or_else(PoisonError::into_inner).push(item);
-            }
-        }
-    };
-    let processors = thread::available_parallelism().map_or(1, NonZero::get);
-    thread::scope(|scope| (0..processors).for_each(|_| drop(scope.spawn(worker))));
-    let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    failed.into_iter().filter_map(|item| work(item).err()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_fails_once_and_not_alone_has_not_failed() {
-        let tries = [AtomicUsize::new(0), AtomicUsize::new(1), AtomicUsize::new(5)];
-        let work = |left: &AtomicUsize| match left.load(Ordering::Relaxed) {
-            0 => Ok(()),
-            more => {
-                left.store(more - 1, Ordering::Relaxed);
-                Err(more.to_string())
-            }
-        };
-        assert_eq!(side_by_side(&tries, work), ["4"]);
+    fn a_bug_that_escapes_fails_the_run_and_one_that_is_left_out_does_not() {
+        let bugs = [list::sample("wal", "a"), list::sample("wal", "b")];
+        conclude(&bugs, vec![Outcome::Caught, Outcome::OutOfTime]).expect("the night tries it");
+        conclude(&bugs, vec![Outcome::Caught, Outcome::Failed("passed".into())])
+            .expect_err("escaped");
+        conclude(&bugs, vec![Outcome::OutOfTime, Outcome::OutOfTime]).expect_err("none was tried");
     }
 
     #[test]

@@ -1,68 +1,140 @@
 //! Builds the test binaries of the copy, and runs tests in them with one bug switched on, or none.
 
 use super::SWITCH;
-use super::list::{Bug, Catch, Target};
-use crate::programs::{self, Program};
-use crate::sh;
+use super::list::{self, Bug, Catch, Target};
+use crate::programs::{self, Kind, Program};
+use crate::{sh, test};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 /// The number of seeds for a test that searches random runs for a bug. The first failure or the time limit ends it.
 const SEEDS: &str = "1000000";
 
-/// Builds `targets`, one call of cargo for each package.
-pub(super) fn build(
-    root: &Path,
-    copy: &Path,
-    targets: &BTreeSet<&Target>,
-) -> Result<BTreeMap<Target, Program>, String> {
-    let packages: BTreeSet<&str> = targets.iter().map(|target| target.package.as_str()).collect();
-    let mut programs = BTreeMap::new();
-    for package in packages {
-        let mut command = sh::cargo(copy);
-        command.env("CARGO_TARGET_DIR", sh::target_dir(root)).env(SWITCH, "");
-        // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build: both use
-        // one target directory, and what they depend on is built once.
-        command.env("RUSTC_WORKSPACE_WRAPPER", "env");
-        command.args(["test", "--no-run", "--package", package]);
-        let wanted = || targets.iter().filter(|target| target.package == package);
-        for target in wanted() {
-            match &target.test {
-                Some(name) => command.args(["--test", name]),
-                None => command.arg("--lib"),
-            };
+/// What became of a bug.
+#[derive(Clone)]
+pub(super) enum Outcome {
+    Caught,
+    /// It escaped, or its test fails without it.
+    Failed(String),
+    OutOfTime,
+}
+
+/// The built copy, in which bugs are tried.
+pub(super) struct Trials<'a> {
+    copy: &'a Path,
+    built: Vec<Program>,
+    /// The result of each test without a bug. Many bugs share a test.
+    baselines: BTreeMap<(&'a Target, &'a str), OnceLock<Result<(), Outcome>>>,
+    deadline: Option<Instant>,
+}
+
+impl<'a> Trials<'a> {
+    /// Builds the test binaries that are to catch `bugs`. No test runs past `deadline`.
+    pub(super) fn build(
+        root: &Path,
+        copy: &'a Path,
+        bugs: &'a [Bug],
+        deadline: Option<Instant>,
+    ) -> Result<Self, String> {
+        let catches = || bugs.iter().flat_map(|bug| &bug.catches);
+        let mut cargo = sh::cargo(copy);
+        cargo.env("CARGO_TARGET_DIR", sh::target_dir(root)).env(SWITCH, "");
+        // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build. With the
+        // packages and features of `cargo xtask test`, both then share all that they depend on.
+        cargo.env("RUSTC_WORKSPACE_WRAPPER", "env");
+        cargo.args(["test", "--no-run", "--workspace", "--features", &test::features()]);
+        for name in catches().map(|catch| &catch.target.test).collect::<BTreeSet<_>>() {
+            cargo.arg(name.as_ref().map_or("--lib".to_owned(), |name| format!("--test={name}")));
         }
-        let own = format!("{package}/");
-        let features: Vec<&str> =
-            sh::TESTING.split(',').filter(|feature| feature.starts_with(&own)).collect();
-        command.args(["--features", &features.join(",")]);
-        let built = programs::build(&mut command)
-            .map_err(|why| format!("cannot build {package} with its bugs:\n{why}"))?;
-        for target in wanted() {
-            let name = target.test.clone().unwrap_or_else(|| package.replace('-', "_"));
-            let Some(program) =
-                built.iter().find(|program| program.is_test && program.name == name)
-            else {
-                return Err(format!("cargo does not say where it built {target:?}"));
-            };
-            programs.insert((*target).clone(), program.clone());
+        let begin = Instant::now();
+        let built = programs::build(&mut cargo)
+            .map_err(|why| format!("cannot build the workspace with its bugs:\n{why}"))?;
+        println!("planted: built in {:.0} s", begin.elapsed().as_secs_f64());
+        let baselines = catches().map(|catch| ((&catch.target, &*catch.test), OnceLock::new()));
+        Ok(Self { copy, built, baselines: baselines.collect(), deadline })
+    }
+
+    /// Each test of `bug` must pass without it. With it, it must fail in time, and for the reason that is listed.
+    pub(super) fn try_bug(&self, bug: &'a Bug) -> Outcome {
+        let try_catch = |catch: &'a Catch| {
+            let baseline = &self.baselines[&(&catch.target, &*catch.test)];
+            baseline.get_or_init(|| self.passes_without_bugs(catch)).clone()?;
+            let begin = Instant::now();
+            let ran = self.execute(catch, Some(bug), catch.within)?;
+            let verdict = ran.verdict(catch);
+            let (name, test, took) = (&bug.name, &catch.test, begin.elapsed().as_secs_f64());
+            let caught = if verdict.is_ok() { "caught" } else { "NOT CAUGHT" };
+            println!("planted: {name}: {caught} by {test} ({took:.1} s)");
+            verdict.map_err(|why| Outcome::Failed(format!("{why}:\n{}", ran.output)))
+        };
+        bug.catches.iter().try_for_each(try_catch).err().unwrap_or(Outcome::Caught)
+    }
+
+    fn passes_without_bugs(&self, catch: &Catch) -> Result<(), Outcome> {
+        let TestRun { passed, output, .. } = self.execute(catch, None, list::LIMIT)?;
+        if passed && output.contains(". 1 passed; ") {
+            return Ok(());
+        }
+        Err(Outcome::Failed(format!(
+            "without any bug, {} did not run and pass:\n{output}",
+            catch.test
+        )))
+    }
+
+    /// Runs the test of `catch` for no longer than `within`, with `bug` switched on.
+    fn execute(
+        &self,
+        catch: &Catch,
+        bug: Option<&Bug>,
+        within: Duration,
+    ) -> Result<TestRun, Outcome> {
+        let left =
+            self.deadline.map_or(within, |end| end.saturating_duration_since(Instant::now()));
+        if left.is_zero() {
+            return Err(Outcome::OutOfTime);
+        }
+        let mut command =
+            self.program(&catch.target).map_err(Outcome::Failed)?.command(&self.built);
+        command.args(["--exact", "--nocapture", &catch.test]);
+        command.env_remove(SWITCH).env("RUST_BACKTRACE", "0");
+        command.env("OARLOCK_SKIPS", self.copy.with_file_name("skipped.txt"));
+        if let Some(bug) = bug {
+            command.env(SWITCH, &bug.name);
+            if bug.shipped.is_some() {
+                command.env("OARLOCK_SEEDS", SEEDS);
+            }
+        }
+        match sh::run_within(within.min(left), &mut command).map_err(Outcome::Failed)? {
+            (None, _) if left < within => Err(Outcome::OutOfTime),
+            (status, output) => {
+                let passed = status.is_some_and(|status| status.success());
+                Ok(TestRun { passed, hung: status.is_none(), output })
+            }
         }
     }
-    Ok(programs)
+
+    fn program(&self, target: &Target) -> Result<&Program, String> {
+        let name = target.test.clone().unwrap_or_else(|| target.package.replace('-', "_"));
+        let dir = target.package.trim_start_matches("oarlock-");
+        let is_it = |program: &&Program| {
+            program.kind == Kind::Tests && program.name == name && program.package.ends_with(dir)
+        };
+        self.built.iter().find(is_it).ok_or_else(|| format!("cargo has not built {target:?}"))
+    }
 }
 
 /// The result of one run of a test binary.
-pub(super) struct TestRun {
-    pub(super) passed: bool,
+struct TestRun {
+    passed: bool,
     hung: bool,
-    pub(super) output: String,
+    output: String,
 }
 
 impl TestRun {
     /// Whether the test failed, and for the reason that is listed.
-    pub(super) fn verdict(&self, catch: &Catch) -> Result<(), String> {
+    fn verdict(&self, catch: &Catch) -> Result<(), String> {
         if self.hung {
             return Err(format!("its test did not end within {} s", catch.within.as_secs()));
         }
@@ -76,40 +148,8 @@ impl TestRun {
     }
 }
 
-/// Runs `tests` of `program` for no longer than `within`, with `bug` switched on.
-pub(super) fn execute(
-    copy: &Path,
-    program: &Program,
-    tests: &[&str],
-    bug: Option<&Bug>,
-    within: Duration,
-) -> Result<TestRun, String> {
-    let mut command = Command::new(&program.path);
-    command.current_dir(&program.package);
-    command.args(["--exact", "--nocapture", "--test-threads=1"]).args(tests);
-    command.env_remove(SWITCH).env("RUST_BACKTRACE", "0");
-    command.env("OARLOCK_SKIPS", copy.with_file_name("skipped.txt"));
-    if let Some(bug) = bug {
-        command.env(SWITCH, &bug.name);
-        if bug.shipped.is_some() {
-            command.env("OARLOCK_SEEDS", SEEDS);
-        }
-    }
-    let name = bug.map_or("none", |bug| &bug.name);
-    let file = program.path.file_name().unwrap_or_default().to_string_lossy();
-    let test = tests.first().unwrap_or(&"").replace("::", "-"); // a bug may have several
-    let output_file = copy.with_file_name(format!("{file}-{name}-{test}.txt"));
-    let (status, output) = sh::run_within(within, &mut command, &output_file)?;
-    Ok(TestRun {
-        passed: status.is_some_and(|status| status.success()),
-        hung: status.is_none(),
-        output,
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::list;
     use super::*;
 
     #[test]

@@ -31,7 +31,10 @@ fn dry_run(root: &Path) -> Result<(), String> {
         try_package(root, &unpacked, package, &mut steps);
     }
     // Not `--locked`: cargo notes in the lock file which of our crates a project does not use. The versions stay.
-    projects::test(root, &unpacked, &[], &mut steps);
+    for project in projects::find(&unpacked)? {
+        let programs = projects::build(root, &unpacked.join(project), &[], &mut steps);
+        steps.run_side_by_side(&programs);
+    }
     steps.conclude()
 }
 
@@ -52,7 +55,7 @@ fn try_package(root: &Path, unpacked: &Path, package: &Package, steps: &mut Step
         let mut build = cargo(&["build", "--features", &features]);
         build.args(examples.iter().flat_map(|example| ["--example", example]));
         let programs = steps.build(&format!("{name}: {}", examples.join(", ")), &mut build);
-        steps.run_side_by_side(&programs, |_| {});
+        steps.run_side_by_side(&programs);
     }
 }
 
@@ -99,7 +102,7 @@ mod tests {
                       #[cfg(test)]\nconst _: &str = include_str!(\"../../../outside.txt\");\n";
         let broken = sound.with("outside.txt", "").with("crates/a/src/lib.rs", source);
         let error = dry_run(broken.root()).expect_err("three steps fail");
-        for step in ["oarlock-a: tests compile", "oarlock-a, exits", "docs/examples/user"] {
+        for step in ["oarlock-a: tests compile", "oarlock-a, exits", "user, user: zero"] {
             assert!(error.contains(step), "{step} is missing in: {error}");
         }
         assert!(!error.contains("oarlock-a builds"), "{error}");

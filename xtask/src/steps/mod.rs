@@ -1,43 +1,20 @@
 //! Runs many commands one after the other, and says at the end how many tests passed, failed and were left out.
 
+mod pool;
+mod times;
+
 use crate::programs::{self, Program};
 use crate::sh;
+use pool::Verdict;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Instant;
+use times::Times;
 
-/// A program that runs longer than this hangs, also on a busy machine.
-const LIMIT: Duration = Duration::from_secs(1800);
-
-/// How a program ended.
-struct Ended {
-    /// Why it counts as failed, if it does.
-    failure: Option<String>,
-    /// The program's output on both streams.
-    output: String,
-}
-
-impl Ended {
-    /// Converts the result of [`sh::run_within`].
-    fn new(outcome: Result<(Option<ExitStatus>, String), String>) -> Self {
-        match outcome {
-            Ok((Some(status), output)) => {
-                Self { failure: (!status.success()).then(|| status.to_string()), output }
-            }
-            Ok((None, output)) => {
-                Self { failure: Some(format!("killed after {} s", LIMIT.as_secs())), output }
-            }
-            Err(why) => Self { failure: Some(why), output: String::new() },
-        }
-    }
-}
+pub(crate) use pool::side_by_side;
 
 /// The steps of one task, and their results.
 pub(crate) struct Steps {
@@ -46,8 +23,7 @@ pub(crate) struct Steps {
     tally: Tally,
     /// The steps that failed, and why.
     broken: Vec<String>,
-    /// Programs that failed beside others and passed alone.
-    passed_only_alone: Vec<String>,
+    times: Times,
 }
 
 /// The sum of the test binaries' results.
@@ -67,7 +43,7 @@ impl Steps {
 
     /// Steps that record skips in the file `skips`, which must not exist yet.
     pub(crate) fn at(skips: PathBuf) -> Self {
-        Self { skips, tally: Tally::default(), broken: Vec::new(), passed_only_alone: Vec::new() }
+        Self { skips, tally: Tally::default(), broken: Vec::new(), times: Times::default() }
     }
 
     /// Runs `command`, shows what it prints, and adds up the results of the tests in it.
@@ -84,7 +60,7 @@ impl Steps {
             }
             child.wait()
         });
-        println!("step: {name}: {:.0} s", begin.elapsed().as_secs_f64());
+        self.times.step(name, begin.elapsed());
         match outcome {
             Ok(status) if status.success() => {}
             Ok(status) => self.broken.push(format!("{name} ({status})")),
@@ -97,74 +73,48 @@ impl Steps {
         println!("build: {name}");
         let begin = Instant::now();
         let built = programs::build(cargo.stderr(Stdio::inherit()));
-        println!("build: {name}: {:.0} s", begin.elapsed().as_secs_f64());
+        self.times.step(&format!("build: {name}"), begin.elapsed());
         built.unwrap_or_else(|_| {
             self.broken.push(format!("{name} (does not build)"));
             Vec::new()
         })
     }
 
-    /// Runs `programs`, several at a time, and shows what each printed once it has ended.
-    ///
-    /// A program that fails is retried while nothing else runs, because tests that measure time assume an idle machine.
-    /// The summary names the programs that passed only then.
-    pub(crate) fn run_side_by_side(
-        &mut self,
-        programs: &[Program],
-        prepare: impl Fn(&mut Command) + Sync,
-    ) {
-        let next = AtomicUsize::new(0);
-        let run = |program: &Program| {
-            let begin = Instant::now();
-            let mut command = Command::new(&program.path);
-            command.current_dir(&program.package).env("OARLOCK_SKIPS", &self.skips);
-            prepare(&mut command);
-            let file = program.path.file_name().unwrap_or_default().to_string_lossy();
-            let output_file = self.skips.with_file_name(format!("{file}.output"));
-            let ended = Ended::new(sh::run_within(LIMIT, &mut command, &output_file));
-            println!("{}", ended.output);
-            println!("step: {}: {:.0} s", program.title(), begin.elapsed().as_secs_f64());
-            ended
-        };
-        let results = Mutex::new(Vec::new());
-        let work = || {
-            while let Some(program) = programs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let ended = run(program);
-                results.lock().unwrap_or_else(PoisonError::into_inner).push((program, ended));
+    /// Runs each test of `programs` once, in a process of its own and beside others, and shows the output of those that
+    /// fail. An example counts as one test.
+    pub(crate) fn run_side_by_side(&mut self, programs: &[Program]) {
+        let begin = Instant::now();
+        let mut tests = Vec::new();
+        for program in programs {
+            match pool::list(program) {
+                Ok(listed) => tests.extend(listed),
+                Err(why) => self.broken.push(format!("{} ({why})", program.title())),
             }
-        };
-        let processors = thread::available_parallelism().map_or(1, NonZero::get);
-        // One more than there are processors: most tests wait, for elections, deadlines and disks.
-        thread::scope(|scope| (0..=processors).for_each(|_| drop(scope.spawn(work))));
-        let results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let (mut passed, failed): (Vec<_>, Vec<_>) =
-            results.into_iter().partition(|(_, ended)| ended.failure.is_none());
-        let mut broken = Vec::new();
-        for (program, first) in failed {
-            println!("step: {}: once more, alone", program.title());
-            let again = run(program);
-            match &again.failure {
-                None => self.passed_only_alone.push(format!(
-                    "{} ({})",
-                    program.title(),
-                    first.failure.unwrap_or_default()
-                )),
-                Some(why) => broken.push(format!("{} ({why})", program.title())),
+        }
+        println!("step: {} tests, side by side", tests.len());
+        let results =
+            side_by_side(&tests, pool::TESTS_PER_PROCESSOR, |test| test.run(programs, &self.skips));
+        for (test, (verdict, took)) in tests.iter().zip(results) {
+            self.times.test(test.program.title(), test.to_string(), took);
+            match verdict {
+                Verdict::Passed => self.tally.passed += 1,
+                Verdict::Ignored => self.tally.ignored += 1,
+                Verdict::Failed(why) => {
+                    self.tally.failed += 1;
+                    self.broken.push(format!("{test} ({why})"));
+                }
             }
-            passed.push((program, again));
         }
-        for (program, ended) in passed {
-            ended.output.lines().for_each(|line| self.tally.add(line));
-            // A program without a test harness, such as an example, counts as one test.
-            self.tally.passed += usize::from(!program.is_test && ended.failure.is_none());
-        }
-        self.broken.append(&mut broken);
+        self.times.step("tests, side by side", begin.elapsed());
     }
 
     /// Runs something that counts as one test.
     pub(crate) fn count(&mut self, name: &str, work: impl FnOnce() -> Result<(), String>) {
         println!("step: {name}");
-        match work() {
+        let begin = Instant::now();
+        let outcome = work();
+        self.times.step(name, begin.elapsed());
+        match outcome {
             Ok(()) => self.tally.passed += 1,
             Err(why) => {
                 println!("{why}");
@@ -187,12 +137,10 @@ impl Steps {
         }
     }
 
-    /// Prints how much ran; an error if anything failed, or if nothing ran.
+    /// Prints where the time went and how much ran; an error if anything failed, or if nothing ran.
     pub(crate) fn conclude(&self) -> Result<(), String> {
         let file = fs::read_to_string(&self.skips).unwrap_or_default();
-        for program in &self.passed_only_alone {
-            println!("failed beside other programs and passed alone: {program}");
-        }
+        print!("{}", self.times);
         conclude(&self.tally, &skipped(&file), &self.broken)
     }
 }
@@ -262,6 +210,7 @@ fn conclude(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::Fixture;
 
     #[test]
     fn results_are_added_up() {
@@ -296,47 +245,31 @@ mod tests {
     }
 
     #[test]
-    fn programs_run_side_by_side_and_the_one_that_fails_is_named() {
-        let skips = sh::target_dir(&sh::root()).join(format!("none-{}.txt", std::process::id()));
-        let mut steps = Steps::at(skips);
-        let shell = |name: &str| Program {
-            name: name.to_owned(),
-            path: "/bin/sh".into(),
-            package: "/tmp".into(),
-            is_test: false,
+    fn a_test_that_fails_once_fails_the_run_and_is_not_tried_again() {
+        let script = r#"#!/bin/sh
+case "$*" in
+*--list*) printf 'steady: test\nunsteady: test\nskipped: test\nlost: test\n' ;;
+*unsteady*) test -e mark || { touch mark; exit 4; }; echo 'test result: ok. 1 passed; 0 failed' ;;
+*steady*) echo 'test result: ok. 1 passed; 0 failed' ;;
+*skipped*) echo 'test result: ok. 0 passed; 0 failed; 1 ignored' ;;
+*) echo 'test result: ok. 0 passed; 0 failed; 0 ignored' ;;
+esac"#;
+        let package = Fixture::empty("pool").with("script", script);
+        // Another process copies it: a file that a sibling thread's child has inherited for writing cannot be run.
+        let mut install = Command::new("install");
+        sh::run(install.current_dir(package.root()).args(["script", "tests"])).expect("a copy");
+        let program = Program {
+            name: "log".to_owned(),
+            path: package.root().join("tests"),
+            package: package.root().to_owned(),
+            kind: programs::Kind::Tests,
         };
-        steps.run_side_by_side(&[shell("one")], |command| {
-            command.args(["-c", "echo 'test result: ok. 2 passed; 0 failed'"]);
-        });
-        steps.run_side_by_side(&[shell("two")], |command| {
-            command.args(["-c", "exit 3"]);
-        });
-        assert_eq!(steps.tally, Tally { passed: 3, failed: 0, ignored: 0 });
-        assert_eq!(steps.broken, ["tmp, two (exit status: 3)"]);
-        assert!(steps.passed_only_alone.is_empty());
-    }
-
-    #[test]
-    fn a_program_that_passes_only_alone_is_named() {
-        let dir = sh::target_dir(&sh::root()).join(format!("alone-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("a directory");
-        let mark = dir.join("mark");
-        let mut steps = Steps::at(dir.join("none.txt"));
-        let shell = Program {
-            name: "late".to_owned(),
-            path: "/bin/sh".into(),
-            package: "/tmp".into(),
-            is_test: true,
-        };
-        let script =
-            "echo 'test result: ok. 1 passed; 0 failed'; test -e $MARK || { touch $MARK; exit 4; }";
-        steps.run_side_by_side(&[shell], |command| {
-            command.args(["-c", script]).env("MARK", &mark);
-        });
-        let _ = fs::remove_dir_all(dir);
-        assert_eq!(steps.tally, Tally { passed: 1, failed: 0, ignored: 0 });
-        assert_eq!(steps.passed_only_alone, ["tmp, late (exit status: 4)"]);
-        assert!(steps.broken.is_empty());
+        let mut steps = Steps::at(package.root().join("skips"));
+        steps.run_side_by_side(&[program]);
+        assert_eq!(steps.tally, Tally { passed: 1, failed: 2, ignored: 1 });
+        let error = steps.conclude().expect_err("two have failed");
+        assert!(error.contains("log: unsteady (exit status: 4)"), "{error}");
+        assert!(error.contains("log: lost (it did not run)"), "{error}");
     }
 
     #[test]
