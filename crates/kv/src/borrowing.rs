@@ -1,72 +1,110 @@
-//! Starts a store without copying its values, and copies them later (K8).
+//! Released names for a store that borrows its values. A store copies every value, so these are aliases and no-ops.
 
-use crate::{Answer, Refusal, Reply, Shared, Store, ValueChanged, pb::command::Op, txn::Values};
+use std::io::{self, Read};
+
+use bytes::Bytes;
+
+use crate::{Answer, ImageError, Refusal, Reply, Shared, Store, pb::command::Op};
+
+/// The error of [`Store::copy_borrowed`]. It never occurs, because a store owns all its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a value has changed in the file or buffer from which the store borrowed it")]
+#[non_exhaustive]
+pub struct ValueChanged;
+
+impl From<ValueChanged> for io::Error {
+    fn from(error: ValueChanged) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+/// The input of [`Store::read_image_borrowing`]. [`Store::read_image`] needs only `Read`.
+pub trait ImageSource: Read {
+    /// The `len` bytes of the image from `offset` on. The store never calls this: it copies what `read` returns.
+    fn view(&self, offset: u64, len: usize) -> Option<Bytes>;
+}
 
 impl Store {
-    /// As [`apply`](Self::apply), but the store keeps the `Bytes` of the command's values instead of copies, until
-    /// [`copy_borrowed`](Self::copy_borrowed) replaces them. Values below 256 bytes are copied at once.
-    ///
-    /// Use it to replay a mapped log at a start, where getting new memory for the values takes about as long as
-    /// the commands. No answer, image or hash depends on whether a value is borrowed.
-    ///
-    /// ```
-    /// use bytes::Bytes;
-    /// use oarlock_kv::{Answer, Store, pb::{PutRequest, command::Op}};
-    ///
-    /// let log = Bytes::from(vec![7; 10_000]);
-    /// let mut store = Store::default();
-    /// let put = PutRequest { key: "key".into(), value: log.slice(..1000), ..Default::default() };
-    /// store.apply_borrowing(&Op::Put(put), Answer::Unwanted)?;
-    /// assert!(!log.is_unique());
-    /// while !store.copy_borrowed()? {}
-    /// assert!(log.is_unique());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
+    /// The same as [`apply`](Self::apply): the store copies the command's values.
     ///
     /// # Errors
     /// The refusal of a command that has no effect.
     pub fn apply_borrowing(&mut self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
-        self.apply_with(op, answer, Values::Borrowed)
+        self.apply(op, answer)
     }
 
-    /// Copies about 256 KiB of borrowed values, or one longer value. Call it until it returns true: nothing was left to
-    /// copy. A value that is never copied keeps the whole buffer or map of which it is a slice, and so does an answer
-    /// that was made before the copy.
+    /// The same as [`read_image`](Self::read_image): the store copies the image's values.
     ///
     /// # Errors
-    /// [`ValueChanged`] if a copy is not the value that the store was given. Images, backups and puts with
-    /// `ignore_value` make the same check, and this call also reports what they have found. Reads and comparisons do
-    /// not check.
+    /// As for `read_image`.
+    pub fn read_image_borrowing(from: &mut dyn ImageSource) -> Result<(Self, u64), ImageError> {
+        Self::read_image(from)
+    }
+
+    /// Returns true: no value is left to copy.
+    ///
+    /// # Errors
+    /// None.
     pub fn copy_borrowed(&mut self) -> Result<bool, ValueChanged> {
-        self.table.versions.check_unchanged()?;
-        let Some(mut copies) = self.table.versions.next_copies() else { return Ok(true) };
-        copies.make()?;
-        self.table.versions.use_copies(&mut copies).map(|()| false)
+        Ok(true)
     }
 }
 
 impl Shared {
-    /// Carries out a command, as [`Store::apply_borrowing`] does.
+    /// The same as [`apply`](Self::apply): the store copies the command's values.
     ///
     /// # Errors
     /// The refusal of a command that has no effect.
     pub fn apply_borrowing(&self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
-        self.apply_with(op, answer, Values::Borrowed)
+        self.apply(op, answer)
     }
 
-    /// As [`Store::copy_borrowed`], but commands and reads go on while it waits for a disk. It takes the store's lock
-    /// to put the copies in place. If their block of 256 KiB is still being filled or has changed, it copies that block
-    /// again under the lock.
+    /// Returns true: no value is left to copy.
     ///
     /// # Errors
-    /// [`ValueChanged`]
+    /// None.
     pub fn copy_borrowed(&self) -> Result<bool, ValueChanged> {
-        self.with(|store| store.table.versions.check_unchanged())?;
-        let next = self.with(|store| store.table.versions.next_copies());
-        let Some(mut copies) = next else { return Ok(true) };
-        copies.make()?;
-        self.maintain(|store| store.table.versions.use_copies(&mut copies))?;
-        drop(copies); // may unmap a file
-        Ok(false)
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use super::*;
+    use crate::pb::PutRequest;
+
+    impl ImageSource for Cursor<Bytes> {
+        fn view(&self, offset: u64, len: usize) -> Option<Bytes> {
+            Some(self.get_ref().slice(offset as usize..).slice(..len))
+        }
+    }
+
+    fn image(store: &Store) -> Bytes {
+        let mut bytes = Vec::new();
+        store.write_image(7, &mut bytes).expect("memory");
+        bytes.into()
+    }
+
+    #[test]
+    fn the_borrowing_functions_give_the_same_store_and_keep_no_buffer() {
+        let (mut plain, mut store) = (Store::default(), Store::default());
+        let (shared, log) = (Shared::new(Store::default(), 0), Bytes::from(vec![7; 5000]));
+        for len in [10, 1000, 5000] {
+            let (key, value) = ("key".into(), log.slice(..len));
+            let put = Op::Put(PutRequest { key, value, prev_kv: true, ..Default::default() });
+            let reply = plain.apply(&put, Answer::Wanted);
+            assert_eq!(store.apply_borrowing(&put, Answer::Wanted), reply);
+            assert_eq!(shared.apply_borrowing(&put, Answer::Wanted), reply);
+        }
+        let expected = image(&plain);
+        let (restored, note) =
+            Store::read_image_borrowing(&mut Cursor::new(expected.clone())).expect("whole");
+        assert!(log.is_unique() && expected.is_unique(), "a buffer is kept");
+        assert_eq!((store.copy_borrowed(), shared.copy_borrowed(), note), (Ok(true), Ok(true), 7));
+        assert!(
+            [image(&store), shared.with(image), image(&restored)].iter().all(|it| *it == expected)
+        );
     }
 }

@@ -16,24 +16,15 @@ use twox_hash::XxHash3_64 as Xxh3;
 
 use crate::version::Version;
 
-/// The hash of a value.
-pub(crate) fn value(bytes: &[u8]) -> u64 {
-    Xxh3::oneshot(bytes)
-}
-
 /// The hash of `version` of `key`; 0 for a deletion.
 pub(crate) fn version(key: &[u8], version: &Version<'_>) -> u64 {
-    version_of(key, version, value(&version.value))
-}
-
-/// As [`version`], for a version whose `value_hash` is known.
-pub(crate) fn version_of(key: &[u8], version: &Version<'_>, value_hash: u64) -> u64 {
     if !version.is_live() {
         return 0;
     }
     let numbers = [version.created, version.modified, version.version, version.lease];
     let [created, modified, count, lease] = numbers.map(i64::cast_unsigned);
-    let parts = [Xxh3::oneshot(key), value_hash, created, modified, count, lease];
+    let parts =
+        [Xxh3::oneshot(key), Xxh3::oneshot(&version.value), created, modified, count, lease];
     Xxh3::oneshot(parts.map(u64::to_le_bytes).as_flattened())
 }
 

@@ -32,7 +32,6 @@ mod input;
 mod read;
 mod write;
 
-pub use input::ImageSource;
 pub use read::ImageError;
 pub(crate) use write::Image;
 

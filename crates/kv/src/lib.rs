@@ -27,7 +27,6 @@
 mod abbreviations;
 mod alarm;
 pub mod backup;
-mod borrowed;
 mod borrowing;
 mod changes;
 mod check;
@@ -60,11 +59,11 @@ mod version;
 mod versions;
 pub mod watch;
 
-pub use borrowed::ValueChanged;
+pub use borrowing::{ImageSource, ValueChanged};
 pub use changes::Change;
 pub use check::{check_delete_range, check_put, check_range, check_txn};
 pub use hash::Fingerprint;
-pub use image::{ImageError, ImageSource};
+pub use image::ImageError;
 pub use lease::Lease;
 pub use lessor::{Lessor, Renewal};
 pub use listing::{Listing, Measuring};

@@ -2,17 +2,11 @@
 //!
 //! An allocation for each record would cost more than a small value, and freeing a million of them stalls `malloc`.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    ops::Range,
-};
+use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
 
-use crate::{borrowed::Borrowed, slab::Id};
-
-mod borrowing;
-pub(crate) use borrowing::PageCopy;
+use crate::slab::Id;
 
 /// The size of the blocks in which a store allocates memory for its values. It fills each block soon after, so an
 /// allocator may ask the system for all of it at once.
@@ -60,8 +54,6 @@ pub(crate) struct Pages {
     wasteful: VecDeque<usize>,
     /// The pages that are at least half empty. They are filled before a page is added.
     roomy: Vec<usize>,
-    /// The pages that have had borrowed ends of records since they were last copied.
-    borrowing: BTreeSet<usize>,
     /// The bytes that [`Pages::repack`] may still move.
     credit: usize,
 }
@@ -71,10 +63,6 @@ struct Page {
     /// The records; empty while the page is open. Readers may share these bytes.
     bytes: Bytes,
     slots: Vec<Slot>,
-    /// By slot, the ends of records that are not in `bytes` yet.
-    borrowed: Vec<Borrowed>,
-    /// The length of these ends, for which the page keeps room.
-    reserved: usize,
     /// The bytes of removed records.
     waste: usize,
     is_wasteful: bool,
@@ -94,19 +82,14 @@ impl Pages {
     /// Adds the record that consists of `parts`, which have at least one byte and less than 8 KiB together.
     pub(crate) fn insert(&mut self, parts: [&[u8]; 2]) -> Id {
         while !self.has_room(parts[0].len() + parts[1].len()) {
-            self.open_next(PAGE_BYTES);
+            self.open_next();
         }
-        self.fill_slot(parts)
-    }
-
-    /// Adds a record in the slot that [`Pages::has_room`] has found.
-    fn fill_slot(&mut self, parts: [&[u8]; 2]) -> Id {
         let Open { page, ref mut bytes, slot } = self.open;
         self.pages[page].slots[slot] = Slot::append(bytes, parts);
         Id::try_from(page * SLOTS + slot).expect("so many pages take hundreds of GB by the quota")
     }
 
-    /// The record `id` without a borrowed end, and the bytes of its page if they can be shared.
+    /// The record `id`, and the bytes of its page if they can be shared.
     pub(crate) fn get(&self, id: Id) -> (&[u8], Option<&Bytes>) {
         let (number, slot) = (id as usize / SLOTS, id as usize % SLOTS);
         let page = &self.pages[number];
@@ -127,9 +110,6 @@ impl Pages {
         let page = &mut self.pages[number];
         page.slots[id as usize % SLOTS] = Slot::FREE;
         page.waste += len;
-        if let Some(end) = page.borrowed.get_mut(id as usize % SLOTS) {
-            page.reserved -= std::mem::take(end).bytes.len();
-        }
         if page.waste == page.bytes.len() {
             page.take_records(0);
         }
@@ -163,22 +143,22 @@ impl Pages {
         if self.pages.is_empty() {
             self.pages.push(Page::default()); // grows with its records, so that a small store stays small
         }
-        let Page { slots, reserved, .. } = &mut self.pages[self.open.page];
+        let slots = &mut self.pages[self.open.page].slots;
         let slot = &mut self.open.slot;
         *slot += slots[*slot..].iter().take_while(|slot| **slot != Slot::FREE).count();
         if *slot == slots.len() && *slot < SLOTS {
             slots.push(Slot::FREE);
         }
-        *slot < SLOTS && self.open.bytes.len() + *reserved + len <= PAGE_BYTES
+        *slot < SLOTS && self.open.bytes.len() + len <= PAGE_BYTES
     }
 
-    fn open_next(&mut self, capacity: usize) {
+    fn open_next(&mut self) {
         let page = self.roomy.pop().unwrap_or_else(|| {
             self.pages.push(Page::default());
             self.pages.len() - 1
         });
         self.pages[page].is_roomy = false;
-        let bytes = self.pages[page].take_records(capacity);
+        let bytes = self.pages[page].take_records(PAGE_BYTES);
         let mut full = std::mem::replace(&mut self.open, Open { page, bytes, slot: 0 });
         if full.bytes.capacity() - full.bytes.len() > MAX_SPARE {
             full.bytes.shrink_to_fit();
@@ -221,7 +201,7 @@ impl Page {
 
     fn is_half_empty(&self) -> bool {
         let records = self.slots.iter().filter(|slot| **slot != Slot::FREE).count();
-        self.bytes.len() + self.reserved <= PAGE_BYTES / 2 && records <= SLOTS / 2
+        self.bytes.len() <= PAGE_BYTES / 2 && records <= SLOTS / 2
     }
 }
 

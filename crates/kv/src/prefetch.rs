@@ -41,7 +41,6 @@ impl Table {
         black_box(keys.map(|key| key.map(|key| (key.hash, key.newest, key.name.len()))));
         let records = keys.map(|key| self.versions.start(key?.newest));
         black_box(keys.map(|key| key?.name.last().copied()));
-        black_box(keys.map(|key| self.versions.borrowed_hash(key?.newest)));
         black_box(records.map(|record| record.copied()));
     }
 

@@ -14,7 +14,6 @@ use crate::{
     read::Read,
     read_txn::ReadTxn,
     table::Table,
-    txn::Values,
     watch::Hub,
 };
 
@@ -74,18 +73,9 @@ impl Shared {
     /// # Errors
     /// The refusal of a command that has no effect.
     pub fn apply(&self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
-        self.apply_with(op, answer, Values::Copied)
-    }
-
-    pub(crate) fn apply_with(
-        &self,
-        op: &Op,
-        answer: Answer,
-        values: Values,
-    ) -> Result<Reply, Refusal> {
         let mut store = self.writable();
         let before = (store.revision(), store.compacted());
-        let reply = store.apply_with(op, answer, values);
+        let reply = store.apply(op, answer);
         if before != (store.revision(), store.compacted()) {
             self.notify(store);
         }
@@ -104,15 +94,10 @@ impl Shared {
 
     /// Frees what was compacted away, as [`Store::purge`] does.
     pub fn purge(&self, events: usize) -> bool {
-        self.maintain(|store| store.purge(events) && !self.enforce_allowance(store))
-    }
-
-    /// Makes a `change` that no reader notices, as one of many in a row.
-    pub(crate) fn maintain<R>(&self, change: impl FnOnce(&mut Store) -> R) -> R {
         let mut store = self.writable();
-        let result = change(&mut store);
+        let is_done = store.purge(events) && !self.enforce_allowance(&mut store);
         RwLockWriteGuard::unlock_fair(store); // or the next call would overtake a command that waits
-        result
+        is_done
     }
 
     /// Puts `store` in the place of the present one. Reads that are not done end with [`ReadError::Replaced`].
@@ -350,8 +335,7 @@ impl SharedImage {
     /// Writes the image to `to`, as [`Store::write_image`] does, a piece at a time.
     ///
     /// # Errors
-    /// The errors of `to`, or an error that wraps a [`ReadError`] if writing took too long or the store was replaced,
-    /// or [`ValueChanged`](crate::ValueChanged).
+    /// The errors of `to`, or an error that wraps a [`ReadError`] if writing took too long or the store was replaced.
     pub fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         self.image.rewind();
         let mut piece = Vec::new();

@@ -6,7 +6,7 @@ use crate::{
     lease::Leases,
     pb::{AlarmMember, DeleteRangeResponse, PutResponse, TxnResponse, command::Op},
     table::{Size, Table},
-    txn::{Values, Write},
+    txn::Write,
 };
 
 /// How many compacted events each command frees. It is more than a change adds, so that the backlog shrinks.
@@ -159,15 +159,6 @@ impl Store {
     /// # Errors
     /// The refusal of a command that has no effect.
     pub fn apply(&mut self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
-        self.apply_with(op, answer, Values::Copied)
-    }
-
-    pub(crate) fn apply_with(
-        &mut self,
-        op: &Op,
-        answer: Answer,
-        values: Values,
-    ) -> Result<Reply, Refusal> {
         if self.level == Level::Latest
             && !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_))
         {
@@ -185,12 +176,12 @@ impl Store {
                 Reply::Done(self.revision)
             }
             Op::Alarm(change) => Reply::Alarm(self.revision, self.alarms.change(change)),
-            Op::Put(put) => Reply::Put(Write::new(self, answer, values).put(put)?),
+            Op::Put(put) => Reply::Put(Write::new(self, answer).put(put)?),
             Op::DeleteRange(delete) => {
-                Reply::DeleteRange(Write::new(self, answer, values).delete_range(delete))
+                Reply::DeleteRange(Write::new(self, answer).delete_range(delete))
             }
-            Op::Txn(txn) => Reply::Txn(Write::new(self, answer, values).txn(txn)?),
-            Op::Revoke(revoke) => Reply::Done(Write::new(self, answer, values).revoke(revoke.id)?),
+            Op::Txn(txn) => Reply::Txn(Write::new(self, answer).txn(txn)?),
+            Op::Revoke(revoke) => Reply::Done(Write::new(self, answer).revoke(revoke.id)?),
         };
         if self.level == Level::Latest {
             self.keep_latest(self.table.size.history_bytes.saturating_sub(history_bytes));

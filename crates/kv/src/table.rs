@@ -233,7 +233,7 @@ impl Table {
         let former = self.keys[id].newest;
         let Version { value, created, modified, version, key, place, .. } =
             self.versions.get(former);
-        let value = self.versions.keep(value);
+        let value = value.share();
         self.subtract_newest(id);
         self.versions.remove(former);
         let value = Value::whole(&value);
@@ -275,9 +275,8 @@ impl Table {
     /// Stores the newest version of the key `id`, and adds it to the size and the digest of the live keys.
     fn set_newest(&mut self, id: Id, version: &Version<'_>) {
         let key = &mut self.keys[id];
-        let value_hash = digest::value(&version.value);
-        (key.newest, key.live) = (self.versions.insert(version, value_hash), version.is_live());
-        key.hash = digest::version_of(&key.name, version, value_hash);
+        (key.newest, key.live) = (self.versions.insert(version), version.is_live());
+        key.hash = digest::version(&key.name, version);
         if key.live {
             self.size.keys += 1;
             self.size.live_bytes += KEY_OVERHEAD + (key.name.len() + version.value.len()) as u64;

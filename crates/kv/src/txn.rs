@@ -17,15 +17,6 @@ use crate::{
     version::{Value, Version},
 };
 
-/// How the store takes the values of a command's puts.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Values {
-    /// A value may be a slice that would keep a whole message or segment in memory.
-    Copied,
-    /// They are copied later (K8).
-    Borrowed,
-}
-
 /// One command that is being applied. All its changes get the store's next revision.
 ///
 /// Each method refuses before it changes anything. No reader sees a partial command, because the store is borrowed
@@ -33,16 +24,15 @@ pub(crate) enum Values {
 pub(crate) struct Write<'a> {
     store: &'a mut Store,
     answer: Answer,
-    values: Values,
     /// The revision before the command.
     base: i64,
     changes: u32,
 }
 
 impl<'a> Write<'a> {
-    pub(crate) fn new(store: &'a mut Store, answer: Answer, values: Values) -> Self {
+    pub(crate) fn new(store: &'a mut Store, answer: Answer) -> Self {
         let base = store.revision;
-        Self { store, answer, values, base, changes: 0 }
+        Self { store, answer, base, changes: 0 }
     }
 
     pub(crate) fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Refusal> {
@@ -97,14 +87,9 @@ impl<'a> Write<'a> {
         let held = self.store.table.live(spot);
         let shown = held.filter(|_| self.answer == Answer::Wanted && request.prev_kv);
         let prev_kv = shown.map(|held| held.to_key_value(request.key.clone()));
-        let kept = held
-            .filter(|_| request.ignore_value)
-            .map(|held| self.store.table.versions.keep(held.value));
-        let value = match (&kept, self.values) {
-            (Some(kept), _) => Value::whole(kept),
-            (None, Values::Copied) => Value::from(&request.value[..]),
-            (None, Values::Borrowed) => Value::lent(&request.value, &request.value),
-        };
+        let kept = held.filter(|_| request.ignore_value).map(|held| held.value.share());
+        // The store copies the request's value, which may be a slice that would keep a whole segment in memory.
+        let value = kept.as_ref().map_or(Value::from(&request.value[..]), Value::whole);
         let from = held.map_or(0, |held| held.lease);
         let lease = if request.ignore_lease { from } else { request.lease };
         self.change(spot, &request.key, Change::Put(value, lease), from, lease);

@@ -2,11 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{
-    borrowed::{Borrowed, MIN_BORROWED},
-    pb::KeyValue,
-    slab::Id,
-};
+use crate::{pb::KeyValue, slab::Id};
 
 /// The longest value that is packed into a page with others, in bytes (K6). A longer one has an allocation of its own.
 const MAX_PACKED: usize = 2 << 10;
@@ -15,21 +11,8 @@ const MAX_PACKED: usize = 2 << 10;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Value<'a> {
     bytes: &'a [u8],
-    owner: Owner<'a>,
-}
-
-/// The memory of a value.
-#[derive(Clone, Copy, Default)]
-enum Owner<'a> {
-    /// It cannot be shared.
-    #[default]
-    None,
-    /// The store's memory that contains the value.
-    Store(&'a Bytes),
-    /// The same value in a caller's memory, which the store may borrow (K8).
-    Lent(&'a Bytes),
-    /// The store has borrowed it. Answers share it too: they are gathered before their memory is reserved.
-    Borrowed(&'a Borrowed),
+    /// The store's memory that contains `bytes`, if a reader can share it.
+    owner: Option<&'a Bytes>,
 }
 
 /// How a short value enters an answer. A long one is always shared.
@@ -42,36 +25,11 @@ pub(crate) enum Short {
 
 impl<'a> Value<'a> {
     pub(crate) fn within(bytes: &'a [u8], owner: Option<&'a Bytes>) -> Self {
-        Self { bytes, owner: owner.map_or(Owner::None, Owner::Store) }
+        Self { bytes, owner }
     }
 
     pub(crate) fn whole(owner: &'a Bytes) -> Self {
         Self::within(owner, Some(owner))
-    }
-
-    /// A new value that the store may keep as `same` for a while. Only `bytes` are read for now.
-    pub(crate) fn lent(bytes: &'a [u8], same: &'a Bytes) -> Self {
-        Self { bytes, owner: Owner::Lent(same) }
-    }
-
-    pub(crate) fn borrowed(value: &'a Borrowed) -> Self {
-        Self { bytes: &value.bytes, owner: Owner::Borrowed(value) }
-    }
-
-    /// The caller's memory, if the store should borrow this new value.
-    pub(crate) fn to_borrow(self) -> Option<&'a Bytes> {
-        match self.owner {
-            Owner::Lent(same) if self.len() >= MIN_BORROWED => Some(same),
-            _ => None,
-        }
-    }
-
-    /// The hash that the value must have, if it is borrowed.
-    pub(crate) fn borrowed_hash(self) -> Option<u64> {
-        match self.owner {
-            Owner::Borrowed(value) => Some(value.hash),
-            _ => None,
-        }
     }
 
     pub(crate) fn is_long(self) -> bool {
@@ -81,9 +39,8 @@ impl<'a> Value<'a> {
     /// The value, copied only if it is not in memory that can be shared.
     pub(crate) fn share(self) -> Bytes {
         match self.owner {
-            Owner::Store(owner) => owner.slice_ref(self.bytes),
-            Owner::Borrowed(value) => value.bytes.clone(),
-            Owner::None | Owner::Lent(_) => Bytes::copy_from_slice(self.bytes),
+            Some(owner) => owner.slice_ref(self.bytes),
+            None => Bytes::copy_from_slice(self.bytes),
         }
     }
 }

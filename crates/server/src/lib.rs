@@ -11,7 +11,6 @@ mod authority;
 mod backend;
 mod backups;
 mod batch;
-mod borrowed;
 mod cli;
 mod client_ports;
 mod clients;

@@ -1,8 +1,7 @@
 //! Reads the newest snapshot into a store on a second thread, while the start verifies the log.
 //!
 //! The log alone decides from which snapshot a member starts. This module changes no file and reports no damage: if it
-//! fails, or has read another snapshot, the node restores the right one as usual. The store borrows its values from the
-//! mapped file (K8).
+//! fails, or has read another snapshot, the node restores the right one as usual.
 
 use std::{
     io::{self, Read},
@@ -11,10 +10,9 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use bytes::Bytes;
-use oarlock_kv::{ImageSource, Store};
+use oarlock_kv::Store;
 use oarlock_raftnode::{SnapshotHead, SnapshotId};
-use oarlock_wal::snapshot::{self, SnapshotReader};
+use oarlock_wal::snapshot;
 
 /// A snapshot that is being read.
 #[derive(Debug)]
@@ -25,33 +23,12 @@ pub(crate) struct Preload {
     _wanted: Arc<()>,
 }
 
-/// A snapshot's content behind its head. It ends once its [`Preload`] is dropped.
-struct Image {
-    content: SnapshotReader,
-    /// The length of the head.
-    start: u64,
-    wanted: Weak<()>,
-}
+/// Content that ends once its [`Preload`] is dropped.
+struct WhileWanted(snapshot::SnapshotReader, Weak<()>);
 
-impl Image {
-    fn behind_head(mut content: SnapshotReader, wanted: Weak<()>) -> Option<Self> {
-        let mut counted = (&mut content).take(u64::MAX);
-        SnapshotHead::read_from(&mut counted).ok()?;
-        let start = u64::MAX - counted.limit();
-        Some(Self { content, start, wanted })
-    }
-}
-
-impl Read for Image {
+impl Read for WhileWanted {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        if self.wanted.strong_count() == 0 { Ok(0) } else { self.content.read(buf) }
-    }
-}
-
-impl ImageSource for Image {
-    /// If the file cannot be mapped, the store copies the value.
-    fn view(&self, offset: u64, len: usize) -> Option<Bytes> {
-        self.content.view(self.start + offset, len).ok()?
+        if self.1.strong_count() == 0 { Ok(0) } else { self.0.read(buf) }
     }
 }
 
@@ -61,9 +38,12 @@ impl Preload {
         let files = snapshot::Options::new().read_only(true).open(dir).ok()?;
         let newest = files.list().into_iter().max_by_key(|id| id.index)?;
         let (id, wanted) = (SnapshotId::new(newest.index, newest.term), Arc::new(()));
-        let content = files.open_file(id.index, id.term).ok()?;
-        let mut image = Image::behind_head(content, Arc::downgrade(&wanted))?;
-        let read = move || Store::read_image_borrowing(&mut image).ok();
+        let mut content =
+            WhileWanted(files.open_file(id.index, id.term).ok()?, Arc::downgrade(&wanted));
+        let read = move || {
+            SnapshotHead::read_from(&mut content).ok()?;
+            Store::read_image(&mut content).ok()
+        };
         let thread = thread::Builder::new().name("oarlock-preload".into()).spawn(read).ok()?;
         Some(Self { id, thread, _wanted: wanted })
     }
@@ -78,10 +58,6 @@ impl Preload {
 mod tests {
     use std::io::Write;
 
-    use oarlock_kv::{
-        Answer,
-        pb::{PutRequest, RangeRequest, command::Op},
-    };
     use oarlock_membership::Cluster;
     use oarlock_raftnode::{WalOptions, bootstrap::found_from_backup};
 
@@ -97,20 +73,13 @@ mod tests {
             Cluster::from_initial("token", &[("a", ["http://127.0.0.1:1"])]).expect("valid");
         let (member, snapshots) =
             (cluster.member_by_name("a").expect("listed").id, log.snapshots());
-        let (mut store, value) = (Store::default(), Bytes::from_iter((0..=255).cycle().take(999)));
-        let put = PutRequest { key: "key".into(), value: value.clone(), ..Default::default() };
-        store.apply(&Op::Put(put), Answer::Unwanted).expect("a put");
-        let mut content = crate::replica::content(store);
+        let mut content = crate::replica::content(Store::default());
         found_from_backup(&mut log, &*snapshots, member, &cluster, &mut content).expect("new");
         let id = snapshots.newest(&|_| true).expect("readable").expect("written");
 
-        let preload = |wanted| Preload::begin(&snap).expect("a file").finish(wanted);
-        let (mut store, _) = preload(id).expect("whole");
-        let read = RangeRequest { key: "key".into(), ..Default::default() };
-        assert_eq!(store.range(&read).expect("the latest").kvs[0].value, value);
-        assert_eq!(store.copy_borrowed(), Ok(false), "the value is not borrowed");
+        let preloads = |wanted| Preload::begin(&snap).expect("a file").finish(wanted).is_some();
+        assert!(preloads(id));
 
-        let preloads = |wanted| preload(wanted).is_some();
         assert!(!preloads(SnapshotId::new(id.index, id.term + 1)));
 
         let mut bytes = Vec::new();

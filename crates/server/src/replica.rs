@@ -58,8 +58,6 @@ pub(crate) struct KvMachine {
     published: Published,
     /// The content of the snapshot that the start restores.
     preload: Option<Preload>,
-    /// The last entry of the log at the start. The store borrows the values of entries up to it (K8).
-    replayed: u64,
 }
 
 impl Default for KvMachine {
@@ -73,12 +71,11 @@ impl KvMachine {
         let store = Shared::new(Store::new(Level::Latest), KEPT_FOR_READERS);
         let freeing = Freeing::new(store.clone());
         let published = Published { store, freeing, leases, applied: Arc::default() };
-        Self { published, preload: None, replayed: 0 }
+        Self { published, preload: None }
     }
 
-    /// The state machine of a member that starts with a log up to the index `replayed`.
-    pub(crate) fn starting(preload: Option<Preload>, replayed: u64) -> Self {
-        Self { preload, replayed, ..Self::default() }
+    pub(crate) fn with_preload(preload: Option<Preload>) -> Self {
+        Self { preload, ..Self::default() }
     }
 
     /// The published state.
@@ -103,9 +100,7 @@ impl KvMachine {
         let mut applied = self.published.applied.lock();
         let digest = chain(level, applied.digest, index, data);
         let outcome = op.and_then(|op| {
-            let apply =
-                if index <= self.replayed { Shared::apply_borrowing } else { Shared::apply };
-            let reply = apply(&self.published.store, &op, answer)?;
+            let reply = self.published.store.apply(&op, answer)?;
             self.published.leases.applied(&op);
             Ok(reply)
         });

@@ -12,7 +12,6 @@ use crate::{
     api::{Api, StreamEnds, explain_unserved},
     backend::Backend,
     backups::Backups,
-    borrowed,
     client_ports::{ClientPorts, Served},
     clients::ConnectionSlots,
     compaction,
@@ -141,7 +140,6 @@ async fn serve(
             let reason = format_args!("calls of clients are no longer carried out: {error}");
             verdict = Err(Failure::new(Kind::Internal, reason));
         }
-        failure = borrowed::copy_values(node.kv().clone()) => verdict = Err(failure),
         name = signals.next() => log::info!("stopping on {name}; a leader hands over first"),
     }
     // In this order (O14): transfer leadership, stop the node with everything that waits for it, close the connections.

@@ -85,8 +85,7 @@ pub(crate) fn start(config: &Config, peer_listeners: Vec<Open>) -> Result<Option
     report_recovery(store.wal());
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &boot_as).map_err(|error| fault::boot(&error))?;
-    let preload = preload.filter(|_| recovered.snapshot.is_some());
-    let machine = KvMachine::starting(preload, recovered.last_index);
+    let machine = KvMachine::with_preload(preload.filter(|_| recovered.snapshot.is_some()));
     run(config, machine, recovered, store, (peer_listeners, network), metrics).map(Some)
 }
 

@@ -25,7 +25,7 @@ pub enum SaveError {
     /// begin again.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The store is damaged: make the backup of another member.
+    /// Never returned: see [`ValueChanged`](crate::ValueChanged).
     #[error(transparent)]
     Changed(#[from] crate::ValueChanged),
 }
@@ -72,9 +72,6 @@ impl Contents {
         while more {
             versions.sort();
             more = look(&mut |table| versions.step(table, &mut piece))?;
-            if let Some(changed) = piece.changed {
-                return Err(changed.into());
-            }
             for (made, value) in piece.iter() {
                 writer.put(&made.encode(), value)?;
             }

@@ -1,7 +1,7 @@
 //! The versions of all keys in the order of their revisions, read in pieces while the store changes.
 
 use super::schema::{RevisionKey, encode_key_value};
-use crate::{ReadError, Store, ValueChanged, slab::Id, table::Table, version::Version};
+use crate::{ReadError, Store, slab::Id, table::Table, version::Version};
 
 /// Bytes after which a piece ends, unless one value alone is longer.
 const PIECE: usize = 128 << 10;
@@ -16,8 +16,6 @@ pub(super) struct Piece {
     bytes: Vec<u8>,
     /// Each version, with the offset in `bytes` at which it ends.
     versions: Vec<(RevisionKey, usize)>,
-    /// Set if a borrowed value was not as it was given.
-    pub(super) changed: Option<ValueChanged>,
 }
 
 impl Piece {
@@ -34,7 +32,6 @@ impl Piece {
     fn push(&mut self, table: &Table, version: &Version<'_>, (revision, place): (i64, i64)) {
         let is_deletion = !version.is_live();
         encode_key_value(&table.keys[version.key].name, version, &mut self.bytes);
-        self.changed = self.changed.or(table.versions.verify(version.value).err());
         self.versions.push((RevisionKey { revision, place, is_deletion }, self.bytes.len()));
     }
 }

@@ -2,13 +2,7 @@
 
 use std::io::{self, Read};
 
-use bytes::Bytes;
-
-use super::{
-    HISTORY, LATEST, MAGIC, MAX_REVISION,
-    input::{ImageSource, Input, WithoutViews},
-    tag,
-};
+use super::{HISTORY, LATEST, MAGIC, MAX_REVISION, input::Input, tag};
 use crate::{
     Level, Store, digest,
     name::Name,
@@ -58,15 +52,6 @@ impl Store {
     /// # Errors
     /// [`ImageError`]. Memory grows with the bytes read, never with a length field.
     pub fn read_image(from: &mut dyn Read) -> Result<(Self, u64), ImageError> {
-        Self::read_image_borrowing(&mut WithoutViews(from))
-    }
-
-    /// As [`read_image`](Self::read_image), but the store keeps views of the values instead of copies, until
-    /// [`copy_borrowed`](Self::copy_borrowed) replaces them. Every byte is verified all the same.
-    ///
-    /// # Errors
-    /// As for `read_image`.
-    pub fn read_image_borrowing(from: &mut dyn ImageSource) -> Result<(Self, u64), ImageError> {
         let mut input = Input::new(from);
         if input.array::<6>()? != *MAGIC {
             return Err(ImageError::NotAnImage);
@@ -144,7 +129,8 @@ impl Loader {
             let numbers = Numbers { created, modified, place: 0, version, lease: 0 };
             let key = input.bytes(key)?;
             self.key(key)?;
-            self.put(numbers, input.value(value)?)?;
+            let value = input.bytes(value)?;
+            self.put(numbers, value)?;
         }
         Ok(())
     }
@@ -199,7 +185,8 @@ impl Loader {
                         version: input.i64()?,
                         lease: input.i64()?,
                     };
-                    self.put(numbers, input.value(len)?)?;
+                    let value = input.bytes(len)?;
+                    self.put(numbers, value)?;
                 }
                 tag::DELETION => {
                     let (modified, place) = (input.i64()?, input.u32()?);
@@ -225,11 +212,7 @@ impl Loader {
         Ok(())
     }
 
-    fn put(
-        &mut self,
-        numbers: Numbers,
-        (bytes, view): (&[u8], Option<Bytes>),
-    ) -> Result<(), ImageError> {
+    fn put(&mut self, numbers: Numbers, value: &[u8]) -> Result<(), ImageError> {
         let Numbers { created, modified, place, version, lease } = numbers;
         let before = self.before(modified, place)?;
         let (first, count) =
@@ -241,7 +224,7 @@ impl Loader {
         };
         self.check(follows, "the versions of a key contradict each other")?;
         self.names_leases |= lease != 0;
-        let value = view.as_ref().map_or(bytes.into(), |view| Value::lent(bytes, view));
+        let value = Value::from(value);
         self.add(|key| Version { value, created, modified, version, lease, key, place });
         Ok(())
     }

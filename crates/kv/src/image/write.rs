@@ -160,7 +160,6 @@ impl Image {
                     }
                     self.version(&version, out)?;
                 }
-                table.versions.verify(version.value)?; // the image outlives the store
                 after = Some((version.modified, version.place));
             }
             (at, after, looks) = (table.order.after(at), None, looks + 1);
@@ -211,8 +210,7 @@ impl Store {
     /// reached. [`Store::read_image`] returns both.
     ///
     /// # Errors
-    /// The errors of `to`; keys and values of more than 1 GiB; an error that wraps
-    /// [`ValueChanged`](crate::ValueChanged).
+    /// The errors of `to`; keys and values of more than 1 GiB.
     pub fn write_image(&self, note: u64, to: &mut dyn Write) -> io::Result<()> {
         let mut image = Image::new(self, note);
         let mut piece = Vec::with_capacity(2 * PIECE);

@@ -1,7 +1,6 @@
 //! The store through its public API.
 
 mod backups;
-mod borrowing;
 mod golden;
 mod histories;
 mod images;

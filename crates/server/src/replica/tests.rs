@@ -120,19 +120,3 @@ async fn what_one_command_deleted_is_freed_though_nothing_is_written() {
     tokio::time::timeout(Duration::from_millis(500), freed).await.expect_err("it has no end");
     assert_eq!(held(), 0);
 }
-
-#[tokio::test(start_paused = true)]
-async fn only_the_values_of_replayed_entries_are_borrowed_until_they_are_copied() {
-    let machine = KvMachine::starting(None, 1);
-    let entries = [1, 2].map(|index| {
-        let put =
-            PutRequest { key: "key".into(), value: vec![7; 999].into(), ..Default::default() };
-        let entry = encode(Op::Put(put)).expect("not too deep");
-        machine.apply_entry(index, 1, &entry, Answer::Unwanted).expect("a command").expect("taken");
-        entry
-    });
-    assert!(!entries[0].is_unique() && entries[1].is_unique(), "another entry is borrowed");
-    let copied = crate::borrowed::copy_values(machine.published().store);
-    tokio::time::timeout(Duration::from_millis(1500), copied).await.expect_err("it has no end");
-    assert!(entries[0].is_unique(), "a buffer is kept");
-}

@@ -1,15 +1,11 @@
 //! The memory that a member keeps after load, compared with what it needs.
 
 use std::{
-    fs,
-    os::unix::fs::FileExt,
-    thread,
+    fs, thread,
     time::{Duration, Instant},
 };
 
 use oarlock_tests::{Flags, Member, Outcome, scenario};
-
-use crate::sysexits::EX_IOERR;
 
 /// The number of keys. With values of 7 KiB on average, they take 28 MiB.
 const KEYS: u64 = 4_000;
@@ -26,17 +22,6 @@ fn held(member: &mut Member) -> Outcome<f64> {
     let kib: f64 =
         line.and_then(|line| line.trim().strip_suffix(" kB")).unwrap_or("NaN").parse()?;
     Ok(kib * 1024.0)
-}
-
-/// The memory of a member that has just started, once it has copied enough values to exceed `bytes` (K8). Gives up
-/// after 20 s.
-fn held_once_above(member: &mut Member, bytes: f64) -> Outcome<f64> {
-    thread::sleep(Duration::from_secs(3)); // the buffers of the start are freed by then
-    let end = Instant::now() + Duration::from_secs(20);
-    while held(member)? <= bytes && Instant::now() < end {
-        thread::sleep(Duration::from_millis(100));
-    }
-    held(member)
 }
 
 fn value(rng: &mut fastrand::Rng) -> String {
@@ -85,7 +70,8 @@ fn what_is_free_does_not_stay_with_the_process() {
         // A new process with the same state shows how much memory is needed.
         member.kill();
         member.start()?;
-        let fresh = held_once_above(&mut member, after_load / MAX_RATIO)?;
+        thread::sleep(Duration::from_secs(1));
+        let fresh = held(&mut member)?;
         let mib = f64::from(1 << 20);
         let (held, needed) = (after_load / mib, fresh / mib);
         assert!(
@@ -93,64 +79,5 @@ fn what_is_free_does_not_stay_with_the_process() {
             "{held:.0} MiB, of {needed:.0} in use, after {calls} calls"
         );
         Ok(())
-    });
-}
-
-/// K8. A file that stayed mapped would keep its space after its removal.
-#[test]
-fn a_member_lets_go_of_the_snapshot_that_it_started_from() {
-    scenario("borrowed", |scratch| {
-        let mut flags = Flags::new(scratch.path(), "m1")?;
-        flags.extra = vec!["--snapshot-count=200".into()];
-        let mut member = Member::new(scratch, flags)?;
-        member.start()?;
-        let pair = |number: usize| {
-            (format!("k{number:03}"), format!("{number:04}").repeat([100, 1000][number % 2]))
-        };
-        let client = member.client()?;
-        for (key, value) in (0..500).map(pair) {
-            client.put(&key, &value)?;
-        }
-        member.kill();
-        member.start()?;
-        let (client, maps) = (member.client()?, format!("/proc/{}/maps", member.process()?.id()));
-        let end = Instant::now() + Duration::from_secs(20);
-        loop {
-            let is_mapped = fs::read_to_string(&maps)?.contains(".snap");
-            for (key, value) in (0..500).map(pair) {
-                assert!(client.get(&key)?.is_some_and(|found| found.value == value), "{key}");
-            }
-            if !is_mapped {
-                return Ok(());
-            }
-            assert!(Instant::now() < end, "the snapshot stays mapped");
-        }
-    });
-}
-
-/// K8. On a busy machine the value may be copied before the test has changed it; then the test tries again.
-#[test]
-fn a_value_that_has_changed_in_its_file_ends_the_member() {
-    scenario("changed", |scratch| {
-        for attempt in 0..10 {
-            let flags = Flags::new(scratch.path(), &format!("m{attempt}"))?;
-            let path = flags.data_dir.join("member/wal/00000001.wal");
-            let mut member = Member::new(scratch, flags)?;
-            member.start()?;
-            member.client()?.put("key", &"v".repeat(1000))?;
-            member.kill();
-            let mut log = vec![0; 64 << 10];
-            fs::File::open(&path)?.read_exact_at(&mut log, 0)?;
-            let at = log.windows(1000).position(|bytes| bytes == [b'v'; 1000]).expect("logged");
-
-            member.start()?;
-            member.client()?.get("key")?; // the entry is verified and applied
-            fs::OpenOptions::new().write(true).open(&path)?.write_all_at(b"w", at as u64)?;
-            if let Ok(end) = member.process()?.wait(Duration::from_secs(4)) {
-                assert_eq!(end.code(), Some(EX_IOERR), "{}", member.process()?.log_text());
-                return Ok(());
-            }
-        }
-        panic!("the member goes on");
     });
 }

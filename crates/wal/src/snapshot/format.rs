@@ -95,10 +95,9 @@ pub(super) fn file_len(content: u64) -> Option<u64> {
     content.checked_add(heads)?.checked_add((HEADER + FOOTER) as u64)
 }
 
-/// The position in the file of `len` bytes of content from `offset` on; `None` if they are in several chunks.
-pub(super) fn position(offset: u64, len: usize) -> Option<u64> {
-    let (chunk, within) = (offset / CHUNK as u64, (offset % CHUNK as u64) as usize);
-    (len <= CHUNK - within).then(|| HEADER as u64 + (chunk + 1) * CHUNK_HEAD as u64 + offset)
+/// The position in the file of the chunk whose content begins at `start`.
+pub(super) fn chunk_position(start: u64) -> u64 {
+    HEADER as u64 + start / CHUNK as u64 * CHUNK_HEAD as u64 + start
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

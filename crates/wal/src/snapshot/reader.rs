@@ -139,37 +139,54 @@ impl SnapshotReader {
         Ok(self.description)
     }
 
-    /// The `len` bytes of content from `offset` on, without a copy: a [`File::view`] of bytes that this reader has
-    /// verified. `Ok(None)` if the reader has not verified the whole range yet, or if the range crosses a multiple of
-    /// 64 KiB of content. Then copy the bytes from `read`.
+    /// A copy of the `len` bytes of content from `offset` on. `None` if this reader has not reached them yet, or if
+    /// they cross a multiple of 64 KiB, where the file has a checksum.
     ///
-    /// The view outlives the reader and the file's name, and keeps the file's space in use. Its bytes are not verified
-    /// again, and a disk that fails later raises `SIGBUS`. So keep it for a short time only.
+    /// Each call reads and verifies those 64 KiB again, so prefer the bytes that `read` returns.
     ///
     /// # Errors
-    /// [`Error::Io`] if the file cannot be mapped.
+    /// [`Error::Corrupt`] if the file has changed; [`Error::Io`].
     pub fn view(&self, offset: u64, len: usize) -> Result<Option<Bytes>, Error> {
         let verified = self.description.len - self.left;
         let is_verified = offset.checked_add(len as u64).is_some_and(|end| end <= verified);
-        let Some(at) = is_verified.then(|| format::position(offset, len)).flatten() else {
+        let within = (offset % CHUNK as u64) as usize;
+        if !is_verified || len > CHUNK - within {
             return Ok(None);
-        };
-        self.file.view(at, len).map(Some).map_err(Error::io("map", &self.path))
+        }
+        if len == 0 {
+            return Ok(Some(Bytes::new())); // at the end of the content there may be no chunk
+        }
+        let (start, mut chunk) = (offset - within as u64, Vec::new());
+        self.read_chunk(format::chunk_position(start), self.description.len - start, &mut chunk)?;
+        Ok(Some(Bytes::copy_from_slice(&chunk[CHUNK_HEAD + within..][..len])))
     }
 
-    fn next_chunk(&mut self) -> Result<(), Error> {
-        let len = usize::try_from(self.left).map_or(CHUNK, |left| left.min(CHUNK));
-        // Takes the chunk out of `self`, so that a failure half-way leaves nothing to give out.
-        let mut chunk = std::mem::take(&mut self.chunk);
-        self.consumed = 0;
+    /// Reads and verifies the chunk at `offset` in the file, with `left` bytes of content from there on. Returns the
+    /// checksum of its data.
+    fn read_chunk(
+        &self,
+        offset: u64,
+        left: u64,
+        chunk: &mut Vec<u8>,
+    ) -> Result<crc32fast::Hasher, Error> {
+        let len = usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK));
         chunk.resize(CHUNK_HEAD + len, 0);
-        self.file.read_exact_at(&mut chunk, self.offset).map_err(Error::io("read", &self.path))?;
+        self.file.read_exact_at(chunk, offset).map_err(Error::io("read", &self.path))?;
         let (head, data) = chunk.split_at(CHUNK_HEAD);
         let mut data_crc = crc32fast::Hasher::new();
         data_crc.update(data);
-        if *head != self.key.chunk_head(self.offset, len, data_crc.clone().finalize()) {
-            return Err(self.corrupt(self.offset, Damage::Chunk));
+        if *head != self.key.chunk_head(offset, len, data_crc.clone().finalize()) {
+            return Err(self.corrupt(offset, Damage::Chunk));
         }
+        Ok(data_crc)
+    }
+
+    fn next_chunk(&mut self) -> Result<(), Error> {
+        // Takes the chunk out of `self`, so that a failure half-way leaves nothing to give out.
+        let mut chunk = std::mem::take(&mut self.chunk);
+        self.consumed = 0;
+        let data_crc = self.read_chunk(self.offset, self.left, &mut chunk)?;
+        let len = chunk.len() - CHUNK_HEAD;
         let mut crc = self.crc.clone();
         crc.combine(&data_crc);
         if self.left == len as u64 {
