@@ -42,9 +42,6 @@ use answers::Answers;
 mod reader;
 use reader::{AtOnce, Reader};
 
-mod spin;
-use spin::Spin;
-
 /// How often the task looks for calls whose reply is overdue.
 const OVERDUE_CHECK: Duration = Duration::from_millis(500);
 /// The limit for the reads that wait for one round, in bytes. A read that is cancelled stays until its round ends,
@@ -143,19 +140,15 @@ pub(crate) async fn serve<B: Backend>(
         read_bytes: 0,
         round: None,
         answers: Answers::new(),
-        spin: Spin::default(),
     };
     let mut checks = tokio::time::interval(OVERDUE_CHECK);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        let is_idle = batches.written.is_empty() && batches.round.is_none();
-        let spins = is_idle && batches.spin.is_due(Instant::now());
         tokio::select! {
             biased;
             confirmed = round_end(&mut batches.round) => batches.end_round(&confirmed),
             () = queue.more.notified() => batches.drain_queue(),
             _ = checks.tick() => batches.fail_overdue(Instant::now()),
-            () = spin::turn(), if spins => {}
         }
         batches.begin_round();
     }
@@ -176,7 +169,6 @@ struct Batches<B> {
     read_bytes: usize,
     round: Option<Round>,
     answers: Answers,
-    spin: Spin,
     /// How long a call waits for its reply. The node ends each by its deadline, unless its thread is blocked (O29).
     reply_timeout: Duration,
 }
@@ -227,8 +219,6 @@ impl<B: Backend> Batches<B> {
             return;
         }
         let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
-        let lone_client = if let [call] = &calls[..] { Some(call.client.id()) } else { None };
-        self.spin.arrived(lone_client, since);
         for mut call in calls {
             match self.api.begin(&state, &call) {
                 Ok(Dispatch::Write { command, held }) => {

@@ -141,11 +141,6 @@ impl Shared {
 }
 
 impl Client {
-    /// A number that no other open connection has.
-    pub(crate) fn id(&self) -> usize {
-        Arc::as_ptr(&self.0).addr()
-    }
-
     /// Reserves memory for an answer of about `bytes`, if it is available at once.
     pub(crate) fn try_hold(&self, bytes: usize) -> Option<Held> {
         let Share { room, own, free, .. } = &*self.0;
