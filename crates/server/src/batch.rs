@@ -3,7 +3,6 @@
 //! The connections of one thread put their calls into a [`Queue`]. One task takes all that have arrived, proposes the
 //! writes among them with one wake of the node's thread, and lets the linearizable reads share one round of messages.
 //! The replies to what was applied together arrive together, too, and each connection sends its answers in one write.
-//! Reads that need no round may be answered in the task of their connection ([`reader`]).
 //!
 //! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
 //! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
@@ -12,7 +11,7 @@ use std::{
     collections::HashMap,
     future::pending,
     pin::Pin,
-    sync::{Arc, OnceLock, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -29,18 +28,15 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Notify};
 
 use crate::{
-    api::{Api, Dispatch, Error, Method},
+    api::{Api, Dispatch, Error, MemberState, Method},
     backend::Backend,
-    http2,
+    connections, http2,
     replica::Outcome,
     room::{Client, Held},
 };
 
 mod answers;
 use answers::Answers;
-
-mod reader;
-use reader::{AtOnce, Reader};
 
 /// How often the task looks for calls whose reply is overdue.
 const OVERDUE_CHECK: Duration = Duration::from_millis(500);
@@ -71,8 +67,6 @@ pub(crate) struct Queue {
     calls: Mutex<Vec<Call>>,
     replies: Mutex<Replies>,
     more: Notify,
-    /// Set by the task, which owns it.
-    reader: OnceLock<Weak<dyn AtOnce>>,
 }
 
 impl Queue {
@@ -82,20 +76,6 @@ impl Queue {
             self.calls.lock().extend(calls);
             self.more.notify_one();
         }
-    }
-
-    /// As [`call`](Self::call), but answers several reads at once if they need not wait. Returns whether it has.
-    pub(crate) fn answer_or_call(&self, mut calls: Vec<Call>) -> bool {
-        let before = calls.len();
-        // The answers to single calls of many connections take fewer wakes of their clients if they leave together.
-        if before > 1
-            && let Some(reader) = self.reader.get().and_then(Weak::upgrade)
-        {
-            calls = reader.answer(calls);
-        }
-        let has_answered = calls.len() < before;
-        self.call(calls);
-        has_answered
     }
 
     /// Adds replies, each with the number of its command.
@@ -125,10 +105,7 @@ pub(crate) async fn serve<B: Backend>(
     app: Router,
     workers: Handle,
 ) {
-    let reader = Arc::new(Reader::new(api.clone(), workers.clone()));
-    let _ = queue.reader.set(Arc::downgrade(&reader) as Weak<dyn AtOnce>); // a queue has one task
     let mut batches = Batches {
-        reader,
         reply_timeout: api.reply_timeout(),
         api,
         queue: Arc::clone(&queue),
@@ -157,7 +134,6 @@ pub(crate) async fn serve<B: Backend>(
 /// The state of the task.
 struct Batches<B> {
     api: Api<B>,
-    reader: Arc<Reader<B>>,
     queue: Arc<Queue>,
     app: Router,
     workers: Handle,
@@ -240,7 +216,7 @@ impl<B: Backend> Batches<B> {
         if !commands.is_empty() {
             self.api.propose_many(commands, &self.queue);
         }
-        self.reader.read(serializable, &state);
+        self.read(serializable, &state);
     }
 
     /// Begins a round for the reads that wait, unless one is under way.
@@ -259,10 +235,28 @@ impl<B: Backend> Batches<B> {
         let Some(Round { reads, .. }) = self.round.take() else { return };
         let reads = reads.into_iter().map(|read| (read.request, read.call));
         match confirmed {
-            Ok(()) => self.reader.read(reads.collect(), &self.api.member_state()),
+            Ok(()) => self.read(reads.collect(), &self.api.member_state()),
             Err(error) => {
                 reads
                     .for_each(|(_, mut call)| self.answers.error(&mut call.respond, error.clone()));
+            }
+        }
+    }
+
+    /// Answers reads from the present state, which is new enough for them.
+    fn read(&mut self, reads: Vec<(RangeRequest, Call)>, state: &MemberState) {
+        if reads.len() > 1 {
+            self.api.prefetch(reads.iter().map(|(request, _)| request));
+        }
+        for (request, mut call) in reads {
+            match self.api.read_few(&request, &call.client, state) {
+                Ok(Some((response, held))) => self.answers.send(&mut call.respond, &response, held),
+                Ok(None) => {
+                    let response = self.api.clone().read_many(request, call.client);
+                    let response = async { Ok(connections::hold_until_sent(response.await)) };
+                    self.workers.spawn(http2::respond_with(response, call.respond));
+                }
+                Err(error) => self.answers.error(&mut call.respond, error),
             }
         }
     }

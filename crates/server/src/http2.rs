@@ -180,13 +180,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Future for Http2<T> {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        let mut ended = this.accept(cx);
-        if let Some(queue) = this.service.calls.clone()
-            && queue.answer_or_call(std::mem::take(&mut this.arrived))
-            && ended.is_pending()
-        {
-            // Sends the answers. Calls that arrive meanwhile go to the queue, so that other connections get their turn.
-            ended = this.accept(cx);
+        let ended = this.accept(cx);
+        if let Some(queue) = &this.service.calls {
             queue.call(std::mem::take(&mut this.arrived));
         }
         ended

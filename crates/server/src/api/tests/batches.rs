@@ -146,21 +146,6 @@ async fn reads_of_a_current_state_need_no_round_and_lose_no_other_call() {
 }
 
 #[tokio::test]
-async fn reads_that_arrive_together_stay_in_the_task_of_their_connection() {
-    let served = Served::start(ROOMY).await;
-    let connection = Connection::open(&served).await;
-    served.fake.0.is_current.store(true, Ordering::Relaxed);
-    let mut tasks = Vec::new();
-    for reads in [1, 30] {
-        let answers: Vec<_> =
-            (0..reads).map(|_| connection.call(Method::Range, &get("k"))).collect();
-        all_succeed(answers).await;
-        tasks.push(served.fake.0.last_user.lock().expect("a task has read"));
-    }
-    assert_ne!(tasks[0], tasks[1], "the reads went through the queue");
-}
-
-#[tokio::test]
 async fn reads_that_wait_are_bounded_in_bytes() {
     let served = Served::start(ROOMY).await;
     let connection = Connection::open(&served).await;

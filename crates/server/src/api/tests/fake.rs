@@ -53,8 +53,6 @@ pub(super) struct Inner {
     pub(super) is_cut_off: AtomicBool,
     /// Whether reads need no round.
     pub(super) is_current: AtomicBool,
-    /// The task that used the store last.
-    pub(super) last_user: Mutex<Option<tokio::task::Id>>,
 }
 
 impl Fake {
@@ -95,7 +93,6 @@ impl Fake {
             rounds: AtomicU64::new(0),
             is_cut_off: AtomicBool::new(false),
             is_current: AtomicBool::new(false),
-            last_user: Mutex::default(),
         }))
     }
 
@@ -240,7 +237,6 @@ impl Backend for Fake {
     }
 
     fn kv(&self) -> &Shared {
-        *self.0.last_user.lock() = tokio::task::try_id();
         &self.0.published.store
     }
 
