@@ -1,10 +1,6 @@
 //! Adapts glibc's `malloc` to the server (docs/decisions.md, *The server*). Only the binary has this module.
 
-use std::{
-    alloc::{GlobalAlloc, Layout, System},
-    thread,
-    time::Duration,
-};
+use std::{thread, time::Duration};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -70,50 +66,6 @@ impl Activity {
             return false;
         }
         self.work >= Self::MIN_WORK && !std::mem::take(&mut self.work).is_zero()
-    }
-}
-
-/// The system's allocator, which gets the memory for a page of the store with one system call in place of many faults.
-struct Prefaulting;
-
-#[global_allocator]
-static ALLOCATOR: Prefaulting = Prefaulting;
-
-// SAFETY: every method passes its arguments to the same method of `System`, and returns the result.
-unsafe impl GlobalAlloc for Prefaulting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are those that `System` needs.
-        let block = unsafe { System.alloc(layout) };
-        if layout.size() == oarlock_kv::PAGE_BYTES && !block.is_null() {
-            prefault(block, layout.size());
-        }
-        block
-    }
-
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as in `alloc`.
-        unsafe { System.alloc_zeroed(layout) }
-    }
-
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: as in `alloc`; the block came from `System`.
-        unsafe { System.realloc(block, layout, size) }
-    }
-
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: as in `realloc`.
-        unsafe { System.dealloc(block, layout) }
-    }
-}
-
-/// Linux before 5.14 refuses the advice, and the memory then comes by faults.
-#[cold]
-fn prefault(block: *mut u8, len: usize) {
-    // SAFETY: `sysconf` takes a plain number. `MADV_POPULATE_WRITE` neither reads nor changes memory (`madvise(2)`).
-    unsafe {
-        let page = libc::sysconf(libc::_SC_PAGESIZE) as usize;
-        let first_page = block.map_addr(|address| address & !page.wrapping_sub(1));
-        libc::madvise(first_page.cast(), len, libc::MADV_POPULATE_WRITE);
     }
 }
 
