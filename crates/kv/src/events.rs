@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, ops::Range};
 
-use crate::{slab::Id, versions::Versions};
+use crate::{id::Id, versions::Versions};
 
 /// Events in a chunk.
 const CHUNK: u64 = 1024;

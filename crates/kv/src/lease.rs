@@ -7,7 +7,7 @@ use std::{
 
 use rpds::RedBlackTreeMapSync;
 
-use crate::{Refusal, Store, digest, slab::Id};
+use crate::{Refusal, Store, digest, id::Id};
 
 /// Leases that a list looks up at once.
 const LIST_BATCH: usize = 256;

@@ -1,6 +1,6 @@
 //! The ids of a key's versions before the newest.
 
-use crate::slab::Id;
+use crate::id::Id;
 
 /// The number of ids that need no allocation. Most keys have no more.
 const INLINE: usize = 5;

@@ -2,8 +2,8 @@
 
 use crate::{
     abbreviations::{Abbreviations, Search},
+    id::{Id, Slab},
     name::Name,
-    slab::{Id, Slab},
     table::Key,
 };
 

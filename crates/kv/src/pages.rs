@@ -6,7 +6,7 @@ use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
 
-use crate::slab::Id;
+use crate::id::Id;
 
 /// The size of the blocks in which a store allocates memory for its values. It fills each block soon after, so an
 /// allocator may ask the system for all of it at once.

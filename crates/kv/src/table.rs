@@ -4,10 +4,10 @@
 use crate::{
     digest,
     events::Events,
+    id::{Id, Slab},
     name::Name,
     older::Older,
     order::{Order, Place},
-    slab::{Id, Slab},
     span::{End, Span},
     version::{Short, Value, Version},
     versions::Versions,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{pb::KeyValue, slab::Id};
+use crate::{id::Id, pb::KeyValue};
 
 /// The longest value that is packed into a page with others, in bytes (K6). A longer one has an allocation of its own.
 const MAX_PACKED: usize = 2 << 10;

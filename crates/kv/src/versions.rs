@@ -7,8 +7,8 @@
 use bytes::Bytes;
 
 use crate::{
+    id::{Id, Slab},
     pages::Pages,
-    slab::{Id, Slab},
     version::{Value, Version},
 };
 

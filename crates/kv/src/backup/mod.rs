@@ -16,7 +16,6 @@
 //! ```
 
 mod bolt;
-mod crc32c;
 mod error;
 mod origin;
 mod restore;

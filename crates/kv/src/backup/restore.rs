@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     Store, digest,
+    id::Id,
     pb::{AlarmChange, AlarmMember, KeyValue},
-    slab::Id,
     version::{Value, Version},
 };
 

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use crc::{CRC_32_ISCSI, Crc, Table};
 use prost::Message;
 
 use super::{
     BackupError, Source,
     bolt::Database,
-    crc32c::Crc32c,
     schema::{self, RevisionKey},
     source::{database_len, verify, without_checksum},
 };
 use crate::pb::KeyValue;
+
+/// `crc32fast` has only the other polynomial.
+static CRC_32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
 /// The numbers that etcd's tools print for a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,7 +50,7 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
         (false, error) => return Err(error),
     }
     let mut status = Status { total_size: database.size(), has_checksum, ..Status::default() };
-    let (mut hash, mut live) = (Crc32c::new(), BTreeSet::new());
+    let (mut hash, mut live) = (CRC_32C.digest(), BTreeSet::new());
     for (name, bucket) in database.buckets()? {
         hash.update(&name);
         let mut entry = 0;
@@ -77,6 +80,6 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
             Ok(())
         })?;
     }
-    (status.hash, status.total_keys) = (hash.finish(), live.len() as u64);
+    (status.hash, status.total_keys) = (hash.finalize(), live.len() as u64);
     Ok(status)
 }

@@ -1,7 +1,7 @@
 //! The versions of all keys in the order of their revisions, read in pieces while the store changes.
 
 use super::schema::{RevisionKey, encode_key_value};
-use crate::{ReadError, Store, slab::Id, table::Table, version::Version};
+use crate::{ReadError, Store, id::Id, table::Table, version::Version};
 
 /// Bytes after which a piece ends, unless one value alone is longer.
 const PIECE: usize = 128 << 10;

@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use super::{HISTORY, LATEST, MAGIC, MAX_REVISION, input::Input, tag};
 use crate::{
     Level, Store, digest,
+    id::Id,
     name::Name,
     pb::{AlarmChange, AlarmMember},
-    slab::Id,
     version::{Value, Version},
 };
 

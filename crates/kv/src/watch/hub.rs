@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use super::index::Index;
 use crate::{
     Store,
+    id::{Id, Slab},
     pins::{Pin, Pins, State},
-    slab::{Id, Slab},
     span::Span,
 };
 

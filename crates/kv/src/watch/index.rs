@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::ranges::Ranges;
 use crate::{
-    slab::Id,
+    id::Id,
     span::{End, Span},
 };
 

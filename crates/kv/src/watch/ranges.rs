@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, collections::BTreeSet};
 
 use crate::{
-    slab::Id,
+    id::Id,
     span::{End, Span},
 };
 

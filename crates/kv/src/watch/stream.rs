@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     Shared, Store,
+    id::Id,
     pb::{ResponseHeader, WatchResponse},
-    slab::Id,
 };
 
 /// Pieces of history that one call of [`Stream::next`] reads at most: a few milliseconds.
