@@ -7,7 +7,7 @@ mod boundaries;
 mod bugs;
 mod build;
 mod contracts;
-mod licences;
+mod deny;
 mod purity;
 mod tidy;
 
@@ -58,8 +58,7 @@ const CHECKS: &[Check] = &[
     ("contracts", contracts::contracts),
     ("purity", purity::purity),
     ("boundaries", boundaries::boundaries),
-    ("licences", licences::licences),
-    ("deny", licences::deny),
+    ("deny", deny::deny),
     ("clippy", build::clippy),
     ("projects", build::clippy_of_projects),
     ("rustdoc", build::rustdoc),
