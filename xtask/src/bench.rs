@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use crate::{FIRST_RELEASE, sh, upgrade};
+use crate::{RELEASES, sh, upgrade};
 
 const USAGE: &str = "usage: cargo xtask bench wal|raftnode|transport|server [--only A,B] [--quick] [--list] ...   \
                      (--help says more)";
@@ -37,8 +37,8 @@ fn servers(args: &[String]) -> Result<Vec<String>, String> {
         servers.push(("oarlock", sh::target_dir(&root).join("dist/oarlock")));
     }
     if !is_named("earlier") {
-        // No later server should be slower than the first release.
-        match upgrade::build_old(&root, FIRST_RELEASE, upgrade::Profile::Release) {
+        let [.., latest] = RELEASES;
+        match upgrade::build_old(&root, latest, upgrade::Profile::Release) {
             Ok(program) => servers.push(("earlier", program)),
             Err(error) => println!("the earlier server does not take part: {error}"),
         }

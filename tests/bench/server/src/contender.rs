@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::args::Args;
@@ -38,26 +37,23 @@ impl Contender {
                 "etcd does not take part: it is not on PATH, and --program etcd=PATH names none"
             );
         }
-        let ours = args.program("oarlock").ok_or("--program oarlock=PATH must name the server")?;
         let etcd = etcd.map(|program| Self { name: ETCD, program });
-        Ok(etcd.into_iter().chain([Self { name: OURS, program: ours.into() }]).collect())
+        Ok(etcd.into_iter().chain([Self::ours(args)?]).collect())
     }
 
-    /// The same, and the `oarlock` of an earlier commit, if there is one.
-    pub(crate) fn all(args: &Args) -> Result<Vec<Self>> {
-        let mut all = Self::both(args)?;
-        match args.program("earlier") {
-            Some(program) => all.push(Self { name: EARLIER, program: program.into() }),
-            None => println!("no earlier oarlock takes part: --program earlier=PATH names none"),
+    /// The `oarlock` of an earlier commit, if there is one, and the present one.
+    pub(crate) fn releases(args: &Args) -> Result<Vec<Self>> {
+        let earlier = args.program("earlier");
+        if earlier.is_none() {
+            println!("no earlier oarlock takes part: --program earlier=PATH names none");
         }
-        Ok(all)
+        let earlier = earlier.map(|program| Self { name: EARLIER, program: program.into() });
+        Ok(earlier.into_iter().chain([Self::ours(args)?]).collect())
     }
 
-    /// The first line of the program's version output.
-    pub(crate) fn version(&self) -> String {
-        let output = Command::new(&self.program).arg("--version").output();
-        let output = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        output.ok().and_then(|text| text.lines().next().map(str::to_owned)).unwrap_or_default()
+    fn ours(args: &Args) -> Result<Self> {
+        let ours = args.program("oarlock").ok_or("--program oarlock=PATH must name the server")?;
+        Ok(Self { name: OURS, program: ours.into() })
     }
 }
 

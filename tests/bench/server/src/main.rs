@@ -2,7 +2,6 @@
 
 mod client;
 mod contender;
-mod floor;
 mod light;
 mod load;
 mod measure;

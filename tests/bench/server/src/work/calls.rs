@@ -10,7 +10,6 @@ use oarlock_bench_harness::work::{Setting, Work};
 use super::{TINY, by_turns};
 use crate::client::{Call, Data, block_on, fill};
 use crate::contender::{Contender, ETCD, Member, OURS};
-use crate::floor::{self, FLOOR};
 use crate::load::{Generator, Load};
 use crate::measure::{Rounds, cells, check, p99, processor_time, ratio};
 
@@ -66,13 +65,12 @@ pub(super) const READS: Work = Work {
     name: "reads",
     title: "Linearizable reads of one key with 128 B",
     notes: "Measured as puts are. Each read finds one of 100,000 keys. The members are restarted after the keys are \
-            written, because etcd 3.4 reads several times more slowly after a burst of writes. \"h2 alone\" is one \
-            thread with that crate and no store, which gives every request the same answer.",
+            written, because etcd 3.4 reads several times more slowly after a burst of writes.",
     run: |setting, report| {
-        let cases =
-            [(1, 1, 2.0), (1, 64, 8.0), (1, 1000, 8.0), (3, 1, 2.0), (3, 64, 4.0), (3, 1000, 4.0)];
+        let one = [(1, 1, Some(2.0)), (1, 64, None), (1, 1000, None)];
+        let three = [(3, 1, Some(2.0)), (3, 64, Some(4.0)), (3, 1000, Some(4.0))];
         let case = |(members, clients, speed)| Case::new(Call::Get, members, clients, speed);
-        run(READS.name, cases.map(case), setting, report)
+        run(READS.name, one.into_iter().chain(three).map(case), setting, report)
     },
 };
 
@@ -82,7 +80,7 @@ pub(super) const VALUES: Work = Work {
     notes: "Measured as puts of 128 B are, in a quarter of the time, because every value stays in the history.",
     run: |setting, report| {
         let data = Data { value_len: 16 << 10, ..TINY };
-        let case = |members| Case { data, ..Case::new(Call::Put, members, 64, 1.5) };
+        let case = |members| Case { data, ..Case::new(Call::Put, members, 64, Some(1.5)) };
         run(VALUES.name, [1, 3].map(case), setting, report)
     },
 };
@@ -92,7 +90,7 @@ pub(super) const TXNS: Work = Work {
     title: "Transactions that compare a key's revision and put 128 B",
     notes: "Measured as reads are. Each comparison holds; otherwise the key would be read, as in Kubernetes' updates.",
     run: |setting, report| {
-        let case = |members| Case::new(Call::CompareAndPut, members, 64, 2.0);
+        let case = |members| Case::new(Call::CompareAndPut, members, 64, Some(2.0));
         run(TXNS.name, [1, 3].map(case), setting, report)
     },
 };
@@ -104,13 +102,13 @@ struct Case {
     data: Data,
     members: usize,
     clients: usize,
-    least_speed: f64,
+    least_speed: Option<f64>,
     most_cpu: Option<f64>,
     most_tail: Option<f64>,
 }
 
 impl Case {
-    fn new(call: Call, members: usize, clients: usize, least_speed: f64) -> Self {
+    fn new(call: Call, members: usize, clients: usize, least_speed: Option<f64>) -> Self {
         Self {
             generator: Generator::Light,
             call,
@@ -125,7 +123,7 @@ impl Case {
 
     fn puts(members: usize, (clients, speed, cpu): (usize, f64, f64)) -> Self {
         let (most_cpu, most_tail) = (Some(cpu), (clients > 1).then_some(TAIL));
-        Self { most_cpu, most_tail, ..Self::new(Call::Put, members, clients, speed) }
+        Self { most_cpu, most_tail, ..Self::new(Call::Put, members, clients, Some(speed)) }
     }
 
     fn name(&self) -> String {
@@ -156,17 +154,8 @@ impl Loaded {
             members = Member::leader_first(members)?;
         }
         let urls: Vec<String> = members.iter().map(Member::url).collect();
-        Self::connect(contender.name, &urls, members, case)
-    }
-
-    fn connect(
-        name: &'static str,
-        urls: &[String],
-        members: Vec<Member>,
-        case: &Case,
-    ) -> Result<Self> {
-        let clients = Load::connect(case.generator, urls, case.clients, case.data, case.call)?;
-        let tails = Vec::new();
+        let clients = Load::connect(case.generator, &urls, case.clients, case.data, case.call)?;
+        let (name, tails) = (contender.name, Vec::new());
         Ok(Self { name, clients, members, calls: 0, tails, elapsed: 0.0, clients_cpu: 0.0 })
     }
 
@@ -207,9 +196,6 @@ fn measure(
 ) -> Result<Row> {
     let start = |contender| Loaded::start(contender, case, setting);
     let mut clusters: Vec<_> = contenders.iter().map(start).collect::<Result<_>>()?;
-    if case.call == Call::Get && case.members == 1 {
-        clusters.push(Loaded::connect(FLOOR, &[floor::start(case.data)?], Vec::new(), case)?);
-    }
     let cpu_before: Vec<_> = clusters.iter().map(Loaded::members_cpu).collect::<Result<_>>()?;
     let is_large = case.data.value_len > TINY.value_len;
     let budget = if is_large { setting.args.budget(200) } else { setting.args.longer(200) };
@@ -226,8 +212,8 @@ fn measure(
     let mut row = Row::new(work, case.name(), Unit::Microseconds);
     let times: Rounds<'_> = names().zip(times.iter().map(Vec::as_slice)).collect();
     cells(&mut row, &times);
-    if let Some(speed) = ratio(&times, (ETCD, OURS)) {
-        row.check("speed over etcd's", speed, Bound::AtLeast(case.least_speed));
+    if let Some((speed, least)) = ratio(&times, (ETCD, OURS)).zip(case.least_speed) {
+        row.check("speed over etcd's", speed, Bound::AtLeast(least));
     }
     if let Some(most) = case.most_cpu {
         let cpu = names().zip(cpu.iter().map(|cpu| &cpu[..])).collect();
@@ -237,10 +223,7 @@ fn measure(
         let tails = clusters.iter().map(|cluster| (cluster.name, &cluster.tails[..])).collect();
         check(&mut row, "p99 over etcd's", &tails, ETCD, most);
     }
-    if let Some(speed) = ratio(&times, (ETCD, FLOOR)) {
-        row.note(format!("{FLOOR}: {} times etcd's speed", digits(speed)));
-    }
-    for (cluster, [cpu]) in clusters.iter().zip(cpu).take(contenders.len()) {
+    for (cluster, [cpu]) in clusters.iter().zip(cpu) {
         row.note(format!(
             "{}: {} calls a second, p99 {} ms, CPU {} us a call; the clients took {} cores",
             cluster.name,

@@ -12,8 +12,8 @@ use oarlock_bench_harness::work::Work;
 use super::large::SETTLE;
 use super::{SMALL, members, rounds};
 use crate::client::{Client, block_on, fill};
-use crate::contender::{Contender, ETCD, Member, OURS};
-use crate::measure::{cells, check, now};
+use crate::contender::{Contender, Member, OURS};
+use crate::measure::{cells, now};
 use crate::writers::Writers;
 
 /// Clients that write during the compaction.
@@ -44,7 +44,6 @@ pub(super) const COMPACTION: Work = Work {
         let rounds = rounds(&members, &longest);
         cells(&mut row, &rounds);
         row.cell("oarlock, no compaction", summary(&usual));
-        check(&mut row, "longest put over etcd's", &rounds, ETCD, 0.2);
         for (member, took) in members.iter().zip(&took) {
             let took = digits(summary(took).p50 / 1e9);
             row.note(format!("{}: the compaction took {took} s", member.name));

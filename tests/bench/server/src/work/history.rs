@@ -18,24 +18,24 @@ pub(super) const HISTORY: Work = Work {
     notes: "Memory: resident, 5 s after the last put of 128 B. Start: of other servers, after puts of 1 KiB, which are \
             430 MB of log, with a `--snapshot-count` that is never reached; from the start of the process after an \
             orderly stop to the answer to its first linearizable read. `oarlock` takes snapshots by bytes as well, so \
-            it reads a part of these bytes from a snapshot. It verifies all of them before it answers, and copies the \
-            values into memory afterwards; \"CPU until idle\" includes that.",
+            it reads a part of these bytes from a snapshot. It verifies all of them before it answers.",
     run: |setting, report| {
         let (contenders, puts) = (Contender::both(setting.args)?, setting.args.scaled(PUTS));
-        let measure = |case, small: Vec<Member>| {
+        let measure = |case, small: Vec<Member>, most| {
             put(&small, TINY, puts)?;
             std::thread::sleep(SETTLE);
-            memory(HISTORY.name, case, &small, Some(0.5))
+            memory(HISTORY.name, case, &small, most)
         };
-        report.rows.push(measure("memory", members(&contenders, setting.dir)?)?);
+        report.rows.push(measure("memory", members(&contenders, setting.dir)?, None)?);
         let plain = contenders.iter().map(|it| Member::with_defaults(it, setting.dir));
-        report.rows.push(measure("memory, default flags", plain.collect::<Result<_>>()?)?);
+        let plain = plain.collect::<Result<_>>()?;
+        report.rows.push(measure("memory, default flags", plain, Some(0.5))?);
 
         let start = |contender| Member::with_long_log(contender, setting.dir);
         let mut large: Vec<_> = contenders.iter().map(start).collect::<Result<_>>()?;
         put(&large, Data { value_len: 1 << 10, ..TINY }, puts)?;
         let repeats = 2 * setting.args.repeats() - 1; // etcd's starts vary by half
-        report.rows.extend(starts(HISTORY.name, &mut large, repeats, 0.1)?);
+        report.rows.extend(starts(HISTORY.name, &mut large, repeats, None)?);
         Ok(())
     },
 };

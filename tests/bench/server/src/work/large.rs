@@ -36,7 +36,7 @@ pub(super) const LARGE: Work = Work {
         }
         std::thread::sleep(SETTLE);
         report.rows.push(memory(LARGE.name, "memory", &members, Some(0.7))?);
-        report.rows.extend(starts(LARGE.name, &mut members, setting.args.repeats(), 0.5)?);
+        report.rows.extend(starts(LARGE.name, &mut members, setting.args.repeats(), Some(0.5))?);
         report.rows.push(memory(LARGE.name, "memory after a start", &members, None)?);
         Ok(())
     },
@@ -66,7 +66,7 @@ pub(super) fn starts(
     work: &'static str,
     members: &mut [Member],
     repeats: usize,
-    most: f64,
+    most: Option<f64>,
 ) -> Result<[Row; 2]> {
     let [mut starts, mut used] = [(); 2].map(|()| vec![Vec::new(); members.len()]);
     for _ in 0..repeats {
@@ -81,6 +81,8 @@ pub(super) fn starts(
     let mut row = Row::new(work, "start", Unit::Milliseconds);
     let rounds = rounds(members, &starts);
     cells(&mut row, &rounds);
-    check(&mut row, "time over etcd's", &rounds, ETCD, most);
+    if let Some(most) = most {
+        check(&mut row, "time over etcd's", &rounds, ETCD, most);
+    }
     Ok([row, processor])
 }

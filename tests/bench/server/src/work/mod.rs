@@ -2,11 +2,11 @@
 
 mod calls;
 mod compaction;
+mod earlier;
 mod history;
 mod large;
 mod leases;
 mod lists;
-mod puts;
 mod secure;
 mod slow;
 mod watches;
@@ -36,7 +36,7 @@ pub(crate) const BENCH: Bench = Bench {
         calls::VALUES,
         calls::TXNS,
         history::HISTORY,
-        puts::PUTS,
+        earlier::EARLIER,
         watches::WATCH,
         watches::WATCHERS,
         lists::LISTS,
