@@ -1,10 +1,13 @@
 //! An upgrade, as an operator does it: member by member, while clients write.
 //!
-//! 1. One member gets the new version, goes back to the old one, and gets the new one again.
+//! 1. The old members rise to the levels that their version reads. One gets the new version, goes back to the old
+//!    one, and gets the new one again.
 //! 2. It leads the other two, which are old. One of these is away for so long that it needs a snapshot, which the new
 //!    leader sends it.
-//! 3. The other two get the new version, one after the other. The levels rise.
-//! 4. The old version refuses to start on the data of a member; the new one goes on.
+//! 3. The other two get the new version, one after the other. Only then do the levels rise, if it reads higher
+//!    ones.
+//! 4. If they have risen, the old version refuses to start on the data of a member. If not, it still runs on it. The
+//!    new one goes on.
 //! 5. The members move to TLS, and get new certificates.
 //!
 //! Writers write all the time, through every member. Whatever was acknowledged must be there in the end, on every
@@ -12,7 +15,8 @@
 
 use crate::cluster::{CALL_TIMEOUT, Cluster, START_TIMEOUT};
 use crate::scratch::on_disk;
-use crate::{Failure, Ledger, Member, Outcome, Writers, eventually};
+use crate::{Failure, Ledger, Member, Outcome, Writers, eventually, http_get};
+use oarlock_raftnode::Levels;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -110,6 +114,8 @@ pub fn upgrade(
 impl Upgrade<'_> {
     fn steps(&mut self, say: &mut dyn FnMut(&str)) -> Outcome {
         let (from, to) = (self.options.from.clone(), self.options.to.clone());
+        let old = self.wait_for_highest_levels()?;
+        say(&format!("three old members are at levels {old}"));
         self.restart(0, &to)?;
         say("m1 runs the new version beside two old members");
         self.restart(0, &from)?;
@@ -122,20 +128,25 @@ impl Upgrade<'_> {
         say("m2, still old, was away and caught up by a snapshot of the new leader");
 
         self.restart(1, &to)?;
-        self.expect_level_0("before the last member is upgraded")?;
+        let before = self.levels(0, "now")?;
+        if before != old {
+            return Err(Failure::new(format!("levels {before} beside a member that reads {old}")));
+        }
         self.restart(2, &to)?;
         say("m2 and m3 run the new version");
-        eventually("both levels to rise on every member", STEP_TIMEOUT, || {
-            let risen = |place: usize| {
-                self.levels(place).is_ok_and(|levels| levels.iter().all(|level| *level >= 1.0))
-            };
-            (0..3).all(risen).then_some(())
-        })?;
+        let new = self.wait_for_highest_levels()?;
+        if !new.covers(old) || !new.covers(Levels::new(1, 1)) {
+            return Err(Failure::new(format!("the levels went from {old} to {new}")));
+        }
         self.expect_progress()?;
-        say("the levels have risen on every member");
+        say(&format!("every member is at levels {new}"));
 
-        // If the old version is this program with `--max-levels`, it can still read the newer data.
-        if from.binary != to.binary {
+        if new == old {
+            self.restart(2, &from)?;
+            self.restart(2, &to)?;
+            say("the levels are the old ones, so m3 could go back to the old version once more");
+        } else if from.binary != to.binary {
+            // If the old version is this program with `--max-levels`, it can still read the newer data.
             self.refuses_old(2, &from)?;
             say(
                 "the old version does not start on the data of m3 any more, and the new one goes on",
@@ -205,18 +216,26 @@ impl Upgrade<'_> {
         self.expect_progress()
     }
 
-    /// The levels of the library and of the state machine that a member is at. Versions before the levels have no such
-    /// metrics.
-    fn levels(&self, place: usize) -> Outcome<[f64; 2]> {
-        let member = &self.cluster.members[place];
-        Ok([member.metric("oarlock_library_level")?, member.metric("oarlock_machine_level")?])
+    /// The levels that a member is at (`now`), or the highest that it `reads`. The first release names no levels, and
+    /// has those of 0.0.
+    fn levels(&self, place: usize, which: &str) -> Outcome<Levels> {
+        let port = self.cluster.members[place].flags.client_port;
+        let status: serde_json::Value =
+            serde_json::from_str(&http_get(port, "/debug/raft/status")?.body)?;
+        let node =
+            status["raft"].as_object().ok_or_else(|| Failure::new("the node has no status"))?;
+        let Some(levels) = node.get("levels") else { return Ok(Levels::ZERO) };
+        let level = |name: &str| serde_json::from_value(levels[which][name].clone());
+        Ok(Levels::new(level("library")?, level("machine")?))
     }
 
-    fn expect_level_0(&self, when: &str) -> Outcome {
-        match self.levels(0)? {
-            [0.0, 0.0] => Ok(()),
-            found => Err(Failure::new(format!("levels {found:?} {when}"))),
-        }
+    /// Waits until every member is at the highest levels of the version that all of them run, and returns these.
+    fn wait_for_highest_levels(&self) -> Outcome<Levels> {
+        eventually("every member to be at the levels that it reads", STEP_TIMEOUT, || {
+            let highest = self.levels(0, "reads").ok()?;
+            let is_there = |place| self.levels(place, "now").is_ok_and(|now| now == highest);
+            (0..3).all(is_there).then_some(highest)
+        })
     }
 
     /// Checks that the old version refuses data of the higher levels, and leaves it usable for the new version.
