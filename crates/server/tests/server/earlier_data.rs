@@ -4,10 +4,14 @@ use std::{fs, io, path::Path};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use flate2::read::GzDecoder;
-use oarlock_server::pb::etcdserverpb::{RangeRequest, kv_client::KvClient};
+use oarlock_server::pb::etcdserverpb::{
+    LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, kv_client::KvClient,
+    lease_client::LeaseClient,
+};
+use oarlock_server::pb::mvccpb::KeyValue;
 use oarlock_tests::{Flags, Member, Outcome, http_get, scenario};
 use sha2::{Digest, Sha256};
-use tonic::transport::Endpoint;
+use tonic::{Code, transport::Endpoint};
 
 /// Unpacks every `NAME.gz` below `from` to `NAME` below `to`.
 fn unpack(from: &Path, to: &Path) -> Outcome {
@@ -60,6 +64,83 @@ fn data_of_the_first_version_holds_what_it_held() {
                 &http_get(member.flags.client_port, "/debug/raft/status")?.body,
             )?;
             assert_eq!(status["kv"]["digest"], "0e7de51fccc1f476", "what that version said");
+            member.kill();
+        }
+        Ok(())
+    });
+}
+
+/// The revision at which the data of cebf256 was compacted.
+const COMPACTED: i64 = 400;
+
+/// An entry as the JSON API gives it and Python's `json.dumps` writes it: with sorted names, and without defaults.
+fn as_json(kv: &KeyValue) -> String {
+    let number = |number: i64| if number == 0 { String::new() } else { number.to_string() };
+    let fields = [
+        ("create_revision", number(kv.create_revision)),
+        ("key", BASE64_STANDARD.encode(&kv.key)),
+        ("lease", number(kv.lease)),
+        ("mod_revision", number(kv.mod_revision)),
+        ("value", BASE64_STANDARD.encode(&kv.value)),
+        ("version", number(kv.version)),
+    ];
+    let given = fields.iter().filter(|(_, value)| !value.is_empty());
+    let given: Vec<_> = given.map(|(name, value)| format!(r#""{name}": "{value}""#)).collect();
+    format!("{{{}}}", given.join(", "))
+}
+
+/// The revision, the numbers of keys and leases, and a SHA-256. That covers all entries at every 37th revision since
+/// the compaction and at the last one, and then each lease with its time and its keys, formatted as a Python tuple.
+async fn history_and_leases(url: String) -> Outcome<String> {
+    let channel = Endpoint::from_shared(url)?.connect().await?;
+    let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
+    let everything_at = |revision| RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        revision,
+        ..Default::default()
+    };
+    let refusal = kv.range(everything_at(COMPACTED - 1)).await.expect_err("compacted");
+    assert_eq!(refusal.code(), Code::OutOfRange);
+
+    let latest = kv.range(everything_at(0)).await?.into_inner();
+    let last = latest.header.unwrap_or_default().revision;
+    let mut hash = Sha256::new();
+    for revision in (COMPACTED..last).step_by(37).chain([last]) {
+        let answer = kv.range(everything_at(revision)).await?.into_inner();
+        let entries: Vec<_> = answer.kvs.iter().map(as_json).collect();
+        hash.update(format!("[{}]", entries.join(", ")));
+    }
+
+    let listed = leases.lease_leases(LeaseLeasesRequest {}).await?.into_inner().leases;
+    let mut ids: Vec<_> = listed.iter().map(|lease| lease.id).collect();
+    ids.sort_unstable();
+    for &id in &ids {
+        let request = LeaseTimeToLiveRequest { id, keys: true };
+        let lease = leases.lease_time_to_live(request).await?.into_inner();
+        let mut keys: Vec<_> =
+            lease.keys.iter().map(|key| format!("'{}'", BASE64_STANDARD.encode(key))).collect();
+        keys.sort();
+        hash.update(format!("('{id}', '{}', [{}])", lease.granted_ttl, keys.join(", ")));
+    }
+    let hash: String = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    Ok(format!("{last} {} {} {hash}", latest.kvs.len(), ids.len()))
+}
+
+/// A lone member with a snapshot, history, a compaction, leases and a `kill -9`, written by cebf256.
+#[test]
+fn data_of_the_second_release_keeps_its_history_and_leases() {
+    scenario("data of the second release", |scratch| {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+        let expected = fs::read_to_string(golden.join("data-cebf256.expected"))?;
+        let flags = Flags::new(scratch.path(), "c1")?;
+        unpack(&golden.join("data-cebf256"), &flags.data_dir)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut member = Member::new(scratch, flags)?;
+        for _ in 0..2 {
+            member.start()?;
+            let found = runtime.block_on(history_and_leases(member.flags.client_url()))?;
+            assert_eq!(found, expected.trim());
             member.kill();
         }
         Ok(())
