@@ -9,6 +9,8 @@
     reason = "a command-line tool prints its results"
 )]
 
+#[cfg(feature = "api")]
+mod api;
 mod bench;
 #[cfg(feature = "codegen")]
 mod codegen;
@@ -36,18 +38,17 @@ use std::process::ExitCode;
 /// later version.
 const RELEASES: [&str; 2] = ["33947b4", "cebf256"];
 
-const FIRST_RELEASE: &str = RELEASES[0];
-
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
   lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, licences, tidiness
   test               every behaviour: unit, doc, integration, examples, clusters, short forms of what `prove` does
-  prove [part ...]   what takes longer: planted features schedules states crashes upgrade requests etcd backups patroni
+  prove [part ...]   what takes longer: planted features schedules states crashes upgrade programs requests etcd
+                     backups patroni
   crash [options]    kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S
-  upgrade --from COMMIT [--seed N]
-                     three members from the server of COMMIT to this one, one by one under load;
+  upgrade [--from COMMIT] [--seed N]
+                     three members from the server of each release, or of COMMIT, to this one, one by one under load;
                      builds the old one below target/
   crash-states [options]
                      the log after every crash there can be and with every damage, on a simulated disk
@@ -65,7 +66,8 @@ usage: cargo xtask <task>
                      TCP, and the physical limit; or the server beside etcd. Builds them first
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
   release --dry-run  packs the crates, builds each from its tarball, and runs the examples against the tarballs
-  semver             compares the public API with the first release; needs cargo-semver-checks
+  semver             compares the public API with the latest release; needs cargo-semver-checks
+  api COMMIT         writes tests/api anew, which compiles only while the public API of COMMIT holds
   codegen [--check]  Rust from crates/kv/proto and crates/server/proto (no protoc needed)";
 
 fn main() -> ExitCode {
@@ -84,6 +86,10 @@ fn main() -> ExitCode {
         Some("bench") => bench::run(rest),
         Some("release") => release::run(rest),
         Some("semver") => semver::run(rest),
+        #[cfg(feature = "api")]
+        Some("api") => api::run(rest),
+        #[cfg(not(feature = "api"))]
+        Some("api") => with_feature("api", rest),
         Some("codegen") => codegen(rest),
         Some("help" | "--help" | "-h") => {
             println!("{USAGE}");
@@ -110,9 +116,14 @@ fn codegen(args: &[String]) -> Result<(), String> {
     codegen::run(&sh::root(), check).map_err(|error| error.to_string())
 }
 
-/// Builds and runs xtask again, with the feature `codegen`.
 #[cfg(not(feature = "codegen"))]
 fn codegen(args: &[String]) -> Result<(), String> {
-    let base = ["run", "--quiet", "--package", "xtask", "--features", "codegen", "--", "codegen"];
+    with_feature("codegen", args)
+}
+
+/// Builds xtask again with the feature that is named like `task`, and runs that task.
+#[cfg(not(all(feature = "api", feature = "codegen")))]
+fn with_feature(task: &str, args: &[String]) -> Result<(), String> {
+    let base = ["run", "--quiet", "--package", "xtask", "--features", task, "--", task];
     sh::run(sh::cargo(&sh::root()).args(base).args(args))
 }

@@ -2,8 +2,10 @@
 //! that keeps a promise. CI runs them every night.
 
 use crate::steps::Steps;
-use crate::{FIRST_RELEASE, crash, planted, sh, states, upgrade};
+use crate::{RELEASES, crash, planted, sh, states, upgrade};
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 /// The name that selects a part, and the function that runs it.
 type Part = (&'static str, fn(&Path, &mut Steps));
@@ -14,7 +16,8 @@ const PARTS: &[Part] = &[
     ("schedules", long_schedules),
     ("states", crash_states),
     ("crashes", crash_rounds),
-    ("upgrade", upgrade_from_the_first_release),
+    ("upgrade", upgrade_from_each_release),
+    ("programs", long_program),
     ("requests", random_requests),
     ("etcd", beside_etcd),
     ("backups", backups_of_etcd),
@@ -113,9 +116,26 @@ fn crash_rounds(_: &Path, steps: &mut Steps) {
     }
 }
 
-fn upgrade_from_the_first_release(_: &Path, steps: &mut Steps) {
-    let args = ["--from", FIRST_RELEASE].map(str::to_owned);
-    steps.count("upgrade from the first release", || upgrade::run(&args));
+fn upgrade_from_each_release(_: &Path, steps: &mut Steps) {
+    for release in RELEASES {
+        let args = ["--from", release].map(str::to_owned);
+        steps.count(&format!("upgrade from {release}"), || upgrade::run(&args));
+    }
+}
+
+/// The one program of `tests/programs` that the tests leave out.
+fn long_program(root: &Path, steps: &mut Steps) {
+    const NAME: &str = "raftnode-multi";
+    steps.count(NAME, || {
+        sh::run(sh::cargo(root).args(["build", "--package=oarlock-programs", "--bin", NAME]))?;
+        let binary = sh::target_dir(root).join("debug").join(NAME);
+        let limit = Duration::from_secs(300);
+        match sh::run_within(limit, &mut Command::new(binary))? {
+            (Some(status), _) if status.success() => Ok(()),
+            (Some(status), output) => Err(format!("{NAME} ended with {status}\n{output}")),
+            (None, output) => Err(format!("{NAME} still ran after {limit:?}\n{output}")),
+        }
+    });
 }
 
 #[cfg(test)]

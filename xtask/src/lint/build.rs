@@ -5,46 +5,57 @@ use crate::{projects, sh};
 use std::path::Path;
 
 /// One configuration of the workspace that must build without a warning.
-struct Lane {
-    name: &'static str,
-    args: &'static [&'static str],
+struct Lane<'a> {
+    name: &'a str,
+    args: &'a [&'a str],
 }
 
-/// No `--all-features`: raft-rs's two codecs exclude each other. The first lane has the features of the tests. The
-/// others build one crate alone, as a user does, so that no other crate switches features on.
-const MATRIX: &[Lane] = &[
-    Lane { name: "workspace", args: &["--workspace", "--all-targets", "--features", sh::TESTING] },
-    Lane { name: "wal", args: &["-p", "oarlock-wal"] },
-    Lane { name: "wal, testing", args: &["-p", "oarlock-wal", "--features", "testing"] },
-    Lane { name: "membership", args: &["-p", "oarlock-membership"] },
-    Lane { name: "kv", args: &["-p", "oarlock-kv"] },
-    Lane { name: "transport", args: &["-p", "oarlock-transport"] },
-    Lane { name: "raftnode", args: &["-p", "oarlock-raftnode"] },
+/// No `--all-features`: raft-rs's two codecs exclude each other. The workspace's lane has the features of the tests.
+const MATRIX: &[Lane<'_>] = &[
     Lane {
-        name: "raftnode, own log store",
-        args: &["-p", "oarlock-raftnode", "--no-default-features", "--features", "protobuf-codec"],
+        name: "workspace",
+        args: &[
+            "--workspace",
+            "--all-targets",
+            "--features",
+            sh::TESTING,
+            "--features",
+            FAILPOINTS,
+        ],
     },
-    Lane {
-        name: "raftnode, testing and failpoints",
-        args: &["-p", "oarlock-raftnode", "--all-targets", "--features", "testing,failpoints"],
-    },
-    Lane {
-        name: "server, failpoints",
-        args: &["-p", "oarlock-server", "--all-targets", "--features", "failpoints"],
-    },
-    Lane { name: "xtask, codegen", args: &["-p", "xtask", "--features", "codegen"] },
+    Lane { name: "xtask, generators", args: &["-p", "xtask", "--features", "api,codegen"] },
+];
+
+const FAILPOINTS: &str = "oarlock-server/failpoints";
+
+/// Features of `tests/api`. Each set builds a crate as a user does, so that no other crate switches features on. Clippy
+/// lints that crate too, and the package demands the API that the release had with these features. Two crates share a
+/// set only if neither depends on the other.
+const ALONE: &[&str] = &[
+    "wal",
+    "membership",
+    "kv",
+    "transport",
+    "wal-testing,transport-testing",
+    "transport-tls",
+    "transport-certificates",
+    "raftnode-protobuf-codec",
+    "raftnode-protobuf-codec,raftnode-wal",
+    "raftnode-protobuf-codec,raftnode-testing",
+    "raftnode-protobuf-codec,raftnode-tls",
+    "raftnode-protobuf-codec,raftnode-failpoints",
+    "server",
 ];
 
 /// Checked only if a protoc 3.x is installed, which this codec needs to generate its code.
-const PROST_LANE: Lane = Lane {
+const PROST_LANE: Lane<'_> = Lane {
     name: "raftnode, prost-codec",
     args: &[
-        "-p",
-        "oarlock-raftnode",
+        "--package=oarlock-raftnode",
+        "--package=oarlock-api",
         "--all-targets",
         "--no-default-features",
-        "--features",
-        "prost-codec,wal,testing",
+        "--features=raftnode-prost-codec,raftnode-wal,raftnode-testing",
     ],
 };
 
@@ -60,6 +71,10 @@ pub(super) fn clippy(root: &Path) -> Report {
     for lane in MATRIX {
         report.check(clippy_lane(root, lane));
     }
+    for features in ALONE {
+        let args = ["--package=oarlock-api", "--no-default-features", "--features", features];
+        report.check(clippy_lane(root, &Lane { name: features, args: &args }));
+    }
     if sh::has_protoc() {
         report.check(clippy_lane(root, &PROST_LANE));
     } else {
@@ -74,7 +89,7 @@ pub(super) fn clippy_of_projects(root: &Path) -> Report {
     projects::check(root, &args).into_iter().collect()
 }
 
-fn clippy_lane(root: &Path, lane: &Lane) -> Result<(), String> {
+fn clippy_lane(root: &Path, lane: &Lane<'_>) -> Result<(), String> {
     println!("lint clippy: {}", lane.name);
     sh::run(
         sh::cargo(root).args(["clippy", "--quiet"]).args(lane.args).args(["--", "-D", "warnings"]),
@@ -109,7 +124,7 @@ mod tests {
     use super::*;
     use crate::fixture::Fixture;
 
-    const PLAIN: Lane = Lane { name: "planted", args: &["--all-targets"] };
+    const PLAIN: Lane<'_> = Lane { name: "planted", args: &["--all-targets"] };
 
     #[test]
     fn clean_code_passes() {

@@ -1,0 +1,50 @@
+//! Compiles only while the public API of the latest release holds. Nothing in it runs.
+//!
+//! `cargo xtask api COMMIT` writes the modules, one for each crate. An error in one of them means that a change breaks
+//! programs that were written against the release: mend the change, not the module. See `docs/releasing.md`.
+#![forbid(unsafe_code)]
+#![allow(
+    unused,
+    deprecated,
+    irrefutable_let_patterns,
+    clippy::all,
+    reason = "generated, and never run"
+)]
+
+/// Gives each check a scope of its own, so that all can have the same name.
+macro_rules! hold {
+    ($($check:item)*) => {
+        $(const _: () = { $check };)*
+    };
+}
+
+trait Same<T> {}
+
+impl<T> Same<T> for T {}
+
+/// Compiles if the argument has exactly the type `T`. An argument of type `T` could be coerced to it.
+fn is<T>(_: impl Same<T>) {}
+
+/// A value of any type.
+const fn any<T>() -> T {
+    panic!("no check is ever called")
+}
+
+#[cfg(feature = "kv")]
+#[rustfmt::skip]
+mod kv;
+#[cfg(feature = "membership")]
+#[rustfmt::skip]
+mod membership;
+#[cfg(feature = "raftnode")]
+#[rustfmt::skip]
+mod raftnode;
+#[cfg(feature = "server")]
+#[rustfmt::skip]
+mod server;
+#[cfg(feature = "transport")]
+#[rustfmt::skip]
+mod transport;
+#[cfg(feature = "wal")]
+#[rustfmt::skip]
+mod wal;
