@@ -1,28 +1,34 @@
-//! `cargo xtask semver`: cargo-semver-checks compares the public API of each released library with the first release.
+//! `cargo xtask semver`: cargo-semver-checks compares the public API of each library with the latest release.
 
-use crate::{FIRST_RELEASE, sh};
+use crate::{RELEASES, sh};
 use std::path::Path;
 use std::process::Command;
+
+/// The latest release. It keeps the API of those before it.
+const BASELINE: &str = RELEASES[RELEASES.len() - 1];
 
 const TOOL: &str = "cargo-semver-checks";
 
 /// The codec of raft-rs that needs a protoc 3.x to build.
 const PROST_CODEC: &str = "prost-codec";
 
-/// The libraries of the first release, with the features they had then. Each crate is also compared without optional
+/// The libraries of that release, with the features they had then. Each crate is also compared without optional
 /// features, since an item that moves behind a feature breaks its users. The features are listed because the tool would
 /// otherwise switch on all of them, and raft-rs's two codecs exclude each other.
 ///
-/// `oarlock-server` is not compared: `docs/releasing.md` says why.
+/// The tool does not follow re-exports from other crates. `tests/api` does.
 const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-wal", &[]),
     ("oarlock-wal", &["testing"]),
     ("oarlock-membership", &[]),
+    ("oarlock-kv", &[]),
     ("oarlock-transport", &[]),
-    ("oarlock-transport", &["testing"]),
+    ("oarlock-transport", &["tls"]),
+    ("oarlock-transport", &["testing", "tls", "certificates"]),
     ("oarlock-raftnode", &["protobuf-codec"]),
-    ("oarlock-raftnode", &["protobuf-codec", "wal", "testing", "failpoints"]),
+    ("oarlock-raftnode", &["protobuf-codec", "wal", "testing", "tls", "failpoints"]),
     ("oarlock-raftnode", &[PROST_CODEC, "wal"]),
+    ("oarlock-server", &[]),
 ];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
@@ -49,7 +55,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
 
 fn comparison(root: &Path, package: &str, features: &[&str]) -> Command {
     let mut cargo = sh::cargo(root);
-    cargo.args(["semver-checks", "--package", package, "--baseline-rev", FIRST_RELEASE]);
+    cargo.args(["semver-checks", "--package", package, "--baseline-rev", BASELINE]);
     // `minor` allows additions and deprecations and no breaking change, whatever the version numbers are.
     cargo.args(["--release-type", "minor", "--only-explicit-features"]);
     cargo.args(features.iter().flat_map(|feature| ["--features", feature]));
