@@ -2,24 +2,25 @@
 //! the same way.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{Case, Failure, Simulation};
 use crate::StateMachine;
 
-/// How long the search for a smaller case takes at most, in real time. The planted bugs have to be found within
-/// seconds, with this search.
-const LIMIT: Duration = Duration::from_secs(10);
+/// The events after which the search for a smaller case ends: some seconds' worth. A limit in real time would make the
+/// report depend on the machine's load.
+const MAX_EVENTS: u64 = 500_000;
 
 pub(super) struct Shrinker<'a, M> {
     simulation: &'a Simulation<M>,
     smallest: Box<Failure>,
-    begun: Instant,
+    /// Of all attempts so far.
+    events: u64,
 }
 
 impl<'a, M: StateMachine> Shrinker<'a, M> {
     pub(super) fn new(simulation: &'a Simulation<M>, failure: Box<Failure>) -> Self {
-        Self { simulation, smallest: failure, begun: Instant::now() }
+        Self { simulation, smallest: failure, events: 0 }
     }
 
     pub(super) fn shrink(mut self) -> Box<Failure> {
@@ -34,10 +35,12 @@ impl<'a, M: StateMachine> Shrinker<'a, M> {
 
     /// Keeps `case` if it fails for the same reason.
     fn accepts(&mut self, case: Case) -> bool {
-        if self.begun.elapsed() > LIMIT {
+        if self.events > MAX_EVENTS {
             return false;
         }
-        match self.simulation.attempt(&case, 0).1 {
+        let result = self.simulation.attempt(&case, 0).1;
+        self.events += result.as_ref().map_or_else(|failure| failure.events, |run| run.events);
+        match result {
             Err(failure) if failure.kind() == self.smallest.kind() => {
                 self.smallest = failure;
                 true
