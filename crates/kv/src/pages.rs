@@ -8,8 +8,7 @@ use bytes::Bytes;
 
 use crate::id::Id;
 
-/// The size of the blocks in which a store allocates memory for its values. It fills each block soon after, so an
-/// allocator may ask the system for all of it at once.
+/// The size of the blocks in which a store allocates memory for its values.
 pub const PAGE_BYTES: usize = 256 << 10;
 
 /// The limit of records in a page.
