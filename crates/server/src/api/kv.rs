@@ -13,7 +13,7 @@ use oarlock_kv::{
 };
 use tonic::{Request, Response, async_trait};
 
-use super::{Answer, Api, Error, level_0, size};
+use super::{Answer, Api, Error, level_0, pace::Pace, size};
 use crate::{
     backend::Backend,
     pb::etcdserverpb::{CompactionRequest, CompactionResponse, kv_server::Kv},
@@ -140,10 +140,10 @@ impl<B: Backend> Api<B> {
         request: &RangeRequest,
         client: Option<Client>,
     ) -> Answer<RangeResponse> {
-        let store = self.backend.kv();
-        let bytes = size::range_in_pieces(store, request).await;
+        let (store, mut pace) = (self.backend.kv(), Pace::default());
+        let bytes = size::paced_range(store, request, &mut pace).await;
         let room = self.room(client, |_| bytes).await?;
-        let mut response = range_in_pieces(store, request).await?;
+        let mut response = range_in_pieces(store, request, &mut pace).await?;
         response.header = response.header.map(|header| self.header_at(header.revision));
         Ok(room.answer(response))
     }
@@ -186,13 +186,14 @@ impl<B: Backend> Api<B> {
 pub(super) async fn range_in_pieces(
     store: &Shared,
     request: &RangeRequest,
+    pace: &mut Pace,
 ) -> Result<RangeResponse, Error> {
     let mut reading = store.read(request)?;
     loop {
         match reading.step() {
             Ok(true) => return Ok(reading.finish()),
-            Ok(false) => tokio::task::yield_now().await,
-            // Once more, without yielding.
+            Ok(false) => pace.after_piece(store).await,
+            // Once more, without pauses.
             Err(ReadError::TooSlow | ReadError::Replaced) => return Ok(store.range(request)?),
             Err(error) => return Err(error.into()),
         }

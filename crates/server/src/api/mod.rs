@@ -13,6 +13,7 @@ mod lease;
 mod level_0;
 mod lock;
 mod maintenance;
+mod pace;
 mod range_body;
 mod size;
 mod snapshot;

@@ -21,7 +21,7 @@ use oarlock_kv::{Level, Listing, ReadError, Store, pb::RangeRequest};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::{Api, Error, kv::MAX_ANSWER};
+use super::{Api, Error, kv::MAX_ANSWER, pace::Pace};
 use crate::{backend::Backend, batch::MESSAGE_HEADER, room::Client};
 
 /// The longest answer that is made completely before its first byte is sent, in bytes. Such an answer cannot break off.
@@ -67,14 +67,14 @@ impl<B: Backend> Api<B> {
     }
 
     async fn measure(&self, request: &RangeRequest) -> Result<Option<Listing>, Error> {
-        let store = self.backend.kv();
+        let (store, mut pace) = (self.backend.kv(), Pace::default());
         // At level 0 every write compacts, so slow clients would often lose their revision.
         if store.with(Store::level) == Level::Latest {
             return Ok(None);
         }
         let Some(mut measuring) = store.list(request)? else { return Ok(None) };
         while measuring.step() == Ok(false) {
-            tokio::task::yield_now().await;
+            pace.after_piece(store).await;
         }
         Ok(measuring.finish(self.header_at(0)).ok())
     }

@@ -9,6 +9,8 @@ use oarlock_kv::{
     },
 };
 
+use super::pace::Pace;
+
 /// The memory that a key takes in an answer while it is built, beside key and value, in bytes.
 const KEY_OVERHEAD: usize = 96;
 /// How many keys are looked at under one lock.
@@ -23,11 +25,11 @@ pub(super) fn range(store: &Shared, request: &RangeRequest) -> usize {
     estimate.bytes
 }
 
-/// As [`range`], but lets other tasks run between the pieces.
-pub(super) async fn range_in_pieces(store: &Shared, request: &RangeRequest) -> usize {
+/// As [`range`], with pauses between the pieces.
+pub(super) async fn paced_range(store: &Shared, request: &RangeRequest, pace: &mut Pace) -> usize {
     let mut estimate = Estimate::new(request);
     while !estimate.step(store) {
-        tokio::task::yield_now().await;
+        pace.after_piece(store).await;
     }
     estimate.bytes
 }

@@ -149,7 +149,9 @@ async fn a_long_list_lets_other_requests_pass() {
         }
     });
     let list = RangeRequest { range_end: "l".into(), ..get("k") };
-    let answer = super::super::kv::range_in_pieces(&store, &list).await.expect("the latest");
+    let answer = super::super::kv::range_in_pieces(&store, &list, &mut Default::default())
+        .await
+        .expect("the latest");
     let turns = turns.load(Ordering::Relaxed);
     others.abort();
     assert_eq!(answer.kvs.len(), 20_000);
