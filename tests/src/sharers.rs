@@ -78,7 +78,7 @@ fn keys(pair: &str) -> [String; 2] {
 
 impl Sharers {
     /// Starts `count` clients. With `serializable` they read their member's local state, which gives stale answers that
-    /// the checker must find.
+    /// the checker must find; and every second client only reads, so that no write holds it up.
     #[must_use]
     pub fn start(
         cluster: &Cluster,
@@ -97,7 +97,11 @@ impl Sharers {
                 if let Ok(client) = Client::new(&url, CALL_TIMEOUT) {
                     while !stop.load(Ordering::Relaxed) {
                         let pair = format!("{prefix}{}", rng.usize(0..PAIRS));
-                        turn(&mut notes, &client, &pair, serializable, &mut rng);
+                        if serializable && number % 2 == 0 {
+                            notes.read(&client, &pair, true);
+                        } else {
+                            turn(&mut notes, &client, &pair, serializable, &mut rng);
+                        }
                     }
                 }
                 notes

@@ -1,7 +1,8 @@
 //! `cargo xtask crash`, short.
 
+use crate::util::{SOON, cut_off, partitionable};
 use oarlock_tests::{
-    Cluster, CrashOptions, Failure, Outcome, Scratch, Sharers, crash_loop, scenario, server_binary,
+    CrashOptions, Failure, Outcome, Scratch, Sharers, crash_loop, scenario, server_binary,
 };
 use std::thread;
 use std::time::Duration;
@@ -34,16 +35,19 @@ fn kill_9_of_one_or_all_of_three_loses_nothing() {
     scenario("crash-3", |scratch| short(scratch, 3, 4));
 }
 
-/// The loop would notice a server that answers reads from its own state: here the clients ask for just that.
+/// The loop would notice a server that answers reads from its own state: here the clients ask for just that, and
+/// one member's state is stale, because it is cut off.
 #[test]
 fn reads_without_a_round_are_found_out() {
     scenario("stale-reads", |scratch| {
-        let cluster = Cluster::start(scratch, 3)?;
+        let (cluster, network) = partitionable(scratch, &[])?;
+        let leader = cluster.leader(SOON)?;
+        cut_off(&cluster, &network, (leader + 1) % 3)?;
         let mut rng = fastrand::Rng::new();
         for round in 1..=20 {
             let sharers = Sharers::start(&cluster, 6, round, true, &mut rng);
             thread::sleep(Duration::from_millis(500));
-            let (judged, wrong) = sharers.judge(&cluster.client(0)?)?;
+            let (judged, wrong) = sharers.judge(&cluster.client(leader)?)?;
             if let Some(wrong) = wrong {
                 eprintln!("round {round}, {judged} answers: {wrong}");
                 return Ok(());

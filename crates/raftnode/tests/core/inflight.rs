@@ -9,7 +9,7 @@ use oarlock_raftnode::wire::{Forward, ForwardKind};
 use oarlock_raftnode::{Config, Payload, PeerState, PeerStatus, SnapshotMark};
 
 use crate::support::sim::{Packet, Sim};
-use crate::support::{TestCluster, config, wait_for};
+use crate::support::{TestCluster, config_without_elections, wait_for};
 
 /// The limit of one append in bytes.
 const MESSAGE_BYTES: u64 = 1_000;
@@ -400,11 +400,11 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
 #[test]
 fn a_network_that_takes_nothing_holds_no_more_than_the_budget() {
     let (budget, message, entry) = (1 << 18, 1 << 16, 1 << 14);
-    let config = config().max_size_per_msg(message).max_inflight_bytes(budget);
+    let config = config_without_elections().max_size_per_msg(message).max_inflight_bytes(budget);
     let mut cluster = TestCluster::new(3, config);
-    let leader = cluster.leader();
+    let leader = cluster.ids()[0];
     let (_, spy) = cluster.spy_on(leader, false);
-    cluster.lead(leader);
+    cluster.elect(leader);
     let slow = cluster.follower();
     cluster.handle(leader).propose("first").wait().expect("applied");
     cluster.settle(1);

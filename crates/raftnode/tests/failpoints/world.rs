@@ -17,7 +17,7 @@ use oarlock_raftnode::{Config, NodeBuilder, NodeEnd, NodeHandle, Role, WalOption
 use parking_lot::Mutex;
 
 use crate::points::{Failure, Place, Trigger};
-use crate::support::{Journal, member, wait_for};
+use crate::support::{Campaigns, Journal, member, wait_for};
 use crate::{Action, Run};
 
 /// The prefix with which a child process prints each acknowledged line.
@@ -135,9 +135,9 @@ impl World {
             let how = if again { Boot::Restart } else { Boot::New { id, cluster } };
             world.boot(id, &how).expect("it boots");
         }
+        let mut campaigns = Campaigns::new();
         wait_for("a leader", || {
-            world.handle(ids[0]).campaign();
-            thread::sleep(Duration::from_millis(20));
+            campaigns.start_if_due(world.handle(ids[0]));
             world.leader()
         });
         world.load.start(&ids, seed, prints_acks);

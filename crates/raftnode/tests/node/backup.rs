@@ -8,7 +8,7 @@ use oarlock_raftnode::membership::{Change, Cluster, UncommittedTail};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{Config, MemSnapshots, MemStore, NodeEnd, NodeError, SnapshotView};
 
-use crate::support::{TestCluster, config, member, wait_for};
+use crate::support::{TestCluster, config, config_without_elections, member, wait_for};
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 77;
@@ -65,10 +65,11 @@ fn founders_from_one_backup_are_one_cluster() {
 #[test]
 fn a_founder_that_comes_late_catches_up() {
     for entries in [5, 100] {
-        let config = config().snapshot_count(20).snapshot_catchup_entries(10);
+        let config = config_without_elections().snapshot_count(20).snapshot_catchup_entries(10);
         let (mut cluster, ids) = founders(config);
         start(&mut cluster, ids[0], lines(10));
         start(&mut cluster, ids[1], lines(10));
+        cluster.elect(ids[0]);
         for n in 0..entries {
             cluster.handle(ids[0]).propose(format!("{n}")).wait().expect("two of three agree");
         }
@@ -97,7 +98,7 @@ fn a_member_that_joins_later_gets_the_backup() {
     cluster.handle(ids[0]).change_members(change).wait().expect("added");
     cluster.join(&learner);
     assert_eq!(cluster.settle(50)[49], "old 49");
-    cluster.handle(ids[0]).change_members(Change::Promote(JOINER)).wait().expect("promoted");
+    cluster.promote(ids[0], JOINER);
     cluster.handle(JOINER).propose("from the new one").wait().expect("applied");
     cluster.crash(JOINER);
     cluster.restart(JOINER);

@@ -7,7 +7,7 @@ use oarlock_raftnode::bootstrap::{Boot, Unwelcome, boot};
 use oarlock_raftnode::membership::{Change, ChangeError};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    Busy, ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer,
+    ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer,
     ProposeError, ReadError, Role, TransferError,
 };
 
@@ -160,15 +160,7 @@ fn members_are_added_promoted_and_removed() {
     assert_eq!(members.expect("added").learners().count(), 1);
     cluster.join(&learner);
     cluster.settle(5);
-    // The learner may have applied entries before the leader hears that it holds them.
-    let promoted =
-        wait_for("the leader to know that the learner has caught up", || {
-            match cluster.handle(first).change_members(Change::Promote(JOINER)).wait() {
-                Err(ChangeMembersError::Propose(ProposeError::Busy(Busy::LearnerBehind))) => None,
-                result => Some(result),
-            }
-        });
-    promoted.expect("promoted");
+    cluster.promote(first, JOINER);
     cluster.handle(JOINER).propose("from the new one").wait().expect("it forwards");
     cluster.settle(6);
 

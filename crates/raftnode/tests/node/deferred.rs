@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use oarlock_raftnode::SnapshotStore;
 
-use crate::support::{PATIENCE, TestCluster, config, wait_for};
+use crate::support::{Machine, PATIENCE, TestCluster, config, wait_for};
 
 /// Three members whose first tick comes after the test. Returns the cluster and its leader.
 fn without_ticks() -> (TestCluster, u64) {
@@ -16,10 +16,13 @@ fn without_ticks() -> (TestCluster, u64) {
     (cluster, leader)
 }
 
-/// A node thread that sleeps through a report wakes after a second at the latest. So the quickest of several
-/// tries must be far below that, however busy the machine is.
+/// A node thread that sleeps through a report wakes after a second. So several tries must be far below that. The time
+/// for which a busy machine holds up the three threads on the way does not count.
 fn assert_prompt(what: &str, mut wait: impl FnMut() -> Duration) {
-    let is_prompt = |_: &usize| wait() < Duration::from_millis(15);
+    let is_prompt = |_: &usize| {
+        let machine = Machine::watch();
+        wait() < Duration::from_millis(15) + 3 * machine.latest()
+    };
     assert_eq!((0..30).filter(is_prompt).take(10).count(), 10, "{what} waits for a timer");
 }
 

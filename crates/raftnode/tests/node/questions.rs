@@ -129,16 +129,15 @@ fn the_service_of_the_leader_answers_whoever_asks() {
 /// Question and answer have a mebibyte each.
 #[test]
 fn questions_travel_over_tcp() {
-    let ports = [(); 3].map(|()| {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-        free.local_addr().expect("bound").port()
-    });
+    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let ports = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").port());
     let cluster = founders(ports);
+    let mut listeners: BTreeMap<_, _> = ["a", "b", "c"].into_iter().zip(listeners).collect();
     let nodes = cluster.members().map(|member| {
         let (identity, builder) = builder(member.id, &cluster, Some(Arc::new(echo)));
-        let address = member.peer_urls[0].trim_start_matches("http://").to_string();
+        let listener = listeners.remove(&*member.name).expect("a founder");
         let connect = |handler| {
-            let transport = TcpTransport::bind(identity, &*address, TcpOptions::new())?;
+            let transport = TcpTransport::new(identity, vec![listener], TcpOptions::new())?;
             transport.start(handler)?;
             Ok(Arc::new(transport))
         };

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::membership::{Cluster, Member};
+use oarlock_raftnode::membership::{Change, Cluster, Member};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, Fingerprint, LogStore, MemSnapshots, MemStore, NodeBuilder,
-    NodeEnd, NodeHandle, RestoreError, Role, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Busy, ChangeMembersError, Committed, Config, Fingerprint, LogStore, MemSnapshots,
+    MemStore, NodeBuilder, NodeEnd, NodeHandle, ProposeError, RestoreError, Role, SnapshotId,
+    SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 
@@ -128,6 +129,12 @@ pub(crate) fn config() -> Config {
     Config::new().heartbeat_interval(Duration::from_millis(20)).election_ticks(50).seed(7)
 }
 
+/// For a test that needs one leader throughout, which it [elects](TestCluster::elect): no election timeout ends within
+/// the test's patience.
+pub(crate) fn config_without_elections() -> Config {
+    config().election_ticks(1500)
+}
+
 impl TestCluster {
     /// Founds a cluster of `count` members and waits for nothing.
     pub(crate) fn new(count: usize, config: Config) -> Self {
@@ -149,16 +156,13 @@ impl TestCluster {
     /// would vote for it, so it is handed leadership.
     pub(crate) fn elect(&self, id: u64) {
         let leads = || self.handle(id).vitals().role == Role::Leader;
-        let (mut again, mut pause) = (Instant::now(), Duration::from_millis(20));
+        let mut campaigns = Campaigns::new();
         wait_for("the candidate to lead", || {
             let other = self.nodes.get(&self.handle(id).leader()).filter(|node| node.id != id);
             if let Some(leader) = other.and_then(|node| node.handle.as_ref()) {
                 let _ = leader.transfer_leader(id).wait();
-            } else if !leads() && Instant::now() >= again {
-                // A campaign makes the votes of the last one worthless, and on a busy machine they take their time.
-                self.handle(id).campaign();
-                again = Instant::now() + pause;
-                pause = (2 * pause).min(Duration::from_secs(1));
+            } else if !leads() {
+                campaigns.start_if_due(self.handle(id));
             }
             leads().then_some(())
         });
@@ -314,6 +318,20 @@ impl TestCluster {
         self.boot(id, MemStore::new(), MemSnapshots::new(), &Boot::Join { id, cluster });
     }
 
+    /// Promotes a learner through the member `by`. A learner may have applied entries before the leader hears that it
+    /// holds them.
+    pub(crate) fn promote(&self, by: u64, learner: u64) {
+        let promoted = wait_for("the leader to know that the learner has caught up", || match self
+            .handle(by)
+            .change_members(Change::Promote(learner))
+            .wait()
+        {
+            Err(ChangeMembersError::Propose(ProposeError::Busy(Busy::LearnerBehind))) => None,
+            result => Some(result),
+        });
+        promoted.expect("promoted");
+    }
+
     /// Waits until every running node has applied the same `count` lines, and returns them.
     pub(crate) fn settle(&self, count: usize) -> Vec<String> {
         wait_for(&format!("{count} lines everywhere"), || {
@@ -323,6 +341,27 @@ impl TestCluster {
             (lines.len() == count && running.iter().all(|node| node.lines() == lines))
                 .then_some(lines)
         })
+    }
+}
+
+/// Repeats a campaign with growing pauses: each makes the votes of the last one worthless, and on a busy machine those
+/// take their time.
+pub(crate) struct Campaigns {
+    next: Instant,
+    pause: Duration,
+}
+
+impl Campaigns {
+    pub(crate) fn new() -> Self {
+        Self { next: Instant::now(), pause: Duration::from_millis(20) }
+    }
+
+    pub(crate) fn start_if_due<O: Send + 'static>(&mut self, node: &NodeHandle<O>) {
+        if Instant::now() >= self.next {
+            node.campaign();
+            self.next = Instant::now() + self.pause;
+            self.pause = (2 * self.pause).min(Duration::from_secs(2));
+        }
     }
 }
 

@@ -182,7 +182,7 @@ fn a_stop_before_anything_is_served_is_a_stop() {
 fn who_cannot_join_yet_says_whom_it_asks() {
     scenario("nobody to join", |scratch| {
         let mut flags = flags(scratch, "m1")?;
-        let nobody = TcpListener::bind("127.0.0.1:0")?.local_addr()?; // a port that is closed again at once
+        let nobody = format!("127.0.0.1:{}", oarlock_tests::free_port()?);
         flags.initial_cluster = format!("{},m2=http://{nobody}", flags.as_initial());
         flags.initial_cluster_state = "existing";
         let mut member = Member::new(scratch, flags)?;

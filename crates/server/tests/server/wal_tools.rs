@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use oarlock_tests::{Flags, Member, Outcome, Scratch, scenario};
+use oarlock_tests::{Flags, Member, Outcome, Scratch, eventually, scenario};
 use oarlock_wal::{Batch, Entry, HardState, Options, RealVfs, SnapshotMark, Vfs, Wal};
 use serde_json::Value;
 
@@ -180,8 +180,12 @@ fn a_damaged_member_is_repaired_when_its_loss_is_accepted() {
         let dir = member.flags.data_dir.clone();
         let (code, text) = output(&["verify"], &dir)?;
         assert_eq!(code, Some(0), "{text}");
-        let (code, text) = output(&["repair"], &dir)?;
-        assert_eq!((code, text.contains("it is whole")), (Some(0), true), "{text}");
+        // A write that the member is making looks like a torn end.
+        eventually("the log to be found whole", BOUND, || {
+            let (code, text) = output(&["repair"], &dir).ok()?;
+            assert_eq!(code, Some(0), "{text}");
+            text.contains("it is whole").then_some(())
+        })?;
         member.process()?.terminate()?;
         assert_eq!(member.process()?.wait(BOUND)?.code(), Some(0));
 

@@ -254,7 +254,8 @@ fn both_sides_give_up_after_the_grace_time() {
 fn connections_that_never_carry_a_chunk_are_given_up() {
     let pair = Pair::new(&options().snapshot_timeout(Duration::from_millis(500)));
     pair.proxy.cut_each_after(Way::There, MIB / 16);
-    assert_lost(&begin_random(&pair.sender, 2 * MIB));
+    // Content that ends could fit into the sockets' buffers, and the sender would then wait for an answer.
+    assert_lost(&begin_snapshot(&pair.sender, UNKNOWN_LEN, io::repeat(7)));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use oarlock_transport::{
 };
 use prost::Message;
 
+use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::{ALIVE, Greeting, PING, REFUSAL, Raw, RefusalRecord, code, purpose};
 use crate::common::{
@@ -84,12 +85,11 @@ fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
         transport
     };
     let listener = || TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let (one, place) = (start(1, listener()), listener());
-    let address = place.local_addr().expect("bound");
-    drop(place);
+    let (one, port) = (start(1, listener()), ReservedPort::new());
+    let address = port.address;
     one.add_peer(2, &[format!("http://{address}")]).expect("a good url");
     eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
-    let two = start(2, TcpListener::bind(address).expect("free again"));
+    let two = start(2, TcpListener::bind(address).expect("reserved"));
     two.add_peer(1, &[url(&one)]).expect("a good url");
     eventually("ordinary lanes", || two.stats().accepted == 2);
     eventually("both in use", || one.stats().peers[&2].connects == 2);

@@ -1,7 +1,6 @@
 //! Snapshots over TCP arrive completely or not at all, and the sender learns the outcome exactly once.
 
 use std::io::{self, Cursor, Read};
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,6 +11,7 @@ use oarlock_transport::{
 };
 
 use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
+use crate::common::port::ReservedPort;
 use crate::common::{Event, Recorder, envelope, eventually, outcome, tcp_member, url};
 
 fn pair() -> (TcpTransport, TcpTransport, Arc<Recorder>) {
@@ -205,9 +205,8 @@ fn messages_pass_a_snapshot_on_its_way() {
 #[test]
 fn an_unreachable_peer_is_reported_with_the_cause() {
     let (one, _) = tcp_member(1, TcpOptions::new());
-    let dead = TcpListener::bind("127.0.0.1:0")
-        .and_then(|listener| listener.local_addr())
-        .expect("a port");
+    let reserved = ReservedPort::new();
+    let dead = reserved.address;
     one.add_peer(2, &[format!("http://{dead}")]).expect("a good url");
     let result = send(&one, 3, Cursor::new(b"abc"));
     assert!(matches!(result, Err(SnapshotSendError::Unreachable { id: 2, .. })), "{result:?}");

@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::common::port::ReservedPort;
 use crate::common::{BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, raw, url};
 use bytes::Bytes;
 use oarlock_transport::{
@@ -198,16 +199,16 @@ impl oarlock_transport::Handler for Blocking {
 #[test]
 fn a_restarted_peer_is_found_again() {
     let (one, first) = member(1, options());
-    let (two, second) = member(2, options());
+    let port = ReservedPort::new();
+    let (two, second) = member_at(2, port.address, options());
     introduce(&one, 2, &two);
     one.send(vec![envelope(2, Lane::Message, "before")]);
     second.wait_received(1);
-    let address = two.local_addrs()[0];
     two.stop();
     drop(two);
     first.wait_unreachable(2);
     eventually("noticing", || one.active_since(2).is_none());
-    let (_two, second) = member_at(2, address, options());
+    let (_two, second) = member_at(2, port.address, options());
     connected(&one, 2);
     one.send(vec![envelope(2, Lane::Message, "after")]);
     second.wait_received(1);
@@ -234,9 +235,8 @@ fn a_peer_that_moves_is_followed() {
 fn the_second_url_is_tried_when_the_first_fails() {
     let (one, _) = member(1, options());
     let (two, inbox) = member(2, options());
-    let dead = TcpListener::bind("127.0.0.1:0")
-        .and_then(|listener| listener.local_addr())
-        .expect("a port");
+    let reserved = ReservedPort::new();
+    let dead = reserved.address;
     one.add_peer(2, &[format!("http://{dead}"), url(&two)]).expect("good urls");
     connected(&one, 2);
     one.send(vec![envelope(2, Lane::Message, "found")]);
@@ -535,9 +535,8 @@ fn questions_are_answered_without_an_id() {
     ));
     *first.members.lock() = Some(vec![7; 300_000].into());
     assert_eq!(query_members(&urls, BOUND).expect("an answer"), vec![7; 300_000]);
-    let dead = TcpListener::bind("127.0.0.1:0")
-        .and_then(|listener| listener.local_addr())
-        .expect("a port");
+    let reserved = ReservedPort::new();
+    let dead = reserved.address;
     let both = [format!("http://{dead}"), url(&one)];
     assert!(query_members(&both, BOUND).is_ok(), "the second one answers");
     assert!(matches!(query_members(&both[..1], BOUND), Err(QueryError::Unreachable { .. })));

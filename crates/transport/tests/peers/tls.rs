@@ -1,7 +1,6 @@
 //! Members that check one another's certificates.
 
 use std::io::Read;
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +12,7 @@ use oarlock_transport::{
 };
 
 use crate::common::content::{MIB, begin_random, random_bytes};
+use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::Raw;
 use crate::common::{CLUSTER, Recorder, envelope, eventually, outcome};
@@ -218,7 +218,8 @@ fn without_a_good_certificate_there_is_no_connection() {
 #[test]
 fn one_port_accepts_both_while_members_move() {
     let ca = TestCa::new();
-    let free = TcpListener::bind((host(1), 0)).and_then(|free| free.local_addr()).expect("a port");
+    let port = ReservedPort::on(host(1));
+    let free = port.address;
     let urls = [format!("http://{free}"), format!("https://{free}")];
     let one = TcpTransport::bind_urls(Identity::new(1, CLUSTER), &urls, ca.options(host(1)));
     let (one, first) = (one.expect("a free port"), Recorder::new());

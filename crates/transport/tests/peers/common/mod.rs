@@ -1,6 +1,7 @@
 //! A handler that records its calls, and functions that wait for conditions instead of sleeping.
 
 pub(crate) mod content;
+pub(crate) mod port;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 
