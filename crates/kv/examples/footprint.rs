@@ -9,6 +9,9 @@ use oarlock_kv::{
     pb::{Compaction, PutRequest, RangeRequest, command::Op},
 };
 
+/// Only the figures of an optimized build mean anything.
+const KEYS: usize = if cfg!(debug_assertions) { 10_000 } else { 1_000_000 };
+
 /// The CPU time of this process in nanoseconds, from Linux's `/proc`. Other processes do not affect it.
 fn processor() -> Result<u64, Box<dyn Error>> {
     let times = fs::read_to_string("/proc/self/schedstat")?;
@@ -28,8 +31,7 @@ fn main() -> Outcome {
     let arguments: Vec<usize> =
         std::env::args().skip(1).map(|text| text.parse()).collect::<Result<_, _>>()?;
     let argument = |at: usize, default| arguments.get(at).copied().unwrap_or(default);
-    let (keys, key_bytes, value_bytes) =
-        (argument(0, 1_000_000), argument(1, 100), argument(2, 256));
+    let (keys, key_bytes, value_bytes) = (argument(0, KEYS), argument(1, 100), argument(2, 256));
     // Keys have a common prefix, and arrive in no order, as real ones usually do.
     let key = |number: usize| {
         let mut key = vec![b'/'; key_bytes];

@@ -12,7 +12,8 @@ use oarlock_kv::{
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-const PUTS: usize = 200_000;
+/// Only the figures of an optimized build mean anything.
+const PUTS: usize = if cfg!(debug_assertions) { 2_000 } else { 200_000 };
 
 /// The CPU time of this process in nanoseconds, from Linux's `/proc`. Other processes do not affect it.
 fn processor() -> Outcome<u64> {

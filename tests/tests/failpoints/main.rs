@@ -5,6 +5,8 @@
 //! the last line of its log. Then it starts again; the cluster takes writes, everything that was acknowledged is read
 //! back, and all members have the same state at the same index.
 //!
+//! Without `OARLOCK_LONG` each point is tried in only one of these places.
+//!
 //! The node's own tests use the same list of points on simulated machines, which lose unsynced writes. Here only the
 //! instant of the crash is artificial.
 #![expect(clippy::print_stderr, reason = "how the runs went is shown with their result")]
@@ -63,7 +65,7 @@ fn a_request_ends_although_a_lone_members_disk_hangs() {
     });
 }
 
-/// Tries all failpoints of `place` in one cluster. Returns the numbers of runs and of acknowledged writes.
+/// Tries the failpoints of `place` in one cluster. Returns the numbers of runs and of acknowledged writes.
 fn try_all(scratch: &Scratch, binary: &Path, place: Place) -> Outcome<(u32, u64)> {
     let name = format!("{place:?}").to_lowercase();
     let dir = scratch.path().join(&name);
@@ -71,10 +73,7 @@ fn try_all(scratch: &Scratch, binary: &Path, place: Place) -> Outcome<(u32, u64)
     let mut cluster = FailpointCluster::new(&dir, binary, place)?;
     let begin = Instant::now();
     let mut runs = 0;
-    for point in points::ALL.iter().flat_map(|group| *group) {
-        if !point.places.contains(&place) {
-            continue;
-        }
+    for (point, _) in points::for_processes().filter(|(_, at)| *at == place) {
         let ends = matches!(point.failure, Failure::EndsNode | Failure::FailsBoot);
         for cause in [Some(Cause::Abort), ends.then_some(Cause::Error)].into_iter().flatten() {
             let tried = cluster.try_one(point, cause);

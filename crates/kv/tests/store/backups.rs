@@ -221,7 +221,7 @@ impl std::io::Seek for MutatingWriter<'_> {
 
 #[test]
 fn a_backup_shows_one_moment_whatever_changes_meanwhile() {
-    for seed in 0..SEEDS / 2 {
+    for seed in 0..crate::seeds(SEEDS / 2) {
         let mut rng = Rng::with_seed(seed);
         let mut store = store(&mut rng);
         // Enough for several pieces.

@@ -10,7 +10,8 @@ use oarlock_kv::{
 
 /// The number of histories in a run. `OARLOCK_HISTORIES` overrides it.
 fn histories() -> u64 {
-    std::env::var("OARLOCK_HISTORIES").map_or(300, |count| count.parse().expect("a number"))
+    std::env::var("OARLOCK_HISTORIES")
+        .map_or(crate::seeds(300), |count| count.parse().expect("a number"))
 }
 const COMMANDS: usize = 120;
 

@@ -135,7 +135,7 @@ impl std::io::Write for MutatingWriter<'_> {
 
 #[test]
 fn an_image_shows_one_moment_whatever_changes_meanwhile() {
-    for seed in 0..SEEDS {
+    for seed in 0..crate::seeds(SEEDS) {
         let mut rng = Rng::with_seed(seed);
         let level = if rng.bool() { Level::History } else { Level::Latest };
         let mut store = store(&mut rng, level);

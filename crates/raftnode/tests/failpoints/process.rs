@@ -19,11 +19,9 @@ fn nothing_is_lost_when_the_process_aborts_at_any_point() {
     if let Ok(child) = std::env::var(CHILD) {
         return abort(&child);
     }
-    let mut runs = Vec::new();
-    for point in points::ALL.iter().flat_map(|group| *group) {
-        let places = point.places.iter();
-        runs.extend(places.map(|&place| Run { point, place, action: Action::Abort }));
-    }
+    let runs =
+        points::for_processes().map(|(point, place)| Run { point, place, action: Action::Abort });
+    let runs: Vec<_> = runs.collect();
     run_in_parallel(&runs, |run| {
         let name = name(run.point.name, run.place);
         let tried = std::panic::catch_unwind(|| try_one(run, &name));

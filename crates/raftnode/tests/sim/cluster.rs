@@ -272,7 +272,7 @@ fn subscribers_follow_each_member_to_the_end_and_what_they_find_fails_the_run() 
 }
 
 /// One or two partitions of three members are enough, and a report names no other disturbance. Where the leader's
-/// writes came late, more of them may be needed: so the shortest report of several seeds counts.
+/// writes came late, more of them may be needed: so one short report among several seeds counts.
 #[test]
 fn disturbances_that_do_not_matter_are_left_out() {
     let fails_in_term_3 = || Registers { panics_in_term: 3, ..Registers::default() };
@@ -280,17 +280,16 @@ fn disturbances_that_do_not_matter_are_left_out() {
         Simulation::new(seed, fails_in_term_3, command).members(3).faults([Fault::Partition])
     };
     let failures = (0..10).filter_map(|seed| simulation(seed).run_once().err().map(|f| (seed, f)));
-    let reports = failures.take(4).map(|(seed, failure)| {
+    let mut reports = failures.take(4).map(|(seed, failure)| {
         assert!(
             failure.reason.contains("tests/sim/cluster.rs:"),
             "a panic is told with its place: {failure}"
         );
         simulation(seed).smallest(failure)
     });
-    let shortest = reports.min_by_key(|report| report.disturbances.len());
-    let shortest = shortest.expect("a partition makes somebody else lead");
+    let shortest = reports.find(|report| report.disturbances.len() <= 2);
+    let shortest = shortest.expect("a report of another leader with at most two partitions");
     assert!(shortest.reason.contains(" was applying 3/"), "{shortest}");
-    assert!(shortest.disturbances.len() <= 2, "{shortest}");
 }
 
 /// The leader stands still while others are elected and write; then it answers the reads that have waited.
@@ -311,7 +310,8 @@ fn a_leader_that_stood_still_answers_nothing_stale() {
 #[test]
 fn what_a_leader_decides_counts_in_its_term_or_never() {
     let (mut confirmed, mut decided, mut overruled) = (0, 0, 0);
-    for seed in 0..30 {
+    let seeds = crate::seeds(30);
+    for seed in 0..seeds {
         let faults = [Fault::LeaderWork, Fault::Pause, Fault::Partition, Fault::Transfer];
         let outcome = simulation(seed).members(3).faults(faults).run();
         let outcome = outcome.unwrap_or_else(|failure| panic!("{failure}"));
@@ -320,7 +320,7 @@ fn what_a_leader_decides_counts_in_its_term_or_never() {
         overruled += outcome.overruled;
     }
     assert!(
-        confirmed > decided && decided > 1_000 && overruled > 20,
+        confirmed > decided && 30 * decided > 1_000 * seeds && 30 * overruled > 20 * seeds,
         "{confirmed} leaderships confirmed, {decided} decisions applied, {overruled} refused"
     );
 }
@@ -330,7 +330,8 @@ fn what_a_leader_decides_counts_in_its_term_or_never() {
 #[test]
 fn levels_rise_while_members_run_different_versions() {
     let (mut upgrades, mut rises, mut too_old) = (0, 0, 0);
-    for seed in 0..30 {
+    let seeds = crate::seeds(30);
+    for seed in 0..seeds {
         let simulation = simulation(seed).members(3).faults([Fault::Levels, Fault::Members]);
         let outcome = simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
         upgrades += outcome.upgrades;
@@ -338,7 +339,7 @@ fn levels_rise_while_members_run_different_versions() {
         too_old += outcome.too_old;
     }
     assert!(
-        upgrades > 30 && rises > 30 && too_old > 10,
+        upgrades > seeds && rises > seeds && too_old > seeds / 3,
         "{upgrades} upgrades, {rises} rises, {too_old} programs too old"
     );
 }

@@ -4,3 +4,8 @@ mod cluster;
 mod judged;
 mod linearizability;
 mod services;
+
+/// How many seeds a costly test tries: `long` with `OARLOCK_LONG` (`cargo xtask prove long`), or else a third.
+fn seeds(long: u64) -> u64 {
+    if std::env::var_os("OARLOCK_LONG").is_some() { long } else { long / 3 }
+}

@@ -33,7 +33,9 @@ fn value(rng: &mut fastrand::Rng) -> String {
 #[test]
 fn what_is_free_does_not_stay_with_the_process() {
     scenario("memory", |scratch| {
-        let seconds = std::env::var("OARLOCK_LOAD_SECONDS").map_or(Ok(20), |text| text.parse())?;
+        let usual = if std::env::var_os("OARLOCK_LONG").is_some() { 20 } else { 10 };
+        let seconds =
+            std::env::var("OARLOCK_LOAD_SECONDS").map_or(Ok(usual), |text| text.parse())?;
         let mut flags = Flags::new(scratch.path(), "m1")?;
         flags.extra = vec!["--snapshot-count=1000".into()];
         let mut member = Member::new(scratch, flags)?;
@@ -70,7 +72,7 @@ fn what_is_free_does_not_stay_with_the_process() {
         // A new process with the same state shows how much memory is needed.
         member.kill();
         member.start()?;
-        thread::sleep(Duration::from_secs(1));
+        thread::sleep(Duration::from_secs(3)); // the buffers of the start are freed by then
         let fresh = held(&mut member)?;
         let mib = f64::from(1 << 20);
         let (held, needed) = (after_load / mib, fresh / mib);

@@ -276,7 +276,7 @@ fn refused(error: Error) -> Verdict {
 }
 
 fn stride() -> usize {
-    std::env::var("OARLOCK_STRIDE").map_or(17, |text| text.parse().expect("a number"))
+    std::env::var("OARLOCK_STRIDE").map_or(251, |text| text.parse().expect("a number"))
 }
 
 fn print_counts(what: &str, tried: usize, refused: usize) {

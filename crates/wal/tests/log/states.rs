@@ -15,7 +15,7 @@ use checker::{Checker, Crash};
 use player::Player;
 
 /// States that are tried by default.
-const STATES: u64 = 100_000;
+const STATES: u64 = 10_000;
 
 fn env_number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {

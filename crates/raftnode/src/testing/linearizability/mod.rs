@@ -63,8 +63,8 @@
 //! The worst case remains exponential in the number of concurrent calls on keys that belong together. [`Limits`] bound
 //! it: a check that reaches them ends as [`CheckError::OutOfTime`] or [`CheckError::OutOfMemory`], and says nothing
 //! about the history. The 5000 calls of sixteen clients take less than a second if transactions join at most two keys,
-//! even if a tenth of the calls has no answer (`tests/sim/linearizability`, unoptimised). If transactions join four keys,
-//! so many unanswered calls can leave 2500 calls undecided.
+//! even if a tenth of the calls has no answer (`tests/sim/linearizability`, unoptimised). If transactions join four
+//! keys, so many unanswered calls can leave 2500 calls undecided.
 //!
 //! If the system reports an order of its own, such as that of a log, pass it to [`check_guess`]. If that order explains
 //! all answers, the check takes linear time.

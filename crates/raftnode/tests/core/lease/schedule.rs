@@ -298,7 +298,8 @@ impl Run {
 fn no_read_by_lease_is_ever_stale() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let first = number("OARLOCK_SEED").unwrap_or(0);
-    let seeds = number("OARLOCK_SEEDS").unwrap_or(SEEDS);
+    let usual = if std::env::var_os("OARLOCK_LONG").is_some() { SEEDS } else { SEEDS / 3 };
+    let seeds = number("OARLOCK_SEEDS").unwrap_or(usual);
     let (mut leased, mut terms) = (0, 0);
     // A seed has about five elections. If the seeds fall short of that, a few more make up for it.
     for seed in first..first + seeds + seeds / 5 {

@@ -89,7 +89,8 @@ fn written(message: &DynamicMessage, schema: &'static Message) -> String {
 #[test]
 fn messages_are_translated_as_by_a_library() {
     let pool = descriptors();
-    for seed in 0..ROUNDS {
+    let is_long = std::env::var_os("OARLOCK_LONG").is_some();
+    for seed in 0..if is_long { ROUNDS } else { ROUNDS / 3 } {
         let mut rng = fastrand::Rng::with_seed(seed);
         for method in METHODS {
             let find = |schema: &Message| pool.get_message_by_name(schema.name).expect("known");
