@@ -40,7 +40,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, schedules, states, upgrade, requests, etcd, backups, patroni]
+        part: [planted, features, long, schedules, states, upgrade, programs, requests, etcd, backups, patroni]
     steps:
       - uses: actions/checkout@v4
         with:

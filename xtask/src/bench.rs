@@ -38,7 +38,7 @@ fn servers(args: &[String]) -> Result<Vec<String>, String> {
     }
     if !is_named("earlier") {
         let [.., latest] = RELEASES;
-        match upgrade::build_old(&root, latest, upgrade::Profile::Release) {
+        match upgrade::build_old(&root, latest, "dist") {
             Ok(program) => servers.push(("earlier", program)),
             Err(error) => println!("the earlier server does not take part: {error}"),
         }

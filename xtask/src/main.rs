@@ -41,10 +41,11 @@ const RELEASES: [&str; 2] = ["33947b4", "cebf256"];
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
-  lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, licences, tidiness
-  test               every behaviour: unit, doc, integration, examples, clusters, short forms of what `prove` does
-  prove [part ...]   what takes longer: planted features schedules states crashes upgrade programs requests etcd
-                     backups patroni
+  lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, cargo-deny, tidiness
+  test [NAME]        every behaviour: unit, doc, integration, examples, clusters, short forms of what `prove` does;
+                     or the tests of one crate or example project, such as `wal` or `sql`
+  prove [part ...]   what takes longer: planted features long schedules states crashes upgrade programs requests
+                     etcd backups patroni
   crash [options]    kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S
   upgrade [--from COMMIT] [--seed N]
@@ -53,9 +54,9 @@ usage: cargo xtask <task>
   crash-states [options]
                      the log after every crash there can be and with every damage, on a simulated disk
                      --states N   --stride N   --seed S   --replay STATE
-  planted [crate ...] [bug ...] | --changed | --shipped
-                     deliberate bugs: each must be caught by its named test. --changed: those of the crates that have
-                     changed since all their bugs were caught;
+  planted [crate ...] [bug ...] | --changed [COMMIT] | --shipped
+                     deliberate bugs: each must be caught by its named test. --changed: those whose files changed
+                     after COMMIT, or else in the last day of commits, for at most ten minutes;
                      --shipped: those that others shipped, each within its time
   sim [options]      whole clusters in one thread each, with faults that each seed chooses; `sim --help` has the options
                      --seeds N   --seed S   --keep-going

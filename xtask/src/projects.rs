@@ -1,5 +1,5 @@
-//! The example projects: the packages in `docs/examples/*/`. Each is a workspace of its own with its own lock file, as
-//! a user's program is, so `cargo --workspace` does not reach them.
+//! The example projects: the packages in `docs/examples/*/`. Their manifests are those of a user's program. Together
+//! they are a workspace of their own, so that our crates are built once for all, and their dependencies are not ours.
 
 use crate::programs::Program;
 use crate::sh;
@@ -29,8 +29,8 @@ pub(crate) fn find(root: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(projects)
 }
 
-/// Builds the tests of the project in `dir`, with `args` for cargo, and runs those in its documentation. `dir` is in the
-/// workspace at `root`, or in a copy of it.
+/// Builds the tests of the project in `dir`, or of all if it is their parent, and runs those in the documentation.
+/// `dir` is in the workspace at `root`, or in a copy of it.
 pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -> Vec<Program> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let cargo = |mode| {
@@ -39,20 +39,18 @@ pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -
         cargo
     };
     let programs = steps.build(&name, &mut cargo("--no-run"));
-    if dir.join("src/lib.rs").is_file() {
+    if dir.ends_with(DIRECTORY) || dir.join("src/lib.rs").is_file() {
         steps.run(&format!("documentation: {name}"), &mut cargo("--doc"));
     }
     programs
 }
 
-/// Runs cargo with `args` in each project. Returns the output of the runs that failed.
-pub(crate) fn check(root: &Path, args: &[&str]) -> Vec<String> {
-    let failure = |project: &PathBuf| {
-        let mut cargo = sh::cargo_sharing_target(root, &root.join(project));
-        sh::capture(cargo.args(args)).err().map(|error| format!("{}: {error}", project.display()))
-    };
-    match find(root) {
-        Ok(projects) => projects.iter().filter_map(failure).collect(),
-        Err(error) => vec![error],
+/// Runs cargo with `args` on all projects. Returns its output if it fails.
+pub(crate) fn check(root: &Path, args: &[&str]) -> Option<String> {
+    let dir = root.join(DIRECTORY);
+    if !dir.is_dir() {
+        return None;
     }
+    let failure = sh::capture(sh::cargo_sharing_target(root, &dir).args(args)).err()?;
+    Some(format!("{DIRECTORY}: {failure}"))
 }

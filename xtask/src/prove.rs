@@ -2,7 +2,7 @@
 //! that keeps a promise. CI runs them every night.
 
 use crate::steps::Steps;
-use crate::{RELEASES, crash, planted, sh, states, upgrade};
+use crate::{RELEASES, crash, planted, sh, states, test, upgrade};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -12,7 +12,8 @@ type Part = (&'static str, fn(&Path, &mut Steps));
 
 const PARTS: &[Part] = &[
     ("planted", every_bug_is_caught),
-    ("features", raftnode_with_other_features),
+    ("features", other_features),
+    ("long", long_forms),
     ("schedules", long_schedules),
     ("states", crash_states),
     ("crashes", crash_rounds),
@@ -61,13 +62,30 @@ fn every_bug_is_caught(_: &Path, steps: &mut Steps) {
     steps.count("planted bugs", || planted::run(&[]));
 }
 
-/// Runs the node's tests again: with its failpoints compiled in, and without the feature `wal`.
-fn raftnode_with_other_features(root: &Path, steps: &mut Steps) {
-    let package = ["test", "-p", "oarlock-raftnode", "--no-fail-fast"];
-    let failpoints = ["--features", "testing,failpoints", "--lib", "--tests"];
-    steps.run("raftnode, failpoints", sh::cargo(root).args(package).args(failpoints));
-    let own_log = ["--no-default-features", "--features", "protobuf-codec,testing", "--lib"];
-    steps.run("raftnode, own log store", sh::cargo(root).args(package).args(own_log));
+/// Runs the node's and the server's tests without failpoints, and the node's with the other codec and without `wal`.
+fn other_features(root: &Path, steps: &mut Steps) {
+    let cargo = |args: &[&str]| {
+        let mut cargo = sh::cargo(root);
+        cargo.args(["test", "--no-fail-fast"]).args(args);
+        cargo
+    };
+    const PACKAGE: &str = "--package=oarlock-raftnode";
+    steps.run("raftnode, no failpoints", &mut cargo(&[PACKAGE, "--tests"]));
+    steps.run("server, no failpoints", &mut cargo(&["--package=oarlock-server", "--tests"]));
+    if sh::has_protoc() {
+        steps.run("raftnode, prost-codec", cargo(&test::PROST).args(["--lib", "--test=core"]));
+    } else {
+        steps.skip("protoc 3.x", "raftnode, prost-codec");
+    }
+    let own_log = [PACKAGE, "--no-default-features", "--features=protobuf-codec,testing", "--lib"];
+    steps.run("raftnode, own log store", &mut cargo(&own_log));
+}
+
+/// Runs the workspace's tests with `OARLOCK_LONG`: more seeds, longer loads, and each failpoint in every place.
+fn long_forms(root: &Path, steps: &mut Steps) {
+    let mut cargo = sh::cargo(root);
+    cargo.args(["test", "--no-fail-fast", "--workspace", "--tests", "--features", test::FEATURES]);
+    steps.run("long forms", cargo.env("OARLOCK_LONG", "1"));
 }
 
 fn long_schedules(root: &Path, steps: &mut Steps) {
@@ -141,6 +159,15 @@ fn long_program(root: &Path, steps: &mut Steps) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// `crashes` has a job of its own there, with more rounds.
+    #[test]
+    fn every_part_runs_at_night() {
+        let workflow = include_str!("../../.github/workflows/nightly.yml");
+        let names = PARTS.iter().map(|(name, _)| *name).filter(|name| *name != "crashes");
+        let matrix = format!("part: [{}]", names.collect::<Vec<_>>().join(", "));
+        assert!(workflow.contains(&matrix), "nightly.yml lacks `{matrix}`");
+    }
 
     #[test]
     fn an_unknown_part_is_refused() {

@@ -27,9 +27,18 @@ pub(crate) fn target_dir(root: &Path) -> PathBuf {
 ///
 /// `PROTOC` is taken out of its environment: raft-proto's build script uses whatever it names, and fails on anything
 /// newer than protoc 3.x (raft-rs issue 535); without it the script falls back to the one it bundles.
+///
+/// So are the variables by which `cargo run` describes xtask's package. ring's build script watches them, so ring and
+/// all that depends on it would be built again whenever cargo is started from a shell in between.
 pub(crate) fn cargo(dir: &Path) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(dir).env_remove("PROTOC").stdin(Stdio::null());
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
     command
 }
 

@@ -1,5 +1,5 @@
-//! `cargo xtask test [NAME]`: every behaviour, or that of one package. Each test runs once, and one that fails fails the
-//! run. The end says where the time went, and how much ran and what did not.
+//! `cargo xtask test [NAME]`: every behaviour, or that of one package. Each test runs once, and one that fails fails
+//! the run. The end says where the time went, and how much ran and what did not.
 //!
 //! The whole run may take eight minutes on two processors, with the dependencies built and our own code not. A longer
 //! test belongs to `cargo xtask prove`, with a short form here.
@@ -10,40 +10,30 @@ use crate::{projects, sh};
 use std::path::Path;
 
 /// The features with which the workspace's tests are built. One build serves all, so the failpoints are compiled in;
-/// `cargo xtask prove features` runs the tests without them.
-pub(crate) fn features() -> String {
-    format!("{},oarlock-server/failpoints", sh::TESTING)
-}
+/// `cargo xtask prove features` runs the node's and the server's tests without them.
+pub(crate) const FEATURES: &str = "oarlock-wal/testing,oarlock-transport/testing,oarlock-raftnode/testing,oarlock-server/failpoints";
 
-/// The tests that convert, store and send messages, with raft-rs's other codec. It needs a protoc 3.x.
-const PROST: &str = "--package oarlock-raftnode --no-default-features --features prost-codec,wal,testing \
-                     --lib --test storage --test core";
-
-/// The packages whose tests start processes and take longest. They begin first, and short tests fill the end.
-const LONGEST: [&str; 3] = ["tests", "server", "raftnode"];
+/// Selects the node with raft-rs's other codec, which needs a protoc 3.x.
+pub(crate) const PROST: [&str; 3] =
+    ["--package=oarlock-raftnode", "--no-default-features", "--features=prost-codec,wal,testing"];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let mut steps = Steps::new(&root);
-    let mut programs = match args {
-        [] => build_all(&root, &mut steps)?,
+    let programs = match args {
+        [] => build_all(&root, &mut steps),
         [name] => build_one(&root, name, &mut steps)?,
         _ => return Err("usage: cargo xtask test [NAME]; `cargo test` takes filters".to_owned()),
     };
-    programs.sort_by_key(|program| {
-        LONGEST.iter().position(|name| program.package.ends_with(name)).unwrap_or(LONGEST.len())
-    });
     steps.run_side_by_side(&programs);
     steps.conclude()
 }
 
-fn build_all(root: &Path, steps: &mut Steps) -> Result<Vec<Program>, String> {
-    let mut programs = build(root, "workspace", &["--workspace", "--features", &features()], steps);
+fn build_all(root: &Path, steps: &mut Steps) -> Vec<Program> {
+    let mut programs = build(root, "workspace", &["--workspace", "--features", FEATURES], steps);
     programs.extend(build_with_prost(root, steps));
-    for project in projects::find(root)? {
-        programs.extend(projects::build(root, &root.join(project), &["--locked"], steps));
-    }
-    Ok(programs)
+    programs.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
+    programs
 }
 
 /// Builds the tests of the crate, the package of tests or the example project in the directory called `name`.
@@ -94,6 +84,7 @@ fn build(root: &Path, name: &str, args: &[&str], steps: &mut Steps) -> Vec<Progr
     programs
 }
 
+/// The tests that convert and store entries and messages. `cargo xtask prove features` runs the others.
 fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
     const NAME: &str = "raftnode with prost-codec";
     if !sh::has_protoc() {
@@ -101,7 +92,7 @@ fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
         return Vec::new();
     }
     let mut cargo = sh::cargo(root);
-    cargo.args(["test", "--quiet", "--no-run"]).args(PROST.split_whitespace());
+    cargo.args(["test", "--quiet", "--no-run"]).args(PROST).arg("--test=storage");
     let mut programs = steps.build(NAME, &mut cargo);
     programs.iter_mut().for_each(|program| program.name += " with prost-codec");
     programs

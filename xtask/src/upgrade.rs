@@ -23,27 +23,17 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "upgrade", "--"];
     for commit in commits {
         println!("upgrade from {commit}");
-        let old = build_old(&root, commit, Profile::Dev)?;
+        let old = build_old(&root, commit, "dev")?;
         sh::run(sh::cargo(&root).args(tool).arg(old).arg(&new).args(seed))?;
     }
     Ok(())
 }
 
-/// How a server is built.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Profile {
-    Dev,
-    Release,
-}
-
-/// Returns the server binary of `commit`. The first call builds it.
-pub(crate) fn build_old(root: &Path, commit: &str, profile: Profile) -> Result<PathBuf, String> {
-    let (profile, built, name) = match profile {
-        Profile::Dev => ("dev", "debug", "oarlock"),
-        Profile::Release => ("release", "release", "oarlock-release"),
-    };
+/// Returns the server binary of `commit`, in cargo's `profile`. The first call builds it.
+pub(crate) fn build_old(root: &Path, commit: &str, profile: &str) -> Result<PathBuf, String> {
+    let built = if profile == "dev" { "debug" } else { profile };
     let sources = unpack(root, commit)?;
-    let binary = sources.with_file_name(name);
+    let binary = sources.with_file_name(format!("oarlock-{profile}"));
     if binary.is_file() {
         return Ok(binary);
     }

@@ -1,7 +1,7 @@
 //! The checks that rustfmt, clippy, rustdoc and the code generator make, over a matrix of features.
 
 use super::Report;
-use crate::{projects, sh};
+use crate::{projects, sh, test};
 use std::path::Path;
 
 /// One configuration of the workspace that must build without a warning.
@@ -14,19 +14,10 @@ struct Lane<'a> {
 const MATRIX: &[Lane<'_>] = &[
     Lane {
         name: "workspace",
-        args: &[
-            "--workspace",
-            "--all-targets",
-            "--features",
-            sh::TESTING,
-            "--features",
-            FAILPOINTS,
-        ],
+        args: &["--workspace", "--all-targets", "--features", test::FEATURES],
     },
     Lane { name: "xtask, generators", args: &["-p", "xtask", "--features", "api,codegen"] },
 ];
-
-const FAILPOINTS: &str = "oarlock-server/failpoints";
 
 /// Features of `tests/api`. Each set builds a crate as a user does, so that no other crate switches features on. Clippy
 /// lints that crate too, and the package demands the API that the release had with these features. Two crates share a
@@ -152,12 +143,13 @@ mod tests {
 
     #[test]
     fn layout_and_warnings_of_an_example_project_are_seen() {
-        let manifest = "[package]\nname = 'a'\nversion = '0.0.0'\nedition = '2024'\n[workspace]\n";
+        let manifest = "[package]\nname = 'a'\nversion = '0.0.0'\nedition = '2024'\n";
         let lock = "version = 4\n[[package]]\nname = 'a'\nversion = '0.0.0'\n";
         let planted = Fixture::package("projects", "//! Clean.\n")
             .with("docs/examples/README.md", "Not a project.\n")
             .with("docs/examples/a/Cargo.toml", manifest)
-            .with("docs/examples/a/Cargo.lock", lock)
+            .with("docs/examples/Cargo.toml", "[workspace]\nresolver = '3'\nmembers = ['a']\n")
+            .with("docs/examples/Cargo.lock", lock)
             .with("docs/examples/a/src/lib.rs", "pub fn one() -> u32 { return 1; }\n");
         assert_eq!(fmt(planted.root()).faults.len(), 1);
         let faults = clippy_of_projects(planted.root()).faults;

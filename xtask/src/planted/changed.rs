@@ -1,4 +1,4 @@
-//! Chooses the bugs whose files the latest commits changed. Only git's history decides, and nothing that an author notes.
+//! Chooses the bugs whose files the latest commits changed. Only git's history decides.
 
 use super::list::Bug;
 use crate::sh;

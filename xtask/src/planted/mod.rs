@@ -35,9 +35,6 @@ const CHANGED_LIMIT: Duration = Duration::from_secs(590);
 /// Asks for the bugs that others shipped alone.
 const SHIPPED: &str = "--shipped";
 
-/// A test with its bug mostly waits in vain. Some have a limit on their time, so fewer run at once than usual.
-const TRIALS_PER_PROCESSOR: usize = 3;
-
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let all = list::read(&root)?;
@@ -58,7 +55,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let copy = sh::target_dir(&root).join("planted").join("workspace");
     copy::write(&root, &copy, &files.map_err(|faults| faults.join("\n"))?)?;
     let trials = Trials::build(&root, &copy, &bugs, deadline)?;
-    let outcomes = side_by_side(&bugs, TRIALS_PER_PROCESSOR, |bug| trials.try_bug(bug));
+    let outcomes = side_by_side(&bugs, |bug| trials.try_bug(bug));
     conclude(&bugs, outcomes)
 }
 

@@ -44,7 +44,7 @@ impl<'a> Trials<'a> {
         // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build. With the
         // packages and features of `cargo xtask test`, both then share all that they depend on.
         cargo.env("RUSTC_WORKSPACE_WRAPPER", "env");
-        cargo.args(["test", "--no-run", "--workspace", "--features", &test::features()]);
+        cargo.args(["test", "--no-run", "--workspace", "--features", test::FEATURES]);
         for name in catches().map(|catch| &catch.target.test).collect::<BTreeSet<_>>() {
             cargo.arg(name.as_ref().map_or("--lib".to_owned(), |name| format!("--test={name}")));
         }

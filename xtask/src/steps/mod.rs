@@ -87,13 +87,13 @@ impl Steps {
         let mut tests = Vec::new();
         for program in programs {
             match pool::list(program) {
-                Ok(listed) => tests.extend(listed),
+                Ok(listed) => tests.push(listed),
                 Err(why) => self.broken.push(format!("{} ({why})", program.title())),
             }
         }
+        let tests = pool::interleave(tests);
         println!("step: {} tests, side by side", tests.len());
-        let results =
-            side_by_side(&tests, pool::TESTS_PER_PROCESSOR, |test| test.run(programs, &self.skips));
+        let results = side_by_side(&tests, |test| test.run(programs, &self.skips));
         for (test, (verdict, took)) in tests.iter().zip(results) {
             self.times.test(test.program.title(), test.to_string(), took);
             match verdict {

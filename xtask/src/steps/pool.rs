@@ -1,21 +1,21 @@
-//! Runs tests side by side, each in a process of its own: a test that waits then holds up no other, and each has a time.
+//! Runs tests side by side, each in a process of its own: one that waits holds up no other, and each is timed.
 
 use super::Tally;
 use crate::programs::{Kind, Program};
 use crate::sh;
-use std::fmt;
 use std::num::NonZero;
 use std::path::Path;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, fs};
 
 /// A test that runs longer than this hangs, also on a busy machine.
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// Most of a test's time is spent waiting: for elections, deadlines and disks.
-pub(super) const TESTS_PER_PROCESSOR: usize = 4;
+/// The most tests that run at once for each processor, if they all wait: for elections, deadlines and disks.
+const MAX_PER_PROCESSOR: usize = 6;
 
 /// One test of a test binary, or an example.
 pub(super) struct Test<'a> {
@@ -28,6 +28,24 @@ pub(super) enum Verdict {
     Passed,
     Ignored,
     Failed(String),
+}
+
+/// The packages with tests that run for long, as those of real processes do.
+const LONGEST: [&str; 5] = ["tests", "server", "programs", "services", "sql"];
+
+/// Spreads each program's tests over the whole run, so that those that compute fill the time in which others wait. The
+/// longest all begin in its first half, so that none runs alone at the end.
+pub(super) fn interleave(programs: Vec<Vec<Test<'_>>>) -> Vec<Test<'_>> {
+    let mut placed = Vec::new();
+    for tests in programs {
+        let count = tests.len() as f64;
+        for (number, test) in tests.into_iter().enumerate() {
+            let is_long = LONGEST.iter().any(|name| test.program.package.ends_with(name));
+            placed.push((number as f64 / count / if is_long { 2.0 } else { 1.0 }, test));
+        }
+    }
+    placed.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+    placed.into_iter().map(|(_, test)| test).collect()
 }
 
 /// The tests that `program` holds.
@@ -82,23 +100,46 @@ impl fmt::Display for Test<'_> {
     }
 }
 
-/// Does `work` once on each of `items`, beginning with the first, and on `per_processor` at a time for each processor.
-/// The results are in the order of the items.
+/// Does `work` once on each of `items`, beginning with the first. The results are in the order of the items.
+///
+/// One item is under way for each processor. Further ones begin only while a processor is idle: on an overloaded
+/// machine leaders are deposed, and clients that write until something happens make the load still higher.
 pub(crate) fn side_by_side<T: Sync, R: Send + Sync>(
     items: &[T],
-    per_processor: usize,
     work: impl Fn(&T) -> R + Sync,
 ) -> Vec<R> {
+    let processors = thread::available_parallelism().map_or(1, NonZero::get);
     let results: Vec<OnceLock<R>> = items.iter().map(|_| OnceLock::new()).collect();
-    let next = AtomicUsize::new(0);
-    let worker = || {
+    let (next, admission) = (AtomicUsize::new(0), Mutex::new(()));
+    let worker = |is_extra: bool| {
         loop {
+            if is_extra {
+                let _turn = admission.lock();
+                while next.load(Ordering::Relaxed) < items.len() && !has_idle(processors) {}
+            }
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(item) = items.get(index) else { return };
             results[index].get_or_init(|| work(item));
         }
     };
-    let workers = thread::available_parallelism().map_or(1, NonZero::get) * per_processor;
-    thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(worker))));
+    thread::scope(|scope| {
+        for number in 0..MAX_PER_PROCESSOR * processors {
+            scope.spawn(move || worker(number >= processors));
+        }
+    });
     results.into_iter().filter_map(OnceLock::into_inner).collect()
+}
+
+/// Looks at the machine for a moment, and says whether a processor was idle in two of ten samples. Only Linux
+/// tells; elsewhere the answer is no.
+fn has_idle(processors: usize) -> bool {
+    const SAMPLES: usize = 10;
+    let others = |_| {
+        thread::sleep(Duration::from_millis(5));
+        // proc_loadavg(5): the fourth field is `runnable/all`. The reading thread is among them.
+        let text = fs::read_to_string("/proc/loadavg").ok()?;
+        let (runnable, _) = text.split(' ').nth(3)?.split_once('/')?;
+        runnable.parse::<usize>().ok()?.checked_sub(1)
+    };
+    (0..SAMPLES).filter_map(others).filter(|runnable| *runnable < processors).count() >= 2
 }
