@@ -9,9 +9,10 @@ use crate::steps::Steps;
 use crate::{projects, sh};
 use std::path::Path;
 
-/// The features with which the workspace's tests are built. One build serves all, so the failpoints are compiled in;
+/// The features with which the workspace's tests are built. One build serves all, so failpoints are compiled in;
 /// `cargo xtask prove features` runs the node's and the server's tests without them.
-pub(crate) const FEATURES: &str = "oarlock-wal/testing,oarlock-transport/testing,oarlock-raftnode/testing,oarlock-server/failpoints";
+pub(crate) const FEATURES: &str = "oarlock-wal/testing,oarlock-transport/testing,\
+                                   oarlock-raftnode/testing,oarlock-server/failpoints";
 
 /// Selects the node with raft-rs's other codec, which needs a protoc 3.x.
 pub(crate) const PROST: [&str; 3] =
