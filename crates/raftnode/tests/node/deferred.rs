@@ -42,7 +42,8 @@ fn the_end_of_a_slow_apply_reaches_reads_and_vitals_at_once() {
         wait_for("the commit", || (node.vitals().commit >= index).then_some(()));
         (gate, index)
     };
-    let fall_asleep = || std::thread::sleep(Duration::from_millis(10));
+    // A message that is still under way would wake the node thread, and hide a report that does not.
+    let fall_asleep = || std::thread::sleep(Duration::from_millis(200));
     assert_prompt("a read", || {
         let ((gate, _), read) = (hold_up_an_entry(), node.read_index());
         fall_asleep();

@@ -122,3 +122,22 @@ impl fmt::Debug for Tls {
         f.debug_tuple("Tls").field(&self.0.options).finish()
     }
 }
+
+#[cfg(all(test, feature = "certificates"))]
+mod tests {
+    use super::*;
+    use crate::tls::{Authority, Request};
+
+    /// C3. A connection that did not wait would use the certificates that are being replaced.
+    #[test]
+    fn a_connection_waits_for_the_one_that_reads_the_files_but_not_for_ever() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (cert, key) = (dir.path().join("one.pem"), dir.path().join("one.key"));
+        let issued = Authority::new("CA").and_then(|ca| ca.issue(&Request::new(["localhost"])));
+        issued.expect("issued").write(&cert, &key).expect("written");
+        let tls = Tls::load(TlsOptions::new(cert, key)).expect("the files are good");
+        let (_reading, begun) = (tls.0.last_read.lock(), Instant::now());
+        tls.refresh();
+        assert!(begun.elapsed() >= RELOAD_WAIT, "it went on with the earlier certificates");
+    }
+}
