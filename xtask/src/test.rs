@@ -85,7 +85,7 @@ fn build(root: &Path, name: &str, args: &[&str], steps: &mut Steps) -> Vec<Progr
     programs
 }
 
-/// The tests that convert and store entries and messages. `cargo xtask prove features` runs the others.
+/// The tests that convert and store entries and messages. `cargo xtask prove features` runs those of the core.
 fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
     const NAME: &str = "raftnode with prost-codec";
     if !sh::has_protoc() {

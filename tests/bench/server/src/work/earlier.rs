@@ -21,7 +21,7 @@ pub(super) const EARLIER: Work = Work {
     title: "Puts and linearizable reads of 256 B, beside the latest release",
     notes: "Time for a call to one member with 100,000 keys, all clients together. The clients are tonic's. Each waits \
             for its answer before it calls again; more than 100 clients share 100 connections. Beside lists, one more \
-            client reads all keys at once, again and again. \"oarlock, earlier\" is built with `--release`.",
+            client reads all keys at once, again and again.",
     run: |setting, report| {
         let members = members(&Contender::releases(setting.args)?, setting.dir)?;
         for member in &members {
