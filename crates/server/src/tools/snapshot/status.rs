@@ -72,8 +72,7 @@ fn table(row: &[String]) -> String {
     let widths: Vec<usize> = widths.collect();
     let line = widths.iter().map(|width| "-".repeat(width + 2)).collect::<Vec<_>>().join("+");
     let titles = TITLES.iter().zip(&widths).map(|(title, width)| {
-        let right = (width - title.len()) / 2; // the rest is on the left
-        format!(" {:>width$}{:right$} ", title, "", width = width - right)
+        format!(" {title:^width$} ") // an odd space goes to the right
     });
     let values = row.iter().zip(&widths).map(|(value, width)| format!(" {value:>width$} "));
     let (titles, values) = (titles.collect::<Vec<_>>(), values.collect::<Vec<_>>());
@@ -96,6 +95,13 @@ const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// One hash in sixteen has seven digits. The line is etcdctl 3.4's.
+    #[test]
+    fn a_title_that_cannot_be_centred_stands_as_in_etcdctl() {
+        let table = table(&["fbfdd4f", "11", "15", "16 kB"].map(str::to_owned));
+        assert_eq!(table.lines().nth(1), Some("|  HASH   | REVISION | TOTAL KEYS | TOTAL SIZE |"));
+    }
 
     /// Sizes as `humanize.Bytes` prints them, which etcd uses.
     #[test]
