@@ -93,6 +93,8 @@ fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
     two.add_peer(1, &[url(&one)]).expect("a good url");
     eventually("ordinary lanes", || two.stats().accepted == 2);
     eventually("both in use", || one.stats().peers[&2].connects == 2);
+    eventually("its own lanes", || two.stats().peers[&1].connects == 2);
+    eventually("they are counted", || one.stats().accepted >= 2);
     assert_eq!(one.stats().accepted, 2, "no reverse connections");
 }
 
