@@ -49,12 +49,8 @@ impl<'a> Change<'a> {
     /// A transaction can put and delete one key; as in etcd, both changes have the same predecessor.
     #[must_use]
     pub fn previous(&self) -> Option<KeyValue> {
-        self.previous_with(Short::Copied)
-    }
-
-    pub(crate) fn previous_with(&self, short: Short) -> Option<KeyValue> {
         let version = self.table.at(self.version.key, self.version.modified - 1)?;
-        Some(version.to_key_value_with(self.name().to_bytes(), short))
+        Some(version.to_key_value(self.name().to_bytes()))
     }
 
     /// The change as the API shows it, without its predecessor.

@@ -27,6 +27,14 @@
 //! ```
 //!
 //! A key has the versions made at the first change or later, and the one that was there before, whose place is 0.
+//!
+//! At [`Level::ChangedRanges`] the format is 3. It is format 2 with these records before the leases, if the changes of
+//! the compacted revision were given up:
+//!
+//! ```text
+//! range     6 u8 | length u32 | first key | length u32 | last key
+//!           ascending; at most 1,024, with keys cut to 256 bytes
+//! ```
 
 mod input;
 mod read;
@@ -38,12 +46,13 @@ pub(crate) use write::Image;
 const MAGIC: &[u8; 6] = b"OARLKV";
 const LATEST: u16 = 1;
 const HISTORY: u16 = 2;
+const CHANGED_RANGES: u16 = 3;
 /// Bytes of the longest key or value: many times what a request can carry.
 pub(crate) const MAX_LEN: u32 = 1 << 30;
 /// The last revision that an image can have: enough for a million changes a second in 140,000 years.
 pub(crate) const MAX_REVISION: i64 = i64::MAX / 2;
 
-/// The first byte of each record in format 2.
+/// The first byte of each record from format 2 on.
 mod tag {
     pub(super) const END: u8 = 0;
     pub(super) const LEASE: u8 = 1;
@@ -51,4 +60,5 @@ mod tag {
     pub(super) const KEY: u8 = 3;
     pub(super) const PUT: u8 = 4;
     pub(super) const DELETION: u8 = 5;
+    pub(super) const CHANGED_RANGE: u8 = 6;
 }

@@ -7,7 +7,7 @@ use std::{
 
 use rpds::RedBlackTreeMapSync;
 
-use crate::{Refusal, Store, digest, id::Id};
+use crate::{Refusal, Shared, Store, digest, id::Id, shared::PIECE};
 
 /// Leases that a list looks up at once.
 const LIST_BATCH: usize = 256;
@@ -70,9 +70,9 @@ impl Leases {
         }
     }
 
-    /// The keys that are attached to the lease, in an unspecified order.
-    pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = Id> {
-        self.attached.range((id, Id::MIN)..=(id, Id::MAX)).map(|(_, key)| *key)
+    /// The keys that are attached to the lease, by their ids from `from` on.
+    fn keys(&self, id: i64, from: Id) -> impl Iterator<Item = Id> {
+        self.attached.range((id, from)..=(id, Id::MAX)).map(|(_, key)| *key)
     }
 }
 
@@ -139,8 +139,28 @@ impl Store {
     #[must_use]
     pub fn lease_keys(&self, id: i64) -> Vec<bytes::Bytes> {
         let mut keys: Vec<_> =
-            self.leases.keys(id).map(|key| self.table.keys[key].name.to_bytes()).collect();
+            self.leases.keys(id, Id::MIN).map(|key| self.table.keys[key].name.to_bytes()).collect();
         keys.sort_unstable();
         keys
+    }
+}
+
+impl Shared {
+    /// The keys that are attached to the lease `id`, in pieces and in no order. Each piece takes the store's lock.
+    ///
+    /// A key that is attached or detached meanwhile may be missing, or come twice.
+    pub fn lease_keys(&self, id: i64) -> impl Iterator<Item = Vec<bytes::Bytes>> {
+        let mut next = Some(Id::MIN);
+        std::iter::from_fn(move || {
+            let from = next?;
+            self.with(|store| {
+                let mut ids = store.leases.keys(id, from);
+                let names =
+                    ids.by_ref().take(PIECE).map(|key| store.table.keys[key].name.to_bytes());
+                let names = names.collect();
+                next = ids.next();
+                Some(names)
+            })
+        })
     }
 }

@@ -115,14 +115,24 @@ impl Lessor {
 
     /// Gives the lease `id` its full length again, unless its time is over.
     pub fn renew(&mut self, id: i64, now: Duration) -> Renewal {
-        let Some(lease) = self.leases.get_mut(&id) else { return Renewal::Unknown };
+        let Some(lease) = self.leases.get(&id) else { return Renewal::Unknown };
         if lease.is_ending || lease.end <= now {
             return Renewal::Ending;
         }
-        self.ends.remove(&(lease.end, id));
-        lease.end = end(lease.ttl, now);
-        self.ends.insert((lease.end, id));
-        Renewal::Renewed(lease.ttl)
+        let ttl = lease.ttl;
+        self.prolong(id, now);
+        Renewal::Renewed(ttl)
+    }
+
+    /// Gives the lease `id` its full length again unless its revocation has begun, even if its time is over. Call it
+    /// when a renewal arrives, so that the lease does not end while the renewal waits for its round. It promises the
+    /// client nothing: only [`renew`](Self::renew) does.
+    pub fn prolong(&mut self, id: i64, now: Duration) {
+        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_ending) {
+            self.ends.remove(&(lease.end, id));
+            lease.end = end(lease.ttl, now);
+            self.ends.insert((lease.end, id));
+        }
     }
 
     /// Forgets the lease `id`, which the store has no more.

@@ -165,6 +165,22 @@ impl Order {
         *count = if live { *count + 1 } else { *count - 1 };
     }
 
+    /// An upper bound for the number of keys, live or not.
+    pub(crate) fn capacity(&self) -> usize {
+        self.blocks.len() * BLOCK
+    }
+
+    /// An upper bound for the number of keys from `from` to before `to`, live or not. It visits no block between them.
+    pub(crate) fn width(&self, from: Place, to: Place) -> usize {
+        match self.blocks.get(from.block) {
+            Some(first) if from.block < to.block => {
+                first.ids.len() - from.at + (to.block - from.block - 1) * BLOCK + to.at
+            }
+            Some(_) if from < to => to.at - from.at,
+            _ => 0,
+        }
+    }
+
     /// How many keys are live from `from` to before `to`.
     pub(crate) fn live(&self, from: Place, to: Place, keys: &Slab<Key>) -> usize {
         let in_part = |block: usize, from: usize, to: usize| {

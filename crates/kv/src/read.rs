@@ -6,21 +6,24 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::{
-    Refusal, Store, listing,
+    Level, Refusal, Store, listing,
     name::Name,
     pb::{
         KeyValue, RangeRequest, RangeResponse, ResponseHeader,
         range_request::{SortOrder, SortTarget},
     },
+    shared::PIECE,
     span::{End, Span},
-    table::Table,
+    table::{Moment, Table},
     version::{Short, Value, Version},
 };
 
 /// Keys beyond its limit that a sorted read gathers before it sorts and drops some.
 const SORT_SLACK: usize = 1024;
-/// The most keys that a read sorts in its last piece, under the caller's lock. More are less than thrice its limit.
-const MAX_SORTED_AT_END: usize = 4 * SORT_SLACK;
+/// The most keys that a read sorts under the caller's lock. More are left to [`Read::trim`].
+const MAX_SORTED_LOCKED: usize = 4 * SORT_SLACK;
+/// The memory of a key in an answer beside its encoded length, in bytes.
+const KEY_OVERHEAD: usize = size_of::<KeyValue>();
 
 /// A read under way.
 #[derive(Debug)]
@@ -29,13 +32,16 @@ pub(crate) struct Read {
     /// The whole range. `span` is the part that is not read yet.
     whole: Span,
     span: Span,
-    revision: i64,
+    moment: Moment,
     header: i64,
     found: Vec<KeyValue>,
     /// Bytes of the keys and values in `found`.
     bytes: u64,
     /// Set if keys are measured and not kept: their encoded length so far.
     measured: Option<usize>,
+    /// How many keys were measured, and the encoded length of the longest.
+    measured_keys: usize,
+    longest: usize,
     /// Keys that passed the filters; more than were kept if there is a limit.
     passed: u64,
     /// Keys of the whole range, as far as they are counted.
@@ -50,19 +56,21 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    /// Begins to answer `request` at `revision`, which is between the store's compacted and latest ones. `header` is
+    /// Begins to answer `request` at `moment`, which is between the store's compacted and latest revisions. `header` is
     /// the revision that the answer names.
-    pub(crate) fn new(table: &Table, request: &RangeRequest, revision: i64, header: i64) -> Self {
+    pub(crate) fn new(table: &Table, request: &RangeRequest, moment: Moment, header: i64) -> Self {
         let span = Span::new(&request.key, &request.range_end);
         let mut read = Self {
             request: request.clone(),
             whole: span.clone(),
             span,
-            revision,
+            moment,
             header,
             found: Vec::new(),
             bytes: 0,
             measured: None,
+            measured_keys: 0,
+            longest: 0,
             passed: 0,
             count: 0,
             is_counted: false,
@@ -76,12 +84,20 @@ impl Read {
         read
     }
 
-    /// Makes a read [in key order](is_in_key_order) measure its keys instead of keeping them.
+    /// Makes the read measure its keys instead of keeping them.
     pub(crate) fn measuring(self) -> Self {
         Self { measured: Some(0), ..self }
     }
 
-    /// The encoded length of the keys that were measured.
+    /// The memory that the measured keys take in the answer, in bytes. For a sorted read with a limit it is an upper
+    /// bound.
+    pub(crate) fn memory(&self) -> usize {
+        let all = self.encoded_len() + self.measured_keys * KEY_OVERHEAD;
+        let kept = |limit: usize| limit.saturating_mul(self.longest + KEY_OVERHEAD);
+        self.limit().map_or(all, |limit| all.min(kept(limit)))
+    }
+
+    /// The encoded length of the keys that were measured, in a read [in key order](is_in_key_order).
     pub(crate) fn encoded_len(&self) -> usize {
         self.measured.unwrap_or(0)
     }
@@ -92,8 +108,7 @@ impl Read {
         let (from, to) = table.places(&self.span);
         let now = table.order.live(from, to, &table.keys);
         let next = table.events.next();
-        let since = next - table.events.seek(self.revision.saturating_add(1), &table.versions);
-        if since <= now as u64 {
+        if table.count_since(self.moment.revision.saturating_add(1)) <= now {
             (self.count, self.undone) = (now as i64, Some(next));
         }
     }
@@ -105,7 +120,8 @@ impl Read {
             let event = self.undone.and_then(|next| next.checked_sub(1));
             let change =
                 event.and_then(|event| table.events.get(event)).map(|id| table.versions.get(id));
-            let Some(change) = change.filter(|change| change.modified > self.revision) else {
+            let Some(change) = change.filter(|it| !self.moment.shows((it.modified, it.place)))
+            else {
                 (self.undone, self.is_counted) = (None, true);
                 return true;
             };
@@ -123,7 +139,7 @@ impl Read {
         let is_complete = self.visit(table, keys);
         // A transaction keeps all its reads until the last one is complete.
         if is_complete
-            && self.found.len() <= MAX_SORTED_AT_END
+            && self.found.len() <= MAX_SORTED_LOCKED
             && self.limit().is_some_and(|limit| self.found.len() > limit)
         {
             self.keep_best();
@@ -145,7 +161,7 @@ impl Read {
             let Some(id) = table.order.get(at).filter(|_| at < end && !enough) else { return true };
             table.prefetch_keys(at, end, visited);
             self.looked += 1;
-            if let Some(version) = table.at(id, self.revision) {
+            if let Some(version) = table.at_moment(id, self.moment) {
                 self.take(version, &table.keys[id].name, table.short_values(self.bytes));
             }
             at = table.order.after(at);
@@ -187,12 +203,21 @@ impl Read {
             return;
         }
         if let Some(len) = &mut self.measured {
-            *len += listing::encoded_len(key, &version);
+            let more = listing::encoded_len(key, &version);
+            *len += more;
+            (self.measured_keys, self.longest) = (self.measured_keys + 1, self.longest.max(more));
             return;
         }
         let kv = version.to_key_value_with(key.to_bytes(), short);
         self.bytes += size(&kv);
         self.found.push(kv);
+        if self.found.len() <= MAX_SORTED_LOCKED {
+            self.trim();
+        }
+    }
+
+    /// Drops candidates of a sorted read, if it has twice its limit. Call it after each piece, without the lock.
+    pub(crate) fn trim(&mut self) {
         if let Some(limit) = self.limit()
             && self.found.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
         {
@@ -219,7 +244,15 @@ impl Read {
 
     /// The revision that is read.
     pub(crate) fn revision(&self) -> i64 {
-        self.revision
+        self.moment.revision
+    }
+
+    /// The whole answer, from a table that nobody else uses.
+    pub(crate) fn run(mut self, table: &Table) -> RangeResponse {
+        while !self.step(table, PIECE) {
+            self.trim();
+        }
+        self.finish()
     }
 
     /// Bytes of the keys and values found so far.
@@ -302,15 +335,13 @@ impl Store {
     /// # Errors
     /// [`Refusal::Compacted`] or [`Refusal::FutureRevision`] if the revision that it names cannot be read.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Refusal> {
-        let mut read = self.begin_read(request)?;
-        while !read.step(&self.table, usize::MAX) {}
-        Ok(read.finish())
+        Ok(self.begin_read(request)?.run(&self.table))
     }
 
     /// Begins a read that goes on in pieces.
     pub(crate) fn begin_read(&self, request: &RangeRequest) -> Result<Read, Refusal> {
         let revision = self.revision_of(request)?;
-        Ok(Read::new(&self.table, request, revision, self.revision))
+        Ok(Read::new(&self.table, request, Moment::at(revision), self.revision))
     }
 
     /// Measures the first part of the answer to `request`, up to its limit, without building the answer or its count.
@@ -353,7 +384,25 @@ impl Store {
 
     /// Whether the state at `revision` can be read.
     pub(crate) fn check_revision(&self, revision: i64) -> Result<(), Refusal> {
-        if revision > self.revision {
+        self.revisions().check(revision)
+    }
+
+    pub(crate) fn revisions(&self) -> Revisions {
+        Revisions { level: self.level, compacted: self.compacted, latest: self.revision }
+    }
+}
+
+/// The revisions that a store could read at one moment, and its level.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Revisions {
+    pub(crate) level: Level,
+    compacted: i64,
+    pub(crate) latest: i64,
+}
+
+impl Revisions {
+    pub(crate) fn check(self, revision: i64) -> Result<(), Refusal> {
+        if revision > self.latest {
             Err(Refusal::FutureRevision)
         } else if revision < self.compacted {
             Err(Refusal::Compacted)

@@ -58,4 +58,9 @@ pub enum Refusal {
     /// A member's data differs from the others': replace that member, then clear the alarm.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
+    /// The transaction would hold up all other writes for too long: send several, or one that only reads.
+    #[error(
+        "oarlock: the ranges that the transaction compares and deletes hold too many keys: split it"
+    )]
+    TooCostly,
 }

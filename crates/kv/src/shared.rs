@@ -9,10 +9,9 @@ use crate::{
     Answer, Fingerprint, Level, Refusal, Reply, Store,
     hash::{PartialFingerprint, PartialHash},
     image::Image,
-    pb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse, command::Op},
+    pb::{RangeRequest, RangeResponse, command::Op},
     pins::{Pin, Pins, State},
     read::Read,
-    read_txn::ReadTxn,
     table::Table,
     watch::Hub,
 };
@@ -143,23 +142,6 @@ impl Shared {
         Ok(Reading { read, pinned })
     }
 
-    /// Answers a transaction that only reads, as [`Store::read_txn`] does, in pieces that all show one moment. Its
-    /// comparisons are one piece.
-    ///
-    /// # Errors
-    /// [`ReadError`]
-    pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, ReadError> {
-        let store = self.0.store.read();
-        let mut txn = ReadTxn::new(&store, request)?;
-        let is_complete = txn.step(&store.table, PIECE);
-        let rest = txn.revision().filter(|_| !is_complete).map(|revision| self.pin(revision + 1));
-        drop(store);
-        if let Some(pinned) = rest {
-            while !pinned.look(|table| txn.step(table, PIECE))? {}
-        }
-        Ok(txn.finish())
-    }
-
     /// The digest of the keys at `revision`, as [`Store::hash`] gives it, computed in pieces.
     ///
     /// # Errors
@@ -274,6 +256,17 @@ impl Pinned {
         }
         Ok(look(&store.table))
     }
+
+    /// If the pin is lost, but the store has the changes from `revision` up to `last`, pins these.
+    pub(crate) fn renew_if_lost(&mut self, revision: i64, last: i64) {
+        if self.shared.0.pins.lock().state(self.pin) == State::Held {
+            return;
+        }
+        let has_them = |store: &Store| store.first_change() <= revision && last <= store.revision();
+        if let (true, pinned) = self.shared.pin_store(|store| (has_them(store), revision)) {
+            *self = pinned;
+        }
+    }
 }
 
 impl Drop for Pinned {
@@ -299,6 +292,7 @@ impl Reading {
     pub fn step(&mut self) -> Result<bool, ReadError> {
         let Some(pinned) = &self.pinned else { return Ok(true) };
         let is_complete = pinned.look(|table| self.read.step(table, PIECE))?;
+        self.read.trim();
         if is_complete {
             self.pinned = None;
         }

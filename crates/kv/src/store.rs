@@ -3,6 +3,7 @@
 use crate::{
     Refusal,
     alarm::Alarms,
+    changed_ranges::ChangedRanges,
     lease::Leases,
     pb::{AlarmMember, DeleteRangeResponse, PutResponse, TxnResponse, command::Op},
     table::{Size, Table},
@@ -27,6 +28,9 @@ pub enum Level {
     /// As in etcd: revisions can be read and watched until they are compacted.
     #[default]
     History = 1,
+    /// As `History`. Images also say which keys a large compacted revision changed, so that watches of other keys can
+    /// begin there in a store that was read from an image.
+    ChangedRanges = 2,
 }
 
 /// Whether a caller waits for the answer. A command's effect, and whether it is refused, do not depend on this.
@@ -84,6 +88,8 @@ pub struct Store {
     pub(crate) compacted: i64,
     /// The first revision whose changes can be read. The store has all of these changes, and the state before them.
     pub(crate) first_change: i64,
+    /// The keys that the compacted revision changed, if it is before `first_change` and they are known.
+    pub(crate) changed_ranges: ChangedRanges,
     /// The first revision whose changes a reader still needs; `i64::MAX` if there is none.
     pinned: i64,
 }
@@ -106,6 +112,7 @@ impl Store {
             revision: 1,
             compacted: -1,
             first_change: -1,
+            changed_ranges: ChangedRanges::default(),
             pinned: i64::MAX,
         }
     }
@@ -120,6 +127,9 @@ impl Store {
     pub fn raise(&mut self, level: Level) {
         if self.level == Level::Latest && level > self.level {
             self.forget_history(); // a member that was restored from an image has no history
+        }
+        if level > self.level {
+            self.changed_ranges = ChangedRanges::default(); // nor does it have these
         }
         self.level = self.level.max(level);
     }
@@ -200,6 +210,9 @@ impl Store {
             return Err(Refusal::FutureRevision);
         }
         let is_much = self.table.replaces_more(revision, KEPT_BY_COMPACTED);
+        let changes = self.table.changes_since(revision, 0);
+        let dropped = changes.take_while(|change| is_much && change.modified == revision);
+        self.changed_ranges = ChangedRanges::new(dropped.map(|it| &*self.table.keys[it.key].name));
         self.compacted = revision;
         self.first_change = self.first_change.max(revision + i64::from(is_much));
         Ok(())
@@ -218,6 +231,7 @@ impl Store {
     /// Compacts up to the latest revision, including the changes of that revision.
     pub(crate) fn forget_history(&mut self) {
         if self.revision > 1 {
+            self.changed_ranges = ChangedRanges::default();
             (self.compacted, self.first_change) = (self.revision, self.revision + 1);
         }
     }

@@ -68,7 +68,25 @@ pub(crate) struct Table {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyLookup {
     place: Place,
-    key: Option<Id>,
+    pub(crate) key: Option<Id>,
+}
+
+/// A state of the table: that at `revision`, with the first `changes` changes of the next one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) revision: i64,
+    pub(crate) changes: u32,
+}
+
+impl Moment {
+    pub(crate) const fn at(revision: i64) -> Self {
+        Self { revision, changes: 0 }
+    }
+
+    /// Whether the state shows the change with this revision and place.
+    pub(crate) fn shows(self, made: (i64, u32)) -> bool {
+        made < (self.revision.saturating_add(1), self.changes)
+    }
 }
 
 /// A change of a key.
@@ -101,10 +119,15 @@ impl Table {
 
     /// The version of the key `id` that was live at `revision`.
     pub(crate) fn at(&self, id: Id, revision: i64) -> Option<Version<'_>> {
+        self.at_moment(id, Moment::at(revision))
+    }
+
+    /// The version of the key `id` that was live at `moment`.
+    pub(crate) fn at_moment(&self, id: Id, moment: Moment) -> Option<Version<'_>> {
         let key = &self.keys[id];
         let mut found = self.versions.get(key.newest);
-        if found.modified > revision {
-            let after = key.older.partition_point(|id| self.versions.modified(*id) <= revision);
+        if !moment.shows((found.modified, found.place)) {
+            let after = key.older.partition_point(|id| moment.shows(self.versions.made(*id)));
             found = self.versions.get(key.older[after.checked_sub(1)?]);
         }
         Some(found).filter(Version::is_live)
@@ -154,14 +177,15 @@ impl Table {
         events.filter_map(|event| self.events.get(event)).map(|id| self.versions.get(id))
     }
 
-    /// The versions of the key `name` from `revision` on, the oldest first.
-    pub(crate) fn changes_of<'a>(
-        &'a self,
-        name: &[u8],
-        revision: i64,
-    ) -> impl Iterator<Item = Version<'a>> + use<'a> {
-        let versions = self.find(name).key.map(|id| self.history(id, revision, None));
-        versions.into_iter().flatten().filter(move |version| version.modified >= revision)
+    /// The number of changes from `revision` on.
+    pub(crate) fn count_since(&self, revision: i64) -> usize {
+        (self.events.next() - self.events.seek(revision, &self.versions)) as usize
+    }
+
+    /// An upper bound for the number of keys in `span`, including deleted ones.
+    pub(crate) fn width(&self, span: &Span) -> usize {
+        let (from, to) = self.places(span);
+        self.order.width(from, to)
     }
 
     /// The places between which the keys of `span` are.

@@ -11,9 +11,9 @@ use crate::{
         request_op::Request,
         response_op::Response,
     },
-    read::Read,
+    read::{Read, Revisions},
     span::Span,
-    table::{Change, KeyLookup, Table},
+    table::{Change, KeyLookup, Moment, Table},
     version::{Value, Version},
 };
 
@@ -73,8 +73,13 @@ impl<'a> Write<'a> {
     /// on the path taken; then does them in order. As in etcd, an operation that cannot be done refuses the whole
     /// transaction.
     pub(crate) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Refusal> {
-        let path = Path::choose(self.store, request);
-        path.check(self.store, request)?;
+        let (store, revisions) = (&*self.store, self.store.revisions());
+        let holds = |compare| {
+            let mut budget = usize::MAX;
+            Comparison::new(compare, revisions).step(&store.table, &mut budget) == Some(true)
+        };
+        let path = Path::choose(request, &mut |txn| txn.compare.iter().all(holds));
+        path.check(request, revisions, &|put| check_put(store, put))?;
         Ok(self.do_txn(request, &path, true))
     }
 
@@ -130,7 +135,7 @@ impl<'a> Write<'a> {
             };
             responses.push(ResponseOp { response });
         }
-        let header = header_of_txn(self.store, outermost);
+        let header = header_of_txn(self.store.revisions(), outermost);
         TxnResponse { header, succeeded: path.succeeded, responses }
     }
 }
@@ -138,14 +143,13 @@ impl<'a> Write<'a> {
 /// A read within a transaction. It sees the transaction's earlier writes, unless it names a revision.
 fn read_within(store: &Store, request: &RangeRequest) -> Response {
     let revision = if request.revision > 0 { request.revision } else { store.revision };
-    let mut read = Read::new(&store.table, request, revision, store.revision);
-    while !read.step(&store.table, usize::MAX) {}
-    Response::ResponseRange(read.finish())
+    let read = Read::new(&store.table, request, Moment::at(revision), store.revision);
+    Response::ResponseRange(read.run(&store.table))
 }
 
 /// As in etcd, the header of a nested transaction is empty; the first release filled it in.
-pub(crate) fn header_of_txn(store: &Store, outermost: bool) -> Option<ResponseHeader> {
-    let revision = if outermost || store.level == Level::Latest { store.revision } else { 0 };
+pub(crate) fn header_of_txn(at: Revisions, outermost: bool) -> Option<ResponseHeader> {
+    let revision = if outermost || at.level == Level::Latest { at.latest } else { 0 };
     Some(ResponseHeader { revision, ..Default::default() })
 }
 
@@ -157,11 +161,14 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    pub(crate) fn choose(store: &Store, request: &TxnRequest) -> Self {
-        let succeeded = request.compare.iter().all(|compare| holds(store, compare));
-        let mut path = Self { succeeded, nested: Vec::new() };
+    /// Asks `succeeds` about each transaction on the path, before those that are nested in it.
+    pub(crate) fn choose<'r>(
+        request: &'r TxnRequest,
+        succeeds: &mut impl FnMut(&'r TxnRequest) -> bool,
+    ) -> Self {
+        let mut path = Self { succeeded: succeeds(request), nested: Vec::new() };
         let nested = path.branch(request).iter().filter_map(nested);
-        path.nested = nested.map(|txn| Self::choose(store, txn)).collect();
+        path.nested = nested.map(|txn| Self::choose(txn, succeeds)).collect();
         path
     }
 
@@ -171,29 +178,38 @@ impl Path {
 
     /// Checks every operation on the path, and returns the first refusal. At the first release's level, nested
     /// transactions are checked last.
-    pub(crate) fn check(&self, store: &Store, request: &TxnRequest) -> Result<(), Refusal> {
-        let nested_last = store.level == Level::Latest;
+    pub(crate) fn check(
+        &self,
+        request: &TxnRequest,
+        at: Revisions,
+        check_put: &impl Fn(&PutRequest) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let nested_last = at.level == Level::Latest;
         let mut paths = self.nested.iter();
         for op in self.branch(request) {
             match &op.request {
                 Some(Request::RequestRange(range)) => match range.revision {
                     0 => {}
-                    ..0 if store.level == Level::Latest => {} // the first release read the latest
-                    revision => store.check_revision(revision)?,
+                    ..0 if at.level == Level::Latest => {} // the first release read the latest
+                    revision => at.check(revision)?,
                 },
-                Some(Request::RequestPut(put)) => check_put(store, put)?,
+                Some(Request::RequestPut(put)) => check_put(put)?,
                 Some(Request::RequestTxn(txn)) if !nested_last => {
-                    paths.next().map_or(Ok(()), |path| path.check(store, txn))?;
+                    paths.next().map_or(Ok(()), |path| path.check(txn, at, check_put))?;
                 }
                 _ => {}
             }
         }
         let mut nested = self.branch(request).iter().filter_map(nested).zip(paths);
-        if nested_last { nested.try_for_each(|(txn, path)| path.check(store, txn)) } else { Ok(()) }
+        if nested_last {
+            nested.try_for_each(|(txn, path)| path.check(txn, at, check_put))
+        } else {
+            Ok(())
+        }
     }
 }
 
-fn nested(op: &RequestOp) -> Option<&TxnRequest> {
+pub(crate) fn nested(op: &RequestOp) -> Option<&TxnRequest> {
     match &op.request {
         Some(Request::RequestTxn(txn)) => Some(txn),
         _ => None,
@@ -212,24 +228,49 @@ fn check_put(store: &Store, request: &PutRequest) -> Result<(), Refusal> {
     }
 }
 
-/// Whether `compare` holds for every key of its range. A range without keys is compared as one key with nothing but
-/// zeros; on values it never holds, since an absent value is not an empty one.
-fn holds(store: &Store, compare: &Compare) -> bool {
-    let table: &Table = &store.table;
-    let (mut at, end) = table.places(&Span::new(&compare.key, &compare.range_end));
-    let mut is_empty = true;
-    while let Some(id) = table.order.get(at).filter(|_| at < end) {
-        if let Some(version) = table.at(id, i64::MAX) {
-            is_empty = false;
-            if !version_holds(&version, compare, store.level) {
-                return false;
-            }
-        }
-        at = table.order.after(at);
+/// Finds out whether a comparison holds for every key of its range. A range without keys is compared as one key with
+/// nothing but zeros; on values it never holds, since an absent value is not an empty one.
+#[derive(Debug)]
+pub(crate) struct Comparison<'a> {
+    compare: &'a Compare,
+    at: Revisions,
+    /// The keys that are not compared yet.
+    rest: Span,
+    is_empty: bool,
+}
+
+impl<'a> Comparison<'a> {
+    pub(crate) fn new(compare: &'a Compare, at: Revisions) -> Self {
+        Self { compare, at, rest: Span::new(&compare.key, &compare.range_end), is_empty: true }
     }
-    let nothing = Version::deletion(0, 0, 0);
-    !is_empty
-        || compare.target() != CompareTarget::Value && version_holds(&nothing, compare, store.level)
+
+    /// Compares keys until `budget` is used up, of which a key takes one, and one more for each KiB of the value that
+    /// it is compared with. Returns the outcome once it is known.
+    pub(crate) fn step(&mut self, table: &Table, budget: &mut usize) -> Option<bool> {
+        let (compare, level) = (self.compare, self.at.level);
+        let cost = match &compare.target_union {
+            Some(TargetUnion::Value(value)) => 1 + (value.len() >> 10),
+            _ => 1,
+        };
+        let (mut at, end) = table.places(&self.rest);
+        while let Some(id) = table.order.get(at).filter(|_| at < end) {
+            if *budget == 0 {
+                self.rest.from = table.keys[id].name.to_bytes();
+                return None;
+            }
+            *budget = budget.saturating_sub(cost);
+            if let Some(version) = table.at(id, self.at.latest) {
+                self.is_empty = false;
+                if !version_holds(&version, compare, level) {
+                    return Some(false);
+                }
+            }
+            at = table.order.after(at);
+        }
+        let nothing = Version::deletion(0, 0, 0);
+        let is_value = compare.target() == CompareTarget::Value;
+        Some(!self.is_empty || !is_value && version_holds(&nothing, compare, level))
+    }
 }
 
 fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool {

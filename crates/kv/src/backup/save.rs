@@ -35,6 +35,7 @@ pub enum SaveError {
 struct Contents {
     versions: Versions,
     compacted: i64,
+    revision: i64,
     /// Seconds of each lease.
     leases: RedBlackTreeMapSync<i64, i64>,
     alarms: Alarms,
@@ -50,6 +51,7 @@ impl Contents {
         Self {
             versions: Versions::new(store),
             compacted: store.compacted,
+            revision: store.revision,
             leases: store.leases.ttls(),
             alarms: store.alarms.clone(),
             origin,
@@ -58,7 +60,7 @@ impl Contents {
 
     /// Writes the backup to `to`, which has to be empty, with its checksum. Returns its length.
     fn write_to(self, to: &mut dyn File, look: &mut WithTable<'_>) -> Result<u64, SaveError> {
-        let Self { mut versions, compacted, leases, alarms, origin } = self;
+        let Self { mut versions, compacted, revision, leases, alarms, origin } = self;
         let mut writer = Writer::new(to)?;
         let alarms = alarms.iter().map(|alarm| (alarm.encode_to_vec(), String::new()));
         bucket(&mut writer, schema::ALARM, alarms.collect())?;
@@ -68,14 +70,20 @@ impl Contents {
         let version = (b"clusterVersion".to_vec(), origin.version.clone());
         bucket(&mut writer, schema::CLUSTER, vec![version])?;
 
-        let (mut piece, mut more) = (Piece::default(), true);
+        let (mut piece, mut more, mut last) = (Piece::default(), true, 0);
         while more {
             versions.sort();
             more = look(&mut |table| versions.step(table, &mut piece))?;
             for (made, value) in piece.iter() {
                 writer.put(&made.encode(), value)?;
+                last = made.revision;
             }
             piece.clear();
+        }
+        if last < revision && revision == compacted {
+            // etcd's tools take the revision from the last entry. `etcdutl snapshot restore --bump-revision` writes the
+            // same mark.
+            writer.put(&RevisionKey { revision, place: 0, is_deletion: false }.encode(), &[])?;
         }
         writer.end_bucket(schema::KEY)?;
 

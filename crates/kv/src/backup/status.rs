@@ -72,7 +72,8 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
                 status.revision = made.revision;
                 if made.is_deletion {
                     live.remove(&key.key);
-                } else {
+                } else if !value.is_empty() {
+                    // An empty entry only marks a revision.
                     live.insert(key.key);
                 }
                 entry += 1;

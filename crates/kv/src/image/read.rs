@@ -2,9 +2,13 @@
 
 use std::io::{self, Read};
 
-use super::{HISTORY, LATEST, MAGIC, MAX_REVISION, input::Input, tag};
+use bytes::Bytes;
+
+use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_REVISION, input::Input, tag};
 use crate::{
-    Level, Store, digest,
+    Level, Store,
+    changed_ranges::{ChangedRanges, MAX_BOUND, MAX_RANGES},
+    digest,
     id::Id,
     name::Name,
     pb::{AlarmChange, AlarmMember},
@@ -25,7 +29,7 @@ pub enum ImageError {
     #[error("this is not a key-value image")]
     NotAnImage,
     /// A newer version wrote the image: read it with that one.
-    #[error("the key-value image has format {0}; this version reads up to format {HISTORY}")]
+    #[error("the key-value image has format {0}; this version reads up to format {CHANGED_RANGES}")]
     UnknownFormat(u16),
     /// The content contradicts itself: take another image.
     #[error("the key-value image is damaged after {keys} keys: {what}")]
@@ -60,6 +64,7 @@ impl Store {
         let level = match format {
             LATEST => Level::Latest,
             HISTORY => Level::History,
+            CHANGED_RANGES => Level::ChangedRanges,
             _ => return Err(ImageError::UnknownFormat(format)),
         };
         let revision = input.i64()?;
@@ -142,8 +147,22 @@ impl Loader {
             && (first == compacted || compacted >= 0 && first == compacted + 1);
         self.check(is_possible, "its revisions contradict each other")?;
         (self.store.compacted, self.store.first_change) = (compacted, first);
+        let mut ranges: Vec<(Bytes, Bytes)> = Vec::new();
         loop {
             match input.array::<1>()?[0] {
+                tag::CHANGED_RANGE if self.store.level >= Level::ChangedRanges => {
+                    let mut key = || {
+                        let len = input.u32()?;
+                        input.bytes(len).map(Bytes::copy_from_slice)
+                    };
+                    let (from, to) = (key()?, key()?);
+                    let is_next = matches!(self.last, Last::None)
+                        && ranges.last().is_none_or(|(_, before)| *before < from);
+                    let fits = ranges.len() < MAX_RANGES && from.len().max(to.len()) <= MAX_BOUND;
+                    let is_possible = is_next && fits && from <= to && first > compacted;
+                    self.check(is_possible, "the ranges of the compacted revision are impossible")?;
+                    ranges.push((from, to));
+                }
                 tag::LEASE => {
                     let (id, ttl) = (input.i64()?, input.i64()?);
                     let is_next = match self.last {
@@ -196,6 +215,7 @@ impl Loader {
                 _ => return self.check(false, "a record is of an unknown kind"),
             }
         }
+        self.store.changed_ranges = ChangedRanges(ranges.into());
         self.finish(input.u64()?)
     }
 

@@ -5,8 +5,10 @@ use std::io::{self, Write};
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 
-use super::{HISTORY, LATEST, MAGIC, MAX_LEN, tag};
-use crate::{Level, Store, alarm::Alarms, table::Table, version::Version};
+use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_LEN, tag};
+use crate::{
+    Level, Store, alarm::Alarms, changed_ranges::ChangedRanges, table::Table, version::Version,
+};
 
 /// Bytes after which a piece ends, unless one value alone is longer.
 const PIECE: usize = 48 << 10;
@@ -22,6 +24,7 @@ pub(crate) struct Image {
     revision: i64,
     compacted: i64,
     first_change: i64,
+    changed_ranges: ChangedRanges,
     digest: u64,
     keys: u64,
     /// A number that the caller stores with the image.
@@ -56,6 +59,7 @@ impl Image {
             revision: store.revision,
             compacted: store.compacted,
             first_change: store.first_change,
+            changed_ranges: store.changed_ranges.clone(),
             digest: store.digest(),
             keys: store.table.size.keys,
             note,
@@ -95,7 +99,7 @@ impl Image {
 
     /// Adds `piece` to the checksum. Appends the footer if it is the last piece.
     pub(crate) fn seal(&mut self, piece: &mut Vec<u8>) {
-        if matches!(self.position, Position::End) && self.level == Level::History {
+        if matches!(self.position, Position::End) && self.level > Level::Latest {
             piece.push(tag::END);
             piece.extend(self.digest.to_le_bytes());
         }
@@ -106,7 +110,11 @@ impl Image {
     }
 
     fn header(&self, out: &mut Vec<u8>) {
-        let format = if self.level == Level::Latest { LATEST } else { HISTORY };
+        let format = match self.level {
+            Level::Latest => LATEST,
+            Level::History => HISTORY,
+            Level::ChangedRanges => CHANGED_RANGES,
+        };
         out.extend(MAGIC);
         out.extend(format.to_le_bytes());
         out.extend(self.revision.to_le_bytes());
@@ -117,6 +125,13 @@ impl Image {
         }
         out.extend(self.compacted.to_le_bytes());
         out.extend(self.first_change.to_le_bytes());
+        for (first, last) in self.changed_ranges.0.iter().filter(|_| format == CHANGED_RANGES) {
+            out.push(tag::CHANGED_RANGE);
+            for key in [first, last] {
+                out.extend((key.len() as u32).to_le_bytes());
+                out.extend(&key[..]);
+            }
+        }
         for (id, ttl) in self.leases.iter() {
             out.push(tag::LEASE);
             out.extend(id.to_le_bytes());

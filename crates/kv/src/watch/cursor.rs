@@ -1,20 +1,23 @@
 //! Reading the history for one watch, a piece at a time.
 
+use super::walk::Walk;
 use crate::{
     Store,
     changes::Change,
     pb::{Event, WatchCreateRequest, watch_create_request::FilterType},
-    span::{End, Span},
+    span::Span,
     table::Table,
-    version::{Short, Version},
+    version::Version,
 };
 
 /// Changes that a watch looks at before it lets a writer pass: a fraction of a millisecond.
 const PIECE: usize = 1000;
 /// Bytes of events after which a response ends with the revision that it has reached.
-const ENOUGH_BYTES: usize = 256 << 10;
-/// The approximate size of an event without its keys and values, in bytes.
-const EVENT_OVERHEAD: usize = 64;
+const ENOUGH_BYTES: usize = 512 << 10;
+/// The memory of an event beside its keys and values, in bytes.
+const EVENT_OVERHEAD: usize = size_of::<Event>() + 32;
+/// So few changes are looked at faster than the keys of a range are found.
+const FEW_CHANGES: usize = 16;
 
 /// How far a watch has read, and what it wants to see.
 #[derive(Debug)]
@@ -22,6 +25,8 @@ pub(crate) struct Cursor {
     pub(crate) span: Span,
     /// The first revision whose changes the watch has not seen.
     pub(crate) next: i64,
+    /// The changes of other keys that the watch has looked at since it last caught up or walked by keys.
+    misses: usize,
     wants_puts: bool,
     wants_deletions: bool,
     /// Whether events include the replaced version. That version is kept as long as the change, even at the compacted
@@ -29,13 +34,33 @@ pub(crate) struct Cursor {
     wants_previous: bool,
 }
 
-/// The events gathered for the next response.
+/// The next response of one watch, as far as it is found.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct Draft {
+    walk: Option<Walk>,
+    /// The events, as long as they fit into the memory that the caller has reserved. Further ones are only measured.
     pub(crate) events: Vec<Event>,
-    bytes: usize,
-    /// How many changes of the cursor's next revision have been looked at.
+    size: Size,
+    /// The revision of the last change that was looked at, and the size without that revision.
+    revision: i64,
+    whole: Size,
     looked_at: usize,
+    /// Set once a response that did not fit is measured.
+    measured: Option<Measured>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Size {
+    events: usize,
+    bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measured {
+    size: Size,
+    /// The first revision that is not in the response.
+    until: i64,
+    is_by_keys: bool,
 }
 
 /// Where a piece ended.
@@ -45,9 +70,21 @@ pub(crate) enum Piece {
     Latest,
     /// Between two revisions: the events found can be sent, and more history follows.
     Part,
-    /// Within a revision that has more changes than a piece. The events cannot be sent yet: continue with the same
-    /// [`Found`].
+    /// The events cannot be sent yet: continue with the same [`Draft`].
     Within,
+    /// The response takes so many bytes: continue with the same [`Draft`] when they are reserved.
+    Needs(usize),
+}
+
+impl Draft {
+    /// Whether the events of a measured response are being made.
+    pub(crate) fn is_building(&self) -> bool {
+        self.measured.is_some() && self.walk.is_some()
+    }
+
+    fn is_full(&self) -> bool {
+        self.looked_at >= PIECE || self.size.bytes >= ENOUGH_BYTES
+    }
 }
 
 impl Cursor {
@@ -57,69 +94,116 @@ impl Cursor {
         Self {
             span,
             next,
+            misses: 0,
             wants_puts: wants(FilterType::Noput),
             wants_deletions: wants(FilterType::Nodelete),
             wants_previous: request.prev_kv,
         }
     }
 
-    /// Reads the next piece. The caller has checked that the changes from `next` on are not freed.
-    pub(crate) fn read(&mut self, store: &Store, found: &mut Found) -> Piece {
-        let (mut looked_at, mut whole) = (0, 0);
-        for version in changes(&store.table, &self.span, self.next, found.looked_at) {
-            let is_full = looked_at >= PIECE || found.bytes >= ENOUGH_BYTES;
-            if version.modified > self.next {
-                (self.next, found.looked_at, whole) = (version.modified, 0, found.events.len());
-                if is_full {
-                    return Piece::Part;
+    /// Reads the next piece, and makes no more than `reserved` bytes of events. The caller has checked that the changes
+    /// from `next` on are not freed.
+    pub(crate) fn read(&mut self, store: &Store, draft: &mut Draft, reserved: usize) -> Piece {
+        let mut walk = match (draft.walk.take(), draft.measured) {
+            (Some(walk), Some(_)) => walk,
+            (None, Some(Measured { size, until, is_by_keys })) => {
+                if size.bytes > reserved {
+                    return Piece::Needs(size.bytes);
                 }
-            } else if looked_at >= PIECE {
-                if whole == 0 {
-                    return Piece::Within; // E3
+                draft.events.reserve_exact(size.events);
+                match is_by_keys {
+                    true => Walk::by_keys(&self.span, self.next, until - 1),
+                    false => Walk::through_history(self.next),
                 }
-                found.events.truncate(whole);
-                return Piece::Part;
             }
-            looked_at += 1;
-            found.looked_at += 1;
-            let short = store.table.short_values(found.bytes as u64);
-            if let Some(event) = self.event(&store.table, version, short) {
-                found.bytes += event_bytes(&event);
-                found.events.push(event);
+            (Some(walk), None) if walk.last().is_some() => walk,
+            (_, None) if self.is_cheaper_by_keys(&store.table) => {
+                (*draft, self.misses) = (Draft::default(), 0);
+                Walk::by_keys(&self.span, self.next, store.revision())
             }
+            (walk, None) => walk.unwrap_or_else(|| Walk::through_history(self.next)),
+        };
+        let reserved = if draft.measured.is_some() { usize::MAX } else { reserved };
+        let is_prepared = walk.prepare(&store.table, PIECE);
+        let until = is_prepared.then(|| self.gather(store, &mut walk, draft, reserved)).flatten();
+        let Some(until) = until else {
+            draft.walk = Some(walk);
+            return Piece::Within; // E3
+        };
+        draft.events.truncate(draft.size.events);
+        if draft.events.len() < draft.size.events {
+            let measured = Measured { size: draft.size, until, is_by_keys: walk.last().is_some() };
+            *draft = Draft { measured: Some(measured), ..Draft::default() };
+            return Piece::Within;
         }
-        self.next = self.next.max(store.revision() + 1);
+        self.next = self.next.max(until);
+        if self.next <= store.revision() {
+            return Piece::Part;
+        }
+        self.misses = 0;
         Piece::Latest
     }
 
-    /// The event for `version`, unless the watch's range or filters exclude it.
-    fn event(&self, table: &Table, version: Version<'_>, short: Short) -> Option<Event> {
-        let is_wanted = if version.is_live() { self.wants_puts } else { self.wants_deletions };
-        let change = Change::new(table, version);
-        if !is_wanted || !self.span.contains(change.key()) {
-            return None;
-        }
-        let is_creation = version.created == version.modified;
-        let prev_kv =
-            if self.wants_previous && !is_creation { change.previous_with(short) } else { None };
-        Some(Event { prev_kv, ..change.event_with(short) })
+    /// Whether the watch has looked at as many changes of other keys as its range has keys, with at least as many to
+    /// come. So it never does more than twice the work of the better way (E7).
+    fn is_cheaper_by_keys(&self, table: &Table) -> bool {
+        let backlog = table.count_since(self.next);
+        backlog > FEW_CHANGES && table.width(&self.span) <= backlog.min(self.misses + PIECE / 10)
     }
-}
 
-/// The changes from `revision` on, without the first `skipped`: those of the key if `span` is a single key, otherwise
-/// those of all keys.
-fn changes<'a>(
-    table: &'a Table,
-    span: &Span,
-    revision: i64,
-    skipped: usize,
-) -> impl Iterator<Item = Version<'a>> + use<'a> {
-    let one = (span.end == End::Here).then(|| table.changes_of(&span.from, revision).skip(skipped));
-    let all = one.is_none().then(|| table.changes_since(revision, skipped));
-    one.into_iter().flatten().chain(all.into_iter().flatten())
-}
+    /// Adds the next changes to `draft`. If the response is complete, returns the first revision that is not in it.
+    fn gather(
+        &mut self,
+        store: &Store,
+        walk: &mut Walk,
+        draft: &mut Draft,
+        reserved: usize,
+    ) -> Option<i64> {
+        let (table, until) = (&store.table, draft.measured.map(|measured| measured.until));
+        let end = until.unwrap_or(walk.last().unwrap_or(store.revision()) + 1);
+        let mut changes = walk.changes(table);
+        for _ in 0..PIECE {
+            let Some(version) = changes.next().filter(|it| it.modified < end) else {
+                return Some(end);
+            };
+            if version.modified > draft.revision {
+                if until.is_none() && draft.is_full() {
+                    return Some(version.modified);
+                }
+                (draft.revision, draft.whole) = (version.modified, draft.size);
+            }
+            draft.looked_at += 1;
+            self.add(table, version, draft, reserved);
+        }
+        // Whole revisions do not wait for one that takes further pieces.
+        let is_ready = until.is_none() && draft.whole.events > 0;
+        is_ready.then(|| {
+            draft.size = draft.whole;
+            draft.revision
+        })
+    }
 
-fn event_bytes(event: &Event) -> usize {
-    let kvs = [&event.kv, &event.prev_kv].into_iter().flatten();
-    EVENT_OVERHEAD + kvs.map(|kv| kv.key.len() + kv.value.len()).sum::<usize>()
+    /// Adds the event for `version`, unless the watch's range or filters exclude it.
+    fn add(&mut self, table: &Table, version: Version<'_>, draft: &mut Draft, reserved: usize) {
+        let change = Change::new(table, version);
+        if !self.span.contains(change.key()) {
+            self.misses += 1;
+            return;
+        }
+        if !(if version.is_live() { self.wants_puts } else { self.wants_deletions }) {
+            return;
+        }
+        let has_previous = self.wants_previous && version.created != version.modified;
+        let previous = has_previous.then(|| table.at(version.key, version.modified - 1)).flatten();
+        let versions = [Some(version), previous].into_iter().flatten();
+        let short = table.short_values(draft.size.bytes as u64);
+        draft.size.events += 1;
+        draft.size.bytes += EVENT_OVERHEAD;
+        draft.size.bytes += versions.map(|it| change.key().len() + it.value.len()).sum::<usize>();
+        if draft.size.bytes <= reserved {
+            let key = || table.keys[version.key].name.to_bytes();
+            let prev_kv = previous.map(|it| it.to_key_value_with(key(), short));
+            draft.events.push(Event { prev_kv, ..change.event_with(short) });
+        }
+    }
 }

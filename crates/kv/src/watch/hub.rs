@@ -26,11 +26,9 @@ use crate::{
 /// The limit of new revisions that are matched against the watches at once. If a restored store brings more, every
 /// watch is notified, and filters the changes itself.
 const MAX_MATCHED_REVISIONS: i64 = 1000;
-/// Matching stops after this many matches per change, plus [`EXTRA_MATCHES`]. Then every watch is notified, and filters
-/// the changes itself. Otherwise the next write would wait until many deletions are matched with many watches.
-const MATCHES_PER_CHANGE: usize = 4;
-/// The matches that are allowed in addition, for all new changes together.
-const EXTRA_MATCHES: usize = 100_000;
+/// Changes are matched one by one until they have had this many matches more than there are watches. The rest is
+/// matched together, so that the next write does not wait for watches times changes (E7).
+const EXTRA_MATCHES: usize = 1000;
 
 /// All watches of a store.
 #[derive(Debug, Default)]
@@ -226,16 +224,17 @@ impl Inner {
             self.watches.iter().for_each(|(_, watch)| notify(watch, first));
             return woken;
         }
-        let (mut matches, mut enough) = (0, EXTRA_MATCHES);
-        for version in store.table.changes_since(first, 0) {
+        let (mut matches, mut changes) = (0, store.table.changes_since(first, 0));
+        while let Some(version) = changes.next() {
             let key = &store.table.keys[version.key].name;
             self.index.matching(key, |watch| {
                 matches += 1;
                 notify(&self.watches[watch], version.modified);
             });
-            enough += MATCHES_PER_CHANGE;
-            if matches > enough {
-                self.watches.iter().for_each(|(_, watch)| notify(watch, version.modified));
+            if matches > self.index.len() + EXTRA_MATCHES {
+                let keys = changes.map(|change| &*store.table.keys[change.key].name).collect();
+                let from = version.modified;
+                self.index.matching_any(keys, |watch| notify(&self.watches[watch], from));
                 break;
             }
         }

@@ -52,6 +52,10 @@ impl Ids {
 }
 
 impl Index {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -85,11 +89,23 @@ impl Index {
 
     /// Calls `found` for each watch that wants the changes of `key`.
     pub(crate) fn matching(&self, key: &[u8], mut found: impl FnMut(Id)) {
+        self.matching_key(key, &mut found);
+        self.ranges.matching(key, &mut found);
+    }
+
+    /// Calls `found` once for each watch that wants the changes of one of `keys`.
+    pub(crate) fn matching_any(&self, mut keys: Vec<&[u8]>, mut found: impl FnMut(Id)) {
+        keys.sort_unstable();
+        keys.dedup();
+        keys.iter().for_each(|key| self.matching_key(key, &mut found));
+        self.ranges.matching_any(&keys, &mut found);
+    }
+
+    fn matching_key(&self, key: &[u8], found: &mut impl FnMut(Id)) {
         match self.keys.get(key) {
             Some(Ids::One(id)) => found(*id),
             Some(Ids::Many(ids)) => ids.iter().for_each(|id| found(*id)),
             None => {}
         }
-        self.ranges.matching(key, &mut found);
     }
 }

@@ -35,6 +35,9 @@
 //!
 //! When the client closes its sending side, go on with steps 2 and 3. When the connection ends, drop the stream.
 //!
+//! A response holds a whole revision, so it can be as large as the store. To bound memory, call
+//! [`Stream::next_within`] in step 2, which says how large a response is before it makes it.
+//!
 //! # Slow clients
 //! A watch is a position in the history, so nothing is queued for a client that does not read, and no write waits. If
 //! a compaction overtakes it, the changes that it has not read are kept for it, up to the allowance of
@@ -50,6 +53,7 @@ mod ranges;
 mod requests;
 mod split;
 mod stream;
+mod walk;
 
 pub(crate) use hub::Hub;
-pub use stream::{Settings, Stream};
+pub use stream::{Next, Settings, Stream};

@@ -42,6 +42,18 @@ impl Ranges {
         }
     }
 
+    /// Calls `found` for each id whose range contains one of `keys`, which are sorted.
+    pub(crate) fn matching_any(&self, keys: &[&[u8]], found: &mut impl FnMut(Id)) {
+        let Some(node) = &self.0 else { return };
+        node.left.matching_any(keys, found);
+        let keys = &keys[keys.partition_point(|key| **key < *node.span.from)..];
+        let Some(first) = keys.first() else { return };
+        if node.span.contains(first) {
+            node.ids.iter().for_each(|id| found(*id));
+        }
+        node.right.matching_any(keys, found);
+    }
+
     /// Adds `id` to the watches of `span`.
     pub(crate) fn insert(&mut self, span: &Span, id: Id) {
         let Some(node) = &mut self.0 else {

@@ -102,7 +102,10 @@ impl Stream {
             created: true,
             ..Default::default()
         });
-        let start = request.start_revision;
+        let start = match request.start_revision {
+            0 => 0,
+            start => store.first_needed(&span, start),
+        };
         if start != 0 && start < store.first_change() {
             self.answers.push_back(compacted_response(id, store));
             self.watches.insert(id, None);
@@ -116,6 +119,7 @@ impl Stream {
             number,
             start,
             is_behind: false,
+            ticket: 0,
             splits: request.fragment,
             wants_progress: request.progress_notify,
             had_events: false,
@@ -173,7 +177,7 @@ impl Stream {
         self.shared.0.hub.remove(watch.number, &watch.cursor.span);
         self.mailbox.pending.lock().watches.remove(&id);
         if watch.is_behind {
-            self.forget_behind(id);
+            self.forget_behind(watch.ticket);
         }
         self.progress_watches -= usize::from(watch.wants_progress);
         let Span { from, end } = &watch.cursor.span;

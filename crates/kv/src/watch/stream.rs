@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    cursor::{Cursor, Found, Piece},
+    cursor::{Cursor, Draft, Piece},
     hub::{HistoryPin, Mailbox},
     split::split,
 };
@@ -109,10 +109,11 @@ pub struct Stream {
     pub(super) answers: VecDeque<WatchResponse>,
     /// The rest of a response that was split: nothing may come between its parts.
     parts: VecDeque<WatchResponse>,
-    /// The watches that may have changes to read, served round-robin.
-    behind: VecDeque<i64>,
-    /// The events gathered for the first watch in `behind`.
-    found: Found,
+    /// The watches that may have changes to read, by their tickets. They are served round-robin.
+    behind: BTreeMap<u64, i64>,
+    next_ticket: u64,
+    /// The next response of the first watch in `behind`.
+    draft: Draft,
     /// The number of reads since the oldest needed revision was last computed.
     turns: usize,
     /// The stream's pin on compacted history, as last read from the mailbox.
@@ -126,6 +127,18 @@ pub struct Stream {
     next_tick: Option<Duration>,
 }
 
+/// What a stream has to send, from [`Stream::next_within`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Next {
+    /// A response. If it is a fragment, the memory of the whole is in use until the last one is sent.
+    Response(WatchResponse),
+    /// The next response takes this many bytes: reserve them, and call again.
+    Needs(usize),
+    /// Nothing, as when [`Stream::next`] returns `None`.
+    Idle,
+}
+
 /// One watch.
 #[derive(Debug)]
 pub(super) struct Watch {
@@ -134,8 +147,9 @@ pub(super) struct Watch {
     pub(super) number: Id,
     /// The start that the client asked for; 0 if none.
     pub(super) start: i64,
-    /// Whether the watch is in the stream's queue `behind`.
+    /// Whether the watch is in the stream's queue `behind`, and its place there.
     pub(super) is_behind: bool,
+    pub(super) ticket: u64,
     pub(super) splits: bool,
     pub(super) wants_progress: bool,
     /// Whether the watch had events since the last tick.
@@ -178,8 +192,9 @@ impl Shared {
             key_bytes: 0,
             answers: VecDeque::new(),
             parts: VecDeque::new(),
-            behind: VecDeque::new(),
-            found: Found::default(),
+            behind: BTreeMap::new(),
+            next_ticket: 0,
+            draft: Draft::default(),
             turns: 0,
             kept: None,
             is_progress_requested: false,
@@ -196,30 +211,54 @@ impl Stream {
     ///
     /// `now` is the time since any moment that stays the same.
     pub fn next(&mut self, now: Duration) -> Option<WatchResponse> {
+        match self.next_within(now, usize::MAX) {
+            Next::Response(response) => Some(response),
+            Next::Needs(_) | Next::Idle => None,
+        }
+    }
+
+    /// As [`next`](Self::next), but events that take more than `reserved` bytes of memory are measured and not made.
+    /// Once the bytes of [`Next::Needs`] were passed, they are in use until the next response is sent.
+    pub fn next_within(&mut self, now: Duration, reserved: usize) -> Next {
         let waiting = self.parts.pop_front().or_else(|| self.next_answer()); // E1, E3
-        if waiting.is_some() {
-            return waiting;
+        if let Some(response) = waiting {
+            return Next::Response(response);
         }
         self.tick(now);
         let shared = self.shared.clone();
         for _ in 0..PIECES {
             let store = shared.0.store.read();
             self.take_pending(&store);
-            if let Some(progress) = self.progress(&store) {
-                return Some(progress);
+            if !self.draft.is_building()
+                && let Some(progress) = self.progress(&store)
+            {
+                return Next::Response(progress);
             }
-            let Some(&id) = self.behind.front() else {
+            let Some((_, &id)) = self.behind.first_key_value() else {
                 self.release(&store);
-                return None;
+                return Next::Idle;
             };
-            let response = self.read(id, &store);
+            let next = self.read(id, &store, reserved);
             self.release(&store);
-            if response.is_some() {
-                return response;
+            drop(store);
+            match next {
+                Some(Next::Response(response)) => return self.first_part(response),
+                Some(next) => return next,
+                None => {}
             }
         }
         (self.mailbox.wake)(); // there is more to read, after a pause for others
-        None
+        Next::Idle
+    }
+
+    /// `response`, or its first fragment if its watch asked for fragments.
+    fn first_part(&mut self, response: WatchResponse) -> Next {
+        let watch = self.watches.get(&response.watch_id).and_then(Option::as_deref);
+        if !watch.is_some_and(|watch| watch.splits) {
+            return Next::Response(response);
+        }
+        self.parts = split(response, self.settings.fragment_bytes);
+        self.parts.pop_front().map_or(Next::Idle, Next::Response)
     }
 
     /// The next answer to a request. Frees the empty queue, which grows large if a client creates many watches at once.
@@ -257,49 +296,53 @@ impl Stream {
         watch.cursor.next = watch.cursor.next.max(revision); // E2: not before its start, and not again
         if watch.cursor.next <= store.revision() {
             watch.is_behind = true;
-            self.behind.push_back(id);
+            self.next_ticket += 1;
+            watch.ticket = self.next_ticket;
+            self.behind.insert(watch.ticket, id);
             self.mailbox.behind_from.fetch_min(watch.cursor.next, Ordering::Relaxed);
         }
     }
 
-    /// Removes the watch `id` from `behind`.
-    pub(super) fn forget_behind(&mut self, id: i64) {
-        if self.behind.front() == Some(&id) {
-            self.found = Found::default();
+    /// Removes the watch with `ticket` from `behind`.
+    pub(super) fn forget_behind(&mut self, ticket: u64) {
+        if self.behind.first_key_value().is_some_and(|(first, _)| *first == ticket) {
+            self.draft = Draft::default();
         }
-        self.behind.retain(|other| *other != id);
+        self.behind.remove(&ticket);
     }
 
     /// Reads a piece of the history for the watch `id`, the first of those that are behind.
-    fn read(&mut self, id: i64, store: &Store) -> Option<WatchResponse> {
+    fn read(&mut self, id: i64, store: &Store, reserved: usize) -> Option<Next> {
         let watch = self.watches.get_mut(&id)?.as_mut()?;
-        let next = watch.cursor.next;
+        let next = store.first_needed(&watch.cursor.span, watch.cursor.next);
+        if next != watch.cursor.next {
+            (watch.cursor.next, self.draft) = (next, Draft::default());
+        }
         let is_there = next >= store.first_change()
             || self.kept.is_some_and(|kept| kept.keeps(next, &self.shared.0.pins.lock()));
         if !is_there {
             self.end(id);
-            return Some(compacted_response(id, store)); // E5
+            return Some(Next::Response(compacted_response(id, store))); // E5
         }
-        match watch.cursor.read(store, &mut self.found) {
+        watch.is_behind = match watch.cursor.read(store, &mut self.draft, reserved) {
             Piece::Within => return None,
-            Piece::Part => self.behind.rotate_left(1),
-            Piece::Latest => {
-                watch.is_behind = false;
-                self.behind.pop_front();
-            }
+            Piece::Needs(bytes) => return Some(Next::Needs(bytes)),
+            Piece::Part => true,
+            Piece::Latest => false,
+        };
+        self.behind.remove(&watch.ticket);
+        if watch.is_behind {
+            self.next_ticket += 1;
+            watch.ticket = self.next_ticket;
+            self.behind.insert(watch.ticket, id);
         }
-        let events = std::mem::take(&mut self.found).events;
+        let events = std::mem::take(&mut self.draft).events;
         if events.is_empty() {
             return None;
         }
         watch.had_events = true;
         let header = header(watch.cursor.next - 1);
-        let response = WatchResponse { header, watch_id: id, events, ..Default::default() };
-        if !watch.splits {
-            return Some(response);
-        }
-        self.parts = split(response, self.settings.fragment_bytes);
-        self.parts.pop_front()
+        Some(Next::Response(WatchResponse { header, watch_id: id, events, ..Default::default() }))
     }
 
     /// Unpins the history that no watch needs any more.
@@ -311,7 +354,7 @@ impl Stream {
         }
         self.turns = 0;
         let next = |id| Some(self.watches.get(id)?.as_ref()?.cursor.next);
-        let from = self.behind.iter().filter_map(next).min().unwrap_or(i64::MAX);
+        let from = self.behind.values().filter_map(next).min().unwrap_or(i64::MAX);
         self.mailbox.behind_from.store(from, Ordering::Relaxed);
         let Some(kept) = self.kept.filter(|kept| kept.from < from) else { return };
         let mut pins = self.shared.0.pins.lock();

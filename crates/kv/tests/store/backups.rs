@@ -295,3 +295,15 @@ fn a_damaged_backup_is_refused_or_the_backup_of_another_store() {
     }
     assert!(accepted > 20, "{accepted} were read");
 }
+
+#[test]
+fn a_backup_names_the_revision_of_its_store_though_no_change_of_it_is_left() {
+    let mut store = Store::default();
+    let put = PutRequest { key: "a".into(), ..Default::default() };
+    store.apply(&Op::Put(put), Answer::Unwanted).expect("a put");
+    store.skip_revisions(100).expect("far from the last one");
+    let bytes = write(&store);
+    let status = backup::status(&&bytes[..]).expect("as written");
+    assert_eq!((status.revision, status.total_keys), (102, 1));
+    assert_eq!(content(&read(&bytes).expect("as written")), content(&store));
+}

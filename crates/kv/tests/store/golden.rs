@@ -121,6 +121,23 @@ fn images_of_the_second_format_are_written_as_they_always_were() {
 }
 
 #[test]
+fn images_of_the_third_format_are_written_as_they_always_were() {
+    let mut store = Store::new(Level::ChangedRanges);
+    let put = |key: &'static str, bytes| {
+        Op::Put(PutRequest { key: key.into(), value: vec![0; bytes].into(), ..Default::default() })
+    };
+    let delete = DeleteRangeRequest { key: "b".into(), range_end: "d".into(), prev_kv: false };
+    let compaction = Op::Compaction(Compaction { revision: 5 });
+    for op in [put("a", 1), put("b", 70_000), put("c", 1), Op::DeleteRange(delete), compaction] {
+        store.apply(&op, Answer::Unwanted).expect("valid");
+    }
+    let golden = include_str!("../golden/image-3.txt").trim();
+    assert_eq!(hex(&image(&store, 7)), golden);
+    let (read, _) = Store::read_image(&mut &unhex(golden)[..]).expect("whole");
+    assert_eq!(hex(&image(&read, 7)), golden);
+}
+
+#[test]
 fn an_envelope_stands_beside_its_command_and_counts_from_level_1_on() {
     let revoke = || Op::Revoke(Revoke { id: 5 });
     let envelope = Envelope { user: "ann".into(), users_revision: 2, only_in_term: 7 };

@@ -8,6 +8,7 @@ mod leases;
 mod listings;
 mod model;
 mod random;
+mod replies;
 mod rules;
 mod shared;
 mod watches;

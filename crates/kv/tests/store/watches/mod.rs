@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stdout, reason = "a random history that fails says which it was")]
 
+mod costs;
 mod histories;
 mod large;
 mod rules;

@@ -90,10 +90,10 @@ fn a_rise_of_the_level_takes_no_change_from_a_watch() {
     assert_eq!(script.shared.with(Store::size).pinned_bytes, 0, "nothing is kept any more");
 }
 
-/// After a deletion of many keys with many watches, the next write must not wait until each pair of them is matched.
+/// After a deletion of many keys with many watches, the remaining keys are matched together.
 #[test]
-fn many_changes_for_many_watches_are_not_told_one_by_one() {
-    for (watches, expected) in [(100, 0), (300, 1)] {
+fn many_changes_for_many_watches_wake_only_those_that_they_concern() {
+    for watches in [1, 300] {
         let shared = Shared::new(Store::default(), 0);
         let woken = Arc::new(AtomicUsize::new(0));
         let open = |watches: usize, key: &'static str, woken: Arc<AtomicUsize>| {
@@ -112,7 +112,7 @@ fn many_changes_for_many_watches_are_not_told_one_by_one() {
         let mut other = open(1, "other", Arc::clone(&woken));
         let (key, range_end) = ("many".into(), "manz".into());
         apply(&shared, &Op::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
-        assert_eq!(woken.load(Ordering::Relaxed), expected, "{watches} watches: told one by one");
+        assert_eq!(woken.load(Ordering::Relaxed), 0, "E7: woken beside {watches} watches");
         for _ in 0..watches {
             let deletions = concerned.next(Default::default()).expect("the deletions").events;
             assert_eq!(deletions.len(), 500);

@@ -1,0 +1,72 @@
+//! Which keys the compacted revision changed, if its changes were given up (K1). A watch of other keys may begin there.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::{
+    Store,
+    span::{End, Span},
+};
+
+/// The limit of ranges. More keys than that share ranges with their closest neighbours. Images depend on this number.
+pub(crate) const MAX_RANGES: usize = 1024;
+/// How many bytes of a key count. Images depend on this number.
+pub(crate) const MAX_BOUND: usize = 256;
+
+/// The first and the last key of each range, ascending. Without ranges, nothing is known.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChangedRanges(pub(crate) Arc<[(Bytes, Bytes)]>);
+
+fn bound(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(MAX_BOUND)]
+}
+
+impl ChangedRanges {
+    pub(crate) fn new<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Self {
+        let mut keys: Vec<&[u8]> = keys.map(bound).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        // A range ends where a key has the shortest prefix in common with the next one.
+        let common =
+            |pair: &[&[u8]]| pair[0].iter().zip(pair[1]).take_while(|(a, b)| a == b).count();
+        let mut gaps: Vec<(usize, usize)> = keys.windows(2).map(common).zip(0..).collect();
+        if gaps.len() >= MAX_RANGES {
+            gaps.select_nth_unstable(MAX_RANGES - 1);
+            gaps.truncate(MAX_RANGES - 1);
+        }
+        let mut lasts: Vec<usize> = gaps.into_iter().map(|(_, last)| last).collect();
+        lasts.sort_unstable();
+        lasts.extend(keys.len().checked_sub(1));
+        let mut next = 0;
+        let range = |last: usize| {
+            let first = std::mem::replace(&mut next, last + 1);
+            (Bytes::copy_from_slice(keys[first]), Bytes::copy_from_slice(keys[last]))
+        };
+        Self(lasts.into_iter().map(range).collect())
+    }
+
+    fn overlap(&self, span: &Span) -> bool {
+        let next = self.0.partition_point(|(_, last)| **last < *bound(&span.from));
+        self.0.get(next).is_some_and(|(first, _)| match &span.end {
+            End::Here => *first <= span.from,
+            End::Before(end) => first < end,
+            End::Never => true,
+        })
+    }
+}
+
+impl Store {
+    /// The first revision that a watch of `span` from `revision` on has to read: the next one, if `revision` was
+    /// compacted with its changes, and none of them was in `span`.
+    pub(crate) fn first_needed(&self, span: &Span, revision: i64) -> i64 {
+        if revision != self.compacted || self.changed_ranges.0.is_empty() {
+            return revision;
+        }
+        let is_older_key = || {
+            let id = self.table.find(&span.from).key.filter(|_| span.end == End::Here);
+            id.and_then(|id| self.table.at(id, revision)).is_some_and(|it| it.modified < revision)
+        };
+        revision + i64::from(!self.changed_ranges.overlap(span) || is_older_key())
+    }
+}

@@ -1,0 +1,46 @@
+//! The limit for the keys that a transaction visits while it is applied, which no other command can pass (K8).
+
+use bytes::Bytes;
+
+use crate::{
+    Refusal, Shared,
+    pb::{RequestOp, TxnRequest, request_op::Request},
+    span::Span,
+};
+
+/// The keys that a transaction may visit beyond twice those of the store: about half a second.
+const EXTRA_VISITS: usize = 10_000_000;
+
+impl Shared {
+    /// Checks, before a transaction that writes is proposed, that it will not hold the store for much longer than a
+    /// deletion of all keys does. Applying an entry never makes this check.
+    ///
+    /// # Errors
+    /// [`Refusal::TooCostly`], if the ranges that it compares and deletes hold about ten million keys more than twice
+    /// the store.
+    pub fn check_cost(&self, request: &TxnRequest) -> Result<(), Refusal> {
+        let visits = self.visits(request);
+        let limit = || EXTRA_VISITS + 2 * self.with(|store| store.table.order.capacity());
+        if visits > EXTRA_VISITS && visits > limit() { Err(Refusal::TooCostly) } else { Ok(()) }
+    }
+
+    /// The keys in the ranges that `txn` compares and deletes on its costliest path.
+    fn visits(&self, txn: &TxnRequest) -> usize {
+        let operation = |op: &RequestOp| match &op.request {
+            Some(Request::RequestDeleteRange(delete)) => self.width(&delete.key, &delete.range_end),
+            Some(Request::RequestTxn(txn)) => self.visits(txn),
+            _ => 0,
+        };
+        let branch = |ops: &[RequestOp]| ops.iter().map(operation).sum::<usize>();
+        let compared =
+            txn.compare.iter().map(|compare| self.width(&compare.key, &compare.range_end));
+        compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
+    }
+
+    fn width(&self, key: &Bytes, range_end: &Bytes) -> usize {
+        if range_end.is_empty() {
+            return 1;
+        }
+        self.with(|store| store.table.width(&Span::new(key, range_end)))
+    }
+}
