@@ -124,6 +124,8 @@ impl Upgrade<'_> {
 
         self.lead(0)?;
         say("m1 runs the new version again, and leads two old members");
+        self.huge_answer()?;
+        say("a transaction whose answer is too large took effect on all three");
         self.catch_up_by_snapshot(1)?;
         say("m2, still old, was away and caught up by a snapshot of the new leader");
 
@@ -198,6 +200,32 @@ impl Upgrade<'_> {
             let _ = self.cluster.client(leader).ok()?.move_leader(id);
             None
         })
+    }
+
+    /// Sends the first member a transaction that puts 1 MB, and reads it for an answer of 2.2 GB (K8).
+    fn huge_answer(&mut self) -> Outcome {
+        fn field(tag: u32, value: &[u8]) -> Vec<u8> {
+            let mut bytes = Vec::new();
+            prost::encoding::bytes::encode(tag, &value.to_vec(), &mut bytes);
+            bytes
+        }
+        let (key, success) = (field(1, b"huge"), |tag, op: &[u8]| field(2, &field(tag, op)));
+        let put = success(2, &[&key[..], &field(2, &vec![b'v'; 1_000_000])].concat());
+        let reads = (0..2).fold(success(1, &key).repeat(13), |txn, _| success(4, &txn).repeat(13));
+        eventually("an error that says that the write took effect", STEP_TIMEOUT, || {
+            let txn = [&put[..], &reads].concat();
+            let error = self.cluster.client(0).ok()?.send("/etcdserverpb.KV/Txn", txn).err()?;
+            error.message().contains("took effect").then_some(())
+        })?;
+        eventually("the same value on all members", STEP_TIMEOUT, || {
+            let read = |place| self.cluster.client(place).ok()?.get_serializable("huge").ok()?;
+            let keys = [read(0)?, read(1)?, read(2)?];
+            keys.iter().all(|key| key.mod_revision == keys[0].mod_revision).then_some(())
+        })?;
+        eventually("the value to be deleted", STEP_TIMEOUT, || {
+            self.cluster.client(0).ok()?.delete("huge").ok().map(drop)
+        })?;
+        self.expect_progress()
     }
 
     /// Keeps a member away until the leader's log no longer holds what it lacks.

@@ -114,6 +114,12 @@ fn write(
         let key =
             if over { register_key(number) } else { format!("{prefix}{number:02}/{turn:06}") };
         let value = format!("{tag}-{number}-{turn}");
+        // Some values are longer than a page of the disk, and a few than the messages that are batched.
+        let value = value.repeat(match turn % 500 {
+            250 | 253 => 5000,
+            _ if turn.is_multiple_of(23) => 300,
+            _ => 1,
+        });
         match client.put(&key, &value) {
             Ok(revision) => {
                 seen.count += 1;

@@ -10,29 +10,31 @@
 use std::{
     collections::HashMap,
     future::pending,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use axum::{
     Router,
     body::Body,
     http::{Request, Version, header},
+    response::Response,
 };
 use bytes::Bytes;
 use h2::server::SendResponse;
-use oarlock_kv::{Reply, pb::RangeRequest};
+use oarlock_kv::{Reply, ReplyPin, pb::RangeRequest};
 use oarlock_raftnode::{Applied, ProposeError, Results};
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, sync::Notify};
+use tokio::{runtime::Handle, sync::Notify, time::Instant};
+use tonic::Status;
 
 use crate::{
-    api::{Api, Dispatch, Error, MemberState, Method},
+    api::{Api, ClientVersion, Dispatch, Error, MemberState, Method},
     backend::Backend,
-    connections, http2,
+    connections, deadline, http2,
     replica::Outcome,
-    room::{Client, Held},
+    room::Client,
 };
 
 mod answers;
@@ -40,6 +42,8 @@ use answers::Answers;
 
 /// How often the task looks for calls whose reply is overdue.
 const OVERDUE_CHECK: Duration = Duration::from_millis(500);
+/// How late it may notice a call's own deadline. Each look visits all calls that wait.
+const DEADLINE_SLACK: Duration = Duration::from_millis(10);
 /// The limit for the reads that wait for one round, in bytes. A read that is cancelled stays until its round ends,
 /// while its client can send the next. The service, which drops cancelled reads, gets those beyond the limit.
 const MAX_ROUND_BYTES: usize = 16 << 20;
@@ -53,6 +57,8 @@ pub(crate) struct Call {
     pub(crate) method: Method,
     /// Whether the client wants no answer from a member without a leader.
     pub(crate) requires_leader: bool,
+    pub(crate) version: ClientVersion,
+    pub(crate) deadline: Option<Instant>,
     /// The message with its header.
     pub(crate) body: Bytes,
     pub(crate) client: Client,
@@ -117,15 +123,18 @@ pub(crate) async fn serve<B: Backend>(
         read_bytes: 0,
         round: None,
         answers: Answers::new(),
+        next_check: Instant::now(),
     };
-    let mut checks = tokio::time::interval(OVERDUE_CHECK);
-    checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut check = pin!(tokio::time::sleep_until(batches.next_check));
     loop {
         tokio::select! {
             biased;
             confirmed = round_end(&mut batches.round) => batches.end_round(&confirmed),
+            () = check.as_mut() => batches.fail_overdue(Instant::now()),
             () = queue.more.notified() => batches.drain_queue(),
-            _ = checks.tick() => batches.fail_overdue(Instant::now()),
+        }
+        if check.deadline() != batches.next_check {
+            check.as_mut().reset(batches.next_check);
         }
         batches.begin_round();
     }
@@ -147,12 +156,14 @@ struct Batches<B> {
     answers: Answers,
     /// How long a call waits for its reply. The node ends each by its deadline, unless its thread is blocked (O29).
     reply_timeout: Duration,
+    /// When to look for overdue calls.
+    next_check: Instant,
 }
 
 struct Written {
-    respond: SendResponse<Bytes>,
-    /// Memory for the answer.
-    held: Option<Held>,
+    call: Call,
+    /// Keeps the keys of the answer, if it can have any.
+    pin: Option<ReplyPin>,
     since: Instant,
 }
 
@@ -182,12 +193,12 @@ impl<B: Backend> Batches<B> {
         let state = self.api.member_state();
         let replies = std::mem::take(&mut *self.queue.replies.lock());
         for (number, reply) in replies {
-            let Some(Written { mut respond, held, .. }) = self.written.remove(&number) else {
+            let Some(Written { mut call, pin, .. }) = self.written.remove(&number) else {
                 continue;
             };
             match reply {
-                Ok(reply) => self.answers.reply(&mut respond, reply, held, &state),
-                Err(error) => self.answers.error(&mut respond, error),
+                Ok(reply) => self.answer_write(call, reply, pin, &state),
+                Err(error) => self.answers.error(&mut call.respond, error),
             }
         }
         let calls = std::mem::take(&mut *self.queue.calls.lock());
@@ -196,11 +207,15 @@ impl<B: Backend> Batches<B> {
         }
         let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
         for mut call in calls {
+            if let Some(deadline) = call.deadline.filter(|deadline| *deadline < self.next_check) {
+                self.next_check = self.next_check.min(deadline + DEADLINE_SLACK);
+            }
             match self.api.begin(&state, &call) {
-                Ok(Dispatch::Write { command, held }) => {
+                Ok(Dispatch::Write { command, pin }) => {
                     self.next += 1;
                     commands.push((self.next, command));
-                    self.written.insert(self.next, Written { respond: call.respond, held, since });
+                    call.body = Bytes::new();
+                    self.written.insert(self.next, Written { call, pin, since });
                 }
                 Ok(Dispatch::Read(request)) if request.serializable => {
                     serializable.push((request, call));
@@ -210,6 +225,10 @@ impl<B: Backend> Batches<B> {
                     self.reads.push(WaitingRead { request, call, since });
                 }
                 Ok(Dispatch::Read(_) | Dispatch::Service) => self.pass_on(call),
+                Err(error @ Error::NotSupportedForLearner) => {
+                    let code = call.version.learner_code(call.method.path());
+                    self.answers.error(&mut call.respond, Status::new(code, error.to_string()));
+                }
                 Err(error) => self.answers.error(&mut call.respond, error),
             }
         }
@@ -217,6 +236,30 @@ impl<B: Backend> Batches<B> {
             self.api.propose_many(commands, &self.queue);
         }
         self.read(serializable, &state);
+    }
+
+    /// Answers a write that took effect. Many keys are read on a worker.
+    fn answer_write(
+        &mut self,
+        mut call: Call,
+        mut reply: Reply,
+        pin: Option<ReplyPin>,
+        state: &MemberState,
+    ) {
+        state.complete(&mut reply);
+        let Some(pin) = pin else { return self.answers.reply(&mut call.respond, &reply, None) };
+        let mut reply = pin.resume(reply);
+        match self.api.complete_few(&mut reply, &call.client) {
+            Ok(held) => self.answers.reply(&mut call.respond, &reply.finish(), held),
+            Err(_) => self.spawn(self.api.clone().complete_many(reply, call.client.clone()), call),
+        }
+    }
+
+    /// Lets a worker send `response` to `call`.
+    fn spawn(&self, response: impl Future<Output = Response> + Send + 'static, call: Call) {
+        let response = deadline::within(call.deadline, response);
+        let response = async { Ok(connections::hold_until_sent(response.await)) };
+        self.workers.spawn(http2::respond_with(response, call.respond));
     }
 
     /// Begins a round for the reads that wait, unless one is under way.
@@ -252,9 +295,7 @@ impl<B: Backend> Batches<B> {
             match self.api.read_few(&request, &call.client, state) {
                 Ok(Some((response, held))) => self.answers.send(&mut call.respond, &response, held),
                 Ok(None) => {
-                    let response = self.api.clone().read_many(request, call.client);
-                    let response = async { Ok(connections::hold_until_sent(response.await)) };
-                    self.workers.spawn(http2::respond_with(response, call.respond));
+                    self.spawn(self.api.clone().read_many(request, call.client.clone()), call)
                 }
                 Err(error) => self.answers.error(&mut call.respond, error),
             }
@@ -268,10 +309,10 @@ impl<B: Backend> Batches<B> {
         if call.requires_leader {
             request = request.header("hasleader", "true");
         }
-        match request.body(Body::from(call.body)) {
+        match request.body(Body::from(call.body.clone())) {
             Ok(request) => {
-                let app = self.app.clone();
-                self.workers.spawn(http2::exchange(app, call.client, request, call.respond));
+                let response = connections::answer(self.app.clone(), &call.client, request);
+                self.spawn(async { response.await.unwrap_or_else(|never| match never {}) }, call);
             }
             Err(error) => log::error!("a request cannot be passed on: {error}; please report this"),
         }
@@ -279,15 +320,24 @@ impl<B: Backend> Batches<B> {
 
     /// Ends calls whose reply is overdue. The outcome of such a write is unknown.
     fn fail_overdue(&mut self, now: Instant) {
-        let is_late = |since| now.duration_since(since) > self.reply_timeout;
-        for (_, mut late) in self.written.extract_if(|_, written| is_late(written.since)) {
-            self.answers.error(&mut late.respond, Error::TimedOut);
-        }
+        self.next_check = now + OVERDUE_CHECK;
+        let mut fail_if_late = |call: &mut Call, since| {
+            let error = if call.deadline.is_some_and(|deadline| deadline <= now) {
+                Error::DeadlineExceeded
+            } else if now.duration_since(since) > self.reply_timeout {
+                Error::TimedOut
+            } else {
+                let due = call.deadline.map_or(self.next_check, |it| it.max(now + DEADLINE_SLACK));
+                self.next_check = self.next_check.min(due);
+                return false;
+            };
+            self.answers.error(&mut call.respond, error);
+            true
+        };
+        self.written.retain(|_, written| !fail_if_late(&mut written.call, written.since));
         // A read may wait for two rounds, and each round may take a whole request timeout.
         for reads in self.round.iter_mut().map(|round| &mut round.reads).chain([&mut self.reads]) {
-            for mut late in reads.extract_if(.., |read| is_late(read.since)) {
-                self.answers.error(&mut late.call.respond, Error::TimedOut);
-            }
+            reads.retain_mut(|read| !fail_if_late(&mut read.call, read.since));
         }
     }
 }

@@ -37,6 +37,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const KEEPALIVE_PROBES: u32 = 4;
 /// How long sent data may stay unacknowledged. The system treats a client that vanished and one that stopped reading
 /// alike.
+#[cfg(target_os = "linux")]
 const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 
 /// The limit of simultaneous client connections, over all addresses.
@@ -145,6 +146,7 @@ fn set_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_TIMEOUT / KEEPALIVE_PROBES)?;
     sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(stream, UNACKNOWLEDGED.as_millis() as u32)?;
     sockopt::set_socket_keepalive(stream, true)
 }
@@ -229,8 +231,8 @@ mod tests {
         assert!(sockopt::socket_keepalive(&stream).expect("asks"));
         assert_eq!(sockopt::tcp_keepidle(&stream).expect("asks"), KEEPALIVE_INTERVAL);
         assert_eq!(sockopt::tcp_keepcnt(&stream).expect("asks"), KEEPALIVE_PROBES);
-        let unacknowledged = sockopt::tcp_user_timeout(&stream).expect("asks");
-        assert_eq!(u128::from(unacknowledged), UNACKNOWLEDGED.as_millis());
+        #[cfg(target_os = "linux")]
+        assert_eq!(sockopt::tcp_user_timeout(&stream), Ok(UNACKNOWLEDGED.as_millis() as u32));
         assert!(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT <= Duration::from_secs(30));
     }
 }

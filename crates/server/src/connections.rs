@@ -6,6 +6,7 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
+    time::{Duration, Instant},
 };
 
 use axum::{
@@ -16,11 +17,12 @@ use axum::{
     serve::Listener,
 };
 use hyper::{
-    body::{Frame, Incoming},
+    body::{Frame, Incoming, SizeHint},
     server::conn::http1,
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     runtime::Handle,
@@ -30,10 +32,10 @@ use tokio::{
 use tonic::codegen::Service as _;
 
 use crate::{
-    authority::Corrected,
     batch::Queue,
+    frame_filter::Corrected,
     http2::Http2,
-    room::{Client, Held, Piece, Room},
+    room::{Client, Piece, Room, Sending},
 };
 
 /// The size of the pieces in which an answer is sent, in bytes. Each piece that is sent shows that the client reads.
@@ -86,6 +88,9 @@ trait Serving: Future<Output = Result<(), Self::Error>> {
     type Error: std::fmt::Display;
 
     fn end_gracefully(self: Pin<&mut Self>);
+
+    /// Whether the server closed the connection with `error`, and neither the client nor the network.
+    fn is_own(error: &Self::Error) -> bool;
 }
 
 async fn connection<T>(
@@ -126,8 +131,8 @@ async fn connection<T>(
 }
 
 /// Serves a connection until it ends, or until others need the memory that it holds.
-async fn until_closed(
-    connection: impl Serving,
+async fn until_closed<S: Serving>(
+    connection: S,
     address: SocketAddr,
     client: &Client,
     stopping: watch::Receiver<bool>,
@@ -140,8 +145,10 @@ async fn until_closed(
         tokio::select! {
             biased;
             ended = connection.as_mut() => {
-                if let Err(error) = ended {
-                    log::debug!("the connection of {address} ended: {error}");
+                match ended {
+                    Err(error) if S::is_own(&error) => log_closed(address, &error),
+                    Err(error) => log::debug!("the connection of {address} ended: {error}"),
+                    Ok(()) => {}
                 }
                 return;
             }
@@ -161,6 +168,22 @@ async fn until_closed(
     }
 }
 
+/// Logs why the server closed a connection: as a warning once in a second, and otherwise for debugging.
+fn log_closed(address: SocketAddr, reason: &dyn std::fmt::Display) {
+    static WARNED: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut warned = WARNED.lock();
+    let is_due = warned.is_none_or(|at| at.elapsed() >= Duration::from_secs(1));
+    if is_due {
+        *warned = Some(Instant::now());
+    }
+    drop(warned);
+    let level = if is_due { log::Level::Warn } else { log::Level::Debug };
+    log::log!(
+        level,
+        "closed the connection of {address}, which broke a rule or limit of HTTP/2: {reason}"
+    );
+}
+
 impl<T, S> Serving for http1::Connection<TokioIo<T>, S>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -172,6 +195,10 @@ where
     fn end_gracefully(self: Pin<&mut Self>) {
         self.graceful_shutdown();
     }
+
+    fn is_own(_: &hyper::Error) -> bool {
+        false // the client gets a status that names the cause
+    }
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Serving for Http2<T> {
@@ -180,9 +207,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Serving for Http2<T> {
     fn end_gracefully(mut self: Pin<&mut Self>) {
         self.graceful_shutdown();
     }
+
+    fn is_own(error: &h2::Error) -> bool {
+        error.is_library()
+    }
 }
 
-/// Answers one request. The request's extensions contain the connection's [`Client`]. The handler puts an [`Arc<Held>`]
+/// Answers one request. The request's extensions contain the connection's [`Client`]. The handler puts a [`Sending`]
 /// with the memory for its answer into those of the response.
 pub(crate) fn answer(
     mut app: Router,
@@ -193,10 +224,12 @@ pub(crate) fn answer(
     async move { app.call(request).await.map(hold_until_sent) }
 }
 
-/// Moves the [`Arc<Held>`] in the extensions of `response`, if there is one, into its body.
+/// Moves the [`Sending`] in the extensions of `response`, if there is one, into its body.
 pub(crate) fn hold_until_sent(mut response: Response) -> Response {
-    match response.extensions_mut().remove::<Arc<Held>>() {
-        Some(held) => response.map(|inner| Body::new(Answer { inner, rest: Bytes::new(), held })),
+    match response.extensions_mut().remove::<Sending>() {
+        Some(memory) => {
+            response.map(|inner| Body::new(Answer { inner, rest: Bytes::new(), memory }))
+        }
         None => response,
     }
 }
@@ -206,7 +239,7 @@ struct Answer {
     inner: Body,
     /// The part that was taken from `inner` and not sent yet.
     rest: Bytes,
-    held: Arc<Held>,
+    memory: Sending,
 }
 
 impl HttpBody for Answer {
@@ -228,13 +261,26 @@ impl HttpBody for Answer {
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
-        let bytes = this.rest.split_to(this.rest.len().min(PIECE));
-        let piece = Piece::new(bytes, Arc::clone(&this.held));
-        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(piece)))))
+        // The last piece takes `rest` itself: an empty remainder would keep the whole buffer.
+        let mut piece = match this.rest.len() {
+            ..=PIECE => std::mem::take(&mut this.rest),
+            _ => this.rest.split_to(PIECE),
+        };
+        if let Some(held) = this.memory.get() {
+            piece = Bytes::from_owner(Piece::new(piece, held));
+        }
+        Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
         self.rest.is_empty() && self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let exact = self.inner.size_hint().exact();
+        exact.map_or_else(SizeHint::default, |len| {
+            SizeHint::with_exact(len + self.rest.len() as u64)
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use axum::http::{HeaderName, Method as Verb, Request, header::CONTENT_TYPE, request::Parts};
+use axum::http::{HeaderName, Method as Verb, Request, request::Parts};
 use bytes::{Bytes, BytesMut};
 use h2::{
     RecvStream,
@@ -17,14 +17,16 @@ use h2::{
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
-    api::{ConnectionWatches, Method},
+    api::{ClientVersion, ConnectionWatches, Method, is_grpc},
     batch::{Call, MESSAGE_HEADER},
     connections::Service,
+    deadline,
     room::Client,
 };
 
 mod exchange;
-pub(crate) use exchange::{exchange, respond_with};
+use exchange::exchange;
+pub(crate) use exchange::respond_with;
 
 mod upload;
 use upload::Upload;
@@ -33,10 +35,12 @@ use upload::Upload;
 /// limit wait without a notice, for instance a health check behind writes. Each request takes some KiB until it is
 /// answered.
 const MAX_STREAMS: u32 = 10_000;
-/// How much a client may send before the server has taken it, in bytes: on a request, and on the connection.
-const WINDOW: u32 = 1 << 20;
-/// The limit for the headers of a request, in bytes.
-const MAX_HEADERS: u32 = 16 << 10;
+/// How much a client may send on one request before the server has taken it, in bytes.
+const STREAM_WINDOW: u32 = 512 << 10;
+/// The same for the connection. It is larger, so that streams which the server does not read stop no other request.
+const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
+/// The limit for the headers of a request, in bytes. Proxies allow about as much.
+const MAX_HEADERS: u32 = 64 << 10;
 /// The size from which the connection waits until the client has read, in bytes.
 const MAX_UNSENT: usize = 400 << 10;
 /// The largest message of a call that is carried out together with others, in bytes.
@@ -45,9 +49,9 @@ const MAX_MESSAGE: usize = 64 << 10;
 /// them. Further calls go to the services.
 const MAX_ARRIVING: usize = 128;
 /// The allowance for small DATA frames that were not taken yet, in bytes; beyond it `h2` ends the connection. `h2`
-/// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`), and each of the simultaneous requests may
-/// have two.
-const SMALL_FRAMES: usize = 2 * 256 * MAX_STREAMS as usize;
+/// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`), and a client may fill the window with a
+/// frame for each of the shortest messages.
+const SMALL_FRAMES: usize = 256 * (CONNECTION_WINDOW as usize / MESSAGE_HEADER);
 
 // A name that is given as text would be parsed for each request.
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -88,8 +92,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
             // The limit of requests that are cancelled before the server handles them. A client may cancel all of its
             // requests.
             .max_pending_accept_reset_streams(MAX_STREAMS as usize)
-            .initial_window_size(WINDOW)
-            .initial_connection_window_size(WINDOW)
+            // Frames that were on their way when the server ended a stream are no error.
+            .max_concurrent_reset_streams(MAX_STREAMS as usize)
+            // `h2` counts refused streams over the life of the connection, which may be years.
+            .max_local_error_reset_streams(None)
+            .initial_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .data_frame_budget(SMALL_FRAMES)
             .max_header_list_size(MAX_HEADERS)
             .max_send_buffer_size(MAX_UNSENT);
@@ -141,7 +149,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
         let Arriving { method, parts, respond, .. } = call;
         let requires_leader = parts.headers.get(&HAS_LEADER).is_some_and(|value| value == "true");
         let client = self.client.clone();
-        self.arrived.push(Call { method, requires_leader, body, client, respond });
+        let (version, deadline) = (ClientVersion::of(&parts.headers), deadline::of(&parts.headers));
+        self.arrived.push(Call {
+            method,
+            requires_leader,
+            version,
+            deadline,
+            body,
+            client,
+            respond,
+        });
     }
 
     /// Lets the connection read and write, and handles the requests. Ready when the connection has ended.
@@ -191,9 +208,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Future for Http2<T> {
 /// The method of a call that may be carried out together with others.
 fn method(parts: &Parts) -> Option<Method> {
     let method = Method::at(parts.uri.path())?;
-    let is_grpc = parts.headers.get(CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc");
-    let is_plain = !parts.headers.contains_key(&GRPC_ENCODING);
-    (parts.method == Verb::POST && is_grpc && is_plain).then_some(method)
+    let is_plain = parts.headers.get(&GRPC_ENCODING).is_none_or(|name| name == "identity");
+    (parts.method == Verb::POST && is_grpc(&parts.headers) && is_plain).then_some(method)
 }
 
 /// How much of a call's message has arrived.

@@ -145,11 +145,20 @@ impl Leases {
         self.0.state.lock().in_term(term).is_some()
     }
 
+    /// Keeps the leases `ids` from ending while their renewal, which has just arrived, waits for its round (T7).
+    fn prolong(&self, ids: &[i64]) {
+        if let Some(lessor) = &mut self.0.state.lock().lessor {
+            ids.iter().for_each(|id| lessor.prolong(*id, self.now()));
+        }
+    }
+
     /// Renews the lease `id` in `term`. The caller has made sure, after the request arrived, that this member leads in
     /// it (T3). `None` if the term is over.
     fn renew(&self, term: u64, id: i64) -> Option<Renewed> {
         let mut state = self.0.state.lock();
-        Some(match state.in_term(term)?.renew(id, self.now()) {
+        let (lessor, now) = (state.in_term(term)?, self.now());
+        lessor.prolong(id, now); // the round may have taken longer than the lease
+        Some(match lessor.renew(id, now) {
             Renewal::Renewed(ttl) => {
                 self.0.counts.renewed.fetch_add(1, Ordering::Relaxed);
                 Renewed::For(ttl)
@@ -194,11 +203,11 @@ impl Leases {
         }
     }
 
-    /// At most `most` expired leases, each with the entry that revokes it in `term`. The revocations count as in flight
-    /// until [`revoked`](Self::revoked).
-    fn next_due(&self, term: u64, most: usize) -> Vec<(i64, Bytes)> {
+    /// At most `most` leases that had expired at `now`, each with the entry that revokes it in `term`. The revocations
+    /// count as in flight until [`revoked`](Self::revoked).
+    fn next_due(&self, term: u64, now: Duration, most: usize) -> Vec<(i64, Bytes)> {
         let mut state = self.0.state.lock();
-        let (mut due, now) = (Vec::new(), self.now());
+        let mut due = Vec::new();
         while due.len() < most
             && let Some(lessor) = state.in_term(term)
             && let Some(id) = lessor.next_due(now)

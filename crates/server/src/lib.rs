@@ -7,7 +7,6 @@
 
 mod access;
 mod api;
-mod authority;
 mod backend;
 mod backups;
 mod batch;
@@ -18,9 +17,11 @@ mod compaction;
 mod config;
 mod connections;
 mod corruption;
+mod deadline;
 mod etcd_data;
 mod exit;
 mod fault;
+mod frame_filter;
 mod freeing;
 mod gateway;
 mod health;

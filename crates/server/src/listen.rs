@@ -8,6 +8,7 @@ use std::{
 };
 
 use oarlock_transport::Accepts;
+use socket2::{Domain, Socket, Type};
 
 use crate::{
     config::ListenUrl,
@@ -46,7 +47,10 @@ enum Holder {
 /// If one address is occupied: the reason, and what to do.
 pub(crate) fn listen(flag: &str, urls: &[ListenUrl]) -> Result<Vec<Open>, Failure> {
     let bind = |listen: &ListenUrl| {
-        bind(listen, TIME_WAIT).map_err(|(error, holder)| {
+        // `[::]` serves IPv4 too, unless an IPv4 address has the same port.
+        let takes_ipv4 =
+            |it: &ListenUrl| it.address.is_ipv4() && it.address.port() == listen.address.port();
+        bind(listen, urls.iter().any(takes_ipv4), TIME_WAIT).map_err(|(error, holder)| {
             let failure =
                 |kind| Failure::new(kind, format_args!("cannot listen on {}: {error}", listen.url));
             match (error.kind(), holder) {
@@ -81,12 +85,13 @@ pub(crate) fn listen(flag: &str, urls: &[ListenUrl]) -> Result<Vec<Open>, Failur
 /// Listens on one address. Waits for at most `patience` if only ended connections occupy it.
 fn bind(
     listen: &ListenUrl,
+    only_v6: bool,
     patience: Duration,
 ) -> Result<TcpListener, (io::Error, Option<Holder>)> {
     let deadline = Instant::now() + patience;
     let mut told = false;
     loop {
-        let error = match TcpListener::bind(listen.address) {
+        let error = match open(listen.address, only_v6) {
             Ok(listener) => return Ok(listener),
             Err(error) => error,
         };
@@ -104,6 +109,18 @@ fn bind(
         }
         thread::sleep(TRY_AGAIN);
     }
+}
+
+/// As [`TcpListener::bind`], whose queue has 128 places, and which leaves `only_v6` to a setting of the system.
+fn open(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(only_v6)?;
+    }
+    socket.bind(&address.into())?;
+    socket.listen(i32::MAX)?; // the system lowers it to its own limit
+    Ok(socket.into())
 }
 
 fn holder(address: SocketAddr) -> Holder {
@@ -182,12 +199,13 @@ mod tests {
     fn a_port_in_time_wait_is_not_blamed_on_another_process() {
         let (client, mut server) = connection();
         let port = client.local_addr().expect("connected");
-        let (_, holder) = bind(&at(port), Duration::ZERO).expect_err("connected");
+        let (_, holder) = bind(&at(port), false, Duration::ZERO).expect_err("connected");
         assert_eq!(holder, Some(Holder::Connection));
         drop(client); // the side that closes first gets TIME_WAIT
         server.read_to_end(&mut Vec::new()).expect("closed");
         drop(server);
-        let (error, holder) = bind(&at(port), Duration::ZERO).expect_err("kept by the kernel");
+        let (error, holder) =
+            bind(&at(port), false, Duration::ZERO).expect_err("kept by the kernel");
         assert_eq!((error.kind(), holder), (io::ErrorKind::AddrInUse, Some(Holder::TimeWait)));
     }
 
@@ -195,11 +213,21 @@ mod tests {
     fn a_listener_is_another_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let taken = at(listener.local_addr().expect("bound"));
-        let (_, holder) = bind(&taken, Duration::from_secs(60)).expect_err("taken");
+        let (_, holder) = bind(&taken, false, Duration::from_secs(60)).expect_err("taken");
         assert_eq!(holder, Some(Holder::Listener));
         let failure = listen("--listen-peer-urls", &[taken]).expect_err("taken");
         assert_eq!(failure.kind(), Kind::InUse);
         assert!(failure.help_text().is_some_and(|help| help.contains("another process listens")));
+    }
+
+    #[test]
+    fn the_unspecified_address_of_ipv6_serves_both_kinds_and_may_stand_beside_that_of_ipv4() {
+        let Ok(both) = open((Ipv6Addr::UNSPECIFIED, 0).into(), false) else { return }; // no IPv6 here
+        let port = both.local_addr().expect("bound").port();
+        std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("IPv4 is served");
+        let urls = [IpAddr::from(Ipv6Addr::UNSPECIFIED), Ipv4Addr::UNSPECIFIED.into()];
+        let open = listen("--flag", &urls.map(|ip| at((ip, 0).into()))).expect("both");
+        assert!(socket2::SockRef::from(&open[0].listener).only_v6().expect("IPv6"));
     }
 
     #[test]

@@ -417,7 +417,7 @@ mod tests {
         let text = metrics.text(&reading).expect("valid names");
         for line in [
             "etcd_server_has_leader 0",
-            "etcd_server_version{server_version=\"3.5.13\"} 1",
+            "etcd_server_version{server_version=\"3.5.30\"} 1",
             concat!("oarlock_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
             "etcd_server_proposals_pending 2",
             "oarlock_library_level 0",

@@ -5,6 +5,8 @@ use oarlock_kv::{
     pb::{AlarmMember, AlarmType},
 };
 
+use crate::backend::Backend;
+
 /// The bytes of a lease, as etcd counts them.
 const LEASE: u64 = 64;
 
@@ -33,6 +35,22 @@ pub(crate) fn snapshot(store: &Store) -> u64 {
 /// Whether the quota is used up, so that puts are refused. `None` means no limit.
 pub(crate) fn is_full(store: &Shared, quota: Option<u64>) -> bool {
     quota.is_some_and(|quota| store.with(used) >= quota)
+}
+
+/// Warns if the state with which the member starts leaves no room for a put, as after the restore of a backup.
+pub(crate) async fn warn_if_full(backend: impl Backend, quota: Option<u64>) {
+    let committed = backend.vitals().committed;
+    while backend.vitals().applied < committed {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    backend.freeing().free_all().await;
+    let used = backend.kv().with(used);
+    if let Some(quota) = quota.filter(|quota| used >= *quota) {
+        log::warn!(
+            "keys, values and history count as {used} bytes, and the quota is {quota}, so puts will be refused: raise \
+             --quota-backend-bytes, or delete keys and compact"
+        );
+    }
 }
 
 /// The alarms that are raised.

@@ -113,11 +113,8 @@ impl StateMachine for KvMachine {
     type Output = Outcome;
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<Outcome, ApplyError> {
-        Ok(self.apply_entry(entry.index, entry.term, entry.data, Answer::Wanted)?)
-    }
-
-    fn apply_without_output(&mut self, entry: &Committed<'_>) -> Result<(), ApplyError> {
-        Ok(self.apply_entry(entry.index, entry.term, entry.data, Answer::Unwanted).map(drop)?)
+        // The caller reads the keys of its answer from the history, when it has memory for them (K8).
+        Ok(self.apply_entry(entry.index, entry.term, entry.data, Answer::Unwanted)?)
     }
 
     fn prefetch(&mut self, upcoming: &mut dyn Iterator<Item = Bytes>) {
@@ -163,9 +160,11 @@ impl StateMachine for KvMachine {
     }
 
     fn level_changed(&mut self, level: u32) {
-        if level > 0 {
-            self.published.store.raise(Level::History);
-        }
+        self.published.store.raise(match level {
+            0 => Level::Latest,
+            1 => Level::History,
+            _ => Level::ChangedRanges,
+        });
     }
 }
 

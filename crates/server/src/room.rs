@@ -205,6 +205,32 @@ impl Held {
     }
 }
 
+/// The memory of the message that the body of an answer is sending, if it needs any. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sending(Arc<Mutex<Option<Arc<Held>>>>);
+
+impl From<Held> for Sending {
+    fn from(held: Held) -> Self {
+        Self(Arc::new(Mutex::new(Some(Arc::new(held)))))
+    }
+}
+
+impl Sending {
+    /// Begins the next message of a stream. Pieces of the former one keep its memory until they are sent.
+    pub(crate) fn set(&self, held: Option<Held>) {
+        *self.0.lock() = held.map(Arc::new);
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<Held>> {
+        self.0.lock().clone()
+    }
+
+    /// Records that the server is still making the message, so the client is not the one that is late.
+    pub(crate) fn note_progress(&self) {
+        self.get().inspect(|held| held.read());
+    }
+}
+
 /// A piece of an answer. It is dropped when it was sent.
 pub(crate) struct Piece {
     bytes: Bytes,

@@ -2,14 +2,14 @@
 
 use std::{thread, time::Duration};
 
-use axum::{Router, middleware};
+use axum::Router;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::{oneshot, watch},
 };
 
 use crate::{
-    api::{Api, StreamEnds, explain_unserved},
+    api::{Api, StreamEnds},
     backend::Backend,
     backups::Backups,
     client_ports::{ClientPorts, Served},
@@ -21,9 +21,11 @@ use crate::{
     fault, gateway, http, leases, listen,
     loops::Loops,
     node::Node,
-    service_manager, start,
+    quota, service_manager, start,
 };
 
+/// How long calls in progress may take after a stop was requested, before the node stops.
+const FINISH: Duration = Duration::from_secs(1);
 /// How long open requests may take after the node has stopped. The node has answered all of them by then.
 const DRAIN: Duration = Duration::from_secs(2);
 
@@ -108,7 +110,10 @@ async fn serve(
     mut signals: Signals,
 ) -> Result<(), Failure> {
     let (stop, stopping) = watch::channel(false);
-    let api = api(config, node, stopping.clone());
+    let election_timeout = config.heartbeat * config.election_ticks;
+    let ends = StreamEnds::new(node.clone(), election_timeout, stopping.clone());
+    let backups = Backups::new(config.data_dir.clone());
+    let api = Api::new(node.clone(), config.limits, ends.clone(), backups);
     let served = Served {
         to_clients: app(config, node, api.clone()),
         to_monitors: http::monitoring_routes(node.clone(), config.limits.quota_bytes),
@@ -126,6 +131,7 @@ async fn serve(
     let compared = node.handle().clone();
     let found = move || compared.comparison().difference;
     tokio::spawn(corruption::raise_alarms(node.clone(), found, corruption::TICK));
+    tokio::spawn(quota::warn_if_full(node.clone(), config.limits.quota_bytes));
     announce(config, node);
     // Does not wait for a quorum. If several founding members are started one after the other, the first one would
     // never be ready. `/health` reports the quorum.
@@ -142,11 +148,19 @@ async fn serve(
         }
         name = signals.next() => log::info!("stopping on {name}; a leader hands over first"),
     }
-    // In this order (O14): transfer leadership, stop the node with everything that waits for it, close the connections.
-    let handle = node.handle().clone();
-    let patience = config.heartbeat * config.election_ticks;
-    let end = tokio::task::spawn_blocking(move || handle.shutdown_gracefully(patience)).await;
+    // In this order (S3): send clients elsewhere, finish their calls, transfer leadership, stop the node, which answers
+    // the calls that are left (O14), and close the connections.
     stop.send_replace(true);
+    let finished = async {
+        while tasks.ports.join_next().await.is_some() {}
+        ends.cleaned_up().await;
+    };
+    if tokio::time::timeout(FINISH, finished).await.is_err() {
+        log::info!("some calls of clients are still in progress; stopping the node");
+    }
+    let handle = node.handle().clone();
+    let end =
+        tokio::task::spawn_blocking(move || handle.shutdown_gracefully(election_timeout)).await;
     if tokio::time::timeout(DRAIN, tasks.ports.join_all()).await.is_err() {
         log::info!("some clients keep their connections; closing them");
     }
@@ -158,16 +172,9 @@ async fn serve(
     Ok(())
 }
 
-/// The gRPC services.
-fn api(config: &Config, node: &Node, stopping: watch::Receiver<bool>) -> Api<Node> {
-    let election_timeout = config.heartbeat * config.election_ticks;
-    let ends = StreamEnds::new(node.clone(), election_timeout, stopping);
-    Api::new(node.clone(), config.limits, ends, Backups::new(config.data_dir.clone()))
-}
-
 /// gRPC and HTTP on the same port.
 fn app(config: &Config, node: &Node, api: Api<Node>) -> Router {
-    let grpc = api.routes().into_axum_router().layer(middleware::from_fn(explain_unserved));
+    let grpc = api.routes();
     let mut http = http::routes(node.clone(), config.limits.quota_bytes);
     if config.json_gateway {
         http = http.merge(gateway::routes(grpc.clone(), config.limits.largest_message()));

@@ -14,6 +14,7 @@ mod peer_port;
 mod random_requests;
 mod rescue;
 mod snapshots;
+mod stops;
 mod sync_before_answer;
 mod three;
 mod upgrade;

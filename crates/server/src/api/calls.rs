@@ -1,14 +1,15 @@
 //! The calls of `etcdserverpb.KV` that [`batch`](crate::batch) carries out together.
 //!
 //! Calls that need only the log or the present state begin here. The methods in [`kv`](super::kv), which may wait,
-//! handle the rest: large requests and answers, a full store, read-only transactions, and messages that cannot be
+//! handle the rest: large requests, a full store, read-only transactions, and messages that cannot be
 //! decoded.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
 use oarlock_kv::{
-    Level, Reply, Store, check_delete_range, check_put, check_range, check_txn, is_read_only,
+    Level, PendingReply, Reply, ReplyPin, Store, check_delete_range, check_put, check_range,
+    check_txn, is_read_only,
     pb::{
         DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
         command::Op,
@@ -16,7 +17,7 @@ use oarlock_kv::{
 };
 use prost::Message;
 
-use super::{Api, Error, kv, level_0, size};
+use super::{Api, Error, kv, level_0};
 use crate::{
     backend::{Backend, Vitals},
     batch::{Call, MESSAGE_HEADER, Queue},
@@ -29,6 +30,8 @@ use crate::{
 const GRACE: Duration = Duration::from_millis(500);
 /// The largest answer that is built while other calls wait, in bytes.
 const SMALL_ANSWER: usize = 64 << 10;
+/// How many keys a range may visit while other calls wait.
+const FEW_KEYS: usize = 100;
 
 /// A method whose calls are carried out together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,8 +98,8 @@ impl MemberState {
 
 /// How a checked call is served.
 pub(crate) enum Dispatch {
-    /// The command is to be proposed. `held` is memory for the answer.
-    Write { command: Bytes, held: Option<Held> },
+    /// The command is to be proposed. `pin` keeps the keys of its answer.
+    Write { command: Bytes, pin: Option<ReplyPin> },
     /// [`Api::read_few`] or [`Api::read_many`] answers the read. Unless it is serializable, the state first has to show
     /// all writes that were acknowledged before the call (O24).
     Read(RangeRequest),
@@ -129,7 +132,7 @@ impl<B: Backend> Api<B> {
         let mut message = call.body.clone();
         message.advance(MESSAGE_HEADER.min(message.len()));
         let store = self.backend.kv();
-        let (op, bytes) = match call.method {
+        let op = match call.method {
             Method::Range => {
                 let Ok(request) = RangeRequest::decode(message) else {
                     return Ok(Dispatch::Service);
@@ -145,8 +148,7 @@ impl<B: Backend> Api<B> {
                 if state.is_full {
                     return Ok(Dispatch::Service);
                 }
-                let bytes = size::put(store, &request);
-                (Op::Put(request), bytes)
+                Op::Put(request)
             }
             Method::DeleteRange => {
                 let Ok(request) = DeleteRangeRequest::decode(message) else {
@@ -154,11 +156,7 @@ impl<B: Backend> Api<B> {
                 };
                 state.allows(call.requires_leader, false)?;
                 check_delete_range(&request)?;
-                if request.prev_kv && !request.range_end.is_empty() {
-                    return Ok(Dispatch::Service); // the answer may be long
-                }
-                let bytes = size::delete_range(store, &request);
-                (Op::DeleteRange(request), bytes)
+                Op::DeleteRange(request)
             }
             Method::Txn => {
                 let Ok(request) = TxnRequest::decode(message) else { return Ok(Dispatch::Service) };
@@ -167,18 +165,31 @@ impl<B: Backend> Api<B> {
                 if state.level == Level::Latest {
                     level_0::check_txn(&request, self.limits.max_txn_ops)?;
                 }
-                if is_read_only(&request) || state.is_full || !size::is_short(&request) {
+                if is_read_only(&request) || state.is_full {
                     return Ok(Dispatch::Service);
                 }
-                let bytes = size::txn(store, &request);
-                (Op::Txn(request), bytes)
+                store.check_cost(&request)?;
+                Op::Txn(request)
             }
         };
-        if bytes > SMALL_ANSWER {
-            return Ok(Dispatch::Service);
+        let pin = store.pin_reply(&op);
+        Ok(Dispatch::Write { command: self.command(op)?, pin })
+    }
+
+    /// Reads the keys of `reply`, and returns their memory.
+    ///
+    /// # Errors
+    /// There are too many, or there is no memory for them now: use [`Api::complete_many`].
+    pub(crate) fn complete_few(
+        &self,
+        reply: &mut PendingReply,
+        client: &Client,
+    ) -> Result<Option<Held>, NoRoom> {
+        if reply.measure() != Ok(true) {
+            return Err(NoRoom);
         }
-        let Ok(held) = hold(&call.client, bytes) else { return Ok(Dispatch::Service) };
-        Ok(Dispatch::Write { command: self.command(op)?, held })
+        let held = hold(client, reply.bytes())?;
+        if reply.step() == Ok(true) { Ok(held) } else { Err(NoRoom) }
     }
 
     /// Proposes commands, each with a number, whose replies go to `queue`.
@@ -216,25 +227,34 @@ impl<B: Backend> Api<B> {
         state: &MemberState,
     ) -> Result<Option<(RangeResponse, Option<Held>)>, Error> {
         let store = self.backend.kv();
-        let size = size::of_few(store, request).filter(|bytes| *bytes <= SMALL_ANSWER);
-        let Some(Ok(held)) = size.map(|bytes| hold(client, bytes)) else { return Ok(None) };
+        // So few keys are gathered faster than they are measured: long values are not copied.
+        let is_sorted = request.sort_order != 0 && request.limit > 0;
+        let few = || store.with(|it| it.measure(request, FEW_KEYS)).map(|part| part.next.is_none());
+        if !request.range_end.is_empty() && (is_sorted || !few()?) {
+            return Ok(None);
+        }
         let reading = store.read(request)?;
         if !reading.is_complete() {
             return Ok(None);
         }
         let mut response = reading.finish();
+        let bytes = if response.kvs.is_empty() { 0 } else { response.encoded_len() };
+        let Ok(held) = hold(client, bytes) else { return Ok(None) };
         response.header = response.header.map(|header| state.header(header.revision));
         Ok(Some((response, held)))
     }
 }
 
-/// There is no memory for an answer now.
-struct NoRoom;
+/// An answer is not small, or there is no memory for it now.
+pub(crate) struct NoRoom;
 
 /// Reserves memory for an answer, if it needs any.
 fn hold(client: &Client, bytes: usize) -> Result<Option<Held>, NoRoom> {
     if bytes == 0 {
         return Ok(None);
+    }
+    if bytes > SMALL_ANSWER {
+        return Err(NoRoom);
     }
     client.try_hold(bytes).map(Some).ok_or(NoRoom)
 }

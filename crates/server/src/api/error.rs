@@ -23,11 +23,17 @@ pub(crate) enum Error {
     /// The answer would be larger than clients accept. Nothing was done.
     #[error("grpc: trying to send message larger than max ({bytes} vs. {max})")]
     AnswerTooLarge {
-        /// The estimated size of the answer in bytes.
+        /// The size of the answer in bytes, as far as it was measured.
         bytes: usize,
         /// The limit in bytes.
         max: usize,
     },
+    /// The answer to a write cannot be made, for this reason.
+    #[error("oarlock: the write took effect, but its answer is left out: {0}")]
+    AnswerLost(String),
+    /// The call's `grpc-timeout` has passed. A write may have been done, or may still be done.
+    #[error("context deadline exceeded")]
+    DeadlineExceeded,
     /// The server is overloaded. Nothing was done.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
@@ -117,9 +123,10 @@ impl Error {
         match self {
             Self::Rejected(refusal) => code(*refusal),
             Self::TooLarge | Self::BadUrls => Code::InvalidArgument,
-            Self::TooManyRequests | Self::NoSpace | Self::AnswerTooLarge { .. } => {
-                Code::ResourceExhausted
-            }
+            Self::TooManyRequests
+            | Self::NoSpace
+            | Self::AnswerTooLarge { .. }
+            | Self::AnswerLost(_) => Code::ResourceExhausted,
             Self::ReadAgain(_)
             | Self::NoLeader
             | Self::LeaderChanged
@@ -129,6 +136,7 @@ impl Error {
             | Self::ChangePending
             | Self::LeaderTooOld(_)
             | Self::Level(_) => Code::Unavailable,
+            Self::DeadlineExceeded => Code::DeadlineExceeded,
             Self::MemberNotFound => Code::NotFound,
             Self::LeaseTooLong => Code::OutOfRange,
             Self::Corrupt => Code::DataLoss,
@@ -159,6 +167,7 @@ fn code(refusal: Refusal) -> Code {
         | Refusal::LeaseProvided
         | Refusal::TooManyOps
         | Refusal::TooDeep
+        | Refusal::TooCostly
         | Refusal::DuplicateKey
         | Refusal::InvalidSortOption => Code::InvalidArgument,
         Refusal::LeaseNotFound => Code::NotFound,

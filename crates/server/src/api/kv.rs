@@ -1,11 +1,9 @@
 //! `etcdserverpb.KV`: reads and writes of keys.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use oarlock_kv::{
-    Level, ReadError, Reply, Shared, Store, check_delete_range, check_put, check_range, check_txn,
-    command, is_read_only,
+    Level, ReadError, Reply, Store, check_delete_range, check_put, check_range, check_txn, command,
+    is_read_only,
     pb::{
         Compaction, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
         RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, command::Op, request_op,
@@ -13,15 +11,14 @@ use oarlock_kv::{
 };
 use tonic::{Request, Response, async_trait};
 
-use super::{Answer, Api, Error, level_0, pace::Pace, size};
+use super::{
+    Answer, Api, Error, level_0,
+    reply::{client, respond},
+};
 use crate::{
     backend::Backend,
     pb::etcdserverpb::{CompactionRequest, CompactionResponse, kv_server::Kv},
-    room::{Client, Held},
 };
-
-/// The largest answer that etcd's clients accept, in bytes (`defaultMaxCallRecvMsgSize` in their `options.go`).
-pub(super) const MAX_ANSWER: usize = i32::MAX as usize;
 
 #[async_trait]
 impl<B: Backend> Kv for Api<B> {
@@ -36,7 +33,8 @@ impl<B: Backend> Kv for Api<B> {
         if !request.serializable {
             self.backend.read_index().await?; // O24
         }
-        self.read_range(&request, client).await
+        let (response, memory) = self.read_range(request, client.as_ref()).await?;
+        Ok(respond(response, memory))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Answer<PutResponse> {
@@ -46,10 +44,9 @@ impl<B: Backend> Kv for Api<B> {
         let request = request.into_inner();
         check_put(&request).map_err(Error::from)?;
         self.check_quota().await?;
-        let room = self.room(client, |store| size::put(store, &request)).await?;
-        match self.write(Op::Put(request)).await? {
-            Reply::Put(response) => Ok(room.answer(response)),
-            other => Err(mismatch(&other)),
+        match self.write_and_read(Op::Put(request), client).await? {
+            (Reply::Put(response), memory) => Ok(respond(response, memory)),
+            (other, _) => Err(mismatch(&other)),
         }
     }
 
@@ -62,10 +59,9 @@ impl<B: Backend> Kv for Api<B> {
         let client = client(&request);
         let request = request.into_inner();
         check_delete_range(&request).map_err(Error::from)?;
-        let room = self.room(client, |store| size::delete_range(store, &request)).await?;
-        match self.write(Op::DeleteRange(request)).await? {
-            Reply::DeleteRange(response) => Ok(room.answer(response)),
-            other => Err(mismatch(&other)),
+        match self.write_and_read(Op::DeleteRange(request), client).await? {
+            (Reply::DeleteRange(response), memory) => Ok(respond(response, memory)),
+            (other, _) => Err(mismatch(&other)),
         }
     }
 
@@ -78,25 +74,22 @@ impl<B: Backend> Kv for Api<B> {
         if self.backend.kv().with(Store::level) == Level::Latest {
             level_0::check_txn(&request, self.limits.max_txn_ops).map_err(Error::from)?;
         }
-        let size = |store: &Shared| size::txn(store, &request);
         if !is_read_only(&request) {
+            self.backend.kv().check_cost(&request).map_err(Error::from)?;
             if any(&request, &|op| matches!(op, request_op::Request::RequestPut(_))) {
                 self.check_quota().await?;
             }
-            let room = self.room(client, size).await?;
-            return match self.write(Op::Txn(request)).await? {
-                Reply::Txn(response) => Ok(room.answer(response)),
-                other => Err(mismatch(&other)),
+            return match self.write_and_read(Op::Txn(request), client).await? {
+                (Reply::Txn(response), memory) => Ok(respond(response, memory)),
+                (other, _) => Err(mismatch(&other)),
             };
         }
         // A transaction that only reads needs no entry in the log.
         if !is_serializable(&request) {
             self.backend.read_index().await?; // O24
         }
-        let room = self.room(client, size).await?;
-        let mut response = retry_read_once(|| self.backend.kv().read_txn(&request))?;
-        response.header = response.header.map(|header| self.header_at(header.revision));
-        Ok(room.answer(response))
+        let (response, memory) = self.read_txn(&request, client.as_ref()).await?;
+        Ok(respond(response, memory))
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Answer<CompactionResponse> {
@@ -115,53 +108,7 @@ impl<B: Backend> Kv for Api<B> {
     }
 }
 
-/// The connection of a request. A test that calls the API directly has none.
-pub(super) fn client<T>(request: &Request<T>) -> Option<Client> {
-    request.extensions().get().cloned()
-}
-
-/// The memory reserved for an answer. It is attached to the response.
-pub(super) struct AnswerRoom(Option<Arc<Held>>);
-
-impl AnswerRoom {
-    pub(super) fn answer<T>(self, message: T) -> Response<T> {
-        let mut response = Response::new(message);
-        if let Some(held) = self.0 {
-            response.extensions_mut().insert(held);
-        }
-        response
-    }
-}
-
 impl<B: Backend> Api<B> {
-    /// Answers a checked request from the present state, which must be new enough for it (O24).
-    pub(super) async fn read_range(
-        &self,
-        request: &RangeRequest,
-        client: Option<Client>,
-    ) -> Answer<RangeResponse> {
-        let (store, mut pace) = (self.backend.kv(), Pace::default());
-        let bytes = size::paced_range(store, request, &mut pace).await;
-        let room = self.room(client, |_| bytes).await?;
-        let mut response = range_in_pieces(store, request, &mut pace).await?;
-        response.header = response.header.map(|header| self.header_at(header.revision));
-        Ok(room.answer(response))
-    }
-
-    /// Waits until there is memory for an answer of the given size.
-    pub(super) async fn room(
-        &self,
-        client: Option<Client>,
-        size: impl Fn(&Shared) -> usize + Send + Sync,
-    ) -> Result<AnswerRoom, Error> {
-        let bytes = size(self.backend.kv());
-        if bytes > MAX_ANSWER {
-            return Err(Error::AnswerTooLarge { bytes, max: MAX_ANSWER });
-        }
-        let Some(client) = client.filter(|_| bytes > 0) else { return Ok(AnswerRoom(None)) };
-        Ok(AnswerRoom(Some(Arc::new(client.hold(bytes).await))))
-    }
-
     /// The entry for `op`, unless that is too large.
     pub(super) fn command(&self, op: Op) -> Result<Bytes, Error> {
         let command = command::encode(op)?;
@@ -172,31 +119,13 @@ impl<B: Backend> Api<B> {
         }
     }
 
-    /// Replicates `op`. Answers when it is durable on a majority and applied on this member.
+    /// Replicates `op`. Answers when it is durable on a majority and applied on this member. The reply has no keys.
     pub(super) async fn write(&self, op: Op) -> Result<Reply, Error> {
         let mut reply = self.backend.propose(self.command(op)?).await?;
         if let Some(header) = header(&mut reply) {
             *header = self.header_at(header.revision);
         }
         Ok(reply)
-    }
-}
-
-/// Answers `request`, and lets other requests pass meanwhile: a list of a million keys takes about a second.
-pub(super) async fn range_in_pieces(
-    store: &Shared,
-    request: &RangeRequest,
-    pace: &mut Pace,
-) -> Result<RangeResponse, Error> {
-    let mut reading = store.read(request)?;
-    loop {
-        match reading.step() {
-            Ok(true) => return Ok(reading.finish()),
-            Ok(false) => pace.after_piece(store).await,
-            // Once more, without pauses.
-            Err(ReadError::TooSlow | ReadError::Replaced) => return Ok(store.range(request)?),
-            Err(error) => return Err(error.into()),
-        }
     }
 }
 

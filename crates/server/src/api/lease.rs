@@ -10,11 +10,13 @@ use std::{
     time::SystemTime,
 };
 
+use bytes::Bytes;
 use oarlock_kv::{
-    Refusal, Reply, Shared, Store,
+    Refusal, Reply, Store,
     pb::{Grant, Revoke, command::Op},
 };
 use parking_lot::Mutex;
+use tokio::task::yield_now;
 use tonic::{
     Request, Response, Status, Streaming, async_trait, codegen::BoxStream,
     codegen::tokio_stream::Stream,
@@ -23,7 +25,8 @@ use tonic::{
 use super::{
     Answer, Api, Error,
     items::{Items, Source},
-    kv::{client, mismatch},
+    kv::mismatch,
+    reply::{client, reserve, respond},
     requires_leader,
     stream_ends::Ended,
 };
@@ -35,6 +38,7 @@ use crate::{
         LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
         LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, lease_server::Lease,
     },
+    room::{Client, Sending},
 };
 
 /// The longest lease in seconds, as in etcd.
@@ -102,22 +106,18 @@ impl<B: Backend> Lease for Api<B> {
         let left = ask(&self.backend, &question, self.limits.request_timeout).await?.left;
         // This member may lag behind the leader, which knows of a lease as soon as it is granted.
         self.backend.read_index().await?; // O24
-        let room = self.room(client, |store| if keys { keys_size(store, id) } else { 0 }).await?;
-        let (revision, lease, keys) = self.backend.kv().with(|store| {
-            (
-                store.revision(),
-                store.lease(id),
-                if keys { store.lease_keys(id) } else { Vec::new() },
-            )
-        });
+        let (keys, memory) =
+            if keys { self.lease_keys(id, client.as_ref()).await? } else { Default::default() };
+        let (revision, lease) = self.backend.kv().with(|store| (store.revision(), store.lease(id)));
         let ttl = left.first().copied().filter(|_| lease.is_some()).unwrap_or(-1);
-        Ok(room.answer(LeaseTimeToLiveResponse {
+        let response = LeaseTimeToLiveResponse {
             header: Some(self.header_at(revision)),
             id,
             ttl,
             granted_ttl: lease.filter(|_| ttl >= 0).map_or(0, |lease| lease.ttl),
             keys,
-        }))
+        };
+        Ok(respond(response, memory))
     }
 
     /// Lists the leases in this member's state, as in etcd.
@@ -127,17 +127,40 @@ impl<B: Backend> Lease for Api<B> {
     ) -> Answer<LeaseLeasesResponse> {
         self.require_voter()?;
         self.require_leader(&request)?;
-        let size = |store: &Shared| store.with(Store::lease_count) * size_of::<LeaseStatus>();
-        let room = self.room(client(&request), size).await?;
+        let bytes = self.backend.kv().with(Store::lease_count) * size_of::<LeaseStatus>();
+        let memory = reserve(client(&request).as_ref(), bytes).await?;
         let (revision, leases) = self.backend.kv().with(|store| (store.revision(), store.leases()));
-        Ok(room.answer(LeaseLeasesResponse {
+        let response = LeaseLeasesResponse {
             header: Some(self.header_at(revision)),
             leases: leases.map(|lease| LeaseStatus { id: lease.id }).collect(),
-        }))
+        };
+        Ok(respond(response, memory))
     }
 }
 
 impl<B: Backend> Api<B> {
+    /// The keys of the lease `id`, ascending, with their memory.
+    async fn lease_keys(
+        &self,
+        id: i64,
+        client: Option<&Client>,
+    ) -> Result<(Vec<Bytes>, Sending), Error> {
+        let (store, mut bytes) = (self.backend.kv(), 0);
+        for piece in store.lease_keys(id) {
+            bytes += piece.iter().map(|key| key.len() + KEY_OVERHEAD).sum::<usize>();
+            yield_now().await;
+        }
+        let (mut keys, memory) = (Vec::new(), reserve(client, bytes).await?);
+        for piece in store.lease_keys(id) {
+            keys.extend(piece);
+            memory.note_progress();
+            yield_now().await;
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        Ok((keys, memory))
+    }
+
     /// Grants a lease of `ttl` seconds, but at least of the shortest length. If `id` is 0, chooses an unused id.
     /// Returns the latest revision and the grant.
     pub(super) async fn grant(&self, id: i64, ttl: i64) -> Result<(i64, Grant), Error> {
@@ -191,11 +214,6 @@ impl LeaseIds {
         *last = last.wrapping_add(1).max((id & i64::MAX as u64).cast_signed());
         *last
     }
-}
-
-fn keys_size(store: &Shared, id: i64) -> usize {
-    let keys = store.with(|store| store.lease_keys(id));
-    keys.iter().map(|key| key.len() + KEY_OVERHEAD).sum()
 }
 
 /// One stream of renewals.

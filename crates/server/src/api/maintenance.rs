@@ -15,9 +15,12 @@ use crate::{
     quota,
 };
 
-/// The version of etcd that clients see. Patroni parses it as three numbers, and Kubernetes requires at least 3.5.13
-/// for progress notifications. The version of this program is in `--version` and in the metrics.
-pub(crate) const API_VERSION: &str = "3.5.13";
+/// The version of etcd that clients see. Patroni parses it as three numbers, and kubeadm refuses the
+/// early patches of 3.5. The version of this program is in `--version` and in the metrics.
+pub(crate) const API_VERSION: &str = "3.5.30";
+
+/// The size of a store without keys, in bytes. etcdctl 3.6 divides by the size.
+const EMPTY_SIZE: i64 = 128;
 
 #[async_trait]
 impl<B: Backend> Maintenance for Api<B> {
@@ -40,7 +43,7 @@ impl<B: Backend> Maintenance for Api<B> {
             format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
         }));
         // Clients compare the size with the quota, so the log is not part of it.
-        let size = i64::try_from(used).unwrap_or(i64::MAX);
+        let size = i64::try_from(used).unwrap_or(i64::MAX).max(EMPTY_SIZE);
         Ok(Response::new(StatusResponse {
             header: Some(self.header_at(revision)),
             version: API_VERSION.to_owned(),
@@ -108,7 +111,7 @@ impl<B: Backend> Maintenance for Api<B> {
     }
 }
 
-/// Folds a digest into the 32 bits of the API's field.
-const fn fold(digest: u64) -> u32 {
-    (digest ^ digest >> 32) as u32
+/// Folds a digest into the 32 bits of the API's field. Never 0, which JSON leaves out and tools take for no hash.
+fn fold(digest: u64) -> u32 {
+    ((digest ^ digest >> 32) as u32).max(1)
 }

@@ -9,13 +9,14 @@ mod election;
 mod error;
 mod items;
 mod kv;
+mod learner;
 mod lease;
 mod level_0;
 mod lock;
 mod maintenance;
 mod pace;
 mod range_body;
-mod size;
+mod reply;
 mod snapshot;
 mod stream_ends;
 #[cfg(test)]
@@ -24,28 +25,31 @@ mod turns;
 mod unserved;
 mod watch;
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
+use axum::{Router, middleware, routing::any};
 use oarlock_kv::Store;
-use tonic::{Request, Status, service::Routes};
+use tonic::{Request, Status, codec::CompressionEncoding, service::Routes};
 
 pub(crate) use calls::{Dispatch, MemberState, Method};
 pub(crate) use error::Error;
 pub(crate) use kv::mismatch;
+pub(crate) use learner::ClientVersion;
 use lease::LeaseIds;
 pub(crate) use maintenance::API_VERSION;
+pub(crate) use range_body::trailers;
 pub(crate) use stream_ends::StreamEnds;
-pub(crate) use unserved::{explain_unserved, speaks_grpc};
+pub(crate) use unserved::{is_grpc, speaks_grpc};
 pub(crate) use watch::ConnectionWatches;
 
 use crate::{
     backend::Backend,
     backups::Backups,
+    deadline,
     pb::{
         etcdserverpb::{
             ResponseHeader, cluster_server::ClusterServer, kv_server::KvServer,
             lease_server::LeaseServer, maintenance_server::MaintenanceServer,
-            watch_server::WatchServer,
         },
         v3electionpb::election_server::ElectionServer,
         v3lockpb::lock_server::LockServer,
@@ -103,25 +107,29 @@ impl<B: Backend> Api<B> {
     }
 
     /// The services as routes.
-    pub(crate) fn routes(self) -> Routes {
+    pub(crate) fn routes(self) -> Router {
         let largest = self.limits.largest_message();
-        let kv = KvServer::new(self.clone()).max_decoding_message_size(largest);
-        let watch = WatchServer::new(self.clone()).max_decoding_message_size(largest);
-        let lease = LeaseServer::new(self.clone());
-        let lock = LockServer::new(self.clone());
-        let election = ElectionServer::new(self.clone()).max_decoding_message_size(largest);
-        let cluster = ClusterServer::new(self.clone());
-        let maintenance = MaintenanceServer::new(self);
+        // tonic applies the limit to a compressed message before and after unpacking.
+        macro_rules! limited {
+            ($server:expr) => {
+                $server
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .max_decoding_message_size(largest)
+            };
+        }
         // Reports the health of the server process only, as in etcd. `/health` also checks the quorum.
         let (_, health) = tonic_health::server::health_reporter();
-        Routes::new(kv)
-            .add_service(watch)
-            .add_service(lease)
-            .add_service(lock)
-            .add_service(election)
-            .add_service(cluster)
-            .add_service(maintenance)
-            .add_service(health)
+        Routes::new(limited!(KvServer::new(self.clone())))
+            .add_service(limited!(LeaseServer::new(self.clone())))
+            .add_service(limited!(LockServer::new(self.clone())))
+            .add_service(limited!(ElectionServer::new(self.clone())))
+            .add_service(limited!(ClusterServer::new(self.clone())))
+            .add_service(limited!(MaintenanceServer::new(self.clone())))
+            .add_service(limited!(health))
+            .into_axum_router()
+            .route(watch::PATH, any(move |request| ready(self.watch(request))))
+            .layer(middleware::from_fn(deadline::enforce))
+            .layer(middleware::from_fn(unserved::explain_unserved))
     }
 
     /// Refuses requests with the header `hasleader` if there is no leader.

@@ -1,4 +1,4 @@
-//! The body of the answer to a long `Range` over gRPC, which is made as fast as its client reads (K7).
+//! The bodies of long answers over gRPC. That of a `Range` is made as fast as its client reads (K7).
 //!
 //! tonic encodes a message at once. For a long list, that copies all values and occupies a core that writes need.
 //! The bytes here are the same as tonic's. This module does not know the connection.
@@ -17,12 +17,20 @@ use axum::{
 };
 use bytes::{BufMut, Bytes};
 use hyper::body::Frame;
-use oarlock_kv::{Level, Listing, ReadError, Store, pb::RangeRequest};
+use oarlock_kv::{Level, Listing, PendingReply, ReadError, Reply, Store, pb::RangeRequest};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::{Api, Error, kv::MAX_ANSWER, pace::Pace};
-use crate::{backend::Backend, batch::MESSAGE_HEADER, room::Client};
+use super::{
+    Api, Error,
+    pace::Pace,
+    reply::{check_size, reserve},
+};
+use crate::{
+    backend::Backend,
+    batch::MESSAGE_HEADER,
+    room::{Client, Sending},
+};
 
 /// The longest answer that is made completely before its first byte is sent, in bytes. Such an answer cannot break off.
 /// A longer one reserves this much for the pieces that are on their way.
@@ -31,19 +39,28 @@ pub(super) const MADE_AHEAD: usize = 4 << 20;
 impl<B: Backend> Api<B> {
     /// Answers a read for which [`Api::read_few`] returned `None`. This may take long, so it belongs on a worker.
     pub(crate) async fn read_many(self, request: RangeRequest, client: Client) -> Response {
-        let answer = match self.list(&request, &client).await {
+        into_http(match self.list(&request, &client).await {
             Ok(Some(answer)) => Ok(answer),
-            Ok(None) => self.read_whole(&request, client).await,
-            Err(error) => Err(error.into()),
-        };
-        let (_, body, extensions) = match answer {
-            Ok(answer) => answer.into_parts(),
-            Err(status) => return status.into_http(),
-        };
-        let mut response = Response::new(Body::new(body));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        *response.extensions_mut() = extensions;
-        response
+            Ok(None) => {
+                let answer = self.read_range(request, Some(&client)).await;
+                answer.and_then(|(message, memory)| Ok((RangeBody::whole(&message)?, memory)))
+            }
+            Err(error) => Err(error),
+        })
+    }
+
+    /// Answers a write whose keys [`Api::complete_few`] did not read. This belongs on a worker, too.
+    pub(crate) async fn complete_many(self, reply: PendingReply, client: Client) -> Response {
+        let answer = self.read_after_write(reply, Some(&client)).await;
+        into_http(answer.and_then(|(reply, memory)| {
+            let body = match &reply {
+                Reply::Put(message) => RangeBody::whole(message),
+                Reply::DeleteRange(message) => RangeBody::whole(message),
+                Reply::Txn(message) => RangeBody::whole(message),
+                _ => Err(Error::WrongReply),
+            };
+            Ok((body.map_err(|cause| Error::AnswerLost(cause.to_string()))?, memory))
+        }))
     }
 
     /// `None` if the answer has to be made in another way: it is sorted, or the read has lost its revision.
@@ -51,11 +68,11 @@ impl<B: Backend> Api<B> {
         &self,
         request: &RangeRequest,
         client: &Client,
-    ) -> Result<Option<tonic::Response<RangeBody>>, Error> {
+    ) -> Result<Option<(RangeBody, Sending)>, Error> {
         let Some(listing) = self.measure(request).await? else { return Ok(None) };
         let len = listing.remaining();
         let mut body = RangeBody::of_length(len)?;
-        let room = self.room(Some(client.clone()), |_| len.min(MADE_AHEAD)).await?;
+        let memory = reserve(Some(client), len.min(MADE_AHEAD)).await?;
         let ahead = if len <= MADE_AHEAD { usize::MAX } else { 1 };
         for piece in body.listing.insert(listing).take(ahead) {
             let Ok(piece) = piece else { return Ok(None) };
@@ -63,7 +80,7 @@ impl<B: Backend> Api<B> {
             tokio::task::yield_now().await;
         }
         body.listing.take_if(|listing| listing.remaining() == 0); // releases the pin
-        Ok(Some(room.answer(body)))
+        Ok(Some((body, memory)))
     }
 
     async fn measure(&self, request: &RangeRequest) -> Result<Option<Listing>, Error> {
@@ -78,16 +95,37 @@ impl<B: Backend> Api<B> {
         }
         Ok(measuring.finish(self.header_at(0)).ok())
     }
+}
 
-    /// Encodes the answer at once, because its values would keep whole pages of the store in memory (K6).
-    async fn read_whole(&self, request: &RangeRequest, client: Client) -> super::Answer<RangeBody> {
-        let answer = self.read_range(request, Some(client)).await?;
-        let mut body = RangeBody::of_length(answer.get_ref().encoded_len())?;
-        Ok(answer.map(|message| {
-            body.ready.push_back(message.encode_to_vec().into());
-            body
-        }))
+fn into_http(answer: Result<(RangeBody, Sending), Error>) -> Response {
+    match answer {
+        Ok((body, memory)) => grpc_response(Body::new(body), memory),
+        Err(error) => Status::from(error).into_http(),
     }
+}
+
+/// The response with a `body` of gRPC's messages and trailers.
+pub(super) fn grpc_response(body: Body, memory: Sending) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response.extensions_mut().insert(memory);
+    response
+}
+
+/// Appends gRPC's header of a message of `bytes`.
+pub(super) fn put_header(bytes: usize, to: &mut Vec<u8>) -> Result<(), Error> {
+    check_size(bytes)?;
+    to.put_u8(0); // not compressed
+    to.put_u32(bytes as u32);
+    Ok(())
+}
+
+/// The last frame of a body.
+pub(crate) fn trailers(status: &Status) -> Frame<Bytes> {
+    let mut trailers = HeaderMap::new();
+    // A text that is no valid header is left out. The code is written before.
+    let _ = status.add_header(&mut trailers);
+    Frame::trailers(trailers)
 }
 
 /// The parts of an answer that were not sent yet, in their order.
@@ -100,17 +138,20 @@ struct RangeBody {
 impl RangeBody {
     /// A body that has only gRPC's header for a message of `bytes`.
     fn of_length(bytes: usize) -> Result<Self, Error> {
-        if bytes > MAX_ANSWER {
-            return Err(Error::AnswerTooLarge { bytes, max: MAX_ANSWER });
-        }
         let mut head = Vec::with_capacity(MESSAGE_HEADER);
-        head.put_u8(0); // not compressed
-        head.put_u32(bytes as u32);
+        put_header(bytes, &mut head)?;
         Ok(Self {
             ready: [head.into()].into(),
             listing: None,
             status: Some(Status::new(Code::Ok, "")),
         })
+    }
+
+    /// Encodes `message` at once, because its values would keep whole pages of the store in memory (K6).
+    fn whole(message: &impl Message) -> Result<Self, Error> {
+        let mut body = Self::of_length(message.encoded_len())?;
+        body.ready.push_back(message.encode_to_vec().into());
+        Ok(body)
     }
 
     fn next_piece(&mut self) -> Option<Result<Bytes, ReadError>> {
@@ -141,11 +182,6 @@ impl HttpBody for RangeBody {
             }
             None => self.status.take(),
         };
-        Poll::Ready(status.map(|status: Status| {
-            let mut trailers = HeaderMap::new();
-            // A text that is no valid header is left out. The code is written before.
-            let _ = status.add_header(&mut trailers);
-            Ok(Frame::trailers(trailers))
-        }))
+        Poll::Ready(status.map(|status| Ok(trailers(&status))))
     }
 }

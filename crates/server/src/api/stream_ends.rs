@@ -18,6 +18,14 @@ pub(super) type Ended = Pin<Box<dyn Future<Output = Error> + Send>>;
 pub(crate) struct StreamEnds {
     stopping: watch::Receiver<bool>,
     leaderless: watch::Receiver<bool>,
+    /// Has a receiver for each [`Cleanup`].
+    cleanups: watch::Sender<()>,
+}
+
+/// Work that is left when a call has ended. While it exists, a stop waits for it, as for a call.
+#[derive(Clone, Debug)]
+pub(super) struct Cleanup {
+    _counted: watch::Receiver<()>,
 }
 
 impl StreamEnds {
@@ -36,12 +44,21 @@ impl StreamEnds {
                 _ = stop.wait_for(|stop| *stop) => {}
             }
         });
-        Self { stopping, leaderless }
+        Self { stopping, leaderless, cleanups: watch::Sender::new(()) }
+    }
+
+    pub(super) fn cleanup(&self) -> Cleanup {
+        Cleanup { _counted: self.cleanups.subscribe() }
+    }
+
+    /// Resolves when no [`Cleanup`] is left.
+    pub(crate) async fn cleaned_up(&self) {
+        self.cleanups.closed().await;
     }
 
     /// Resolves with the error for the client when a stream has to end.
     pub(super) fn ended(&self, requires_leader: bool) -> impl Future<Output = Error> + use<> {
-        let Self { mut stopping, mut leaderless } = self.clone();
+        let Self { mut stopping, mut leaderless, .. } = self.clone();
         async move {
             let is_lost = async {
                 if !requires_leader || leaderless.wait_for(|lost| *lost).await.is_err() {

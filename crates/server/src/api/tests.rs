@@ -7,6 +7,7 @@ mod fake;
 mod history;
 mod leases;
 mod locks;
+mod protocol;
 mod snapshot;
 
 use std::{
@@ -18,7 +19,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use oarlock_kv::{Answer, Refusal, Shared, Store};
+use oarlock_kv::{Answer, Refusal, Store};
 use oarlock_membership::{Change, Cluster, Member};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -28,7 +29,7 @@ use tonic_health::pb::{
 };
 
 use self::fake::Fake;
-use super::{Api, Error, Limits, StreamEnds, explain_unserved};
+use super::{Api, Error, Limits, StreamEnds};
 use crate::{
     access::Access,
     backend::Backend,
@@ -82,11 +83,7 @@ impl Served {
         let data_dir = tempfile::tempdir().expect("a directory");
         let backups = Backups::new(data_dir.path().to_owned());
         let api = Api::new(fake.clone(), limits, ends, backups);
-        let grpc = api
-            .clone()
-            .routes()
-            .into_axum_router()
-            .layer(axum::middleware::from_fn(explain_unserved));
+        let grpc = api.clone().routes();
         let http = json(grpc.clone()).merge(health::routes(fake.clone(), limits.quota_bytes));
         let app = http::beside_grpc(grpc, http, access);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -341,10 +338,11 @@ async fn learners_serve_serializable_reads_and_their_status_alone() {
     *served.fake.0.cluster.lock() = Arc::new(cluster);
     let message = "etcdserver: rpc not supported for learner";
     let refused = Code::FailedPrecondition;
-    assert_status(served.kv().range(get("k")).await, refused, message);
+    assert_status(served.kv().range(get("k")).await, Code::Unavailable, message);
     assert_status(served.kv().put(put("k", "v")).await, refused, message);
     assert_status(served.kv().txn(TxnRequest::default()).await, refused, message);
-    assert_status(served.maintenance().alarm(AlarmRequest::default()).await, refused, message);
+    let alarms = served.maintenance().alarm(AlarmRequest::default()).await;
+    assert_status(alarms, Code::Unavailable, message);
     served.kv().range(RangeRequest { serializable: true, ..get("k") }).await.expect("served");
     assert!(
         served
@@ -383,7 +381,7 @@ async fn status_says_what_is_wrong() {
     let served = Served::start(LIMITS).await;
     let mut client = served.maintenance();
     let status = client.status(StatusRequest {}).await.expect("served").into_inner();
-    assert_eq!(status.version, "3.5.13", "Kubernetes asks for it, and Patroni reads three numbers");
+    assert_eq!(status.version, "3.5.30", "Kubernetes asks for it, and Patroni reads three numbers");
     assert!(status.errors.is_empty());
     served.fake.0.vitals.lock().leader = 0;
     let status = client.status(StatusRequest {}).await.expect("served").into_inner();

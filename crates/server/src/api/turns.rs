@@ -19,7 +19,7 @@ use oarlock_kv::{
 };
 use tonic::{Code, Extensions, Request, Status, metadata::MetadataMap};
 
-use super::{Api, Error, changes::Changes};
+use super::{Api, Error, changes::Changes, stream_ends::Cleanup};
 use crate::{backend::Backend, pb::etcdserverpb::kv_server::Kv};
 
 /// The length in seconds of the lease that is granted to a caller without one. That lease is not kept alive.
@@ -79,7 +79,11 @@ impl<B: Backend> Api<B> {
         value: Bytes,
     ) -> Result<Entered<B>, Status> {
         let (api, caller, prefix) = (self.clone(), caller.clone(), prefix.clone());
-        let write = async move { api.write_place(&caller, &prefix, lease, value).await };
+        let cleanup = self.ends.cleanup();
+        let write = async move {
+            let _until_there_is_a_waiter = cleanup;
+            api.write_place(&caller, &prefix, lease, value).await
+        };
         // The task continues if the call is cancelled. Its `Waiter` is then dropped, which deletes the key.
         tokio::spawn(write).await.map_err(|_| Status::from(Error::Stopped))?
     }
@@ -172,13 +176,18 @@ pub(super) struct Waiter<B: Backend> {
     api: Api<B>,
     /// The caller, and the condition for deleting the key. `None` if the key is to stay.
     waits: Option<(Caller, Compare)>,
+    cleanup: Cleanup,
 }
 
 impl<B: Backend> Waiter<B> {
     fn new(api: &Api<B>, caller: &Caller, unless_called_again: Compare) -> Self {
         // The caller's connection may be closed by the time that the key is deleted.
         let caller = Caller { extensions: Extensions::new(), ..caller.clone() };
-        Self { api: api.clone(), waits: Some((caller, unless_called_again)) }
+        Self {
+            api: api.clone(),
+            waits: Some((caller, unless_called_again)),
+            cleanup: api.ends.cleanup(),
+        }
     }
 
     /// Ends the guard without deleting the key.
@@ -191,18 +200,15 @@ impl<B: Backend> Drop for Waiter<B> {
     fn drop(&mut self) {
         let Some((caller, condition)) = self.waits.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let api = self.api.clone();
+        let (api, cleanup) = (self.api.clone(), self.cleanup.clone());
         runtime.spawn(async move {
-            let stopped = api.ends.ended(false);
-            let leave = async {
-                while let Err(error) = api.delete_if(&caller, condition.clone()).await {
-                    log::debug!("cannot delete the key of a waiter that has gone yet: {error}");
-                    tokio::time::sleep(RETRY_PAUSE).await;
+            let _until_it_is_deleted = cleanup;
+            while let Err(error) = api.delete_if(&caller, condition.clone()).await {
+                if error.message() == Error::Stopped.to_string() {
+                    return; // the key ends with its lease
                 }
-            };
-            tokio::select! {
-                () = leave => {}
-                _ = stopped => {} // the key ends with its lease
+                log::debug!("cannot delete the key of a waiter that has gone yet: {error}");
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         });
     }

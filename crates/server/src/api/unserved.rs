@@ -3,12 +3,14 @@
 
 use axum::{
     extract::Request,
-    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header::CONTENT_TYPE},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, header::CONTENT_TYPE},
     middleware::Next,
     response::{IntoResponse, Response},
 };
 
 use oarlock_kv::Refusal;
+
+use super::{ClientVersion, Error};
 
 /// The gRPC status code `UNIMPLEMENTED`.
 const UNIMPLEMENTED: &str = "12";
@@ -19,22 +21,31 @@ const NO_PAGE: &str = "404 page not found: there are /health, /livez, /readyz, /
 
 /// Whether a request is gRPC. A browser can send the content type, but not HTTP/2 without TLS.
 pub(crate) fn speaks_grpc(request: &Request) -> bool {
-    request.version() == Version::HTTP_2 && is_grpc(request.headers())
+    request.version() == Version::HTTP_2
+        && request.method() == Method::POST
+        && is_grpc(request.headers())
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+/// Whether the content type is gRPC's, which `application/grpc-web` is not.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+    matches!(kind.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
 /// Adds an explanation to every answer with `UNIMPLEMENTED`. tonic answers unknown methods with the code only, and
 /// users should learn that this server has no users yet.
-pub(crate) async fn explain_unserved(request: Request, next: Next) -> Response {
+pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
     if !speaks_grpc(&request) {
         // A browser gets a plain HTTP answer, and nothing is done: no rule for host names has been applied.
         return (StatusCode::NOT_FOUND, NO_PAGE).into_response();
     }
     let path = request.uri().path().to_owned();
+    let version = ClientVersion::of(request.headers());
     let mut response = next.run(request).await;
+    let learner = || Error::NotSupportedForLearner.to_string().replace(' ', "%20");
+    if response.headers().get(GRPC_MESSAGE).is_some_and(|message| *message == learner()) {
+        response.headers_mut().insert(GRPC_STATUS, i32::from(version.learner_code(&path)).into());
+    }
     let unserved =
         response.headers().get("grpc-status").is_some_and(|status| status == UNIMPLEMENTED);
     if !is_grpc(response.headers()) {

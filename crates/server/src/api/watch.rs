@@ -6,53 +6,74 @@
 mod connection;
 
 use std::{
-    future::{Future, pending, ready},
+    future::{pending, ready},
     hash::{BuildHasher, Hasher, RandomState},
-    pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
+use axum::{body::Body, extract, response::Response};
+use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use oarlock_kv::{
     pb::{WatchRequest, WatchResponse, watch_request::RequestUnion},
-    watch::Settings,
+    watch::{Next, Settings},
 };
 use prost::Message;
 use tokio::sync::Notify;
 use tonic::{
-    Request, Response, Status, Streaming, async_trait, codegen::BoxStream,
-    codegen::tokio_stream::Stream,
+    Request, Status, Streaming,
+    codec::{Codec, CompressionEncoding},
 };
+use tonic_prost::ProstCodec;
 
 pub(crate) use connection::ConnectionWatches;
 
-use super::{Answer, Api, Error, MESSAGE_OVERHEAD, requires_leader};
+use super::{
+    Api, Error, MESSAGE_OVERHEAD,
+    items::{Items, Source},
+    range_body::{grpc_response, put_header, trailers},
+    requires_leader,
+    stream_ends::Ended,
+};
 use crate::{
     backend::Backend,
-    pb::etcdserverpb::watch_server::Watch,
-    room::{Client, Held},
+    room::{Client, Sending},
 };
+
+pub(super) const PATH: &str = "/etcdserverpb.Watch/Watch";
+
+/// Responses of up to this many bytes are made before their memory is reserved, and share a frame of about this size.
+const SMALL: usize = 16 << 10;
 
 /// How long a stream gathers new events after a response with events. Otherwise a watch of busy keys would wake three
 /// threads, and compete for the store's lock, for nearly every write.
 pub(super) const GATHER: Duration = Duration::from_millis(1);
 
-#[async_trait]
-impl<B: Backend> Watch for Api<B> {
-    async fn watch(
-        &self,
-        request: Request<Streaming<WatchRequest>>,
-    ) -> Answer<BoxStream<WatchResponse>> {
-        self.require_voter()?;
-        self.require_leader(&request)?;
-        let mut session = self.session(&request);
-        session.requests = Some(request.into_inner());
-        Ok(Response::new(Box::pin(session.responses())))
-    }
-}
-
 impl<B: Backend> Api<B> {
+    /// Answers a call of [`PATH`]. tonic would keep the buffer of the largest response for as long as the stream lasts.
+    pub(super) fn watch(&self, request: extract::Request) -> Response {
+        let request = Request::from_http(request);
+        if let Err(error) = self.require_voter().and_then(|()| self.require_leader(&request)) {
+            return Status::from(error).into_http();
+        }
+        let encoding = match request.metadata().get("grpc-encoding").map(|name| name.as_bytes()) {
+            None | Some(b"identity") => None,
+            Some(b"gzip") => Some(CompressionEncoding::Gzip),
+            Some(_) => {
+                return Status::unimplemented("oarlock: compress with gzip, or not").into_http();
+            }
+        };
+        let mut session = self.session(&request);
+        let decoder = ProstCodec::<WatchResponse, WatchRequest>::default().decoder();
+        let largest = Some(self.limits.largest_message());
+        session.requests =
+            Some(Streaming::new_request(decoder, request.into_inner(), encoding, largest));
+        let memory = session.memory.clone();
+        grpc_response(Body::new(StreamBody::new(Items::of(Frames(Some(session))))), memory)
+    }
+
     /// A stream without watches, on behalf of `request`.
     pub(super) fn session<T>(&self, request: &Request<T>) -> Session<B> {
         let settings = Settings::default()
@@ -70,7 +91,8 @@ impl<B: Backend> Api<B> {
             ended: Box::pin(self.ends.ended(requires_leader(request))),
             requests: None,
             begun: Instant::now(),
-            held: None,
+            memory: Sending::default(),
+            has_fragments: false,
             last_events: None,
         }
     }
@@ -95,46 +117,49 @@ pub(super) struct Session<B> {
     /// The connection. A test that calls the API directly has none.
     client: Option<Client>,
     /// Resolves when the stream has to end.
-    ended: BoxFuture<Error>,
+    ended: Ended,
     begun: Instant,
     /// The memory of the last response.
-    held: Option<Held>,
+    memory: Sending,
+    /// Whether the last response was a fragment. The others are in memory already.
+    has_fragments: bool,
     /// When the last response with events was made.
     last_events: Option<Instant>,
 }
 
 impl<B: Backend> Session<B> {
-    fn responses(mut self) -> Responses {
-        Responses(Box::pin(async move {
-            let response = self.next().await;
-            (response, self.responses())
-        }))
-    }
-
-    /// The next response. An error ends the stream.
+    /// The next response. An error ends the stream. The caller has passed the last response on.
     pub(super) async fn next(&mut self) -> Result<WatchResponse, Status> {
-        // The stream is asked for a response when the connection has room for one, so the last one has been sent.
-        if let Some(held) = self.held.take() {
-            held.read();
+        if !self.has_fragments {
+            self.memory.set(None);
         }
+        let mut reserved = SMALL;
         loop {
-            // Requests come first: otherwise a client could not cancel a watch whose keys change all the time.
+            // Requests come first: otherwise a client could not cancel a watch whose keys change all the time. But they
+            // wait for a response that has its memory.
+            let takes_requests = self.watches.has_room() && reserved == SMALL;
             tokio::select! {
                 biased;
                 error = &mut self.ended => return Err(error.into()),
-                request = next_request(&mut self.requests), if self.watches.has_room() => {
+                request = next_request(&mut self.requests), if takes_requests => {
                     self.receive(&request?);
                     continue;
                 }
                 () = ready(()) => {}
             }
-            if let Some(response) = self.watches.next(self.begun.elapsed()) {
-                return self.complete(response).await;
+            match self.watches.next_within(self.begun.elapsed(), reserved) {
+                Next::Response(response) => return Ok(self.complete(response)),
+                Next::Needs(bytes) => {
+                    self.reserve(bytes).await?;
+                    reserved = bytes;
+                    continue;
+                }
+                _ => self.memory.note_progress(),
             }
             let due = self.watches.next_progress().map(|due| self.begun + due);
             tokio::select! {
                 error = &mut self.ended => return Err(error.into()),
-                request = next_request(&mut self.requests), if self.watches.has_room() => {
+                request = next_request(&mut self.requests), if takes_requests => {
                     self.receive(&request?);
                 }
                 // A long history is read in pieces, and others have their turn between them.
@@ -163,18 +188,61 @@ impl<B: Backend> Session<B> {
         self.share.set(self.watches.watches(), self.watches.key_bytes());
     }
 
-    /// Fills in the header, and waits until there is memory for the response.
-    async fn complete(&mut self, mut response: WatchResponse) -> Result<WatchResponse, Status> {
+    /// Fills in the header.
+    fn complete(&mut self, mut response: WatchResponse) -> WatchResponse {
         response.header = response.header.map(|header| self.api.header_at(header.revision));
         self.last_events = (!response.events.is_empty()).then(Instant::now);
-        if let Some(client) = &self.client {
-            self.held = Some(tokio::select! {
-                biased;
-                held = client.hold(response.encoded_len()) => held,
-                error = &mut self.ended => return Err(error.into()),
-            });
+        self.has_fragments = response.fragment;
+        response
+    }
+
+    /// Waits until there is memory for `bytes`.
+    async fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
+        let Some(client) = &self.client else { return Ok(()) };
+        self.memory.set(None);
+        tokio::select! {
+            biased;
+            held = client.hold(bytes) => self.memory.set(Some(held)),
+            error = &mut self.ended => return Err(error),
         }
-        Ok(response)
+        Ok(())
+    }
+
+    /// The next response as gRPC sends it. A small one takes further small ones along that are ready.
+    async fn next_frame(&mut self) -> Result<Bytes, Status> {
+        let (mut response, mut frame) = (self.next().await?, Vec::new());
+        let is_small = self.memory.get().is_none();
+        loop {
+            let len = response.encoded_len();
+            put_header(len, &mut frame)?;
+            frame.reserve(len);
+            response.encode_raw(&mut frame);
+            if !is_small || frame.len() >= SMALL {
+                break;
+            }
+            let Next::Response(next) = self.watches.next_within(self.begun.elapsed(), SMALL) else {
+                break;
+            };
+            response = self.complete(next);
+        }
+        self.memory.note_progress();
+        if is_small {
+            self.reserve(frame.len()).await?;
+        }
+        Ok(frame.into())
+    }
+}
+
+/// The body of the answer. `None` after its trailers.
+struct Frames<B>(Option<Session<B>>);
+
+impl<B: Backend> Source for Frames<B> {
+    type Item = Frame<Bytes>;
+
+    async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
+        let frame = self.0.as_mut()?.next_frame().await;
+        self.0.take_if(|_| frame.is_err());
+        Some(Ok(frame.map_or_else(|status| trailers(&status), Frame::data)))
     }
 }
 
@@ -196,21 +264,5 @@ async fn wait_until(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time.into()).await,
         None => pending().await,
-    }
-}
-
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-/// The responses of one stream: the next one, with those after it.
-pub(crate) struct Responses(BoxFuture<(Result<WatchResponse, Status>, Self)>);
-
-impl Stream for Responses {
-    type Item = Result<WatchResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.as_mut().poll(cx).map(|(response, rest)| {
-            *self = rest;
-            Some(response)
-        })
     }
 }

@@ -10,10 +10,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::MESSAGE_HEADER;
-use crate::{
-    api::{Error, MemberState},
-    room::{Held, Piece},
-};
+use crate::room::{Held, Piece};
 
 /// The size of the buffers that answers share, in bytes. An answer that its client does not read keeps its whole
 /// buffer.
@@ -40,12 +37,10 @@ impl Answers {
     pub(super) fn reply(
         &mut self,
         respond: &mut SendResponse<Bytes>,
-        mut reply: Reply,
+        reply: &Reply,
         held: Option<Held>,
-        state: &MemberState,
     ) {
-        state.complete(&mut reply);
-        match &reply {
+        match reply {
             Reply::Put(response) => self.send(respond, response, held),
             Reply::DeleteRange(response) => self.send(respond, response, held),
             Reply::Txn(response) => self.send(respond, response, held),
@@ -82,7 +77,7 @@ impl Answers {
         drop(sent);
     }
 
-    pub(super) fn error(&self, respond: &mut SendResponse<Bytes>, error: Error) {
-        drop(respond.send_response(Status::from(error).into_http(), true));
+    pub(super) fn error(&self, respond: &mut SendResponse<Bytes>, error: impl Into<Status>) {
+        drop(respond.send_response(error.into().into_http(), true));
     }
 }

@@ -103,6 +103,9 @@ pub(crate) struct RestoreFlags {
     /// URLs at which the other members reach this one.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     pub(crate) initial_advertise_peer_urls: String,
+    /// The quota with which the member will be started. The restore warns if the state does not fit.
+    #[arg(long, value_name = "BYTES", allow_negative_numbers = true)]
+    pub(crate) quota_backend_bytes: Option<i64>,
     /// Accept a file without a checksum: a database that was copied from the data directory of a stopped etcd.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
     #[arg(default_missing_value = "true", default_value = "false")]

@@ -1,9 +1,6 @@
 //! Tests with different kinds of clients, over sockets.
 
-use std::{
-    sync::atomic::{AtomicUsize, Ordering},
-    time::{Duration, Instant},
-};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::{Extension, routing::get, serve::ListenerExt};
 use h2::{
@@ -37,7 +34,7 @@ impl Drop for Counted {
 }
 
 async fn large(Extension(client): Extension<Client>) -> Response {
-    let held = Arc::new(client.hold(LARGE).await);
+    let held = Sending::from(client.hold(LARGE).await);
     BUILT.fetch_add(1, Ordering::Relaxed);
     let mut response = Response::new(Body::from(Bytes::from_owner(Counted(vec![7; LARGE]))));
     response.extensions_mut().insert(held);

@@ -88,7 +88,10 @@ impl Messages {
         if self.arrived.len() < end {
             return None;
         }
-        let mut message = self.arrived.split_to(end);
+        // An empty remainder would keep the buffer of a large message.
+        let is_all = self.arrived.len() == end;
+        let mut message =
+            if is_all { std::mem::take(&mut self.arrived) } else { self.arrived.split_to(end) };
         message.advance(PREFIX);
         Some(message)
     }

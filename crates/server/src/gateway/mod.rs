@@ -16,7 +16,7 @@ pub(crate) mod schema;
 pub(crate) mod tests;
 mod write;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use axum::{
     Router,
@@ -33,7 +33,7 @@ use axum::{
 use tonic::{Status, codegen::Service};
 
 use self::{messages::Messages, requests::Bounds};
-use crate::{pb::schema::METHODS, room::Held};
+use crate::{deadline::GRPC_TIMEOUT, pb::schema::METHODS, room::Sending};
 
 /// How long the JSON of a request may take to arrive.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,7 +104,7 @@ impl Gateway {
             }
         };
         let mut response = self.call(head, method.path, body).await;
-        let held = response.extensions_mut().remove::<Arc<Held>>();
+        let held = response.extensions_mut().remove::<Sending>();
         let mut messages = Messages::new(response);
         // The status in HTTP is known with the first message.
         let body = match messages.next().await {
@@ -146,7 +146,7 @@ impl Gateway {
     }
 }
 
-/// The metadata of a gRPC request: the token, and the headers with the prefix `grpc-metadata-`.
+/// The metadata of a gRPC request: the token, the timeout, and the headers with the prefix `grpc-metadata-`.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -160,6 +160,9 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
         if let Ok(token) = HeaderValue::from_bytes(bare) {
             metadata.insert(HeaderName::from_static("token"), token);
         }
+    }
+    if let Some(timeout) = headers.get(&GRPC_TIMEOUT) {
+        metadata.insert(&GRPC_TIMEOUT, timeout.clone());
     }
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     metadata.insert(TE, HeaderValue::from_static("trailers"));

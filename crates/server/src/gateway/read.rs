@@ -251,11 +251,14 @@ fn varint(mut value: u64, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
-/// Either alphabet, with or without padding.
+/// Either alphabet, with or without padding. Line ends are skipped, as in Go: `base64` writes one after 76 characters.
 fn decode_base64(text: &str, out: &mut Vec<u8>) -> Result<(), DecodeError> {
     const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
         .with_decode_allow_trailing_bits(true)
         .with_decode_padding_mode(DecodePaddingMode::Indifferent);
+    if text.contains(['\r', '\n']) {
+        return decode_base64(&text.replace(['\r', '\n'], ""), out);
+    }
     let alphabet = if text.contains(['-', '_']) { &URL_SAFE } else { &STANDARD };
     GeneralPurpose::new(alphabet, LENIENT).decode_vec(text, out)
 }

@@ -26,7 +26,7 @@ use crate::{connections::answer, room::Client};
 const HEAD_DELAY: Duration = Duration::from_millis(100);
 
 /// Answers `request`. Ends when the answer is sent, or when the client has cancelled the request.
-pub(crate) async fn exchange(
+pub(super) async fn exchange(
     app: Router,
     client: Client,
     request: Request,

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use oarlock_kv::Refusal;
 use tokio::{
-    sync::Semaphore,
-    time::{MissedTickBehavior, interval, sleep},
+    sync::{Semaphore, watch},
+    time::{Instant, sleep},
 };
 
 use crate::{api::Error, backend::Backend};
@@ -14,6 +14,12 @@ use crate::{api::Error, backend::Backend};
 /// The interval of checks for expired leases. A lease ends late by at most this time, plus the time to commit its
 /// revocation.
 const TICK: Duration = Duration::from_millis(50);
+/// If a check takes longer than this, renewals may have been held up, too.
+const STALL: Duration = Duration::from_millis(300);
+/// After a stall, renewals get as long as it took to arrive, but within these bounds. Go's client repeats a renewal
+/// after half a second, and the member that passes it on may apply the same entry more slowly.
+const MIN_GRACE: Duration = Duration::from_secs(1);
+const MAX_GRACE: Duration = Duration::from_secs(10);
 /// The number of leases that one task revokes. The task is woken a few times for the batch, not for each lease.
 const REVOCATION_BATCH: usize = 1000;
 /// Revocations under way at once: enough for 100,000 leases to end within a second, and few beside the 16,384 proposals
@@ -26,12 +32,32 @@ const PUT_OFF: Duration = Duration::from_secs(5);
 
 /// Revokes leases when their time is over, each by an entry of its own. Does not end.
 pub(crate) async fn revoke_when_due(backend: impl Backend) {
-    let slots = Arc::new(Semaphore::new(MAX_IN_FLIGHT / REVOCATION_BATCH));
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (sender, horizon) = watch::channel(Duration::ZERO);
+    tokio::join!(advance_horizon(&backend, sender), revoke_up_to(&backend, horizon));
+}
+
+/// Publishes, at each tick, a time up to which renewals had their chance (T7). A renewal waits until this member has
+/// applied what was committed, and so do the renewals behind it on its stream.
+async fn advance_horizon(backend: &impl Backend, horizon: watch::Sender<Duration>) {
     loop {
-        ticks.tick().await;
-        let Some(term) = leads(&backend) else {
+        let begun = Instant::now();
+        sleep(TICK).await;
+        let (now, committed) = (backend.leases().now(), backend.vitals().committed);
+        while leads(backend).is_some() && backend.vitals().applied < committed {
+            sleep(TICK / 5).await;
+        }
+        let took = begun.elapsed();
+        if took > STALL && leads(backend).is_some() {
+            sleep(took.clamp(MIN_GRACE, MAX_GRACE)).await;
+        }
+        horizon.send_replace(now);
+    }
+}
+
+async fn revoke_up_to(backend: &impl Backend, mut horizon: watch::Receiver<Duration>) {
+    let slots = Arc::new(Semaphore::new(MAX_IN_FLIGHT / REVOCATION_BATCH));
+    while horizon.changed().await.is_ok() {
+        let Some(term) = leads(backend) else {
             backend.leases().close_before(backend.vitals().term);
             continue;
         };
@@ -43,8 +69,9 @@ pub(crate) async fn revoke_when_due(backend: impl Backend) {
             continue;
         }
         while let Ok(slot) = Arc::clone(&slots).acquire_owned().await
-            && leads(&backend) == Some(term)
-            && let due = backend.leases().next_due(term, REVOCATION_BATCH)
+            && leads(backend) == Some(term)
+            && let until = { *horizon.borrow() }
+            && let due = backend.leases().next_due(term, until, REVOCATION_BATCH)
             && !due.is_empty()
         {
             let backend = backend.clone();

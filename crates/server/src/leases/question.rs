@@ -111,6 +111,7 @@ pub(crate) async fn answer_member(backend: &impl Backend, question: Bytes) -> By
 /// Answers if this member leads.
 async fn answer(backend: &impl Backend, question: &Question) -> Result<Answer, Error> {
     let leases = backend.leases();
+    leases.prolong(&question.renew);
     let mut renewed = vec![None; question.renew.len()];
     loop {
         // One round serves all leases. It begins after the question arrived, so no other leader has ended these leases

@@ -322,6 +322,32 @@ fn what_cannot_be_saved_or_restored_changes_nothing_and_says_why() {
     });
 }
 
+#[test]
+fn a_restore_names_a_compressed_file_takes_a_new_volume_and_warns_of_the_quota() {
+    scenario("ordinary restores", |scratch| {
+        let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
+        member.start()?;
+        member.client()?.put("key", &"v".repeat(2000))?;
+        let [backup, packed, volume] =
+            ["backup", "packed", "volume"].map(|it| scratch.path().join(it));
+        prints(&["save", text(&backup), "--endpoints", &member.flags.client_url()])?;
+        let mut gzip =
+            flate2::write::GzEncoder::new(fs::File::create(&packed)?, Default::default());
+        std::io::copy(&mut fs::File::open(&backup)?, &mut gzip)?;
+        gzip.finish()?;
+        let (code, last) = fails(&["restore", text(&packed), "--data-dir", text(&volume)])?;
+        assert!(code == EX_USAGE && last["error"].to_string().contains("with gzip"), "{last}");
+
+        fs::create_dir_all(volume.join("lost+found"))?;
+        let quota = "--quota-backend-bytes=2000";
+        let restored = snapshot(&["restore", text(&backup), "--data-dir", text(&volume), quota])?;
+        let log = String::from_utf8_lossy(&restored.stderr);
+        assert!(restored.status.success() && log.contains("more than the quota of 2000"), "{log}");
+        member.flags.extra = vec![quota.to_owned()];
+        member.spawn()?.wait_for_log("so puts will be refused", BOUND)
+    });
+}
+
 /// A killed restore leaves no files, a directory that is refused as unfinished, or a complete member.
 #[test]
 fn a_restore_that_is_killed_is_never_taken_for_a_member_without_data() {

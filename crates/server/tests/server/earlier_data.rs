@@ -146,3 +146,18 @@ fn data_of_the_second_release_keeps_its_history_and_leases() {
         Ok(())
     });
 }
+
+/// cebf256 ran out of memory for the answer to the last entry: a put of 1 MB, and 68,921 reads of it.
+#[test]
+fn a_transaction_that_ended_the_second_release_keeps_its_effect() {
+    scenario("a transaction of the second release", |scratch| {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+        let flags = Flags::new(scratch.path(), "c1")?;
+        unpack(&golden.join("huge-answer-cebf256"), &flags.data_dir)?;
+        let mut member = Member::new(scratch, flags)?;
+        member.start()?;
+        let key = member.client()?.get("k")?.expect("the put took effect");
+        assert_eq!((key.mod_revision, key.value.len()), (2, 1_000_000));
+        Ok(())
+    });
+}

@@ -2,6 +2,8 @@
 
 mod answers;
 mod backup;
+#[cfg(target_os = "linux")]
+mod costs;
 mod crowd;
 mod earlier_data;
 mod etcdctl;

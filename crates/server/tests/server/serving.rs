@@ -77,7 +77,7 @@ fn http_answers_beside_grpc() {
         assert_eq!(http_get(port, "/health?serializable=true")?.status, 200);
         let version: serde_json::Value = serde_json::from_str(&http_get(port, "/version")?.body)?;
         // Patroni splits the version at the dots, and parses each part as a number.
-        assert_eq!(version["etcdserver"], "3.5.13");
+        assert_eq!(version["etcdserver"], "3.5.30");
         assert_eq!(version["etcdcluster"], "3.5.0");
         assert_eq!(member.metric("etcd_server_has_leader")?, 1.0);
         assert_eq!(member.metric("etcd_server_is_leader")?, 1.0);

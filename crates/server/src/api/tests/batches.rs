@@ -26,12 +26,12 @@ use crate::{
     batch::MESSAGE_HEADER,
 };
 
-const ROOMY: Limits = Limits { max_request_bytes: 1 << 20, quota_bytes: None, ..LIMITS };
+pub(super) const ROOMY: Limits = Limits { max_request_bytes: 1 << 20, quota_bytes: None, ..LIMITS };
 
-struct Connection(SendRequest<Bytes>);
+pub(super) struct Connection(pub(super) SendRequest<Bytes>);
 
 impl Connection {
-    async fn open(served: &Served) -> Self {
+    pub(super) async fn open(served: &Served) -> Self {
         Self::with_window(served, 1 << 20).await
     }
 
@@ -49,25 +49,33 @@ impl Connection {
     }
 
     /// Waits until the server has seen what was sent before.
-    async fn settle(&self) {
+    pub(super) async fn settle(&self) {
         let read = RangeRequest { serializable: true, ..get("none") };
         assert_eq!(code(self.call(Method::Range, &read)).await, Code::Ok);
     }
 
-    fn begin(&self, path: &str, kind: &str) -> (ResponseFuture, SendStream<Bytes>) {
+    pub(super) fn begin(&self, path: &str, kind: &str) -> (ResponseFuture, SendStream<Bytes>) {
         let request = axum::http::Request::post(format!("http://server{path}"));
         let request = request.header("content-type", kind).body(()).expect("a request");
         self.0.clone().send_request(request, false).expect("the connection lives")
     }
 
-    fn call(&self, method: Method, message: &impl Message) -> ResponseFuture {
-        let (answer, mut body) = self.begin(method.path(), "application/grpc");
-        body.send_data(framed(message), true).expect("the connection lives");
+    pub(super) fn call(&self, method: Method, message: &impl Message) -> ResponseFuture {
+        self.send(method.path(), &[], framed(message))
+    }
+
+    pub(super) fn send(&self, path: &str, headers: &[(&str, &str)], data: Bytes) -> ResponseFuture {
+        let request = axum::http::Request::post(format!("http://server{path}"));
+        let headers = headers.iter().chain(&[("content-type", "application/grpc")]);
+        let request = headers.fold(request, |request, (name, value)| request.header(*name, *value));
+        let sent = self.0.clone().send_request(request.body(()).expect("a request"), false);
+        let (answer, mut body) = sent.expect("the connection lives");
+        body.send_data(data, true).expect("the connection lives");
         answer
     }
 }
 
-fn framed(message: &impl Message) -> Bytes {
+pub(super) fn framed(message: &impl Message) -> Bytes {
     let len = (message.encoded_len() as u32).to_be_bytes();
     [&[0][..], &len, &message.encode_to_vec()].concat().into()
 }
@@ -86,7 +94,7 @@ async fn read(answer: ResponseFuture) -> (Code, usize) {
     timeout(BOUND, whole).await.expect("a whole answer in time").expect("the connection lives")
 }
 
-async fn code(answer: ResponseFuture) -> Code {
+pub(super) async fn code(answer: ResponseFuture) -> Code {
     read(answer).await.0
 }
 
@@ -180,8 +188,13 @@ async fn large_answers_are_left_to_the_services() {
     served.kv().put(put("k", vec![0; 100 << 10])).await.expect("served");
     served.kv().range(get("k")).await.expect("served");
     assert_eq!(rounds(&served), 1, "a second round for one read");
-    served.kv().put(PutRequest { prev_kv: true, ..put("k", "v") }).await.expect("served");
-    assert_eq!(batched(&served), 0, "a large answer was built while other calls waited");
+    // Only the answers of workers have a date.
+    let connection = Connection::open(&served).await;
+    for is_large in [true, false] {
+        let answer = connection.call(Method::Put, &PutRequest { prev_kv: true, ..put("k", "v") });
+        let has_date = answer.await.expect("the connection lives").headers().contains_key("date");
+        assert_eq!(has_date, is_large, "a large answer was built while other calls waited");
+    }
 }
 
 #[tokio::test]

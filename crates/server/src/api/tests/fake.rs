@@ -148,7 +148,7 @@ impl Backend for Fake {
         let index = self.0.proposals.fetch_add(1, Ordering::Relaxed) + 1;
         let term = self.vitals().term;
         let outcome =
-            self.0.machine.apply_entry(index, term, &command, Answer::Wanted).expect("a command");
+            self.0.machine.apply_entry(index, term, &command, Answer::Unwanted).expect("a command");
         outcome.map_err(Error::from)
     }
 

@@ -135,7 +135,10 @@ async fn what_was_compacted_does_not_count_towards_the_quota() {
 /// One thread does everything here, as when every thread of a server has a long list to answer.
 #[tokio::test]
 async fn a_long_list_lets_other_requests_pass() {
-    let store = Shared::new(Store::default(), 0);
+    let fake = Fake::new();
+    let (store, (_stop, stopping)) = (fake.kv(), tokio::sync::watch::channel(false));
+    let ends = StreamEnds::new(fake.clone(), ELECTION_TIMEOUT, stopping);
+    let api = Api::new(fake.clone(), LIMITS, ends, Backups::new("unused".into()));
     for number in 0..20_000 {
         let put = oarlock_kv::pb::command::Op::Put(put(&format!("k{number}"), []));
         store.apply(&put, Answer::Unwanted).expect("a put");
@@ -149,9 +152,7 @@ async fn a_long_list_lets_other_requests_pass() {
         }
     });
     let list = RangeRequest { range_end: "l".into(), ..get("k") };
-    let answer = super::super::kv::range_in_pieces(&store, &list, &mut Default::default())
-        .await
-        .expect("the latest");
+    let (answer, _) = api.read_range(list, None).await.expect("the latest");
     let turns = turns.load(Ordering::Relaxed);
     others.abort();
     assert_eq!(answer.kvs.len(), 20_000);

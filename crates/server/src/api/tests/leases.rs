@@ -347,3 +347,31 @@ async fn a_transaction_attaches_a_key_to_its_lease() {
     served.kv().put(put(0)).await.expect("served");
     assert!(served.left(1).await.keys.is_empty(), "a put without a lease detaches the key");
 }
+
+#[tokio::test]
+async fn a_lease_does_not_end_while_its_renewal_waits_for_a_slow_apply() {
+    let served = at_level_1().await;
+    // The renewal of the second lease waits on the stream, behind that of the first.
+    let mut renewals = Renewals::open(&served).await;
+    let slow = served.fake.0.confirming.lock().await;
+    served.fake.0.vitals.lock().committed = 1;
+    let rounds = || served.fake.0.rounds.load(Ordering::Relaxed);
+    served.fake.leases().begin(TERM, served.fake.kv());
+    for id in [1, 2, 3] {
+        let grant = oarlock_kv::command::encode(command::Op::Grant(Grant { id, ttl: 1 }));
+        served.fake.propose(grant.expect("a command")).await.expect("a new lease");
+    }
+    let before = rounds();
+    renewals.requests.send(LeaseKeepAliveRequest { id: 1 }).await.expect("the stream is open");
+    served.wait_until("a round begins", |_| rounds() > before).await;
+    renewals.requests.send(LeaseKeepAliveRequest { id: 2 }).await.expect("the stream is open");
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    served.fake.0.vitals.lock().applied = 1;
+    drop(slow);
+    for id in [1, 2] {
+        let answer = timeout(BOUND, renewals.answers.message()).await.expect("an answer in time");
+        let answer = answer.expect("no error").expect("one answer for each request");
+        assert_eq!((answer.id, answer.ttl), (id, 1), "T7");
+    }
+    served.wait_until("the lease that nobody renews ends", |store| store.lease(3).is_none()).await;
+}

@@ -209,7 +209,7 @@ async fn learners_serve_no_watches() {
         .expect("allowed");
     served.fake.0.vitals.lock().member_id = 2;
     let refused = Watcher::open(&served, false).await.map(|_| ());
-    assert_status(refused, Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
+    assert_status(refused, Code::Unavailable, "etcdserver: rpc not supported for learner");
 }
 
 #[tokio::test]

@@ -17,6 +17,16 @@ mod secure;
 mod status;
 pub(crate) use status::status;
 
+/// The first bytes of compressed files. A bbolt database begins with zeros.
+const COMPRESSED: [(&[u8], &str); 6] = [
+    (b"\x1f\x8b", "gzip"),
+    (b"PK\x03\x04", "zip"),
+    (b"\x28\xb5\x2f\xfd", "zstd"),
+    (b"\xfd7zXZ\0", "xz"),
+    (b"BZh", "bzip2"),
+    (b"\x04\x22\x4d\x18", "lz4"),
+];
+
 /// A backup on the disk.
 struct BackupFile(File);
 
@@ -35,6 +45,15 @@ impl BackupFile {
         let file = File::open(path).map_err(failed)?;
         if file.metadata().map_err(failed)?.is_dir() {
             return Err(failed(io::ErrorKind::IsADirectory.into()));
+        }
+        let mut magic = [0; 6];
+        let is_read = file.read_exact_at(&mut magic, 0).is_ok();
+        if let Some((_, format)) =
+            COMPRESSED.iter().find(|(it, _)| is_read && magic.starts_with(it))
+        {
+            let error = format!("{} is compressed with {format}", path.display());
+            let help = "unpack it, and give the unpacked file";
+            return Err(Failure::new(Kind::Usage, error).at(path, None).help(help));
         }
         Ok(Self(file))
     }

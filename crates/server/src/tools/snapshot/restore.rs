@@ -16,7 +16,7 @@ use crate::{
     cli::{self, RestoreFlags},
     config::{Config, member_dir},
     exit::{Failure, Kind},
-    fault, replica,
+    fault, quota, replica,
     tools::print,
 };
 
@@ -47,6 +47,7 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
 
     let store = read(flags)?;
     let (revision, keys) = (store.revision(), store.size().keys);
+    warn_of_quota(flags, &config, quota::used(&store));
     target.begin()?;
     let founded = found(&config, id, &cluster.founded_at(LEVELS), store);
     let cluster_id = match founded {
@@ -75,6 +76,7 @@ fn config(flags: &RestoreFlags) -> Result<Config, Failure> {
     words.extend(flags.initial_cluster.iter().map(|list| format!("--initial-cluster={list}")));
     let mut serve = cli::parse(words, []).map_err(Failure::from)?.cli.serve;
     serve.data_dir.clone_from(&flags.data_dir);
+    serve.quota_backend_bytes = flags.quota_backend_bytes.unwrap_or_default();
     let config = Config::new(&serve)?;
     config.check_initial()?;
     Ok(config)
@@ -93,6 +95,21 @@ fn check_flags(flags: &RestoreFlags, config: &Config) -> Result<(), Failure> {
             .help("leave it out, and mount the disk that is meant for the log there"));
     }
     Ok(())
+}
+
+/// Warns if a state that counts as `used` bytes does not fit the quota. If none was given, the member may get that of
+/// the etcd which wrote the backup, and of which only the file is known to fit.
+fn warn_of_quota(flags: &RestoreFlags, config: &Config, used: u64) {
+    let file = fs::metadata(&flags.file).map_or(u64::MAX, |file| file.len());
+    let bound = match config.limits.quota_bytes {
+        Some(quota) if used >= quota => format!("the quota of {quota}"),
+        _ if flags.quota_backend_bytes.is_none() && used > file => format!("the backup's {file}"),
+        _ => return,
+    };
+    log::warn!(
+        "the restored state counts as {used} bytes, more than {bound}: start the member with a \
+         --quota-backend-bytes well above {used}, or it refuses puts"
+    );
 }
 
 /// Reads the backup into a store, as the flags want it.
@@ -163,7 +180,10 @@ impl Target {
     /// The directory is not empty, or cannot be read. Nothing is ever overwritten.
     fn check(dir: &Path) -> Result<Self, Failure> {
         unfinished(dir)?;
-        let is_empty = fs::read_dir(dir).map(|mut entries| entries.next().is_none());
+        // The root of a new ext4 volume has `lost+found`.
+        let is_empty = fs::read_dir(dir).map(|mut entries| {
+            entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+        });
         let existed = match is_empty {
             Ok(true) => true,
             Ok(false) => {

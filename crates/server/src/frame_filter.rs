@@ -1,10 +1,9 @@
-//! Corrects requests of clients that send a URL as HTTP/2's `:authority`.
+//! Corrects the frames of clients that etcd serves, and `h2` would not.
 //!
-//! etcd's client before 3.5, and so `etcdctl endpoint status` of most distributions, sends the endpoint as the user
-//! typed it, `http://host:port`. Go's servers accept that. `h2` resets the stream with a protocol error before the
-//! server sees the request, as RFC 9113 (8.3.1) requires. This server does not use the authority, so this filter only
-//! makes it valid: it replaces `http://` by `httpx--`, which has the same length in bytes, in Huffman code and in the
-//! compression table, so nothing else has to change.
+//! `h2` resets a stream whose `:authority` is not valid, and closes a connection at its 101st empty DATA frame. It has
+//! no setting for either.
+
+mod authority;
 
 use std::{
     io,
@@ -18,13 +17,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The size of a frame's length, kind, flags and stream id, in bytes.
 const FRAME_HEADER: usize = 9;
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+/// A kind of frame that is not assigned, which receivers ignore (RFC 9113, 5.5).
+const IGNORED: u8 = 0xef;
+const END_STREAM: u8 = 0x1;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The longest frame that clients may send, unless the server allows longer ones, which this one never does.
 const MAX_HEADERS: usize = 16 << 10;
-/// The index of `:authority` in HPACK's static table (RFC 7541, appendix A).
-const AUTHORITY: usize = 1;
 
 /// A stream whose incoming bytes are corrected.
 #[derive(Debug)]
@@ -40,6 +41,12 @@ impl<T> Corrected<T> {
     pub(crate) fn new(inner: T) -> Self {
         Self { inner, filter: Filter::Preface, pending: Vec::new(), cleared: 0 }
     }
+
+    fn clear_pending(&mut self) {
+        let Cleared { ready, len } = self.filter.clear(&mut self.pending);
+        self.pending.truncate(len);
+        self.cleared = ready;
+    }
 }
 
 impl<T: AsyncRead + Unpin> Corrected<T> {
@@ -49,7 +56,7 @@ impl<T: AsyncRead + Unpin> Corrected<T> {
             if self.inner.read_buf(&mut self.pending).await? == 0 {
                 self.filter = Filter::Off;
             }
-            self.cleared = self.filter.clear(&mut self.pending);
+            self.clear_pending();
         }
         Ok(self.filter != Filter::Off)
     }
@@ -78,10 +85,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for Corrected<T> {
                 if arrived.is_empty() {
                     return Poll::Ready(Ok(())); // the end of the stream
                 }
-                let cleared = this.filter.clear(arrived);
-                this.pending.extend_from_slice(&arrived[cleared..]);
-                buf.set_filled(before + cleared);
-                if cleared > 0 {
+                let Cleared { ready, len } = this.filter.clear(arrived);
+                this.pending.extend_from_slice(&arrived[ready..len]);
+                buf.set_filled(before + ready);
+                if ready > 0 {
                     return Poll::Ready(Ok(()));
                 }
             }
@@ -93,7 +100,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Corrected<T> {
                 this.filter = Filter::Off;
             }
             this.pending.extend_from_slice(more.filled());
-            this.cleared = this.filter.clear(&mut this.pending);
+            this.clear_pending();
         }
     }
 }
@@ -139,14 +146,21 @@ enum Filter {
     Off,
 }
 
+/// What the filter has made of some bytes.
+struct Cleared {
+    /// How many can be given out. The caller must pass the others again, with more bytes after them.
+    ready: usize,
+    /// How many are left after the corrections.
+    len: usize,
+}
+
 impl Filter {
-    /// Corrects `bytes`, which follow those that were cleared before, and returns how many can be given out. The caller
-    /// must pass the others again, with more bytes after them.
-    fn clear(&mut self, bytes: &mut [u8]) -> usize {
+    /// Corrects `bytes`, which follow those that were cleared before.
+    fn clear(&mut self, mut bytes: &mut [u8]) -> Cleared {
         let mut at = 0;
         if *self == Self::Preface {
             if bytes.len() < PREFACE.len() && PREFACE.starts_with(bytes) {
-                return 0;
+                return Cleared { ready: 0, len: bytes.len() };
             }
             (*self, at) = if bytes.starts_with(PREFACE) {
                 (Self::Frames { skip: 0 }, PREFACE.len())
@@ -154,128 +168,34 @@ impl Filter {
                 (Self::Off, 0)
             };
         }
-        let Self::Frames { skip } = self else { return bytes.len() };
+        let Self::Frames { skip } = self else {
+            return Cleared { ready: bytes.len(), len: bytes.len() };
+        };
         loop {
             let step = (*skip).min(bytes.len() - at);
             (*skip, at) = (*skip - step, at + step);
-            let Some(&[a, b, c, kind, flags, ..]) = bytes.get(at..at + FRAME_HEADER) else {
-                return at;
-            };
-            let len = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-            let end = at + FRAME_HEADER + len;
-            if kind == HEADERS && len <= MAX_HEADERS {
-                let Some(payload) = bytes.get_mut(at + FRAME_HEADER..end) else { return at };
-                // Unreadable headers are passed on, and the server reports the error.
-                let _ = correct_headers(payload, flags);
-                at = end;
-            } else {
-                at += FRAME_HEADER;
-                *skip = len;
+            let Some(&[a, b, c, kind, flags, ..]) = bytes.get(at..at + FRAME_HEADER) else { break };
+            let mut len = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
+            if kind == DATA && len == 0 && flags & END_STREAM == 0 {
+                bytes[at + 3] = IGNORED;
             }
+            if kind == HEADERS && len <= MAX_HEADERS {
+                let end = at + FRAME_HEADER + len;
+                let Some(payload) = bytes.get_mut(at + FRAME_HEADER..end) else { break };
+                let before =
+                    usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0);
+                // Unreadable headers are passed on, and the server reports the error.
+                if let Some(removed) = payload.get_mut(before..).and_then(authority::correct) {
+                    len -= removed;
+                    bytes[at + 1..at + 3].copy_from_slice(&(len as u16).to_be_bytes());
+                    bytes.copy_within(end.., end - removed);
+                    let left = bytes.len() - removed;
+                    bytes = &mut bytes[..left];
+                }
+            }
+            (*skip, at) = (len, at + FRAME_HEADER);
         }
-    }
-}
-
-/// Corrects the authority in a HEADERS frame. Returns `None` if the frame cannot be read.
-fn correct_headers(payload: &mut [u8], flags: u8) -> Option<()> {
-    let mut at = 0;
-    if flags & PADDED != 0 {
-        at += 1;
-    }
-    if flags & PRIORITY != 0 {
-        at += 5;
-    }
-    while let Some(&first) = payload.get(at) {
-        let prefix = match first {
-            0x80.. => 7,      // a complete field from the table
-            0x40..=0x7f => 6, // a name from the table or as text, with a value to add to the table
-            0x20..=0x3f => 5, // a new size of the table
-            0x00..=0x1f => 4, // a name, with a value that is not added to the table
-        };
-        let name = integer(payload, &mut at, prefix)?;
-        if matches!(first, 0x80.. | 0x20..=0x3f) {
-            continue;
-        }
-        if name == 0 {
-            string(payload, &mut at)?;
-        }
-        let (huffman, from) = string(payload, &mut at)?;
-        if name == AUTHORITY {
-            correct_value(payload.get_mut(from..at)?, huffman);
-        }
-    }
-    Some(())
-}
-
-/// Reads an integer whose first byte has `prefix` bits (RFC 7541, 5.1), and advances `at` behind it.
-fn integer(bytes: &[u8], at: &mut usize, prefix: u32) -> Option<usize> {
-    let mut next = || {
-        let byte = *bytes.get(*at)?;
-        *at += 1;
-        Some(usize::from(byte))
-    };
-    let most = (1 << prefix) - 1;
-    let mut value = next()? & most;
-    if value < most {
-        return Some(value);
-    }
-    for shift in [0, 7, 14] {
-        let byte = next()?;
-        value += (byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None // longer than any frame that is checked
-}
-
-/// Reads the length of a string (RFC 7541, 5.2), and advances `at` behind the string. Returns whether the string is in
-/// Huffman code, and where it begins.
-fn string(bytes: &[u8], at: &mut usize) -> Option<(bool, usize)> {
-    let huffman = bytes.get(*at)? & 0x80 != 0;
-    let len = integer(bytes, at, 7)?;
-    let from = *at;
-    *at = from.checked_add(len).filter(|end| *end <= bytes.len())?;
-    Some((huffman, from))
-}
-
-/// The needed characters in HPACK's Huffman code (RFC 7541, appendix B): the code, and its length in bits.
-const H: (u64, u32) = (0x27, 6);
-const T: (u64, u32) = (0x9, 5);
-const P: (u64, u32) = (0x2b, 6);
-const COLON: (u64, u32) = (0x5c, 7);
-const SLASH: (u64, u32) = (0x18, 6);
-const X: (u64, u32) = (0x79, 7);
-const DASH: (u64, u32) = (0x16, 6);
-
-/// `http://` and `httpx--`, which have 41 bits each.
-const URL_CODE: u64 = concatenated([H, T, T, P, COLON, SLASH, SLASH]);
-const NAME_CODE: u64 = concatenated([H, T, T, P, X, DASH, DASH]);
-const CODE_BITS: u32 = 41;
-
-const fn concatenated(characters: [(u64, u32); 7]) -> u64 {
-    let (mut bits, mut at) = (0, 0);
-    while at < characters.len() {
-        let (code, len) = characters[at];
-        bits = bits << len | code;
-        at += 1;
-    }
-    bits
-}
-
-fn correct_value(value: &mut [u8], huffman: bool) {
-    if !huffman {
-        if let Some(scheme) = value.get_mut(..7).filter(|scheme| **scheme == *b"http://") {
-            scheme.copy_from_slice(b"httpx--");
-        }
-        return;
-    }
-    let Some(head) = value.first_chunk_mut::<6>() else { return };
-    let bits = head.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
-    let rest = 48 - CODE_BITS;
-    if bits >> rest == URL_CODE {
-        let corrected = NAME_CODE << rest | bits & ((1 << rest) - 1);
-        head.copy_from_slice(&corrected.to_be_bytes()[2..]);
+        Cleared { ready: at, len: bytes.len() }
     }
 }
 
@@ -315,12 +235,6 @@ mod tests {
         .concat()
     }
 
-    /// A scheme and "a:1" in Huffman code (5, 7 and 5 bits), padded with ones.
-    fn huffman(scheme: u64) -> Vec<u8> {
-        let bits = ((scheme << 5 | 0x3) << 7 | 0x5c) << 5 | 0x1;
-        (bits << 6 | 0x3f).to_be_bytes().to_vec()
-    }
-
     /// Reads through the filter. The bytes arrive `chunk` at a time.
     async fn read(bytes: Vec<u8>, chunk: usize) -> Vec<u8> {
         let (mut from, to) = tokio::io::duplex(chunk);
@@ -334,17 +248,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_url_becomes_a_name_of_the_same_length_wherever_reads_end() {
-        for (given, expected, huffman) in [
-            (b"http://127.0.0.1:2379".to_vec(), b"httpx--127.0.0.1:2379".to_vec(), false),
-            (huffman(URL_CODE), huffman(NAME_CODE), true),
-            (b"127.0.0.1:2379".to_vec(), b"127.0.0.1:2379".to_vec(), false),
+    async fn an_invalid_authority_is_replaced_wherever_reads_end() {
+        const URL: &[u8] = b"\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
+        const NAME: &[u8] = b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+        for (given, huffman, is_valid) in [
+            (&b"http://127.0.0.1:2379/"[..], false, false),
+            (b"#initially=[http://a:1]", false, false),
+            (b"a:1,b:1", false, false),
+            (b"a:1%2Cb:1", false, false),
+            (URL, true, false),
+            (NAME, true, true),
+            (b"[::1]:2379", false, true),
         ] {
-            let (given, expected) = (stream(&given, huffman), stream(&expected, huffman));
+            let given = stream(given, huffman);
+            let expected = if is_valid { given.clone() } else { stream(b"-", false) };
             for chunk in [1, 2, 3, 7, 24, 33, 34, 60, 1000] {
                 assert_eq!(read(given.clone(), chunk).await, expected, "{chunk} bytes at a time");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn empty_authorities_and_empty_data_are_left_out() {
+        let given = [frame(HEADERS, 4, b"\x83\x81\x86"), frame(DATA, 0, b""), frame(DATA, 1, b"")];
+        let expected =
+            [frame(HEADERS, 4, b"\x83\x86"), frame(IGNORED, 0, b""), frame(DATA, 1, b"")];
+        let [given, expected] = [given, expected].map(|it| [PREFACE, &it.concat()].concat());
+        assert_eq!(read(given, 1000).await, expected);
     }
 
     #[tokio::test]
@@ -365,19 +295,13 @@ mod tests {
     }
 
     proptest! {
-        /// No input causes a panic, or loses or adds bytes, however it is cut.
+        /// No input causes a panic, or adds bytes.
         #[test]
-        fn arbitrary_bytes_come_through(bytes in proptest::collection::vec(any::<u8>(), 0..200), cut in 0..200_usize) {
-            let mut whole = [PREFACE, &bytes].concat();
-            let given = whole.clone();
-            let cut = cut.min(whole.len());
-            let mut filter = Filter::Preface;
-            let first = filter.clear(&mut whole[..cut]);
-            prop_assert!(first <= cut);
-            let second = filter.clear(&mut whole[first..]);
-            prop_assert!(first + second <= whole.len());
-            let _ = correct_headers(&mut bytes.clone(), bytes.first().copied().unwrap_or(0));
-            prop_assert_eq!(whole.len(), given.len());
+        fn arbitrary_bytes_come_through(bytes in proptest::collection::vec(any::<u8>(), 0..200), flags: u8) {
+            for mut whole in [[PREFACE, &bytes].concat(), [PREFACE, &frame(HEADERS, flags, &bytes)].concat()] {
+                let Cleared { ready, len } = Filter::Preface.clear(&mut whole);
+                prop_assert!(ready <= len && len <= whole.len());
+            }
         }
     }
 }

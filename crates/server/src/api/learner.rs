@@ -1,0 +1,45 @@
+//! The code with which a learner refuses a call, so that etcd's Go client tries its next endpoint.
+//!
+//! Up to 3.5 that client moves on at `UNAVAILABLE`, and only for calls that it may repeat. From 3.6 on it moves on at
+//! `FAILED_PRECONDITION`, for all calls (`isSafeRetry` in its `retry_interceptor.go`).
+
+use axum::http::{HeaderMap, HeaderName};
+use tonic::Code;
+
+static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+
+/// The methods that the Go client does not repeat.
+const WRITES: [&str; 8] = [
+    "Put",
+    "DeleteRange",
+    "Txn",
+    "Compact",
+    "MemberAdd",
+    "MemberRemove",
+    "MemberUpdate",
+    "MemberPromote",
+];
+
+/// The version of etcd's Go client that sent a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientVersion(Option<(u32, u32)>);
+
+impl ClientVersion {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
+        let parse = || {
+            let mut numbers = headers.get(&CLIENT_API_VERSION)?.to_str().ok()?.split('.');
+            Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+        };
+        Self(parse())
+    }
+
+    /// The code for a call of the method at `path`.
+    pub(crate) fn learner_code(self, path: &str) -> Code {
+        let is_write = || path.rsplit('/').next().is_some_and(|method| WRITES.contains(&method));
+        if self.0.map_or_else(is_write, |version| version >= (3, 6)) {
+            Code::FailedPrecondition
+        } else {
+            Code::Unavailable
+        }
+    }
+}
