@@ -11,6 +11,17 @@ use crate::{
 /// The keys that a transaction may visit beyond twice those of the store: about half a second.
 const EXTRA_VISITS: usize = 10_000_000;
 
+/// The puts of `txn`, and its deletions of ranges, in all branches.
+fn count_writes(txn: &TxnRequest) -> (usize, usize) {
+    let counts = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
+        Some(Request::RequestPut(_)) => (1, 0),
+        Some(Request::RequestDeleteRange(delete)) => (0, usize::from(!delete.range_end.is_empty())),
+        Some(Request::RequestTxn(txn)) => count_writes(txn),
+        _ => (0, 0),
+    });
+    counts.fold((0, 0), |sum, more| (sum.0 + more.0, sum.1 + more.1))
+}
+
 impl Shared {
     /// Checks, before a transaction that writes is proposed, that it will not hold the store for much longer than a
     /// deletion of all keys does. Applying an entry never makes this check.
@@ -19,7 +30,9 @@ impl Shared {
     /// [`Refusal::TooCostly`], if the ranges that it compares and deletes hold about ten million keys more than twice
     /// the store.
     pub fn check_cost(&self, request: &TxnRequest) -> Result<(), Refusal> {
-        let visits = self.visits(request);
+        // Each deletion of a range may visit the keys that the transaction itself has put.
+        let (puts, deletions) = count_writes(request);
+        let visits = self.visits(request) + puts * deletions;
         let limit = || EXTRA_VISITS + 2 * self.with(|store| store.table.order.capacity());
         if visits > EXTRA_VISITS && visits > limit() { Err(Refusal::TooCostly) } else { Ok(()) }
     }

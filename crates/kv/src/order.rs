@@ -1,4 +1,4 @@
-//! The sorted index of keys. It knows only their names and whether they are live, not their versions.
+//! The sorted index of keys. It knows only their names, whether they are live, and when a block last changed.
 
 use crate::{
     abbreviations::{Abbreviations, Search},
@@ -28,6 +28,8 @@ struct Block {
     ids: Vec<Id>,
     abbreviations: Abbreviations,
     live: usize,
+    /// No key of the block has changed after this revision.
+    modified: i64,
 }
 
 /// Where a key is, or where it would be. Valid until the next change.
@@ -92,11 +94,11 @@ impl Order {
         }
     }
 
-    /// Adds the key `id` at the place that [`Order::seek`] finds for it.
-    pub(crate) fn insert(&mut self, place: Place, id: Id, keys: &Slab<Key>) {
+    /// Adds the key `id` at the place that [`Order::seek`] finds for it. It was made at `modified`.
+    pub(crate) fn insert(&mut self, place: Place, id: Id, modified: i64, keys: &Slab<Key>) {
         let name = &keys[id].name;
         let Some(last) = self.blocks.len().checked_sub(1) else {
-            self.add_block(0, Block::new(vec![id], keys));
+            self.add_block(0, Block { modified, ..Block::new(vec![id], keys) });
             return;
         };
         let mut place = place;
@@ -111,13 +113,14 @@ impl Order {
         if self.blocks[place.block].ids.len() == BLOCK {
             if place == (Place { block: last, at: BLOCK }) {
                 // Keys that arrive in order fill their blocks.
-                self.add_block(last + 1, Block::new(vec![id], keys));
+                self.add_block(last + 1, Block { modified, ..Block::new(vec![id], keys) });
                 return;
             }
             let mut lower = std::mem::take(&mut self.blocks[place.block].ids);
-            let upper = Block::new(lower.split_off(BLOCK / 2), keys);
+            let modified = self.blocks[place.block].modified;
+            let upper = Block { modified, ..Block::new(lower.split_off(BLOCK / 2), keys) };
             let first = self.blocks[place.block].first.clone();
-            self.blocks[place.block] = Block { first, ..Block::new(lower, keys) };
+            self.blocks[place.block] = Block { first, modified, ..Block::new(lower, keys) };
             self.add_block(place.block + 1, upper);
             if place.at > BLOCK / 2 {
                 place = Place { block: place.block + 1, at: place.at - BLOCK / 2 };
@@ -125,6 +128,7 @@ impl Order {
         }
         let block = &mut self.blocks[place.block];
         block.ids.insert(place.at, id);
+        block.modified = block.modified.max(modified);
         block.live += usize::from(keys[id].live);
         if !block.abbreviations.insert(place.at, name) {
             block.abbreviations = Abbreviations::new(block.ids.iter().map(|id| &*keys[*id].name));
@@ -163,6 +167,33 @@ impl Order {
     pub(crate) fn set_live(&mut self, place: Place, live: bool) {
         let count = &mut self.blocks[place.block].live;
         *count = if live { *count + 1 } else { *count - 1 };
+    }
+
+    /// Records that the key at `place` has changed at `revision`.
+    pub(crate) fn touch(&mut self, place: Place, revision: i64) {
+        let modified = &mut self.blocks[place.block].modified;
+        *modified = revision.max(*modified);
+    }
+
+    /// The place of the next block, if no key in the block of `place` has changed from `revision` on.
+    pub(crate) fn skip_unchanged(&self, place: Place, revision: i64) -> Option<Place> {
+        let is_unchanged = self.blocks.get(place.block)?.modified < revision;
+        is_unchanged.then_some(Place { block: place.block + 1, at: 0 })
+    }
+
+    /// Whether at most `most` keys and blocks from `from` to before `to` have to be visited, to find the keys that
+    /// changed from `revision` on.
+    pub(crate) fn has_few_changed(
+        &self,
+        from: Place,
+        to: Place,
+        revision: i64,
+        most: usize,
+    ) -> bool {
+        let blocks = self.blocks.get(from.block..self.blocks.len().min(to.block + 1));
+        let visits = |block: &Block| if block.modified < revision { 1 } else { block.ids.len() };
+        let mut visits = blocks.unwrap_or_default().iter().map(visits);
+        self.width(from, to) <= most || visits.try_fold(most, usize::checked_sub).is_some()
     }
 
     /// An upper bound for the number of keys, live or not.
@@ -212,6 +243,7 @@ impl Block {
             abbreviations: Abbreviations::new(names),
             ids,
             live,
+            modified: 0,
         }
     }
 }

@@ -106,6 +106,12 @@ impl ReplyPin {
 }
 
 impl PendingReply {
+    /// The reply without its keys, if the command changed any.
+    #[must_use]
+    pub fn changed(&self) -> Option<&Reply> {
+        Some(&self.reads.reply).filter(|reply| changed_keys(reply))
+    }
+
     /// Measures the next piece. Returns whether [`bytes`](Self::bytes) is final.
     ///
     /// # Errors
@@ -259,13 +265,10 @@ struct Planner {
 impl Planner {
     /// Begins before the command that gave `reply`.
     fn new(reply: &Reply) -> Self {
-        let has_changes = match reply {
-            Reply::Put(_) => true,
-            Reply::DeleteRange(response) => response.deleted > 0,
-            Reply::Txn(response) => has_changes(response),
-            _ => false,
-        };
-        Self { now: Moment::at(reply.revision() - i64::from(has_changes)), planned: Vec::new() }
+        Self {
+            now: Moment::at(reply.revision() - i64::from(changed_keys(reply))),
+            planned: Vec::new(),
+        }
     }
 
     fn read(&mut self, request: RangeRequest) {
@@ -315,6 +318,15 @@ impl Planner {
                 _ => {}
             }
         }
+    }
+}
+
+fn changed_keys(reply: &Reply) -> bool {
+    match reply {
+        Reply::Put(_) => true,
+        Reply::DeleteRange(response) => response.deleted > 0,
+        Reply::Txn(response) => has_changes(response),
+        _ => false,
     }
 }
 

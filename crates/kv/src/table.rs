@@ -273,8 +273,9 @@ impl Table {
         version: impl FnOnce(Id) -> Version<'v>,
     ) -> Id {
         let id = self.keys.insert(Key { name, newest: 0, live: true, hash: 0, older: Older::NONE });
-        self.set_newest(id, &version(id));
-        self.order.insert(place, id, &self.keys);
+        let version = version(id);
+        self.set_newest(id, &version);
+        self.order.insert(place, id, version.modified, &self.keys);
         id
     }
 
@@ -291,6 +292,7 @@ impl Table {
             (false, true) => self.size.history_bytes -= deleted,
             _ => {}
         }
+        self.order.touch(place, version.modified);
         if live != was_live {
             self.order.set_live(place, live);
         }

@@ -49,9 +49,9 @@ const MAX_MESSAGE: usize = 64 << 10;
 /// them. Further calls go to the services.
 const MAX_ARRIVING: usize = 128;
 /// The allowance for small DATA frames that were not taken yet, in bytes; beyond it `h2` ends the connection. `h2`
-/// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`), and a client may fill the window with a
-/// frame for each of the shortest messages.
-const SMALL_FRAMES: usize = 256 * (CONNECTION_WINDOW as usize / MESSAGE_HEADER);
+/// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`). Go's client sends each renewal in a frame of
+/// 15 bytes, and this lets seven such streams fill their windows.
+const SMALL_FRAMES: usize = 64 << 20;
 
 // A name that is given as text would be parsed for each request.
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");

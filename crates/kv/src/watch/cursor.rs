@@ -144,11 +144,15 @@ impl Cursor {
         Piece::Latest
     }
 
-    /// Whether the watch has looked at as many changes of other keys as its range has keys, with at least as many to
-    /// come. So it never does more than twice the work of the better way (E7).
+    /// Whether the watch has looked at as many changes of other keys as a walk by keys would visit, with at least as
+    /// many to come. So it does about twice the work of the better way at most (E7).
     fn is_cheaper_by_keys(&self, table: &Table) -> bool {
         let backlog = table.count_since(self.next);
-        backlog > FEW_CHANGES && table.width(&self.span) <= backlog.min(self.misses + PIECE / 10)
+        let is_narrow = || {
+            let (from, to) = table.places(&self.span);
+            table.order.has_few_changed(from, to, self.next, backlog.min(self.misses + PIECE / 10))
+        };
+        backlog > FEW_CHANGES && is_narrow()
     }
 
     /// Adds the next changes to `draft`. If the response is complete, returns the first revision that is not in it.

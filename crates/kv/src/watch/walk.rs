@@ -1,7 +1,8 @@
 //! The changes of a range of keys in the order in which they were made, found in one of two ways (E7).
 //!
-//! A walk through the history visits the changes of all keys. A walk by keys visits each key of the range once, and
-//! then only their changes. Both hold positions and no ids, so they stay valid when a snapshot replaces the store.
+//! A walk through the history visits the changes of all keys. A walk by keys visits the keys of the range once, in
+//! blocks that have changed, and then only their changes. Both hold positions and no ids, so they stay valid when a
+//! snapshot replaces the store.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -61,6 +62,10 @@ impl Walk {
             if visited == most {
                 keys.unvisited = Some(Span { from: table.keys[id].name.to_bytes(), ..span });
                 return false;
+            }
+            if let Some(next) = table.order.skip_unchanged(at, from) {
+                at = next;
+                continue;
             }
             if table.versions.modified(table.keys[id].newest) >= from {
                 keys.push(table.history(id, from, None).find(|version| version.modified >= from));

@@ -130,4 +130,7 @@ fn a_write_that_would_visit_the_store_again_and_again_is_refused_before_it_is_pr
     };
     assert_eq!(shared.check_cost(&request(900)), Ok(()));
     assert_eq!(shared.check_cost(&request(1100)), Err(Refusal::TooCostly));
+    let mut own = request(4000);
+    own.success.extend(txn(vec![Request::RequestPut(put("k", vec![])); 4000]).success);
+    assert_eq!(filled(0).check_cost(&own), Err(Refusal::TooCostly), "its own keys count");
 }

@@ -165,7 +165,7 @@ impl<B: Backend> Api<B> {
                 if state.level == Level::Latest {
                     level_0::check_txn(&request, self.limits.max_txn_ops)?;
                 }
-                if is_read_only(&request) || state.is_full {
+                if is_read_only(&request) || state.is_full || self.is_large(&request) {
                     return Ok(Dispatch::Service);
                 }
                 store.check_cost(&request)?;

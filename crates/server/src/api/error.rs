@@ -28,9 +28,16 @@ pub(crate) enum Error {
         /// The limit in bytes.
         max: usize,
     },
-    /// The answer to a write cannot be made, for this reason.
-    #[error("oarlock: the write took effect, but its answer is left out: {0}")]
-    AnswerLost(String),
+    /// The answer to a write cannot be made.
+    #[error(
+        "oarlock: the write took effect at revision {revision}{branch}, but its answer is left out: {cause}"
+    )]
+    AnswerLost {
+        revision: i64,
+        /// Says so if the comparisons of a transaction failed.
+        branch: &'static str,
+        cause: String,
+    },
     /// The call's `grpc-timeout` has passed. A write may have been done, or may still be done.
     #[error("context deadline exceeded")]
     DeadlineExceeded,
@@ -126,7 +133,7 @@ impl Error {
             Self::TooManyRequests
             | Self::NoSpace
             | Self::AnswerTooLarge { .. }
-            | Self::AnswerLost(_) => Code::ResourceExhausted,
+            | Self::AnswerLost { .. } => Code::ResourceExhausted,
             Self::ReadAgain(_)
             | Self::NoLeader
             | Self::LeaderChanged

@@ -70,6 +70,7 @@ impl<B: Backend> Kv for Api<B> {
         self.require_leader(&request)?;
         let client = client(&request);
         let request = request.into_inner();
+        let _operations = self.admit_operations(&request)?;
         check_txn(&request, self.limits.max_txn_ops).map_err(Error::from)?;
         if self.backend.kv().with(Store::level) == Level::Latest {
             level_0::check_txn(&request, self.limits.max_txn_ops).map_err(Error::from)?;

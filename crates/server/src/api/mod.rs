@@ -29,6 +29,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use axum::{Router, middleware, routing::any};
 use oarlock_kv::Store;
+use tokio::sync::Semaphore;
 use tonic::{Request, Status, codec::CompressionEncoding, service::Routes};
 
 pub(crate) use calls::{Dispatch, MemberState, Method};
@@ -96,6 +97,8 @@ pub(crate) struct Api<B> {
     /// Locked while a request raises the alarm `NOSPACE`.
     raising: Arc<tokio::sync::Mutex<()>>,
     lease_ids: Arc<LeaseIds>,
+    /// The operations that large transactions may still have.
+    operations: Arc<Semaphore>,
     ends: StreamEnds,
     backups: Backups,
 }
@@ -103,7 +106,8 @@ pub(crate) struct Api<B> {
 impl<B: Backend> Api<B> {
     pub(crate) fn new(backend: B, limits: Limits, ends: StreamEnds, backups: Backups) -> Self {
         let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
-        Self { backend, limits, raising, lease_ids, ends, backups }
+        let operations = Arc::new(Semaphore::new(reply::MAX_OPERATIONS));
+        Self { backend, limits, raising, lease_ids, operations, ends, backups }
     }
 
     /// The services as routes.

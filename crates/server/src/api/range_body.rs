@@ -59,7 +59,7 @@ impl<B: Backend> Api<B> {
                 Reply::Txn(message) => RangeBody::whole(message),
                 _ => Err(Error::WrongReply),
             };
-            Ok((body.map_err(|cause| Error::AnswerLost(cause.to_string()))?, memory))
+            Ok((body?, memory))
         }))
     }
 

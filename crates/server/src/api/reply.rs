@@ -7,6 +7,7 @@ use oarlock_kv::{
         request_op::Request, response_op,
     },
 };
+use tokio::sync::SemaphorePermit;
 use tonic::Response;
 
 use super::{Api, Error, pace::Pace};
@@ -17,6 +18,19 @@ use crate::{
 
 /// The largest answer that etcd's clients accept, in bytes (`defaultMaxCallRecvMsgSize` in their `options.go`).
 pub(super) const MAX_ANSWER: usize = i32::MAX as usize;
+
+/// The limit for the operations of all large transactions in progress. A single one may have more.
+pub(super) const MAX_OPERATIONS: usize = 256 << 10;
+/// A transaction is large if it has more operations than this, and than it could have without nesting.
+const UNCOUNTED_OPERATIONS: usize = 1000;
+
+fn count_operations(txn: &TxnRequest) -> usize {
+    let count = |op: &RequestOp| match &op.request {
+        Some(Request::RequestTxn(txn)) => 1 + txn.compare.len() + count_operations(txn),
+        _ => 1,
+    };
+    txn.success.iter().chain(&txn.failure).map(count).sum()
+}
 
 /// The connection of a request. A test that calls the API directly has none.
 pub(super) fn client<T>(request: &tonic::Request<T>) -> Option<Client> {
@@ -64,13 +78,36 @@ impl<B: Backend> Api<B> {
         reply: PendingReply,
         client: Option<&Client>,
     ) -> Result<(Reply, Sending), Error> {
+        let effect = reply.changed().map(|reply| {
+            let has_failed = matches!(reply, Reply::Txn(txn) if !txn.succeeded);
+            (reply.revision(), if has_failed { " by its failure branch" } else { "" })
+        });
         let read = self.read_keys(reply, client, &mut Pace::default()).await;
         read.map_err(|cause| {
-            Error::AnswerLost(match cause {
+            let Some((revision, branch)) = effect else { return cause };
+            let cause = match cause {
                 Error::ReadAgain(_) => "the history that it needs has been freed".to_owned(),
                 cause => cause.to_string(),
-            })
+            };
+            Error::AnswerLost { revision, branch, cause }
         })
+    }
+
+    pub(super) fn is_large(&self, txn: &TxnRequest) -> bool {
+        count_operations(txn) > UNCOUNTED_OPERATIONS.max(self.limits.max_txn_ops.saturating_mul(2))
+    }
+
+    /// Counts the operations of a large transaction until the permit is dropped. Each takes about 500 bytes while it
+    /// waits, a hundred times its size in the request.
+    pub(super) fn admit_operations(
+        &self,
+        txn: &TxnRequest,
+    ) -> Result<Option<SemaphorePermit<'_>>, Error> {
+        if !self.is_large(txn) {
+            return Ok(None);
+        }
+        let count = count_operations(txn).min(MAX_OPERATIONS);
+        self.operations.try_acquire_many(count as u32).map(Some).map_err(|_| Error::TooManyRequests)
     }
 
     /// Answers a checked transaction that only reads, from the present state, which must be new enough for it (O24).

@@ -133,11 +133,11 @@ impl<B: Backend> Session<B> {
         if !self.has_fragments {
             self.memory.set(None);
         }
-        let mut reserved = SMALL;
+        let mut reserved = None;
         loop {
             // Requests come first: otherwise a client could not cancel a watch whose keys change all the time. But they
             // wait for a response that has its memory.
-            let takes_requests = self.watches.has_room() && reserved == SMALL;
+            let takes_requests = self.watches.has_room() && reserved.is_none();
             tokio::select! {
                 biased;
                 error = &mut self.ended => return Err(error.into()),
@@ -147,11 +147,12 @@ impl<B: Backend> Session<B> {
                 }
                 () = ready(()) => {}
             }
-            match self.watches.next_within(self.begun.elapsed(), reserved) {
+            let bytes = reserved.unwrap_or_else(|| self.unreserved());
+            match self.watches.next_within(self.begun.elapsed(), bytes) {
                 Next::Response(response) => return Ok(self.complete(response)),
                 Next::Needs(bytes) => {
                     self.reserve(bytes).await?;
-                    reserved = bytes;
+                    reserved = Some(bytes);
                     continue;
                 }
                 _ => self.memory.note_progress(),
@@ -188,6 +189,12 @@ impl<B: Backend> Session<B> {
         self.share.set(self.watches.watches(), self.watches.key_bytes());
     }
 
+    /// How many bytes of events may be made before they are reserved: none while the connection waits for memory.
+    fn unreserved(&self) -> usize {
+        let has_memory = self.client.as_ref().is_none_or(|it| it.try_hold(SMALL).is_some());
+        if has_memory { SMALL } else { 0 }
+    }
+
     /// Fills in the header.
     fn complete(&mut self, mut response: WatchResponse) -> WatchResponse {
         response.header = response.header.map(|header| self.api.header_at(header.revision));
@@ -212,12 +219,13 @@ impl<B: Backend> Session<B> {
     async fn next_frame(&mut self) -> Result<Bytes, Status> {
         let (mut response, mut frame) = (self.next().await?, Vec::new());
         let is_small = self.memory.get().is_none();
+        let most = if is_small { self.unreserved() } else { 0 };
         loop {
             let len = response.encoded_len();
             put_header(len, &mut frame)?;
             frame.reserve(len);
             response.encode_raw(&mut frame);
-            if !is_small || frame.len() >= SMALL {
+            if frame.len() >= most {
                 break;
             }
             let Next::Response(next) = self.watches.next_within(self.begun.elapsed(), SMALL) else {

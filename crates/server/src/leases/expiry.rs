@@ -39,6 +39,9 @@ pub(crate) async fn revoke_when_due(backend: impl Backend) {
 /// Publishes, at each tick, a time up to which renewals had their chance (T7). A renewal waits until this member has
 /// applied what was committed, and so do the renewals behind it on its stream.
 async fn advance_horizon(backend: &impl Backend, horizon: watch::Sender<Duration>) {
+    let mut grace_ends = Instant::now();
+    // The first time that was held back, and since when.
+    let mut held = None;
     loop {
         let begun = Instant::now();
         sleep(TICK).await;
@@ -48,9 +51,15 @@ async fn advance_horizon(backend: &impl Backend, horizon: watch::Sender<Duration
         }
         let took = begun.elapsed();
         if took > STALL && leads(backend).is_some() {
-            sleep(took.clamp(MIN_GRACE, MAX_GRACE)).await;
+            grace_ends = grace_ends.max(Instant::now() + took.clamp(MIN_GRACE, MAX_GRACE));
         }
-        horizon.send_replace(now);
+        let (first, since) = *held.get_or_insert((now, Instant::now()));
+        let is_calm = Instant::now() >= grace_ends || leads(backend).is_none();
+        // Leases end also if one stall follows the other.
+        if is_calm || since.elapsed() > MAX_GRACE {
+            horizon.send_replace(if is_calm { now } else { first });
+            held = None;
+        }
     }
 }
 

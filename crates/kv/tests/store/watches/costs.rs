@@ -118,6 +118,19 @@ fn a_watch_does_not_look_at_the_changes_of_all_others() {
     assert_eq!(bystander.wakes.load(Ordering::Relaxed), 0);
 }
 
+#[test]
+fn a_wide_watch_does_not_visit_the_keys_that_have_not_changed() {
+    let shared = Shared::new(Store::default(), 0);
+    (0..20_000).for_each(|key| apply(&shared, &Op::Put(put(format!("wide/{key}"), ""))));
+    let mut client = Client::watching(&shared, vec!["wide/".to_owned(); 20]);
+    apply(&shared, &Op::Put(put("wide/1", "")));
+    (0..20_000).for_each(|_| apply(&shared, &Op::Put(put("x", ""))));
+    apply(&shared, &Op::Put(put("wide/9", "")));
+    client.read(usize::MAX, || {});
+    assert!(client.events.len() == 20 && client.events.values().all(|events| events.len() == 2));
+    assert!(client.pauses <= 8, "E7: {} pauses", client.pauses);
+}
+
 /// 3,000 keys are deleted at revision 3003, which is compacted.
 fn after_a_compacted_deletion(level: Level) -> Script {
     let mut script = Script::new(0, Settings::default());

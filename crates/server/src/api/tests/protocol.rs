@@ -135,3 +135,40 @@ async fn renewals_that_the_server_does_not_take_yet_stop_neither_the_connection_
     }
     timeout(BOUND, connection.settle()).await.expect("a window is left for other calls");
 }
+
+#[tokio::test]
+async fn only_a_write_that_changed_keys_is_said_to_have_taken_effect() {
+    let served = Served::start(Limits { max_txn_ops: 128, ..ROOMY }).await;
+    let ops = |request, times| vec![RequestOp { request: Some(request) }; times];
+    let reads = TxnRequest { success: ops(Op::RequestRange(get("k")), 60), ..Default::default() };
+    let (write, reads) =
+        (ops(Op::RequestPut(put("k", vec![0; 900_000])), 1), ops(Op::RequestTxn(reads), 60));
+    for (success, failure, begins) in [
+        (
+            [&write[..], &reads].concat(),
+            Vec::new(),
+            "oarlock: the write took effect at revision 2, but",
+        ),
+        (reads, write, "grpc: trying to send message larger than max"),
+    ] {
+        let txn = TxnRequest { success, failure, ..Default::default() };
+        let error = served.kv().txn(txn).await.expect_err("3 GB");
+        assert!(
+            error.code() == Code::ResourceExhausted && error.message().starts_with(begins),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_operations_of_large_transactions_in_progress_are_bounded() {
+    let (fake, (_stop, stopping)) = (Fake::new(), tokio::sync::watch::channel(false));
+    let ends = StreamEnds::new(fake.clone(), ELECTION_TIMEOUT, stopping);
+    let api = Api::new(fake, LIMITS, ends, Backups::new("unused".into()));
+    let txn = |ops| TxnRequest { success: vec![RequestOp::default(); ops], ..Default::default() };
+    let first = api.admit_operations(&txn(300_000)).expect("it is the only one");
+    assert_eq!(api.admit_operations(&txn(2000)).err(), Some(Error::TooManyRequests));
+    assert!(api.admit_operations(&txn(1000)).is_ok(), "it is not large");
+    drop(first);
+    assert!(api.admit_operations(&txn(2000)).is_ok());
+}
