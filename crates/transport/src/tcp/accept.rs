@@ -337,6 +337,12 @@ fn refuse_hello(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloEr
             }
             Refusal::Protocol { reason: "this port demands TLS: use its https URL".to_owned() }
         }
+        // Founders that start together give up their first queries, which wait in the listener's queue until then.
+        HelloError::Insecure(Insecure::Io(error))
+            if error.kind() == io::ErrorKind::UnexpectedEof =>
+        {
+            return shared.record_fault(0, &FrameError::Closed);
+        }
         HelloError::Insecure(Insecure::Io(error)) => return shared.record_fault(0, &error.into()),
         HelloError::Insecure(Insecure::Refused { label, reason }) => {
             shared.counters.update(|stats| crate::counters::increment(&mut stats.faults, label));

@@ -95,6 +95,10 @@ pub enum TcpError {
     /// The transport was stopped before.
     #[error("the transport was stopped before")]
     Stopped,
+    /// Peers would refuse this member's certificate. See [`Tls::check_own`](crate::tls::Tls::check_own).
+    #[cfg(feature = "tls")]
+    #[error("{0} (`TlsOptions::ignore_ca_limits` keeps an unfit CA in use while it is replaced)")]
+    OwnCertificate(crate::tls::TlsError),
 }
 
 /// A [`Transport`] over TCP. Dropping it stops it.
@@ -209,7 +213,7 @@ impl TcpTransport {
         listeners: Vec<(TcpListener, Accepts)>,
         options: TcpOptions,
     ) -> Result<Self, TcpError> {
-        secure::check(&options, &listeners)?;
+        secure::check(&options, &listeners, &identity.urls)?;
         if identity.id == 0 {
             return Err(TcpError::Identity { reason: "a member id is never 0" });
         }

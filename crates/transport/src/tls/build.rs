@@ -3,28 +3,27 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
-use rustls::{
-    ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVersion,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::NoServerSessionStorage;
+use rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig, SupportedProtocolVersion};
 
-use super::files::{Contents, certificates, private_key, revocation_lists};
+use super::algorithms::{KEYS, with_public_half};
+use super::files::{Contents, certificates, private_key};
 use super::options::{TlsOptions, TlsVersion, Trust};
-use super::rules::{AcceptAnyServer, AllowList, ClientVerifier, ServerVerifier};
-use super::{Certificate, TlsError, suites};
+use super::own::Own;
+use super::rules::{AcceptAnyServer, AllowList, Verifier};
+use super::trust::TrustStore;
+use super::{HandshakeFault, TlsError, suites};
 
 /// The configurations for new connections.
 #[derive(Clone, Debug)]
 pub(super) struct Loaded {
     pub(super) acceptor: Arc<ServerConfig>,
     pub(super) dialler: Option<Arc<ClientConfig>>,
-    /// This side's certificate.
-    pub(super) own: Certificate,
+    pub(super) own: Own,
 }
 
 type Chain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -51,106 +50,63 @@ pub(super) fn check(options: &TlsOptions) -> Result<(), TlsError> {
 
 pub(super) fn load(options: &TlsOptions, contents: &Contents) -> Result<Loaded, TlsError> {
     let provider = Arc::new(suites::provider(options)?);
-    let own = chain(&options.cert, &contents.cert, &options.key, &contents.key)?;
-    let certificate = Certificate::new(&own.0[0]);
-    let trusted = Trusted::load(options, contents, &provider)?;
+    let own = chain(&provider, &options.cert, &contents.cert, &options.key, &contents.key)?;
+    let verifier = verifier(options, contents, &provider)?;
     let dialler = match (&options.dialler, &contents.dialler) {
         (Some(paths), Some((cert, key))) => {
-            (chain(&paths.0, cert, &paths.1, key)?, (&*paths.0, &*paths.1))
+            (chain(&provider, &paths.0, cert, &paths.1, key)?, (&*paths.0, &*paths.1))
         }
         _ => ((own.0.clone(), own.1.clone_key()), (&*options.cert, &*options.key)),
     };
+    let dialling: Option<Arc<dyn ServerCertVerifier>> = match (&verifier, &options.trust) {
+        (Some(verifier), _) => Some(Arc::clone(verifier) as _),
+        (None, Trust::Anybody) => {
+            Some(Arc::new(AcceptAnyServer(provider.signature_verification_algorithms)))
+        }
+        (None, _) => None,
+    };
+    let ((dialler_chain, _), (dialler_path, _)) = &dialler;
+    let shown = Own {
+        accepting: (options.cert.clone(), own.0.clone()),
+        dialling: (dialler_path.into(), dialler_chain.clone()),
+        verifier: verifier.clone(),
+    };
     Ok(Loaded {
-        acceptor: acceptor(options, &provider, own, trusted.accepting)?,
-        dialler: match trusted.dialling {
+        acceptor: acceptor(options, &provider, own, verifier)?,
+        dialler: match dialling {
             Some(verifier) => Some(self::dialler(options, &provider, dialler, verifier)?),
             None => None,
         },
-        own: certificate,
+        own: shown,
     })
 }
 
-fn chain(cert: &Path, certs: &[u8], key: &Path, secret: &[u8]) -> Result<Chain, TlsError> {
-    Ok((certificates(cert, certs)?, private_key(key, secret)?))
+fn chain(
+    provider: &CryptoProvider,
+    cert: &Path,
+    certs: &[u8],
+    key: &Path,
+    secret: &[u8],
+) -> Result<Chain, TlsError> {
+    let (certs, key) = (certificates(cert, certs)?, private_key(key, secret)?);
+    let is_usable = provider.key_provider.load_private_key(key.clone_key()).is_ok();
+    Ok((certs, if is_usable { key } else { with_public_half(key) }))
 }
 
 /// How the other side is checked; `None` for not at all.
-struct Trusted {
-    accepting: Option<Arc<dyn ClientCertVerifier>>,
-    dialling: Option<Arc<dyn ServerCertVerifier>>,
-}
-
-impl Trusted {
-    fn load(
-        options: &TlsOptions,
-        contents: &Contents,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, TlsError> {
-        let (path, bytes) = match (&options.trust, &contents.trusted) {
-            (Trust::Authorities(path), Some(bytes)) => (path, bytes),
-            (Trust::Anybody, _) => {
-                let anybody = AcceptAnyServer(provider.signature_verification_algorithms);
-                return Ok(Self { accepting: None, dialling: Some(Arc::new(anybody)) });
-            }
-            _ => return Ok(Self { accepting: None, dialling: None }),
-        };
-        let mut roots = RootCertStore::empty();
-        let (_, ignored) = roots.add_parsable_certificates(certificates(path, bytes)?);
-        if ignored > 0 {
-            log::warn!("{ignored} certificates in {} cannot be read", path.display());
-        }
-        let roots = Arc::new(roots);
-        let lists = match (&options.revoked, &contents.revoked) {
-            (Some(path), Some(bytes)) => revocation_lists(path, bytes)?,
-            _ => Vec::new(),
-        };
-        let failed = |error| unverifiable(options, path, &error);
-        let (accepting, dialling) = verifiers(&roots, lists, provider).map_err(failed)?;
-        let allowed = AllowList {
-            hosts: options.allowed_hosts.clone(),
-            names: options.allowed_names.clone(),
-        };
-        Ok(Self {
-            accepting: Some(ClientVerifier::restrict(accepting, allowed.clone())),
-            dialling: Some(ServerVerifier::restrict(dialling, allowed)),
-        })
-    }
-}
-
-type Verifiers = (Arc<dyn ClientCertVerifier>, Arc<dyn ServerCertVerifier>);
-
-/// As in etcd, a certificate is only refused if a list names it, and not because no list covers its CA, or because a
-/// list has expired.
-fn verifiers(
-    roots: &Arc<RootCertStore>,
-    lists: Vec<CertificateRevocationListDer<'static>>,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Verifiers, VerifierBuilderError> {
-    let accepting =
-        WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
-            .with_crls(lists.iter().cloned())
-            .allow_unknown_revocation_status()
-            .build()?;
-    let dialling =
-        WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
-            .with_crls(lists)
-            .allow_unknown_revocation_status()
-            .build()?;
-    Ok((accepting, dialling))
-}
-
-fn unverifiable(options: &TlsOptions, trusted: &Path, error: &VerifierBuilderError) -> TlsError {
-    let revoked = options.revoked.as_deref().unwrap_or(trusted);
-    let (path, reason) = match error {
-        VerifierBuilderError::NoRootAnchors => {
-            (trusted, "no CA's certificate can be read".to_owned())
-        }
-        VerifierBuilderError::InvalidCrl(error) => {
-            (revoked, format!("the revocation list cannot be used: {error:?}"))
-        }
-        error => (trusted, error.to_string()),
+fn verifier(
+    options: &TlsOptions,
+    contents: &Contents,
+    provider: &CryptoProvider,
+) -> Result<Option<Arc<Verifier>>, TlsError> {
+    let (Trust::Authorities(path), Some(bytes)) = (&options.trust, &contents.trusted) else {
+        return Ok(None);
     };
-    TlsError::Unusable { path: path.into(), reason }
+    let revoked = options.revoked.as_deref().zip(contents.revoked.as_deref());
+    let trusted = TrustStore::load((path, bytes), revoked, options.ignores_ca_limits)?;
+    let allowed =
+        AllowList { hosts: options.allowed_hosts.clone(), names: options.allowed_names.clone() };
+    Ok(Some(Arc::new(Verifier::new(trusted, allowed, provider.signature_verification_algorithms))))
 }
 
 /// Sessions are never resumed: the certificate of a resuming peer is not checked again, and may have been revoked
@@ -159,7 +115,7 @@ fn acceptor(
     options: &TlsOptions,
     provider: &Arc<CryptoProvider>,
     (certs, key): Chain,
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    verifier: Option<Arc<Verifier>>,
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions(options))
@@ -185,7 +141,7 @@ fn dialler(
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions(options))
         .map_err(|error| TlsError::options(error.to_string()))?
-        .dangerous() // the verifier is rustls's own, unless `trust_anybody` was asked for
+        .dangerous() // rustls's name for any verifier but its own
         .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(certs, key)
         .map_err(|error| unusable(cert_path, key_path, &error))?;
@@ -208,16 +164,16 @@ fn unusable(cert: &Path, key: &Path, error: &Error) -> TlsError {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
             TlsError::Mismatch { cert: cert.into(), key: key.into() }
         }
-        Error::InvalidCertificate(error) => TlsError::Unusable {
+        Error::InvalidCertificate(_) => TlsError::Unusable {
             path: cert.into(),
-            reason: format!("the certificate cannot be used: {error}"),
+            reason: format!("this side cannot use it, because {}", HandshakeFault::from(error)),
         },
         // rustls's errors about keys do not quote them.
         _ => TlsError::Unusable {
             path: key.into(),
-            reason:
-                "keys must be RSA with 2048 bits or more, ECDSA with P-256 or P-384, or Ed25519"
-                    .to_owned(),
+            reason: format!(
+                "keys must be {KEYS}, and name their curve: make such a key, and a certificate for it"
+            ),
         },
     }
 }

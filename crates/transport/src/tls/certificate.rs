@@ -6,11 +6,17 @@ use std::net::IpAddr;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
-use x509_cert::der::asn1::{Ia5StringRef, PrintableStringRef, TeletexStringRef, Utf8StringRef};
+use x509_cert::der::asn1::{
+    AnyRef, BmpString, Ia5StringRef, PrintableStringRef, TeletexStringRef, UintRef, Utf8StringRef,
+};
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
-use x509_cert::der::{Any, Decode};
+use x509_cert::der::oid::db::rfc5912::RSA_ENCRYPTION;
+use x509_cert::der::{Any, Decode, Encode};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+
+use super::algorithms::SIGNATURES;
+use super::signed::elements;
 
 /// The certificate with which the other side of a connection has proven its identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +66,43 @@ impl Certificate {
         parts.find(|part| part.oid == COMMON_NAME).and_then(|part| text(&part.value))
     }
 
+    /// The subject's whole name, for messages.
+    pub(super) fn subject(&self) -> String {
+        let subject = self.parse().map(|certificate| certificate.tbs_certificate.subject);
+        subject.map_or_else(|| "an unreadable name".to_owned(), |subject| subject.to_string())
+    }
+
+    /// Its hosts, for messages.
+    pub(super) fn hosts_in_words(&self) -> String {
+        let explain = |host: String| match host.strip_prefix("*.") {
+            Some(rest) if !rest.contains('.') => {
+                format!(
+                    "{host} (which fits no host: a wildcard needs two labels after it, as in *.{rest}.local)"
+                )
+            }
+            _ => host,
+        };
+        let hosts: Vec<_> = self.hosts().into_iter().map(explain).collect();
+        if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
+    }
+
+    /// False if its key is known to verify no signature here. Only explains a failure: ring reports a short RSA key as
+    /// a wrong signature.
+    pub(super) fn has_supported_key(&self) -> bool {
+        let check = || {
+            let key = self.parse()?.tbs_certificate.subject_public_key_info;
+            if key.algorithm.oid == RSA_ENCRYPTION {
+                let numbers = AnyRef::from_der(key.subject_public_key.raw_bytes()).ok()?;
+                let modulus: UintRef<'_> = elements(numbers).ok()?.first()?.decode_as().ok()?;
+                return Some(modulus.as_bytes().len() >= 2048 / 8);
+            }
+            let algorithm = key.algorithm.to_der().ok()?;
+            let algorithm = AnyRef::from_der(&algorithm).ok()?.value();
+            Some(SIGNATURES.iter().any(|known| *known.public_key_alg_id() == *algorithm))
+        };
+        check().unwrap_or(true)
+    }
+
     /// The end of its validity.
     pub(super) fn expiry(&self) -> Option<String> {
         Some(self.parse()?.tbs_certificate.validity.not_after.to_string())
@@ -73,10 +116,7 @@ impl Certificate {
 /// Its name and hosts, for messages.
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hosts = match self.hosts() {
-            hosts if hosts.is_empty() => "no host".to_owned(),
-            hosts => hosts.join(", "),
-        };
+        let hosts = self.hosts_in_words();
         match self.common_name() {
             Some(name) => write!(f, "{name:?}, valid for {hosts}"),
             None => write!(f, "a certificate valid for {hosts}"),
@@ -99,15 +139,14 @@ fn host(name: &GeneralName) -> Option<String> {
 }
 
 /// The text of an attribute, whose encoding its issuer has chosen.
-fn text(value: &Any) -> Option<String> {
+pub(super) fn text(value: &Any) -> Option<String> {
     let utf8 = value.decode_as::<Utf8StringRef<'_>>().map(|text| text.as_str().to_owned());
     let text = utf8
         .or_else(|_| {
             value.decode_as::<PrintableStringRef<'_>>().map(|text| text.as_str().to_owned())
         })
         .or_else(|_| value.decode_as::<Ia5StringRef<'_>>().map(|text| text.as_str().to_owned()))
-        .or_else(|_| {
-            value.decode_as::<TeletexStringRef<'_>>().map(|text| text.as_str().to_owned())
-        });
+        .or_else(|_| value.decode_as::<TeletexStringRef<'_>>().map(|text| text.as_str().to_owned()))
+        .or_else(|_| value.decode_as::<BmpString>().map(|text| text.to_string()));
     text.ok()
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use super::HandshakeFault;
+
 /// Why certificates cannot be used. No variant contains any part of a key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -46,6 +48,16 @@ pub enum TlsError {
     Options {
         /// The reason.
         reason: String,
+    },
+    /// This side's own certificate fails the checks that it makes of others. For an
+    /// [unfit issuer](HandshakeFault::UnfitIssuer), see
+    /// [`TlsOptions::ignore_ca_limits`](super::TlsOptions::ignore_ca_limits).
+    #[error("{}: this side would be refused, because {fault}", path.display())]
+    Refused {
+        /// The file with the certificate.
+        path: PathBuf,
+        /// The cause and the remedy.
+        fault: HandshakeFault,
     },
 }
 

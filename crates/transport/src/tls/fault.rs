@@ -1,12 +1,17 @@
 //! Why a handshake failed, in words for the operator.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
-use x509_cert::der::DateTime;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError};
+use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::der::oid::db::DB;
+use x509_cert::der::{DateTime, Reader, SliceReader};
 
-use super::rules::NotAllowed;
+use super::algorithms::KEYS;
+use super::limits::Unfit;
 
 /// Why a handshake failed. The text is about the other side, and continues a sentence such as "refused 10.0.0.7: ".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,7 +21,9 @@ pub enum HandshakeFault {
     #[error("it does not speak TLS: check whether its URL must begin with https")]
     NotTls,
     /// The other side showed no certificate.
-    #[error("it showed no certificate, and needs one from a CA that is trusted here")]
+    #[error(
+        "it showed no certificate, and needs one from a CA that is trusted here, with a key that is {KEYS}"
+    )]
     NoCertificate,
     /// The certificate has expired. Renew it.
     #[error("its certificate expired on {at}: renew it")]
@@ -36,8 +43,8 @@ pub enum HandshakeFault {
          or add the intermediate one to its file"
     )]
     UnknownIssuer,
-    /// A revocation list names the certificate.
-    #[error("its certificate is revoked: issue a new one")]
+    /// A revocation list names the certificate, or that of a CA above it.
+    #[error("its certificate is revoked, or that of a CA above it: issue a new one")]
     Revoked,
     /// The certificate is valid for other hosts than the one that was dialled.
     #[error(
@@ -54,9 +61,10 @@ pub enum HandshakeFault {
         "its certificate may not be used for this direction: its extended key usage needs clientAuth and serverAuth"
     )]
     WrongPurpose,
-    /// The certificate is that of a CA, which cannot identify a host.
+    /// The certificate is that of a CA, and is not itself in the trusted file.
     #[error(
-        "its certificate is a CA's own (CA:TRUE), which cannot identify a host: let the CA issue another one"
+        "its certificate is a CA's own (CA:TRUE), and is not itself trusted here: add it to the trusted file, or let a \
+         CA issue another one"
     )]
     IsAuthority,
     /// The certificate is valid, but its owner is not on the list of those allowed.
@@ -85,6 +93,23 @@ pub enum HandshakeFault {
         /// rustls's message.
         reason: String,
     },
+    /// A certificate above this one may not issue it: it has expired, is no CA, or has another limit.
+    #[error(
+        "its certificate comes from {issuer:?}, which {reason}: trust a renewed certificate of that CA, or issue a \
+         certificate from another one"
+    )]
+    UnfitIssuer {
+        /// The subject of the issuer's certificate.
+        issuer: String,
+        /// The limit.
+        reason: String,
+    },
+    /// The certificate, or one above it, has a form or an algorithm that cannot be checked here.
+    #[error("its certificate {reason}")]
+    Unsupported {
+        /// The cause and the remedy.
+        reason: String,
+    },
 }
 
 impl HandshakeFault {
@@ -111,7 +136,25 @@ impl HandshakeFault {
             Self::Refused { .. } => "tls_refused",
             Self::Incompatible { .. } => "tls_incompatible",
             Self::Other { .. } => "tls_failed",
+            Self::UnfitIssuer { .. } => "certificate_unfit_ca",
+            Self::Unsupported { .. } => "certificate_unsupported",
         }
+    }
+
+    /// The error that a verifier returns for it. rustls's own variant, where there is one, decides the alert.
+    pub(super) fn into_error(self) -> Error {
+        match self {
+            Self::Revoked => CertificateError::Revoked,
+            Self::UnknownIssuer => CertificateError::UnknownIssuer,
+            Self::WrongHost { expected, hosts } => match ServerName::try_from(expected) {
+                Ok(expected) => {
+                    CertificateError::NotValidForNameContext { expected, presented: vec![hosts] }
+                }
+                Err(_) => CertificateError::NotValidForName,
+            },
+            fault => CertificateError::Other(OtherError(Arc::new(fault))),
+        }
+        .into()
     }
 }
 
@@ -158,22 +201,89 @@ fn of_certificate(error: &CertificateError) -> HandshakeFault {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             HandshakeFault::WrongPurpose
         }
-        CertificateError::Other(other) => match other.0.downcast_ref::<NotAllowed>() {
-            Some(refused) => {
-                HandshakeFault::NotAllowed { certificate: refused.certificate.clone() }
-            }
-            // webpki's error has no type here.
-            None if format!("{other:?}").contains("CaUsedAsEndEntity") => {
-                HandshakeFault::IsAuthority
-            }
-            None if format!("{other:?}").contains("UnsupportedCertVersion") => {
-                let reason = "its certificate is not of X.509 version 3: issue one with extensions \
-                              (`-extfile` of `openssl x509`)";
-                HandshakeFault::Other { reason: reason.to_owned() }
-            }
-            None => HandshakeFault::Other { reason: error.to_string() },
-        },
+        CertificateError::Other(OtherError(other)) => {
+            let explained = other.downcast_ref::<webpki::Error>().map(explain);
+            let fault = explained.or_else(|| other.downcast_ref().cloned());
+            fault.unwrap_or_else(|| HandshakeFault::Other { reason: error.to_string() })
+        }
         error => HandshakeFault::Other { reason: error.to_string() },
+    }
+}
+
+/// The error that a verifier returns if webpki finds no valid path.
+pub(super) fn of_path(error: webpki::Error) -> Error {
+    match error {
+        webpki::Error::CertExpired { time, not_after } => {
+            CertificateError::ExpiredContext { time, not_after }
+        }
+        webpki::Error::CertNotValidYet { time, not_before } => {
+            CertificateError::NotValidYetContext { time, not_before }
+        }
+        webpki::Error::InvalidCertValidity => CertificateError::Expired,
+        webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer,
+        webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        #[allow(deprecated)] // as `Purpose` returns it
+        webpki::Error::RequiredEkuNotFound => CertificateError::InvalidPurpose,
+        error => CertificateError::Other(OtherError(Arc::new(error))),
+    }
+    .into()
+}
+
+/// The error that a verifier returns if a pinned certificate is used beyond its own limits.
+pub(super) fn of_pinned(unfit: Unfit, time: UnixTime) -> Error {
+    let unix = |date: DateTime| UnixTime::since_unix_epoch(date.unix_duration());
+    match unfit {
+        Unfit::Expired(at) => CertificateError::ExpiredContext { time, not_after: unix(at) },
+        Unfit::NotYetValid(at) => {
+            CertificateError::NotValidYetContext { time, not_before: unix(at) }
+        }
+        _ => CertificateError::InvalidPurpose,
+    }
+    .into()
+}
+
+/// Cause and remedy for the errors of webpki that rustls has no variant for, or shows as bytes.
+fn explain(error: &webpki::Error) -> HandshakeFault {
+    use webpki::Error as E;
+    let reason = match error {
+        E::CaUsedAsEndEntity => return HandshakeFault::IsAuthority,
+        E::UnsupportedCertVersion => {
+            "is not of X.509 version 3: issue one with extensions (`-extfile` of `openssl x509`)".into()
+        }
+        E::UnsupportedCriticalExtension => {
+            "or an intermediate one has a critical extension that cannot be checked here, such as \
+             certificatePolicies: issue it without the mark `critical` on that extension"
+                .into()
+        }
+        E::UnsupportedSignatureAlgorithmContext(context) => format!(
+            "or an intermediate one is signed with {}, which is not supported: sign it with SHA-256",
+            algorithm(&context.signature_algorithm_id)
+        ),
+        E::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+            format!("comes from a CA whose key is not supported: use a CA with {KEYS}")
+        }
+        E::EndEntityUsedAsCa => {
+            "comes from an intermediate certificate that is no CA (it lacks CA:TRUE): issue one from a CA".into()
+        }
+        E::PathLenConstraintViolated | E::MaximumPathDepthExceeded => {
+            "has more intermediate CAs above it than are allowed (pathlen): issue one from a higher CA".into()
+        }
+        E::NameConstraintViolation => {
+            "has a name that its CA may not issue (nameConstraints): issue one without that name".into()
+        }
+        error => format!(
+            "or an intermediate one cannot be checked ({error}): look at it with `openssl x509 -text`, and issue \
+             another one"
+        ),
+    };
+    HandshakeFault::Unsupported { reason }
+}
+
+/// The name of an algorithm, from the content of its identifier.
+fn algorithm(identifier: &[u8]) -> String {
+    match SliceReader::new(identifier).and_then(|mut reader| reader.decode::<ObjectIdentifier>()) {
+        Ok(oid) => DB.by_oid(&oid).map_or_else(|| format!("the algorithm {oid}"), str::to_owned),
+        Err(_) => "an unknown algorithm".to_owned(),
     }
 }
 

@@ -39,10 +39,18 @@ pub use reload::Tls;
 mod anonymous;
 pub use anonymous::anonymous_dialler;
 
+mod own;
+pub use own::Role;
+
+mod algorithms;
 mod build;
 mod files;
+mod limits;
+mod revocation;
 mod rules;
+mod signed;
 mod suites;
+mod trust;
 
 #[cfg(feature = "certificates")]
 mod authority;

@@ -46,6 +46,7 @@ pub struct TlsOptions {
     pub(super) key: PathBuf,
     pub(super) dialler: Option<(PathBuf, PathBuf)>,
     pub(super) trust: Trust,
+    pub(super) ignores_ca_limits: bool,
     pub(super) revoked: Option<PathBuf>,
     pub(super) allowed_hosts: Vec<String>,
     pub(super) allowed_names: Vec<String>,
@@ -66,6 +67,7 @@ impl TlsOptions {
             key: key.into(),
             dialler: None,
             trust: Trust::AcceptOnly,
+            ignores_ca_limits: false,
             revoked: None,
             allowed_hosts: Vec::new(),
             allowed_names: Vec::new(),
@@ -84,9 +86,20 @@ impl TlsOptions {
     }
 
     /// Demands a certificate from one of the CAs in this file: on accepted and on dialled connections.
+    ///
+    /// A certificate in the file is also accepted as itself, whoever has issued it. It issues others only within its
+    /// limits: its dates, `CA:TRUE`, its key usages and its path length.
     #[must_use]
     pub fn trusted_ca(mut self, file: impl Into<PathBuf>) -> Self {
         self.trust = Trust::Authorities(file.into());
+        self
+    }
+
+    /// With `true`, every trusted certificate may issue others, also if it has expired, is no CA, or has another limit.
+    /// This keeps a cluster connected while such a CA is replaced. Defaults to `false`.
+    #[must_use]
+    pub const fn ignore_ca_limits(mut self, ignore: bool) -> Self {
+        self.ignores_ca_limits = ignore;
         self
     }
 
@@ -98,8 +111,9 @@ impl TlsOptions {
         self
     }
 
-    /// Refuses the certificates in these revocation lists. A list counts for the certificates of the CA that has signed
-    /// it, and continues to count after it has expired. Needs [`trusted_ca`](Self::trusted_ca).
+    /// Refuses the certificates in these revocation lists, and those below them, also if they are in the trusted file.
+    /// A list counts for the CA that it names or that has signed it, and continues to count after it has expired. Needs
+    /// [`trusted_ca`](Self::trusted_ca).
     #[must_use]
     pub fn revoked(mut self, file: impl Into<PathBuf>) -> Self {
         self.revoked = Some(file.into());

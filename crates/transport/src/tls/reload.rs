@@ -1,7 +1,7 @@
 //! Certificates in use, which are read again when their files change.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -9,7 +9,7 @@ use rustls::{ClientConfig, ServerConfig};
 
 use super::build::{self, Loaded};
 use super::files::Contents;
-use super::{TlsError, TlsOptions};
+use super::{Role, TlsError, TlsOptions, own};
 
 /// How often the files are read while there are new connections.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +35,8 @@ struct Inner {
     options: TlsOptions,
     loaded: RwLock<Loaded>,
     last_read: Mutex<LastRead>,
+    /// The role of the first successful `check_own`.
+    role: OnceLock<Role>,
 }
 
 /// The last time that the files were read.
@@ -56,14 +58,35 @@ impl Tls {
         let loaded = RwLock::new(build::load(&options, &contents)?);
         let last_read =
             LastRead { at: Instant::now(), fingerprint: contents.fingerprint(), warned_at: None };
-        Ok(Self(Arc::new(Inner { options, loaded, last_read: Mutex::new(last_read) })))
+        let (last_read, role) = (Mutex::new(last_read), OnceLock::new());
+        Ok(Self(Arc::new(Inner { options, loaded, last_read, role })))
+    }
+
+    /// Checks this side's certificates as it checks those of others (C9). Call it at a start, before anything is
+    /// written; [`TcpTransport`](crate::TcpTransport) calls it when it is created.
+    ///
+    /// A member's other faults are logged as warnings, once: its peers may trust other CAs. So are all faults of files
+    /// that change later, which are used all the same.
+    ///
+    /// # Errors
+    /// [`TlsError::Refused`], if a certificate comes from an unfit issuer, or that of a member is revoked.
+    pub fn check_own(&self, role: Role) -> Result<(), TlsError> {
+        let loaded = self.0.loaded.read();
+        let faults = loaded.own.faults(&role);
+        if let Some(error) = faults.iter().find_map(|(path, fault)| own::refusal(path, fault)) {
+            return Err(error);
+        }
+        if self.0.role.set(role).is_ok() {
+            own::warn(&faults);
+        }
+        Ok(())
     }
 
     /// Reads the files again, if the last time was more than a second ago. Call it before each handshake, on a thread
     /// that may wait for a disk. Only one caller reads at a time; the others wait for it, but not longer than half a
     /// second.
     pub fn refresh(&self) {
-        let Inner { options, loaded, last_read } = &*self.0;
+        let Inner { options, loaded, last_read, role } = &*self.0;
         let Some(mut last_read) = last_read.try_lock_for(RELOAD_WAIT) else { return };
         if last_read.at.elapsed() < RELOAD_INTERVAL {
             return;
@@ -79,12 +102,15 @@ impl Tls {
         match read {
             Ok(None) => last_read.warned_at = None,
             Ok(Some((new, fingerprint))) => {
-                let until = new.own.expiry().unwrap_or_else(|| "an unknown time".to_owned());
+                let certificate = new.own.certificate();
+                let until = certificate.expiry().unwrap_or_else(|| "an unknown time".to_owned());
                 log::info!(
-                    "new connections use the changed certificates; that in {} is for {}, until {until}",
-                    options.cert.display(),
-                    new.own
+                    "new connections use the changed certificates; that in {} is for {certificate}, until {until}",
+                    options.cert.display()
                 );
+                if let Some(role) = role.get() {
+                    own::warn(&new.own.faults(role));
+                }
                 *loaded.write() = new;
                 (last_read.fingerprint, last_read.warned_at) = (fingerprint, None);
             }

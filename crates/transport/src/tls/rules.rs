@@ -1,74 +1,75 @@
-//! Checks of the other side's certificate, beside those of rustls.
-
-use std::fmt;
-use std::sync::Arc;
+//! What is demanded of the other side's certificate, in the form that rustls calls.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::Certificate;
+use super::algorithms::KEYS;
+use super::limits::Purpose;
+use super::trust::TrustStore;
+use super::{Certificate, HandshakeFault};
 
 /// The hosts and common names of which a valid certificate must have one. Empty lists allow all.
-#[derive(Clone, Debug)]
+#[derive(Debug, Default)]
 pub(super) struct AllowList {
     pub(super) hosts: Vec<String>,
     pub(super) names: Vec<String>,
 }
 
-/// The certificate is valid, and its owner is not on the list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NotAllowed {
-    pub(super) certificate: String,
-}
-
-impl fmt::Display for NotAllowed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not allowed: {}", self.certificate)
-    }
-}
-
-impl std::error::Error for NotAllowed {}
-
 impl AllowList {
-    fn allows_all(&self) -> bool {
+    fn allows(&self, certificate: &Certificate) -> bool {
         self.hosts.is_empty() && self.names.is_empty()
-    }
-
-    fn check(&self, owner: &CertificateDer<'_>) -> Result<(), Error> {
-        let certificate = Certificate::new(owner);
-        let has_host = self.hosts.iter().any(|host| certificate.is_for_host(host));
-        if has_host || certificate.common_name().is_some_and(|name| self.names.contains(&name)) {
-            return Ok(());
-        }
-        let refused = NotAllowed { certificate: certificate.to_string() };
-        Err(CertificateError::Other(OtherError(Arc::new(refused))).into())
+            || self.hosts.iter().any(|host| certificate.is_for_host(host))
+            || certificate.common_name().is_some_and(|name| self.names.contains(&name))
     }
 }
 
-/// Checks the certificates on accepted connections.
+/// Checks the certificates on accepted and on dialled connections.
 #[derive(Debug)]
-pub(super) struct ClientVerifier {
-    inner: Arc<dyn ClientCertVerifier>,
+pub(super) struct Verifier {
+    trusted: TrustStore,
+    hints: Vec<DistinguishedName>,
     allowed: AllowList,
+    /// For the signature of the handshake.
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientVerifier {
-    pub(super) fn restrict(
-        inner: Arc<dyn ClientCertVerifier>,
+impl Verifier {
+    pub(super) fn new(
+        trusted: TrustStore,
         allowed: AllowList,
-    ) -> Arc<dyn ClientCertVerifier> {
-        if allowed.allows_all() { inner } else { Arc::new(Self { inner, allowed }) }
+        algorithms: WebPkiSupportedAlgorithms,
+    ) -> Self {
+        Self { hints: trusted.issuer_hints(), trusted, allowed, algorithms }
+    }
+
+    /// Checks all but the host that was dialled.
+    pub(super) fn verify(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.trusted.verify(der, intermediates, purpose, now)?;
+        let certificate = Certificate::new(der);
+        let fault = if !certificate.has_supported_key() {
+            let reason = format!("has a key of another kind: issue one with {KEYS}");
+            HandshakeFault::Unsupported { reason }
+        } else if !self.allowed.allows(&certificate) {
+            HandshakeFault::NotAllowed { certificate: certificate.to_string() }
+        } else {
+            return Ok(());
+        };
+        Err(fault.into_error())
     }
 }
 
-impl ClientCertVerifier for ClientVerifier {
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -77,8 +78,8 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.inner.verify_client_cert(end_entity, intermediates, now)?;
-        self.allowed.check(end_entity).map(|()| verified)
+        self.verify(end_entity, intermediates, Purpose::Client, now)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -87,7 +88,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -96,47 +97,30 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
-/// Checks the certificates on dialled connections.
-#[derive(Debug)]
-pub(super) struct ServerVerifier {
-    inner: Arc<dyn ServerCertVerifier>,
-    allowed: AllowList,
-}
-
-impl ServerVerifier {
-    pub(super) fn restrict(
-        inner: Arc<dyn ServerCertVerifier>,
-        allowed: AllowList,
-    ) -> Arc<dyn ServerCertVerifier> {
-        if allowed.allows_all() { inner } else { Arc::new(Self { inner, allowed }) }
-    }
-}
-
-impl ServerCertVerifier for ServerVerifier {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.inner.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        )?;
-        self.allowed.check(end_entity).map(|()| verified)
+        self.verify(end_entity, intermediates, Purpose::Server, now)?;
+        let (certificate, host) = (Certificate::new(end_entity), server_name.to_str());
+        if !certificate.is_for_host(&host) {
+            let hosts = certificate.hosts_in_words();
+            return Err(HandshakeFault::WrongHost { expected: host.into(), hosts }.into_error());
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -145,7 +129,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -154,11 +138,11 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 

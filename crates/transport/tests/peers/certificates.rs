@@ -7,8 +7,12 @@ use std::time::{Duration, SystemTime};
 use oarlock_transport::tls::{
     Authority, Certificate, HandshakeFault, Issued, Request, Tls, TlsError, TlsOptions, TlsVersion,
 };
-use rustls::pki_types::ServerName;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConnection, Connection, ServerConnection};
+
+mod forms;
+mod issuers;
 
 /// A little more than the second after which changed files are read.
 const AFTER_RELOAD_INTERVAL: Duration = Duration::from_millis(1050);
@@ -285,7 +289,7 @@ fn options_that_exclude_each_other_are_refused() {
     assert!("1.3".parse::<TlsVersion>().is_err());
 }
 
-/// A CA's own certificate, as `openssl req -x509` makes it, cannot identify a host; many first attempts use one.
+/// A CA's own certificate, as `openssl req -x509` makes it, identifies a host only where it is pinned.
 #[test]
 fn the_certificate_of_a_ca_is_refused_with_its_own_reason() {
     let setup = Setup::new();
@@ -298,7 +302,7 @@ fn the_certificate_of_a_ca_is_refused_with_its_own_reason() {
 struct CertificateOfCa;
 
 impl CertificateOfCa {
-    /// A self-signed CA that trusts itself and is trusted by all.
+    /// A self-signed CA that is in no trusted file.
     fn write(setup: &Setup) -> TlsOptions {
         let mut params =
             rcgen::CertificateParams::new(vec!["localhost".to_owned()]).expect("valid");

@@ -359,3 +359,18 @@ fn a_hello_that_trickles_in_ends_by_the_deadline() {
         std::io::Write::write_all(&mut raw.stream, &[0]).is_err()
     });
 }
+
+/// A founder gives up its first query if the other one does not accept connections yet.
+#[test]
+fn a_dialler_that_gives_up_during_the_handshake_is_no_fault() {
+    let ca = TestCa::new();
+    let (one, _) = member(1, ca.options(host(1)));
+    let config = load(ca.issue("hasty", &Request::new([host(2)]))).dialler().expect("a CA");
+    let name = host(1).try_into().expect("an address");
+    let mut raw = Raw::connect(one.local_addrs()[0]);
+    let mut tls = rustls::ClientConnection::new(config, name).expect("a client");
+    tls.write_tls(&mut raw.stream).expect("a hello");
+    raw.stream.shutdown(std::net::Shutdown::Write).expect("open");
+    raw.stream.read_to_end(&mut Vec::new()).expect("it is closed after the count");
+    assert!(one.stats().faults.is_empty(), "{:?}", one.stats().faults);
+}

@@ -105,6 +105,7 @@ pub(super) const fn has_certificates(options: &TcpOptions) -> bool {
 pub(super) fn check(
     options: &TcpOptions,
     listeners: &[(TcpListener, Accepts)],
+    own_urls: &[String],
 ) -> Result<(), TcpError> {
     let needs = listeners.iter().any(|(_, accepts)| *accepts != Accepts::PlainText);
     if needs && !has_certificates(options) {
@@ -112,9 +113,15 @@ pub(super) fn check(
         return Err(TcpError::Certificates { reason });
     }
     #[cfg(feature = "tls")]
-    if options.tls.as_ref().is_some_and(|tls| tls.dialler().is_none()) {
-        let reason = "members check one another: name the file with the CAs to trust";
-        return Err(TcpError::Certificates { reason });
+    if let Some(tls) = &options.tls {
+        if tls.dialler().is_none() {
+            let reason = "members check one another: name the file with the CAs to trust";
+            return Err(TcpError::Certificates { reason });
+        }
+        let urls = own_urls.iter().filter_map(|url| PeerUrl::parse(url).ok());
+        let hosts = urls.filter(PeerUrl::is_secure).map(|url| url.host().to_owned()).collect();
+        tls.check_own(crate::tls::Role::Member { hosts }).map_err(TcpError::OwnCertificate)?;
     }
+    let _ = own_urls;
     Ok(())
 }

@@ -1,0 +1,90 @@
+//! Checks this side's certificates as the other side will (C9).
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use super::limits::Purpose;
+use super::rules::Verifier;
+use super::{Certificate, HandshakeFault, TlsError};
+
+/// What this side is to the other one. See [`Tls::check_own`](super::Tls::check_own).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Role {
+    /// It only accepts connections. Its clients may trust other CAs than it does.
+    Server,
+    /// It accepts and dials connections, and its peers are taken to check certificates as it does.
+    Member {
+        /// The hosts at which it is dialled with TLS.
+        hosts: Vec<String>,
+    },
+}
+
+/// A certificate with its intermediate ones, and their file.
+pub(super) type OwnChain = (PathBuf, Vec<CertificateDer<'static>>);
+
+/// This side's certificates, and its checks for those of others.
+#[derive(Clone, Debug)]
+pub(super) struct Own {
+    pub(super) accepting: OwnChain,
+    pub(super) dialling: OwnChain,
+    pub(super) verifier: Option<Arc<Verifier>>,
+}
+
+impl Own {
+    pub(super) fn certificate(&self) -> Certificate {
+        Certificate::new(&self.accepting.1[0])
+    }
+
+    /// The reasons for which this side would refuse its own certificates, each with the file.
+    pub(super) fn faults(&self, role: &Role) -> Vec<(&Path, HandshakeFault)> {
+        let Some(verifier) = &self.verifier else { return Vec::new() };
+        let verify = |(_, chain): &OwnChain, purpose| {
+            let verified = verifier.verify(&chain[0], &chain[1..], purpose, UnixTime::now());
+            verified.err().map(|error| HandshakeFault::from(&error))
+        };
+        let accepting = verify(&self.accepting, Purpose::Server);
+        let (accepting, dialling) = match role {
+            Role::Server => (
+                accepting.filter(|fault| matches!(fault, HandshakeFault::UnfitIssuer { .. })),
+                None,
+            ),
+            Role::Member { hosts } => {
+                let dialler = Certificate::new(&self.dialling.1[0]);
+                // A dialler needs to name only one of its hosts (C1).
+                let is_named = hosts.iter().any(|host| dialler.is_for_host(host));
+                (
+                    accepting.or_else(|| wrong_host(&self.certificate(), hosts)),
+                    verify(&self.dialling, Purpose::Client)
+                        .or_else(|| wrong_host(&dialler, hosts).filter(|_| !is_named)),
+                )
+            }
+        };
+        let both = [(&*self.accepting.0, accepting), (&*self.dialling.0, dialling)];
+        let mut faults: Vec<_> =
+            both.into_iter().filter_map(|(path, fault)| Some((path, fault?))).collect();
+        faults.dedup();
+        faults
+    }
+}
+
+fn wrong_host(certificate: &Certificate, hosts: &[String]) -> Option<HandshakeFault> {
+    let expected = hosts.iter().find(|host| !certificate.is_for_host(host))?.clone();
+    Some(HandshakeFault::WrongHost { expected, hosts: certificate.hosts_in_words() })
+}
+
+/// The error for a fault that prevents a start: one that an earlier release may have overlooked, so that an upgrade
+/// would cut a working member off. With any other fault it starts as before, since its peers may trust other CAs.
+pub(super) fn refusal(path: &Path, fault: &HandshakeFault) -> Option<TlsError> {
+    matches!(fault, HandshakeFault::UnfitIssuer { .. } | HandshakeFault::Revoked)
+        .then(|| TlsError::Refused { path: path.into(), fault: fault.clone() })
+}
+
+pub(super) fn warn(faults: &[(&Path, HandshakeFault)]) {
+    for (path, fault) in faults {
+        let path = path.display();
+        log::warn!("{path}: peers that check as this member does will refuse it, because {fault}");
+    }
+}

@@ -1,0 +1,232 @@
+//! The trusted certificates, and whether a chain leads to one of them.
+//!
+//! webpki builds and validates the path. What is added here refuses more (C7, C8), or accepts the exact bytes of a
+//! certificate that the operator has listed.
+
+use std::cell::Cell;
+use std::path::Path;
+
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
+use rustls::{DistinguishedName, Error};
+use webpki::{EndEntityCert, VerifiedPath};
+
+use super::algorithms::{KEYS, SIGNATURES};
+use super::files::certificates;
+use super::limits::{Limits, Purpose, Unfit};
+use super::revocation::Revocations;
+use super::signed::Signed;
+use super::{Certificate, HandshakeFault, TlsError, fault};
+
+/// The contents of the files with trusted and with revoked certificates.
+#[derive(Debug)]
+pub(super) struct TrustStore {
+    anchors: Vec<TrustAnchor<'static>>,
+    /// One for each anchor.
+    entries: Vec<Entry>,
+    revocations: Revocations,
+    ignores_limits: bool,
+}
+
+#[derive(Debug)]
+struct Entry {
+    certificate: Certificate,
+    key: SubjectPublicKeyInfoDer<'static>,
+    limits: Option<Limits>,
+    /// Whether a list of its issuer names it.
+    is_listed: bool,
+    /// Whether it is listed and no root, or is below such a certificate.
+    is_revoked: bool,
+}
+
+impl TrustStore {
+    /// Reads the files, and warns of each certificate that cannot issue others.
+    pub(super) fn load(
+        (path, bytes): (&Path, &[u8]),
+        revoked: Option<(&Path, &[u8])>,
+        ignores_limits: bool,
+    ) -> Result<Self, TlsError> {
+        let (mut anchors, mut entries) = (Vec::new(), Vec::new());
+        for (place, der) in (1..).zip(certificates(path, bytes)?) {
+            let Ok(anchor) = webpki::anchor_from_trusted_cert(&der) else {
+                log::warn!(
+                    "{}: certificate {place} cannot be read, and is skipped",
+                    path.display()
+                );
+                continue;
+            };
+            entries.push(Entry {
+                certificate: Certificate::new(&der),
+                key: webpki::spki_for_anchor(&anchor),
+                limits: Limits::parse(&der).ok(),
+                is_listed: false,
+                is_revoked: false,
+            });
+            anchors.push(anchor.to_owned());
+        }
+        if anchors.is_empty() {
+            let reason = "no CA's certificate can be read".to_owned();
+            return Err(TlsError::Unusable { path: path.into(), reason });
+        }
+        let mut store =
+            Self { anchors, entries, revocations: Revocations::default(), ignores_limits };
+        if let Some((path, bytes)) = revoked {
+            let keys: Vec<_> = store.entries.iter().map(|entry| entry.key.clone()).collect();
+            store.revocations = Revocations::load(path, bytes, &keys)?;
+            store.mark_revoked();
+        }
+        store.entries.iter().for_each(|entry| entry.warn_if_unfit(path, ignores_limits));
+        Ok(store)
+    }
+
+    /// Marks the trusted certificates that a list names, and those below them. A path ends at the first trusted
+    /// certificate, so no handshake would look them up.
+    fn mark_revoked(&mut self) {
+        let issuers: Vec<_> = self.entries.iter().map(|entry| self.issuers_of(entry)).collect();
+        for (at, issuers) in issuers.iter().enumerate() {
+            let key = issuers.first().map(|issuer| &self.entries[*issuer].key);
+            let is_listed = self.revocations.names(self.entries[at].certificate.as_der(), key);
+            self.entries[at].is_listed = is_listed;
+            // Scripts often give a root the same serial number as the first certificate that it issues.
+            self.entries[at].is_revoked = is_listed && !issuers.contains(&at);
+        }
+        while let Some(at) = (0..issuers.len()).find(|at| {
+            let is_revoked = |at: &usize| self.entries[*at].is_revoked;
+            !is_revoked(at) && !issuers[*at].is_empty() && issuers[*at].iter().all(is_revoked)
+        }) {
+            self.entries[at].is_revoked = true;
+        }
+    }
+
+    /// The positions of the trusted certificates whose key has signed this one; if none is found, as with SHA-1, of
+    /// those that have its issuer's name.
+    fn issuers_of(&self, entry: &Entry) -> Vec<usize> {
+        let Ok(signed) = Signed::parse(entry.certificate.as_der()) else { return Vec::new() };
+        let Ok((_, issuer)) = signed.serial_and_issuer() else { return Vec::new() };
+        let named =
+            (0..self.anchors.len()).filter(|at| *self.anchors[*at].subject == *issuer.value());
+        let (signers, others): (Vec<_>, _) =
+            named.partition(|at| signed.is_signed_by(&self.entries[*at].key));
+        if signers.is_empty() { others } else { signers }
+    }
+
+    /// The issuers to name to a client. Go's clients show only a certificate whose issuer is named, so that of a pinned
+    /// certificate is, too.
+    pub(super) fn issuer_hints(&self) -> Vec<DistinguishedName> {
+        let pinned = self.entries.iter().filter(|entry| entry.is_pin());
+        let issuers = pinned.filter_map(|entry| {
+            let signed = Signed::parse(entry.certificate.as_der()).ok()?;
+            Some(signed.serial_and_issuer().ok()?.1.value())
+        });
+        let mut names: Vec<&[u8]> =
+            self.anchors.iter().map(|it| &*it.subject).chain(issuers).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.into_iter().map(DistinguishedName::in_sequence).collect()
+    }
+
+    /// Checks a certificate with the intermediate ones that came with it.
+    pub(super) fn verify(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let leaf = EndEntityCert::try_from(der).map_err(fault::of_path)?;
+        if let Some(pinned) = self.entries.iter().find(|it| it.certificate.as_der() == &**der)
+            && let Some(limits) = &pinned.limits
+        {
+            if pinned.is_listed || pinned.is_revoked {
+                return Err(HandshakeFault::Revoked.into_error());
+            }
+            return limits.check_use(purpose, now).map_err(|unfit| fault::of_pinned(unfit, now));
+        }
+        // webpki goes on to other paths after a refusal, and then reports the error that it ranks highest.
+        let refusal = Cell::new(None);
+        let check = |path: &VerifiedPath<'_>| {
+            self.check_path(path, purpose, now).map_err(|fault| {
+                refusal.set(Some(fault));
+                webpki::Error::UnknownIssuer
+            })
+        };
+        leaf.verify_for_usage(
+            &SIGNATURES,
+            &self.anchors,
+            intermediates,
+            now,
+            purpose,
+            None,
+            Some(&check),
+        )
+        .map(drop)
+        .map_err(|error| {
+            refusal.take().map_or_else(|| fault::of_path(error), HandshakeFault::into_error)
+        })
+    }
+
+    /// Checks a path that webpki has found valid for revocations and for the limits of its issuers.
+    fn check_path(
+        &self,
+        path: &VerifiedPath<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), HandshakeFault> {
+        // Two trusted certificates may have the same name and key, and different limits.
+        let at = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
+        let trusted = &self.entries[at.ok_or(HandshakeFault::UnknownIssuer)?];
+        let mut key = trusted.key.clone();
+        for certificate in path.intermediate_certificates().rev().chain([&**path.end_entity()]) {
+            if trusted.is_revoked || self.revocations.names(&certificate.der(), Some(&key)) {
+                return Err(HandshakeFault::Revoked);
+            }
+            key = certificate.subject_public_key_info();
+        }
+        // A pinned certificate comes here only if `Limits` cannot read it. webpki has checked its dates and usage.
+        let is_itself = trusted.certificate.as_der() == &*path.end_entity().der();
+        if self.ignores_limits || is_itself {
+            return Ok(());
+        }
+        let unfit = |issuer: &Certificate, reason: Unfit| HandshakeFault::UnfitIssuer {
+            issuer: issuer.subject(),
+            reason: reason.to_string(),
+        };
+        // The only limit of an intermediate certificate that webpki does not check.
+        for der in path.intermediate_certificates().map(webpki::Cert::der) {
+            if Limits::parse(&der).is_ok_and(|limits| !limits.signs_certificates) {
+                return Err(unfit(&Certificate::new(&der), Unfit::KeyUsage));
+            }
+        }
+        let below = path.intermediate_certificates().count();
+        trusted.may_issue(below, purpose, now).map_err(|reason| unfit(&trusted.certificate, reason))
+    }
+}
+
+impl Entry {
+    fn may_issue(&self, below: usize, purpose: Purpose, now: UnixTime) -> Result<(), Unfit> {
+        let limits = self.limits.as_ref().ok_or(Unfit::Unreadable)?;
+        limits.check_issuer(below).and(limits.check_use(purpose, now))
+    }
+
+    /// Whether it is no CA, and so is trusted only as itself.
+    fn is_pin(&self) -> bool {
+        self.limits.as_ref().is_some_and(|it| it.check_issuer(0) == Err(Unfit::NoAuthority))
+    }
+
+    fn warn_if_unfit(&self, path: &Path, ignores_limits: bool) {
+        let advice = match self.may_issue(0, Purpose::Client, UnixTime::now()) {
+            _ if self.is_revoked => "is revoked, and is skipped: remove it".to_owned(),
+            _ if !self.certificate.has_supported_key() => {
+                format!("has a key that is not supported, and is skipped: keys must be {KEYS}")
+            }
+            Ok(()) => return,
+            Err(unfit) if ignores_limits => format!(
+                "{unfit}, and issues others only while the limits of CAs are ignored: renew or replace it"
+            ),
+            Err(unfit) if self.is_pin() => {
+                format!("{unfit}: it is accepted as itself, and skipped as the issuer of others")
+            }
+            Err(unfit) => format!("{unfit}, and is skipped as an issuer: renew or remove it"),
+        };
+        log::warn!("{}: {:?} {advice}", path.display(), self.certificate.subject());
+    }
+}
