@@ -134,7 +134,10 @@ impl Config {
         let client_hosts = hosts(listen_client.iter().chain(&listen_metrics), &advertise_client);
         let client_certificates = Certificates::for_clients(&flags.tls, &data_dir, client_hosts)?;
         let peer_hosts = hosts(&listen_peer, &advertise_peer);
-        let peer_certificates = Certificates::for_members(&flags.tls, &data_dir, peer_hosts)?;
+        let mut secure_peer = advertise_peer.clone();
+        secure_peer.retain(|url| url.starts_with("https:"));
+        let peer_certificates =
+            Certificates::for_members(&flags.tls, &data_dir, peer_hosts, hosts([], &secure_peer))?;
         let clients = client_certificates.as_ref();
         check_tls(&listen_peer, peer_certificates.as_ref(), "--peer-cert-file, --peer-key-file")?;
         check_tls(&listen_client, clients, "--cert-file, --key-file")?;

@@ -71,6 +71,11 @@ pub(crate) struct TlsFlags {
     #[arg(default_missing_value = "true", default_value = "false")]
     pub(crate) peer_auto_tls: bool,
 
+    /// Let trusted certificates issue others although they have expired, are no CAs, or have other limits. For both
+    /// ports, while such a CA is replaced.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    pub(crate) ignore_ca_limits: bool,
     /// For how many years a certificate of --auto-tls or --peer-auto-tls is valid. Nothing renews it.
     #[arg(long, value_parser = go::number::<u32>, value_name = "YEARS", default_value_t = 1)]
     pub(crate) self_signed_cert_validity: u32,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use oarlock_transport::tls::{Tls, TlsError, TlsOptions, TlsVersion};
+use oarlock_transport::tls::{HandshakeFault, Role, Tls, TlsError, TlsOptions, TlsVersion};
 
 use super::self_signed::SelfSigned;
 use crate::{
@@ -14,6 +14,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Certificates {
     options: TlsOptions,
+    role: Role,
     /// Each file, and the flag that names it.
     files: Vec<(PathBuf, &'static str)>,
     self_signed: Option<SelfSigned>,
@@ -93,7 +94,7 @@ impl Certificates {
     }
 
     /// The certificates for members; `None` if the flags name none. With `--peer-auto-tls`, the server makes one for
-    /// `hosts`.
+    /// `hosts`. The other members dial this one with TLS at the hosts in `dialled_at`.
     ///
     /// # Errors
     /// As for [`for_clients`](Self::for_clients).
@@ -101,6 +102,7 @@ impl Certificates {
         flags: &TlsFlags,
         data_dir: &Path,
         hosts: Vec<String>,
+        dialled_at: Vec<String>,
     ) -> Result<Option<Self>, Failure> {
         let port = Port {
             cert: Flag::new("--peer-cert-file", &flags.peer_cert_file),
@@ -122,6 +124,7 @@ impl Certificates {
         };
         let own = SelfSigned::new(data_dir.join("fixtures/peer"), hosts);
         let Some(mut certificates) = port.certificates(flags, own)? else { return Ok(None) };
+        certificates.role = Role::Member { hosts: dialled_at };
         if certificates.self_signed.is_some() {
             if port.trusted_ca.is_given() {
                 return Err(usage(
@@ -145,18 +148,22 @@ impl Certificates {
     /// Reads the files. With `--auto-tls`, makes them first, if this is the first start.
     ///
     /// # Errors
-    /// A file cannot be used. The message names it and its flag.
+    /// A file cannot be used, or this member's own certificate would be refused (C9). The message names the file
+    /// and its flag.
     pub(crate) fn load(&self) -> Result<Tls, Failure> {
         if let Some(own) = &self.self_signed {
             own.make_once()?;
         }
-        Tls::load(self.options.clone()).map_err(|error| self.failure(&error))
+        let tls = Tls::load(self.options.clone());
+        tls.and_then(|tls| tls.check_own(self.role.clone()).map(|()| tls))
+            .map_err(|error| self.failure(&error))
     }
 
     fn failure(&self, error: &TlsError) -> Failure {
         let (TlsError::Read { path, .. }
         | TlsError::Lacks { path, .. }
         | TlsError::Unusable { path, .. }
+        | TlsError::Refused { path, .. }
         | TlsError::Mismatch { key: path, .. }) = error
         else {
             return usage(format!("--cipher-suites: {error}")); // all else was checked before
@@ -164,7 +171,14 @@ impl Certificates {
         let flags: Vec<_> =
             self.files.iter().filter(|(file, _)| file == path).map(|(_, flag)| *flag).collect();
         if !flags.is_empty() {
-            return usage(format!("{}: {error}", flags.join(", "))).at(path, None);
+            let failure = usage(format!("{}: {error}", flags.join(", "))).at(path, None);
+            return match error {
+                TlsError::Refused { fault: HandshakeFault::UnfitIssuer { .. }, .. } => failure.help(
+                    "start the members with --ignore-ca-limits, renew or replace the CA, and start them without the \
+                     flag again",
+                ),
+                _ => failure,
+            };
         }
         let dir = path.parent().unwrap_or(path).display();
         usage(error).at(path, None).help(format!(
@@ -202,6 +216,7 @@ impl Port<'_> {
         };
         options = options
             .versions(oldest, newest)
+            .ignore_ca_limits(flags.ignore_ca_limits)
             .cipher_suites(suites.list())
             .allowed_hosts(self.allowed_hosts.list())
             .allowed_names(self.allowed_names.list());
@@ -214,7 +229,7 @@ impl Port<'_> {
         let files =
             [self.cert, self.key, self.client_cert, self.client_key, self.trusted_ca, self.revoked];
         let files = files.iter().filter_map(|flag| Some((flag.value?.into(), flag.name))).collect();
-        Ok(Some(Certificates { options, files, self_signed }))
+        Ok(Some(Certificates { options, role: Role::Server, files, self_signed }))
     }
 
     /// Checks the dependencies between the flags.

@@ -20,6 +20,7 @@ mod etcdctl;
 mod hosts;
 mod ports;
 mod restore;
+mod warnings;
 
 const BOUND: Duration = Duration::from_secs(20);
 const HOUR: Duration = Duration::from_secs(3600);
