@@ -75,7 +75,7 @@ mod sharers;
 pub use sharers::Sharers;
 
 mod upgrade;
-pub use upgrade::{UpgradeOptions, UpgradeReport, Version, upgrade};
+pub use upgrade::{UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_with_expired_ca};
 
 mod wait;
 pub use wait::eventually;

@@ -20,6 +20,9 @@ use oarlock_raftnode::Levels;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+mod expired_ca;
+pub use expired_ca::upgrade_with_expired_ca;
+
 mod secure;
 
 /// A server, as a member is started with it.

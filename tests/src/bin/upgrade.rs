@@ -6,7 +6,7 @@
     reason = "a command-line tool prints its results"
 )]
 
-use oarlock_tests::{Scratch, UpgradeOptions, Version, upgrade};
+use oarlock_tests::{Scratch, UpgradeOptions, Version, upgrade, upgrade_with_expired_ca};
 use std::process::ExitCode;
 
 const USAGE: &str = "upgrade OLD-BINARY NEW-BINARY [SEED]";
@@ -31,7 +31,15 @@ fn run(args: Vec<String>) -> Result<(), String> {
     let options = UpgradeOptions { from: version(from), to: version(to), writers: 8, seed };
     let scratch = Scratch::new("upgrade").map_err(|failure| failure.to_string())?;
     println!("seed {seed}, data in {}", scratch.path().display());
-    let problem = match upgrade(scratch.path(), &options, &mut |line| println!("{line}")) {
+    let say = &mut |line: &str| println!("{line}");
+    let upgraded = upgrade_with_expired_ca(
+        &scratch.path().join("expired-ca"),
+        &options.from,
+        &options.to,
+        say,
+    )
+    .and_then(|()| upgrade(scratch.path(), &options, say));
+    let problem = match upgraded {
         Ok(report) => {
             for line in &report.lost {
                 println!("LOST {line}");

@@ -1,7 +1,9 @@
 //! `cargo xtask upgrade` without an earlier binary: members that are capped at level 0.0 stand in for the first
 //! release.
 
-use oarlock_tests::{UpgradeOptions, Version, scenario, server_binary, upgrade};
+use oarlock_tests::{
+    UpgradeOptions, Version, scenario, server_binary, upgrade, upgrade_with_expired_ca,
+};
 
 /// L1, L2, L9.
 #[test]
@@ -15,5 +17,14 @@ fn an_upgrade_member_by_member_loses_nothing() {
         assert!(report.lost.is_empty(), "seed {seed}\n{}", report.lost.join("\n"));
         eprintln!("acked {}, unknown {}, lost 0", report.acked, report.unknown);
         Ok(())
+    });
+}
+
+/// C9. Members with `--ignore-ca-limits` stand in for cebf256.
+#[test]
+fn an_upgrade_with_an_expired_ca_cuts_nobody_off() {
+    scenario("expired CA", |scratch| {
+        let version = Version { binary: server_binary()?, flags: Vec::new() };
+        upgrade_with_expired_ca(scratch.path(), &version, &version, &mut |line| eprintln!("{line}"))
     });
 }
