@@ -97,7 +97,9 @@ pub enum TcpError {
     Stopped,
     /// Peers would refuse this member's certificate. See [`Tls::check_own`](crate::tls::Tls::check_own).
     #[cfg(feature = "tls")]
-    #[error("{0} (`TlsOptions::ignore_ca_limits` keeps an unfit CA in use while it is replaced)")]
+    #[error(
+        "{0} (if a CA is unfit, `TlsOptions::ignore_ca_limits` keeps it in use while it is replaced)"
+    )]
     OwnCertificate(crate::tls::TlsError),
 }
 

@@ -133,7 +133,7 @@ impl List {
     /// A CA keeps its name when it gets a new key (RFC 5280, 5), and its key when a tool drops a part of its name.
     fn is_of(&self, issuer: &CanonicalName, key: Option<&SubjectPublicKeyInfoDer<'_>>) -> bool {
         let has_signed = |key| Signed::parse(&self.der).is_ok_and(|list| list.is_signed_by(key));
-        self.issuer.parts == issuer.parts || key.map_or(!self.has_trusted_signer, has_signed)
+        self.issuer.parts == issuer.parts || key.is_some_and(has_signed)
     }
 }
 

@@ -45,6 +45,11 @@ impl<'a> Signed<'a> {
         })
     }
 
+    /// Whether webpki knows the algorithm of the signature.
+    pub(super) fn is_supported(&self) -> bool {
+        SIGNATURES.iter().any(|one| *one.signature_alg_id() == *self.algorithm.value())
+    }
+
     /// Whether webpki finds the signature to be one of this key.
     pub(super) fn is_signed_by(&self, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
         let Ok(key) = RawPublicKeyEntity::try_from(key) else { return false };

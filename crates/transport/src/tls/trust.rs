@@ -17,6 +17,9 @@ use super::revocation::Revocations;
 use super::signed::Signed;
 use super::{Certificate, HandshakeFault, TlsError, fault};
 
+/// How many CAs above a trusted certificate are looked up: as many as webpki allows in a path.
+const MAX_CAS_ABOVE: usize = 6;
+
 /// The contents of the files with trusted and with revoked certificates.
 #[derive(Debug)]
 pub(super) struct TrustStore {
@@ -81,13 +84,14 @@ impl TrustStore {
     /// Marks the trusted certificates that a list names, and those below them. A path ends at the first trusted
     /// certificate, so no handshake would look them up.
     fn mark_revoked(&mut self) {
-        let issuers: Vec<_> = self.entries.iter().map(|entry| self.issuers_of(entry)).collect();
+        let issuers: Vec<_> = (0..self.entries.len()).map(|at| self.issuers_of(at)).collect();
         for (at, issuers) in issuers.iter().enumerate() {
             let key = issuers.first().map(|issuer| &self.entries[*issuer].key);
             let is_listed = self.revocations.names(self.entries[at].certificate.as_der(), key);
             self.entries[at].is_listed = is_listed;
             // Scripts often give a root the same serial number as the first certificate that it issues.
-            self.entries[at].is_revoked = is_listed && !issuers.contains(&at);
+            let is_root = issuers.contains(&at) && !self.entries[at].is_pin();
+            self.entries[at].is_revoked = is_listed && !is_root;
         }
         while let Some(at) = (0..issuers.len()).find(|at| {
             let is_revoked = |at: &usize| self.entries[*at].is_revoked;
@@ -97,16 +101,36 @@ impl TrustStore {
         }
     }
 
-    /// The positions of the trusted certificates whose key has signed this one; if none is found, as with SHA-1, of
-    /// those that have its issuer's name.
-    fn issuers_of(&self, entry: &Entry) -> Vec<usize> {
+    /// The positions of the trusted certificates whose key has signed the one at `at`; if that cannot be checked, as
+    /// with SHA-1, of those that have its issuer's name.
+    fn issuers_of(&self, at: usize) -> Vec<usize> {
+        let entry = &self.entries[at];
         let Ok(signed) = Signed::parse(entry.certificate.as_der()) else { return Vec::new() };
         let Ok((_, issuer)) = signed.serial_and_issuer() else { return Vec::new() };
+        if signed.is_signed_by(&entry.key) {
+            return vec![at]; // many pinned certificates may have one name
+        }
         let named =
             (0..self.anchors.len()).filter(|at| *self.anchors[*at].subject == *issuer.value());
-        let (signers, others): (Vec<_>, _) =
-            named.partition(|at| signed.is_signed_by(&self.entries[*at].key));
-        if signers.is_empty() { others } else { signers }
+        named
+            .filter(|at| !signed.is_supported() || signed.is_signed_by(&self.entries[*at].key))
+            .collect()
+    }
+
+    /// Whether a list names one of the CAs above `trusted` that the peer has sent. They are found by their names.
+    fn is_below_revoked(&self, trusted: &Entry, sent: &[CertificateDer<'_>]) -> bool {
+        fn issuer(der: &[u8]) -> Option<&[u8]> {
+            Some(Signed::parse(der).ok()?.serial_and_issuer().ok()?.1.value())
+        }
+        let above = |below: &&[u8]| {
+            let name = issuer(below)?;
+            let has_name =
+                |der| webpki::anchor_from_trusted_cert(der).is_ok_and(|it| *it.subject == *name);
+            // A root is left out, as in `mark_revoked`.
+            sent.iter().find(|der| has_name(der) && issuer(der) != Some(name)).map(|der| &der[..])
+        };
+        let chain = std::iter::successors(Some(trusted.certificate.as_der()), above);
+        chain.skip(1).take(MAX_CAS_ABOVE).any(|der| self.revocations.names(der, None))
     }
 
     /// The issuers to name to a client. Go's clients show only a certificate whose issuer is named, so that of a pinned
@@ -136,7 +160,8 @@ impl TrustStore {
         if let Some(pinned) = self.entries.iter().find(|it| it.certificate.as_der() == &**der)
             && let Some(limits) = &pinned.limits
         {
-            if pinned.is_listed || pinned.is_revoked {
+            if pinned.is_listed || pinned.is_revoked || self.is_below_revoked(pinned, intermediates)
+            {
                 return Err(HandshakeFault::Revoked.into_error());
             }
             return limits.check_use(purpose, now).map_err(|unfit| fault::of_pinned(unfit, now));
@@ -144,7 +169,7 @@ impl TrustStore {
         // webpki goes on to other paths after a refusal, and then reports the error that it ranks highest.
         let refusal = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
-            self.check_path(path, purpose, now).map_err(|fault| {
+            self.check_path(path, intermediates, purpose, now).map_err(|fault| {
                 refusal.set(Some(fault));
                 webpki::Error::UnknownIssuer
             })
@@ -168,12 +193,16 @@ impl TrustStore {
     fn check_path(
         &self,
         path: &VerifiedPath<'_>,
+        sent: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), HandshakeFault> {
         // Two trusted certificates may have the same name and key, and different limits.
         let at = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let trusted = &self.entries[at.ok_or(HandshakeFault::UnknownIssuer)?];
+        if self.is_below_revoked(trusted, sent) {
+            return Err(HandshakeFault::Revoked);
+        }
         let mut key = trusted.key.clone();
         for certificate in path.intermediate_certificates().rev().chain([&**path.end_entity()]) {
             if trusted.is_revoked || self.revocations.names(&certificate.der(), Some(&key)) {
@@ -213,10 +242,16 @@ impl Entry {
     }
 
     fn warn_if_unfit(&self, path: &Path, ignores_limits: bool) {
-        let advice = match self.may_issue(0, Purpose::Client, UnixTime::now()) {
+        let may_issue = |purpose| self.may_issue(0, purpose, UnixTime::now());
+        let (of_clients, of_servers) = (may_issue(Purpose::Client), may_issue(Purpose::Server));
+        let advice = match of_clients.and(of_servers) {
             _ if self.is_revoked => "is revoked, and is skipped: remove it".to_owned(),
             _ if !self.certificate.has_supported_key() => {
                 format!("has a key that is not supported, and is skipped: keys must be {KEYS}")
+            }
+            _ if self.is_listed => {
+                "is in its own revocation list, and still issues others: if it is meant, remove it"
+                    .to_owned()
             }
             Ok(()) => return,
             Err(unfit) if ignores_limits => format!(
@@ -224,6 +259,9 @@ impl Entry {
             ),
             Err(unfit) if self.is_pin() => {
                 format!("{unfit}: it is accepted as itself, and skipped as the issuer of others")
+            }
+            Err(unfit) if of_clients.or(of_servers).is_ok() => {
+                format!("{unfit}, and is skipped as an issuer for that side of a connection")
             }
             Err(unfit) => format!("{unfit}, and is skipped as an issuer: renew or remove it"),
         };

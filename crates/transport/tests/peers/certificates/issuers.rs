@@ -260,6 +260,26 @@ fn a_revoked_ca_issues_nothing_although_it_is_trusted() {
 }
 
 #[test]
+fn a_revocation_counts_above_a_trusted_certificate_and_for_one_that_only_looks_like_a_root() {
+    let setup = Setup::new();
+    let root = ca("root", None, plain);
+    let (first, rollover) = (ca("first", Some(&root), plain), ca("root", Some(&root), plain));
+    let (second, pin) = (ca("second", Some(&first), plain), leaf("pin", None, plain));
+    let [of_first, of_second, of_rollover, of_pin] =
+        [&first, &second, &rollover, &pin].map(|it| leaf("one", Some(it), plain));
+    let list = setup.file(&(root.list(&[&first, &rollover], plain) + &pin.list(&[&pin], plain)));
+    for (trusted, chain) in [
+        (&[&root, &of_first][..], &[&of_first, &first][..]),
+        (&[&root, &second], &[&of_second, &second, &first]),
+        (&[&rollover], &[&of_rollover]),
+        (&[&pin], &[&of_pin]),
+    ] {
+        let judge = setup.trusting(trusted).revoked(&list).ignore_ca_limits(true);
+        assert_eq!(setup.verdict(&judge, chain), REVOKED);
+    }
+}
+
+#[test]
 fn a_ca_with_a_new_key_keeps_its_clients_and_its_revocations() {
     let setup = Setup::new();
     let (old, new) = (ca("root", None, plain), ca("root", None, plain));
@@ -281,6 +301,10 @@ fn a_serial_number_is_revoked_only_for_its_ca() {
     assert_eq!(setup.verdict(&judge, &[&revoked]), REVOKED);
     assert_eq!(setup.verdict(&judge, &[&other]), Ok(()));
     assert_eq!(setup.verdict(&judge, &[&leaf("c", Some(&one), plain)]), Ok(()));
+    let middle = ca("middle", Some(&two), first);
+    let judge = judge.trusted_ca(setup.bundle(&[&middle]));
+    let issued = leaf("d", Some(&middle), plain);
+    assert_eq!(setup.verdict(&judge, &[&issued]), Ok(()), "the list of a stranger counts");
 }
 
 #[test]
