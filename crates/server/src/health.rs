@@ -11,7 +11,7 @@ use axum::{
 };
 use serde::Serialize;
 
-use crate::{api::Error, backend::Backend, http::json, quota};
+use crate::{api::Error, backend::Backend, held_back, http::json, quota};
 
 /// How long a check waits for a read. Probes give up after a few seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ struct Checked<B> {
 }
 
 /// One check of `/livez` or `/readyz`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     DataCorruption,
     SerializableRead,
@@ -115,9 +115,18 @@ async fn run<B: Backend>(
         }
     }
     let is_verbose = pairs().any(|(name, _)| name == "verbose");
+    if is_healthy && !is_verbose {
+        report.clear();
+    }
+    // This is no failure: an upgrade that waits for each member to be ready would never get to the last one.
+    if checks == READYZ
+        && is_healthy
+        && let Some(reason) = held_back::reason(&checked.backend).await
+    {
+        report += &format!("[!]{reason}\n");
+    }
     let (status, body) = match is_healthy {
-        true if is_verbose => (StatusCode::OK, report + "ok\n"),
-        true => (StatusCode::OK, "ok\n".to_owned()),
+        true => (StatusCode::OK, report + "ok\n"),
         false => (StatusCode::SERVICE_UNAVAILABLE, report),
     };
     const NO_SNIFF: (HeaderName, &str) =

@@ -6,7 +6,7 @@ use std::{
 };
 
 use oarlock_membership::{Cluster, JoinError, Member, match_peers};
-use oarlock_raftnode::bootstrap::{self, Unwelcome, ask_members_with};
+use oarlock_raftnode::bootstrap::{Unwelcome, ask_members_with};
 use oarlock_transport::TcpOptions;
 
 use crate::{
@@ -34,20 +34,11 @@ pub(crate) fn options(config: &Config) -> Result<TcpOptions, Failure> {
     })
 }
 
-/// Refuses to found a cluster that exists already, or while all peers belong to another one.
-///
-/// # Errors
-/// See [`check_not_bootstrapped`](bootstrap::check_not_bootstrapped) (exit 78).
-pub(crate) fn check_not_bootstrapped(
-    config: &Config,
-    network: &TcpOptions,
-    cluster: &Cluster,
-    id: u64,
-) -> Result<(), Failure> {
+/// The clusters that the other founders report; `None` for each that does not answer.
+pub(crate) fn ask_founders(config: &Config, network: &TcpOptions) -> Vec<Option<Cluster>> {
     let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
     let others: Vec<_> = others.map(|(_, urls)| urls.clone()).collect();
-    let answers = ask_members_with(network, &others, ANSWER_TIMEOUT);
-    bootstrap::check_not_bootstrapped(id, cluster, &answers).map_err(|error| unwelcome(&error))
+    ask_members_with(network, &others, ANSWER_TIMEOUT)
 }
 
 /// The failure for an objection of the other members, with advice in terms of flags.
@@ -64,7 +55,9 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::Strangers { .. } => {
             "check --initial-cluster, --initial-cluster-token and --data-dir; to become a member of theirs, `etcdctl \
              member add` it and start it with an empty directory and --initial-cluster-state existing. Members that \
-             were restored from different backups are strangers, too: restore all of them from the same file"
+             were restored from different backups are strangers, too: restore all of them from the same file. So is a \
+             founder that began at other levels while it could not reach the others: if it has never served, delete \
+             its data and start it while they run"
         }
         Unwelcome::NotItsPlace { .. } => {
             "check --data-dir: it belongs to the other member's place, or is a copy of its data; if the member has \

@@ -123,6 +123,7 @@ async fn serve(
         .map_err(|error| Failure::new(Kind::Io, format_args!("cannot start threads: {error}")))?;
     let mut tasks = client_ports.serve(&loops, &served, node.refused_clients(), &stopping)?;
     tokio::spawn(node.freeing().clone().run());
+    tokio::spawn(crate::held_back::warn(node.clone()));
     tokio::spawn(compaction::auto_compact(node.clone(), config.retention));
     tokio::spawn(leases::revoke_when_due(node.clone()));
     if let Some(questions) = node.questions() {

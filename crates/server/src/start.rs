@@ -20,7 +20,7 @@ use crate::{
     cli::TailChoice,
     config::{Config, ForceNew, InitialState},
     exit::{Failure, Kind},
-    fault,
+    fault, founding,
     listen::Open,
     metrics::Metrics,
     node::Node,
@@ -127,7 +127,8 @@ fn boot_first(config: &Config, network: &TcpOptions) -> Result<Boot, Failure> {
                     Failure::new(Kind::Internal, "a listed member is not in the cluster")
                 })?
                 .id;
-            peers::check_not_bootstrapped(config, network, &cluster, id)?;
+            let answers = peers::ask_founders(config, network);
+            let cluster = founding::cluster(&cluster, id, config.max_levels, answers)?;
             Ok(Boot::New { id, cluster })
         }
         InitialState::Existing => {

@@ -4,6 +4,7 @@
 mod corruption;
 mod crash;
 mod damage;
+mod founding;
 mod locks;
 mod members;
 mod one;

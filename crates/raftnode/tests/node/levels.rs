@@ -272,6 +272,32 @@ fn founders_begin_at_their_level_and_refuse_others() {
     assert!(matches!(refused, Err(BootError::Founders(_))), "{refused:?}");
 }
 
+/// Members that are not connected yet do not hold back the level at which the cluster is founded.
+#[test]
+fn a_level_that_is_in_the_log_is_waited_for() {
+    let cluster = founders(&["a", "b"]).founded_at(Levels::new(1, 1));
+    let id = cluster.members().next().expect("listed").id;
+    let (mut store, snapshots) = (MemStore::new(), MemSnapshots::new());
+    let recovered = boot(&mut store, &snapshots, &Boot::New { id, cluster }).expect("it boots");
+    let transport = Arc::new(MemNetwork::new(6).endpoint(recovered.identity()));
+    let builder = NodeBuilder::new(config(), recovered, Box::new(store), Arc::new(snapshots));
+    let (node, mut queue) =
+        builder.machine_level(1).start_handoff::<(), _>(0, |_| Ok(transport)).expect("it starts");
+    wait_for("the founders to be applied, and the level not yet", || {
+        let mut apply = queue.recv_timeout(Duration::from_millis(5)).expect("it runs");
+        while let Some(step) = apply.step() {
+            if matches!(step, Step::Members(cluster) if cluster.members().len() == 2) {
+                wait_for("the founders", || node.cluster().members().nth(1).map(drop));
+                let late = node.wait_machine_level(1, Duration::ZERO).expect_err("not applied");
+                assert_eq!(late.held_back_by, []);
+                return Some(());
+            }
+        }
+        apply.done();
+        None
+    });
+}
+
 /// L4, for a log that a newer version of this library wrote.
 #[test]
 fn a_log_of_a_later_library_level_is_refused_and_both_levels_are_named() {

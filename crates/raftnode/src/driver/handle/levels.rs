@@ -39,7 +39,9 @@ impl<R: Send + 'static> NodeHandle<R> {
             return Ok(());
         }
         let needed = Levels { library: now.library.max(1), machine: level };
-        let held_back_by = shared.held_back_by(needed);
+        // No member holds back a rise that is in the log already, as after a founding or a restart.
+        let is_in_log = shared.gate.lock().rises().in_log().machine >= level;
+        let held_back_by = if is_in_log { Vec::new() } else { shared.held_back_by(needed) };
         if held_back_by.is_empty() {
             let risen = shared.wait(Some(timeout), |published| {
                 let risen = published.cluster.levels().machine >= level;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use oarlock_kv::backup::{self, Checksum, Restored};
-use oarlock_membership::{Cluster, Levels};
+use oarlock_membership::Cluster;
 use oarlock_raftnode::{LogStore, WalOptions, bootstrap::found_from_backup};
 
 use super::{BackupFile, refused};
@@ -16,13 +16,11 @@ use crate::{
     cli::{self, RestoreFlags},
     config::{Config, member_dir},
     exit::{Failure, Kind},
-    fault, quota, replica,
+    fault,
+    founding::LEVELS,
+    quota, replica,
     tools::print,
 };
-
-/// The levels of a cluster that begins with a backup: the lowest at which the store can be written with its history.
-/// The cluster rises by itself to what its members read.
-const LEVELS: Levels = Levels { library: 1, machine: 1 };
 
 /// A file in the data directory for as long as it is incomplete. A member does not start beside it.
 const UNFINISHED: &str = "restore.unfinished";
