@@ -182,13 +182,14 @@ impl Cluster {
         Ok(Self { members, ..Self::new(id) })
     }
 
-    /// Sets how many learners the cluster allows at a time.
+    /// Sets how many learners the cluster allows at a time, for changes that
+    /// [carry no limit](crate::ChangeRequest::with_max_learners) themselves.
     ///
     /// The limit decides which changes are refused when they are applied, so it must be the same on every member. Set
     /// it when the cluster is founded, and never change it.
     ///
-    /// No entry of the log records the limit, so `oarlock-raftnode` does not take it from the founding cluster. There,
-    /// set it on `Recovered::cluster` before every start of every member.
+    /// `oarlock-raftnode` does not take it from the founding cluster. There, set it on `Recovered::cluster` before the
+    /// first start of every founder. It is kept with the log, and a start or a peer with another one is refused.
     #[must_use]
     pub fn with_max_learners(self, max_learners: u64) -> Self {
         Self { max_learners, ..self }
@@ -251,7 +252,7 @@ impl Cluster {
         &self.removed
     }
 
-    /// How many learners the cluster allows at a time.
+    /// How many learners the cluster allows at a time, unless a change carries its own limit.
     #[must_use]
     pub fn max_learners(&self) -> u64 {
         self.max_learners

@@ -1,9 +1,11 @@
-//! Changes of the members that a plain [`Change`] cannot express: with a condition, a later promotion, or a demotion.
+//! Changes of the members that a plain [`Change`] cannot express: with a condition, a later promotion, a demotion, or
+//! a limit of learners.
 //!
 //! The additions are one more field of the conf change's JSON context:
 //!
 //! ```text
-//! "request": {"intent": "promote_later" | "promote_awaited" | "demote", "expected": {"voters": [], "learners": []}}
+//! "request": {"intent": "promote_later" | "promote_awaited" | "demote", "expected": {"voters": [], "learners": []},
+//!             "max_learners": 3}
 //! ```
 
 use std::collections::BTreeSet;
@@ -46,6 +48,8 @@ struct Additions {
     intent: Option<Intent>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expected: Option<Roles>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    max_learners: Option<u64>,
 }
 
 /// Refines the only step of a change.
@@ -121,7 +125,7 @@ impl ChangeRequest {
     fn with_intent(change: Change, intent: Intent) -> Self {
         Self {
             entry: ChangeEntry::new(change),
-            additions: Additions { intent: Some(intent), expected: None },
+            additions: Additions { intent: Some(intent), ..Additions::default() },
         }
     }
 
@@ -142,6 +146,20 @@ impl ChangeRequest {
         let (voters, learners) = (voters.into_iter().collect(), learners.into_iter().collect());
         self.additions.expected = Some(Roles { voters, learners });
         self
+    }
+
+    /// Lets the change be judged by this limit of learners instead of [the cluster's](Cluster::max_learners). The entry
+    /// carries it, so no setting of a member decides the result.
+    #[must_use]
+    pub const fn with_max_learners(mut self, max_learners: u64) -> Self {
+        self.additions.max_learners = Some(max_learners);
+        self
+    }
+
+    /// The limit of learners that the request carries.
+    #[must_use]
+    pub const fn max_learners(&self) -> Option<u64> {
+        self.additions.max_learners
     }
 
     /// Sets the proposal whose caller gets the answer.
@@ -230,6 +248,18 @@ impl Cluster {
     /// [`ChangeError::OtherMembers`] if the request expects other members; otherwise the first objection to the change.
     /// Nothing was changed.
     pub fn apply_request(
+        &mut self,
+        configuration: &Configuration,
+        request: &ChangeRequest,
+    ) -> Result<Configuration, ChangeError> {
+        let own = self.max_learners;
+        self.max_learners = request.max_learners().unwrap_or(own);
+        let applied = self.apply_within_limit(configuration, request);
+        self.max_learners = own;
+        applied
+    }
+
+    fn apply_within_limit(
         &mut self,
         configuration: &Configuration,
         request: &ChangeRequest,

@@ -63,6 +63,7 @@ pub struct Config {
     pub(crate) seed: Option<u64>,
     pub(crate) lease_drift: Option<u32>,
     pub(crate) max_levels: Option<Levels>,
+    pub(crate) max_learners: Option<u64>,
     pub(crate) comparison_interval: Duration,
 }
 
@@ -196,6 +197,7 @@ impl Config {
             seed: None,
             lease_drift: None,
             max_levels: None,
+            max_learners: None,
             comparison_interval: Duration::ZERO,
         }
     }
@@ -436,13 +438,25 @@ impl Config {
     /// A cap below what the member's log holds already has no effect.
     ///
     /// Defaults to everything that the program reads, if its state machine has levels or
-    /// [its own data](crate::StateMachine::keeps_own_data), or with a [profile](crate::NodeBuilder::profile) or a
-    /// [`comparison_interval`](Self::comparison_interval). Otherwise defaults to 0 and 0, so that a new version of this
-    /// crate does not close the way back unasked. Set [`Levels::ALL`] on every member for
-    /// [`add_voter`](crate::NodeHandle::add_voter), [`demote`](crate::NodeHandle::demote) and changes with a condition,
-    /// and if the cluster was [founded](crate::membership::Cluster::founded_at) at a higher level.
+    /// [its own data](crate::StateMachine::keeps_own_data), or with a [profile](crate::NodeBuilder::profile),
+    /// [`max_learners`](Self::max_learners) or a [`comparison_interval`](Self::comparison_interval). Otherwise defaults
+    /// to 0 and 0, so that a new version of this crate does not close the way back unasked. Set [`Levels::ALL`] on
+    /// every member for [`add_voter`](crate::NodeHandle::add_voter), [`demote`](crate::NodeHandle::demote) and changes
+    /// with a condition, and if the cluster was [founded](crate::membership::Cluster::founded_at) at a higher level.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.max_levels = Some(levels);
+        self
+    }
+
+    /// How many learners there may be after an addition or a demotion that is requested on this node. Defaults to
+    /// [the cluster's limit](crate::membership::Cluster::max_learners), which is 1, as in etcd: each learner that
+    /// catches up takes a snapshot's worth of the leader's disk and network.
+    ///
+    /// The entry carries the limit, so members with different values still agree on its result (L12). That needs
+    /// [library level 4](crate::levels::LEARNER_LIMITS); below it, these requests fail with
+    /// [`ChangeMembersError::Level`](crate::ChangeMembersError::Level).
+    pub const fn max_learners(mut self, learners: u64) -> Self {
+        self.max_learners = Some(learners);
         self
     }
 

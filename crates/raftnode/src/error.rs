@@ -536,6 +536,18 @@ pub enum StartError {
         /// The index of the snapshot's head.
         snapshot: u64,
     },
+    /// `Recovered::cluster` was given another [limit of learners](crate::membership::Cluster::with_max_learners) than
+    /// the log is kept with. The node would replay the log to other members than the rest of the cluster has (L12).
+    #[error(
+        "max_learners is {kept} in this member's log, and Cluster::with_max_learners has set {given}: leave that call \
+         out, and change the limit with Config::max_learners"
+    )]
+    MaxLearners {
+        /// The limit of the log.
+        kept: u64,
+        /// The limit of this start.
+        given: u64,
+    },
 }
 
 /// Why a node ended by itself. Nothing acknowledged is lost. Remove the cause, and start the node again.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use bytes::{Buf, Bytes};
-use oarlock_membership::{Cluster, Levels, record};
+use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels, record};
 use prost::Message;
 
 use crate::proposal::{Window, WindowError};
@@ -260,6 +260,20 @@ impl SnapshotHead {
             return Err(SnapshotHeadError::Checksum);
         }
         Ok((Self::decode(head.into())?, has_content))
+    }
+
+    /// The cluster's limit of learners (L12). `None` for the snapshot of a founding from a backup, which is written
+    /// before the owner can set the limit.
+    pub(crate) fn max_learners(&self) -> Option<u64> {
+        let limit = self.cluster.max_learners();
+        (self.mark.index > 1 || limit != DEFAULT_MAX_LEARNERS).then_some(limit)
+    }
+
+    /// Takes the limit of learners of the cluster that this snapshot replaces, if it has none itself.
+    pub(crate) fn inherit_max_learners(mut self, replaced: &Cluster) -> Self {
+        let limit = self.max_learners().unwrap_or(replaced.max_learners());
+        self.cluster = self.cluster.with_max_learners(limit);
+        self
     }
 
     /// The data of a `MsgSnapshot`: the head, and the length of the content that is sent with it.

@@ -97,6 +97,7 @@ pub fn found_from_backup(
     let recovered = Recovered {
         rises: Rises::after(cluster.levels()),
         changes: Changes::none_through(INDEX),
+        kept_max_learners: head.max_learners(),
         cluster,
         snapshot: Some(mark),
         head: Some(head),

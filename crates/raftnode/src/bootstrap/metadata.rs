@@ -81,6 +81,23 @@ pub(super) fn with_own_data(record: &[u8]) -> Bytes {
     [record, &Extension { has_own_data: true }.encode_to_vec()].concat().into()
 }
 
+/// Another such field: the cluster's limit of learners (L12). Releases up to cebf256 drop it at their start.
+#[derive(Clone, PartialEq, Message)]
+struct LearnerLimit {
+    #[prost(uint64, optional, tag = "17")]
+    max_learners: Option<u64>,
+}
+
+/// The limit of learners in an encoded record, if it has one.
+pub(super) fn max_learners(record: &[u8]) -> Option<u64> {
+    LearnerLimit::decode(record).ok()?.max_learners
+}
+
+/// An encoded record with this limit of learners; `None` leaves it as it is.
+pub(super) fn with_max_learners(record: &[u8], max_learners: Option<u64>) -> Bytes {
+    [record, &LearnerLimit { max_learners }.encode_to_vec()].concat().into()
+}
+
 impl Metadata {
     /// The record of a member's first start, without contacts. None of the numbers may be 0.
     #[must_use]
@@ -98,7 +115,8 @@ impl Metadata {
 
     /// Encodes the record that replaces `previous`, and keeps the fields of `previous` that this type does not have.
     pub(super) fn encode_over(&self, previous: &[u8]) -> Bytes {
-        if has_own_data(previous) { with_own_data(&self.encode()) } else { self.encode() }
+        let record = with_max_learners(&self.encode(), max_learners(previous));
+        if has_own_data(previous) { with_own_data(&record) } else { record }
     }
 
     /// Encodes the record for the log.

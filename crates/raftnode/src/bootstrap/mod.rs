@@ -30,9 +30,11 @@ mod welcome;
 pub use welcome::{
     Place, Unwelcome, ask_members, ask_members_with, check_not_bootstrapped, check_welcome,
 };
-pub(crate) use welcome::{ask_all, check_birth};
+pub(crate) use welcome::{ask_all, check_birth, check_max_learners};
 
 mod checks;
+
+mod learners;
 
 mod seal;
 pub use seal::FieldChanged;
@@ -104,9 +106,10 @@ pub enum Boot {
 ///
 /// # Fields that may be changed
 ///
-/// A caller may change `contacts`, `rescued` and `promised`, and the [limit of learners](Cluster::with_max_learners) in
-/// `cluster`. All other fields describe the log. With other values a node could vote twice, or skip or repeat entries,
-/// so it refuses them with the same error. [`check_unchanged`](Self::check_unchanged) names the field.
+/// A caller may change `contacts`, `rescued` and `promised`, and before the first start the
+/// [limit of learners](Cluster::with_max_learners) in `cluster` ([`StartError::MaxLearners`]). All other fields
+/// describe the log. With other values a node could vote twice, or skip or repeat entries, so it refuses them with
+/// [`StartError::NotRecovered`]. [`check_unchanged`](Self::check_unchanged) names the field.
 #[derive(Debug)]
 pub struct Recovered {
     /// This member's id.
@@ -152,6 +155,8 @@ pub struct Recovered {
     pub(crate) rises: Rises,
     /// Whether the snapshot is a head without content.
     pub(crate) is_bare: bool,
+    /// The limit of learners of the snapshot, or else of the log's metadata; `None` if neither has one yet.
+    kept_max_learners: Option<u64>,
     /// The public fields as the boot returned them; `None` until it returns.
     seal: Option<Box<seal::Seal>>,
 }

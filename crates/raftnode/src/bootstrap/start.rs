@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oarlock_membership::{Cluster, Levels};
+use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::checks::{Boundaries, Found, check_log, find_snapshot};
+use super::metadata::{max_learners, with_max_learners};
 use super::{BootError, Metadata, Recovered};
 use crate::failpoint::fail_point;
 use crate::levels::{self, Rises};
 use crate::storage::{Changes, LogBatch, LogState, LogStore, SnapshotStore};
-use crate::{Payload, Window, convert};
+use crate::{Payload, SnapshotHead, Window, convert};
 
 /// Founds a cluster as etcd's raft does in `StartNode`: conf changes 1 to n of term 1 add the founding members, and
 /// count as committed. The configuration at index 0 is empty, so a member that joins later replays the same entries,
@@ -71,9 +72,13 @@ pub(super) fn join(
     }
     check_self(id, cluster)?;
     let metadata = first_metadata(id, cluster);
-    write(id, store, &LogBatch { metadata: Some(metadata.encode()), ..LogBatch::default() })?;
+    // The default says nothing, because the caller may have made the list itself, and set the limit after the boot.
+    let kept_max_learners = Some(cluster.max_learners()).filter(|max| *max != DEFAULT_MAX_LEARNERS);
+    let record = with_max_learners(&metadata.encode(), kept_max_learners);
+    write(id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
     log::info!("member {id:x} joins cluster {:x}", cluster.id());
-    Ok(fresh(metadata))
+    let cluster = Cluster::new(cluster.id()).with_max_learners(cluster.max_learners());
+    Ok(Recovered { cluster, kept_max_learners, ..fresh(metadata) })
 }
 
 /// Continues from the log, in a new incarnation.
@@ -151,9 +156,12 @@ pub(super) fn recover(
         .map_or_else(|| Cluster::new(metadata.cluster_id), |head| head.cluster.clone());
     // A snapshot from before a rescue still has the old cluster id.
     cluster.set_id(metadata.cluster_id);
+    let kept_max_learners =
+        head.as_ref().and_then(SnapshotHead::max_learners).or(max_learners(&state.metadata));
     Ok(Recovered {
         id: metadata.id,
-        cluster,
+        cluster: cluster.with_max_learners(kept_max_learners.unwrap_or(DEFAULT_MAX_LEARNERS)),
+        kept_max_learners,
         contacts: metadata.contacts.clone(),
         snapshot: mark,
         snapshot_len,
@@ -277,6 +285,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         changes: Changes::none_through(0),
         rises: Rises::default(),
         is_bare: false,
+        kept_max_learners: None,
         seal: None,
         promised: metadata.promised,
     }

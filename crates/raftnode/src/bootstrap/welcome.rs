@@ -54,6 +54,18 @@ pub enum Unwelcome {
         /// The member that has the URLs.
         other: Box<Member>,
     },
+    /// All other members have another [limit of learners](Cluster::with_max_learners). This member's log is kept with
+    /// its own, so replace the member.
+    #[error(
+        "max_learners is {ours} here, and {theirs} on all other members: remove this member, and add it as a new one \
+         that sets no limit"
+    )]
+    MaxLearners {
+        /// The limit of this member.
+        ours: u64,
+        /// The limit of another one.
+        theirs: u64,
+    },
 }
 
 /// Queries the member list at each of these lists of URLs, and returns the clusters in the same order. `None` if a
@@ -159,6 +171,17 @@ pub(crate) fn check_birth(
     match ours.any(|known| known.birth(id).is_some_and(|known| known != birth)) {
         true => Err(Unwelcome::AlreadyBootstrapped { id }),
         false => Ok(()),
+    }
+}
+
+/// Checks whether all other members have another limit of learners (L12). Members of the releases up to cebf256 name
+/// theirs only in these answers.
+pub(crate) fn check_max_learners(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
+    let other =
+        |known: &Option<Cluster>| Some(known.as_ref()?.max_learners()).filter(|max| *max != ours);
+    match answers.iter().map(other).collect::<Option<Vec<_>>>().as_deref() {
+        Some(&[theirs, ..]) => Err(Unwelcome::MaxLearners { ours, theirs }),
+        _ => Ok(()),
     }
 }
 

@@ -24,7 +24,7 @@ impl Config {
                 shared_passes;
             lower max_request_bytes;
             free snapshot_count snapshot_bytes small_state_bytes snapshot_catchup_entries snapshot_catchup_bytes
-                restore_log_bytes max_apply_bytes max_apply_backlog max_unsynced_bytes
+                restore_log_bytes max_apply_bytes max_apply_backlog max_unsynced_bytes max_learners
         }
         next.validate()
     }

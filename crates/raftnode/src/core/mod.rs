@@ -174,14 +174,15 @@ impl Core {
     /// `view` reads the log and offers followers the snapshot that the log begins with, if there is one.
     ///
     /// # Errors
-    /// [`StartError::Config`]; [`StartError::Raft`] if raft-rs refuses what was recovered, which the boot checks should
-    /// have found before.
+    /// [`StartError::Config`] and [`StartError::MaxLearners`]; [`StartError::Raft`] if raft-rs refuses what was
+    /// recovered, which the boot checks should have found before.
     pub fn new(
         config: &Config,
         recovered: &Recovered,
         mut view: LogView,
     ) -> Result<Self, StartError> {
         config.validate()?;
+        recovered.check_max_learners()?;
         view.fetch_elsewhere();
         let applied = recovered.applied();
         let conf_state = recovered.snapshot.as_ref().map(|mark| &mark.conf_state);

@@ -30,6 +30,7 @@ pub(crate) fn gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate
     }
     let cap = match config.max_levels {
         Some(cap) => cap,
+        None if config.max_learners.is_some() => Levels::ALL,
         None if reads.machine > 0 || !config.comparison_interval.is_zero() => Levels::ALL,
         None => Levels::ZERO,
     };
@@ -58,7 +59,9 @@ impl Own<'_> {
         let term = self.vitals.term;
         let acknowledged = self.matched.get(&peer).filter(|_| self.matched_term == term);
         let acknowledged = acknowledged.copied().unwrap_or(0);
-        let memory = Memory { life: self.life, acknowledged, commit: self.vitals.commit };
+        let max_learners = Some(self.cluster.max_learners());
+        let memory =
+            Memory { life: self.life, acknowledged, commit: self.vitals.commit, max_learners };
         let own = self.cluster.member(self.id);
         let peer_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
         // While a snapshot replaces the log, the durable index falls back, and the commit index is the snapshot's.
@@ -119,6 +122,18 @@ pub(crate) fn judge(
         )));
     }
     Ok((hello, memory))
+}
+
+/// Refuses a peer that would apply the same changes of the members with other results (L12).
+pub(crate) fn judge_max_learners(peer: &Memory, cluster: &Cluster) -> Result<(), Refusal> {
+    let ours = cluster.max_learners();
+    match peer.max_learners {
+        Some(theirs) if theirs != ours => Err(Refusal::rejected(format!(
+            "max_learners is {theirs} on the refused member, and {ours} on the other: replace the one that differs \
+             from the rest of the cluster"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Checks whether a peer can read this log (L2). Call it last, so that the levels of a peer are recorded only after its

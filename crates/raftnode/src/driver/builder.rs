@@ -200,7 +200,7 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// [`StartError`]. No thread is left running, and nothing was written except perhaps a
-    /// [promise](Recovered::promise).
+    /// [promise](Recovered::promise) and the [limit of learners](Recovered::record_max_learners).
     pub fn start<S: StateMachine, T: Transport>(
         mut self,
         mut machine: S,
@@ -244,7 +244,7 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// [`StartError`]. No thread is left running, and nothing was written except perhaps a
-    /// [promise](Recovered::promise).
+    /// [promise](Recovered::promise) and the [limit of learners](Recovered::record_max_learners).
     pub fn start_handoff<R: Send + 'static, T: Transport>(
         self,
         applied: u64,
@@ -299,6 +299,7 @@ impl NodeBuilder {
             return Err(ConfigError::RequestBeyondLog { request, log }.into());
         }
         recovered.check_applied(applied)?;
+        recovered.check_max_learners()?;
         let mut shared = Shared::new(config, &recovered, snapshots, observer, gate, attributes);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
         let welcome = Welcome::of(&recovered, claimed);
@@ -337,6 +338,7 @@ impl Start {
         let Self { shared, mut recovered, mut store, queries, answerer, applied, welcome } = self;
 
         recovered.promise(&mut *store, &shared.config)?;
+        recovered.record_max_learners(&mut *store)?;
         if shared.keeps_own_data {
             record_own_data(&mut *store)?;
         }

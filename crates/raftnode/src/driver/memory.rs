@@ -1,4 +1,5 @@
-//! Additional fields of a hello: the start of the sender, and what it remembers of the receiver's log (M1).
+//! Additional fields of a hello: the start of the sender, what it remembers of the receiver's log (M1), and its limit
+//! of learners (L12).
 
 use bytes::Bytes;
 use prost::Message;
@@ -19,6 +20,9 @@ pub(crate) struct Memory {
     /// The sender's commit index.
     #[prost(uint64, tag = "18")]
     pub(crate) commit: u64,
+    /// The limit of learners in the sender's cluster. Releases up to cebf256 do not name it.
+    #[prost(uint64, optional, tag = "20")]
+    pub(crate) max_learners: Option<u64>,
 }
 
 impl Memory {

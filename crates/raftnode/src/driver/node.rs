@@ -85,8 +85,8 @@ pub(super) struct Node {
     /// This thread's copy of the settings that may change.
     settings: Config,
     compaction: compaction::Compaction,
-    /// Requests about members that wait for their level, with their deadlines.
-    awaiting_level: Vec<(Forward, Instant)>,
+    /// Requests about members that wait for a library level, with that level and their deadlines.
+    awaiting_level: Vec<(Forward, u32, Instant)>,
     /// The term in which this node leads and the leader, as subscribers were told last.
     leadership: (Option<u64>, u64),
 

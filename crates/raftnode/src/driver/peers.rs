@@ -57,6 +57,7 @@ impl PeerHandler {
             life => self.shared.is_admitted(peer.id, life),
         };
         let (hello, memory) = admission::judge(&peer.hello, known, may_have_grown)?;
+        admission::judge_max_learners(&memory, &cluster)?;
         if let Some(transport) = transport
             && cluster.member(peer.id).is_none()
             && !peer.urls.is_empty()
@@ -353,6 +354,22 @@ mod tests {
         assert_eq!(ask(peer).as_deref(), Some(&[1][..]));
         assert_eq!(ask(7).as_deref(), Some(&[3][..]), "nobody of that id");
         assert_eq!(handler.query("oarlock.learner-readiness", Bytes::from_static(b"no id")), None);
+    }
+
+    /// Field 20 of a hello, byte for byte.
+    #[test]
+    fn a_hello_with_another_limit_of_learners_is_refused_by_name() {
+        let (handler, peer) = handler();
+        let greet = |hello: &'static [u8]| {
+            let mut info = PeerInfo::new(peer, 1);
+            info.hello = hello.into();
+            handler.admit(&info)
+        };
+        let refused = greet(b"\xa0\x01\x04").expect_err("L12").to_string();
+        assert!(refused.contains("max_learners is 4 on the refused member, and 1"), "{refused}");
+        greet(b"\xa0\x01\x01").expect("the same limit");
+        greet(b"").expect("an earlier release names none");
+        assert_eq!(Memory::of(handler.hello(peer)).expect("a hello").max_learners, Some(1));
     }
 
     /// Each of the peer's connections sends the end of its log at the time when it was dialled.

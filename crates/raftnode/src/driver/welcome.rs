@@ -15,7 +15,9 @@ use oarlock_transport::{QUERY_MEMBERS, QueryError, Transport};
 
 use super::events::Control;
 use super::shared::Shared;
-use crate::bootstrap::{Place, Recovered, Unwelcome, ask_all, check_birth, check_welcome};
+use crate::bootstrap::{
+    Place, Recovered, Unwelcome, ask_all, check_birth, check_max_learners, check_welcome,
+};
 
 /// How long one member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,7 +73,8 @@ impl Welcome {
             if answers.iter().any(Option::is_some) {
                 check_birth(shared.id, self.cluster_id, shared.birth, &answers)?;
                 let (cluster_id, id) = (self.cluster_id, shared.id);
-                return check_welcome(Place { cluster_id, id, claimed: &self.claimed }, &answers);
+                check_welcome(Place { cluster_id, id, claimed: &self.claimed }, &answers)?;
+                return check_max_learners(shared.cluster().max_learners(), &answers);
             }
             if shared.wait(Some(pause), |published| published.end.clone()).is_some() {
                 return Ok(());

@@ -42,6 +42,10 @@ pub const MEMBER_REQUESTS: u32 = 3;
 /// snapshots without content.
 pub const BARE_HEADS: u32 = 3;
 
+/// The library level from which a change of the members
+/// [carries its limit of learners](crate::membership::ChangeRequest::with_max_learners).
+pub const LEARNER_LIMITS: u32 = 4;
+
 /// The levels, as encoded in an entry and in the head of a snapshot.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Record {

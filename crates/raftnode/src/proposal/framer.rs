@@ -16,8 +16,8 @@ pub(crate) enum Proposal {
     Framed(Forward),
     /// Data with its header, meant only for the term that the forward names.
     InTerm(Forward),
-    /// A request about members that waits for [its level](crate::levels::MEMBER_REQUESTS).
-    AtLevel(Forward),
+    /// A request about members that waits for this library level.
+    AtLevel(Forward, u32),
 }
 
 impl Proposal {
@@ -46,7 +46,7 @@ impl Proposal {
     pub(crate) const fn id(&self) -> ProposalId {
         match self {
             Self::Bare { id, .. } => *id,
-            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward) => forward.id,
+            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward, _) => forward.id,
         }
     }
 
@@ -54,7 +54,7 @@ impl Proposal {
     pub(crate) const fn len(&self) -> usize {
         match self {
             Self::Bare { data, .. } => data.len(),
-            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward) => {
+            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward, _) => {
                 forward.data.len()
             }
         }

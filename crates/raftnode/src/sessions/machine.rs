@@ -114,6 +114,9 @@ impl<M: SessionMachine> Sessions<M> {
     /// Below that level, commands and snapshots are those of `inner` alone, so the service can be upgraded member by
     /// member. Call [`wait_machine_level`](crate::NodeHandle::wait_machine_level) before you open a session.
     ///
+    /// `first_level` decides what the entries of the log mean, as [`apply`](StateMachine::apply) does. So it is a
+    /// constant of the program, the same in all its later versions, and never a setting.
+    ///
     /// # Errors
     /// As for [`new`](Self::new).
     pub fn from_level(mut inner: M, first_level: u32) -> Result<Self, SessionsError> {

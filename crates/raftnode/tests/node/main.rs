@@ -15,6 +15,7 @@ mod deferred;
 mod examples;
 mod guests;
 mod handoff;
+mod learners;
 mod levels;
 mod log_lines;
 mod many;

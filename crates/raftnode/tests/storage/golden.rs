@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use oarlock_raftnode::bootstrap::{Boot, Metadata, boot};
 use oarlock_raftnode::membership::{
     ChangeRequest, Cluster, Configuration, EntryView, Levels, Member, Profile, ProposalId,
 };
@@ -12,8 +13,8 @@ use oarlock_raftnode::wire::{
     self, Abilities, AnswerFrame, Hello, Inbound, QuestionFrame, QuestionId, Unanswered,
 };
 use oarlock_raftnode::{
-    AttributeUpdate, Payload, SnapshotHead, SnapshotHeadError, SnapshotMark, Window, convert,
-    levels::Readable,
+    AttributeUpdate, LogBatch, LogStore, MemSnapshots, MemStore, Payload, SnapshotHead,
+    SnapshotHeadError, SnapshotMark, Window, convert, levels::Readable,
 };
 
 /// Compares with a file, and returns what it holds.
@@ -101,6 +102,34 @@ fn questions_and_answers_are_read_as_they_were_written() {
         let head = golden(&format!("answer-{number}.hex"), &envelope.head).into();
         assert_eq!(wire::decode(head, envelope.payloads), Ok(Inbound::Answer(answer)));
     }
+}
+
+#[test]
+fn a_request_with_a_limit_of_learners_keeps_its_bytes_and_its_meaning() {
+    let mut head = head();
+    let before =
+        Configuration::from_conf_state(&convert::conf_state_to_record(&head.mark.conf_state));
+    let joiner = Member { id: 9, peer_urls: vec!["http://d:1".into()], ..Member::default() };
+    let (kind, data) = ChangeRequest::add_future_voter(joiner).with_max_learners(3).encode();
+    let stored = golden("request-limit.hex", &data);
+    let read = ChangeRequest::read(&EntryView { index: 1, term: 1, kind, data: &stored });
+    let read = read.expect("readable for ever").expect("a change");
+    head.cluster = head.cluster.with_max_learners(0);
+    head.cluster.apply_request(&before.expect("valid"), &read).expect("within the entry's limit");
+    assert_eq!((read.max_learners(), head.cluster.max_learners()), (Some(3), 0));
+}
+
+#[test]
+fn the_limit_of_learners_keeps_its_bytes_in_the_metadata() {
+    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+    let metadata = Some(Metadata::new(1, 2, 3).encode());
+    log.append(&LogBatch { metadata, ..LogBatch::default() }).expect("written");
+    let mut recovered = boot(&mut log, &snapshots, &Boot::Restart).expect("as cebf256 left it");
+    recovered.cluster = recovered.cluster.with_max_learners(4);
+    recovered.record_max_learners(&mut log).expect("the first limit of this log");
+    let again = boot(&mut log, &snapshots, &Boot::Restart).expect("it boots");
+    assert_eq!(again.cluster.max_learners(), 4);
+    golden("metadata-learners.hex", &log.state().expect("readable").metadata);
 }
 
 #[test]

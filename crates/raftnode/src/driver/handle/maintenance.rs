@@ -44,7 +44,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// | may change | settings |
     /// |---|---|
     /// | freely | `snapshot_count`, `snapshot_bytes`, `small_state_bytes`, `snapshot_catchup_entries` and `_bytes` |
-    /// | freely | `restore_log_bytes`, `max_apply_bytes`, `max_apply_backlog`, `max_unsynced_bytes` |
+    /// | freely | `restore_log_bytes`, `max_apply_bytes`, `max_apply_backlog`, `max_unsynced_bytes`, `max_learners` |
     /// | up to its value at the start | `max_request_bytes`, for proposals of this node's callers |
     /// | never | all others; above all the timeouts, because leases rest on them |
     ///

@@ -10,6 +10,7 @@ use super::NodeHandle;
 use crate::ChangeMembersError;
 use crate::driver::publish::Attributes;
 use crate::driver::waiters::Waiter;
+use crate::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 use crate::proposal::{AttributeUpdate, Payload, Proposal};
 use crate::waiter::{Pending, pending};
 use crate::wire::{Forward, ForwardKind};
@@ -19,8 +20,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     ///
     /// The cluster records the wish with the member, and promotes the member when it has caught up, whichever member
     /// leads by then, and also after restarts. A member that never starts never counts for the majority (M4). It does
-    /// hold the cluster's one place for a learner until it is promoted or removed, so before you add the next member,
-    /// call [`until_voter`](Self::until_voter).
+    /// count for [`Config::max_learners`](crate::Config::max_learners) until it is promoted or removed, so before you
+    /// add the next member, call [`until_voter`](Self::until_voter).
     ///
     /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
     /// [`Levels::ALL`](crate::Levels::ALL).
@@ -31,7 +32,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Makes a voter a learner. If that voter leads, it hands leadership over first (M6).
     ///
     /// This does not check that a majority of the remaining voters runs: ask [`Cluster::ready_to_remove`] first. While
-    /// the cluster has a learner, it is refused with
+    /// the cluster has its limit of learners, it is refused with
     /// [`TooManyLearners`](crate::membership::ChangeError::TooManyLearners).
     ///
     /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
@@ -106,13 +107,32 @@ impl<R: Send + 'static> NodeHandle<R> {
             }
         }
         let id = self.shared().next_id();
-        let needs_level = !request.is_plain();
+        let request = self.with_learner_limit(request);
+        let level = match request.max_learners() {
+            Some(_) => Some(LEARNER_LIMITS),
+            None => (!request.is_plain()).then_some(MEMBER_REQUESTS),
+        };
         let (kind, data) = request.proposed_by(id).encode();
         let kind = match kind {
             EntryKind::ConfChange => ForwardKind::ConfChange,
             EntryKind::ConfChangeV2 | EntryKind::Normal => ForwardKind::ConfChangeV2,
         };
-        self.submit_about_members(Forward { id, kind, data, term: 0 }, needs_level)
+        self.submit_about_members(Forward { id, kind, data, term: 0 }, level)
+    }
+
+    /// Puts this node's limit into a request that makes a learner (L12). Below the level for that, a request stays
+    /// without it if the cluster's limit is the same.
+    fn with_learner_limit(&self, request: ChangeRequest) -> ChangeRequest {
+        let cluster = self.cluster();
+        let limit = self.shared().settings.lock().max_learners.unwrap_or(cluster.max_learners());
+        let is_implied =
+            limit == cluster.max_learners() && cluster.levels().library < LEARNER_LIMITS;
+        let makes_learner =
+            request.entry().changes.iter().any(|change| matches!(change, Change::AddLearner(_)));
+        if is_implied || !makes_learner || request.max_learners().is_some() {
+            return request;
+        }
+        request.with_max_learners(limit)
     }
 
     /// Refuses URLs that the transport cannot dial, before they are proposed. If a majority needed a member at such a
@@ -154,23 +174,22 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     fn propose_update(&self, update: AttributeUpdate) -> Pending<Arc<Cluster>, ChangeMembersError> {
         let id = self.shared().next_id();
-        let needs_level = matches!(update, AttributeUpdate::Profile { .. });
+        let level = matches!(update, AttributeUpdate::Profile { .. }).then_some(MEMBER_REQUESTS);
         let data = Payload::Attributes { id, update }.encode();
-        self.submit_about_members(
-            Forward { id, kind: ForwardKind::Normal, data, term: 0 },
-            needs_level,
-        )
+        self.submit_about_members(Forward { id, kind: ForwardKind::Normal, data, term: 0 }, level)
     }
 
     fn submit_about_members(
         &self,
         forward: Forward,
-        needs_level: bool,
+        level: Option<u32>,
     ) -> Pending<Arc<Cluster>, ChangeMembersError> {
         let (resolver, pending) = pending();
         let deadline = self.deadline();
-        let proposal =
-            if needs_level { Proposal::AtLevel(forward) } else { Proposal::Framed(forward) };
+        let proposal = match level {
+            Some(level) => Proposal::AtLevel(forward, level),
+            None => Proposal::Framed(forward),
+        };
         self.submit(proposal, deadline, Waiter::Members(resolver));
         pending.by(deadline)
     }

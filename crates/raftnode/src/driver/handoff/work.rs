@@ -182,6 +182,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
             Err(NodeError::Restore { index, source: injected().into() })
         );
         let (head, content) = snapshots::open(&*self.shared.snapshots, id)?;
+        let head = head.inherit_max_learners(&self.members.cluster);
         self.check_levels(index, head.cluster.levels())?;
         self.machine_level = head.cluster.levels().machine;
         let cluster = Arc::new(head.cluster.clone());

@@ -85,9 +85,9 @@ impl Node {
                 self.core.handle_propose(self.proposals.take());
                 self.core.handle_propose([forward]);
             }
-            Proposal::AtLevel(forward) => {
-                self.awaiting_level.push((forward, deadline));
-                if self.has_request_level() {
+            Proposal::AtLevel(forward, level) => {
+                self.awaiting_level.push((forward, level, deadline));
+                if self.core.cluster().levels().library >= level {
                     self.propose_at_level(Instant::now());
                 }
             }

@@ -1,5 +1,6 @@
 //! Raises the levels, and publishes them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,23 +17,24 @@ impl Node {
     /// Proposes the requests that wait for their level, once it is in force (L10). Refuses them at their deadline, or
     /// at once if a member says that it does not read the level.
     pub(super) fn propose_at_level(&mut self, now: Instant) {
-        if self.awaiting_level.is_empty() {
-            return;
-        }
-        if self.has_request_level() {
-            return self
-                .core
-                .handle_propose(self.awaiting_level.drain(..).map(|(forward, _)| forward));
-        }
         let levels = self.core.cluster().levels();
-        let needed = Levels { library: MEMBER_REQUESTS, ..levels };
-        let held_back_by = self.shared.held_back_by(needed);
-        let cannot_rise = held_back_by.iter().any(|member| member.reads.is_some());
-        let error = LevelError { needed, now: levels, held_back_by };
-        for (forward, _) in
-            self.awaiting_level.extract_if(.., |(_, deadline)| cannot_rise || *deadline <= now)
-        {
-            self.waiters.members(forward.id, Err(ChangeMembersError::Level(error.clone())));
+        let awaited: BTreeSet<u32> =
+            self.awaiting_level.iter().map(|(_, level, _)| *level).collect();
+        for library in awaited {
+            if library <= levels.library {
+                let ready = self.awaiting_level.extract_if(.., |(_, level, _)| *level == library);
+                self.core.handle_propose(ready.map(|(forward, ..)| forward));
+                continue;
+            }
+            let needed = Levels { library, ..levels };
+            let held_back_by = self.shared.held_back_by(needed);
+            let cannot_rise = held_back_by.iter().any(|member| member.reads.is_some());
+            let error = LevelError { needed, now: levels, held_back_by };
+            for (forward, ..) in self.awaiting_level.extract_if(.., |(_, level, deadline)| {
+                *level == library && (cannot_rise || *deadline <= now)
+            }) {
+                self.waiters.members(forward.id, Err(ChangeMembersError::Level(error.clone())));
+            }
         }
     }
 
