@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, Member};
 use serde::Serialize;
 
 use crate::{Difference, NodeEnd, Vitals};
 
-/// Callbacks for events of a node, for metrics and alerts. Every method defaults to doing nothing.
+/// Callbacks for events of a node, for metrics and alerts. Every method defaults to doing nothing, unless it says
+/// otherwise.
 ///
 /// The node calls them on its own threads (each method says on which), so they should return quickly and must not wait
 /// for the node. A panic in one ends the node.
@@ -79,6 +80,18 @@ pub trait Observer: Send + Sync + 'static {
     /// [`Config::comparison_interval`]: crate::Config::comparison_interval
     fn states_differ(&self, difference: &Difference) {
         let _ = difference;
+    }
+
+    /// The node was started with other [peer URLs](crate::NodeBuilder::peer_urls) than the cluster has `listed` for it.
+    /// The listed ones stay in force (M8). Called at most once, on the node thread.
+    ///
+    /// Defaults to a warning that names the calls of this crate. Replace it to name the commands of your service.
+    fn peer_urls_differ(&self, listed: &Member, configured: &[String]) {
+        let (id, old, new) = (listed.id, listed.peer_urls.join(","), configured.join(","));
+        log::warn!(
+            "member {id:x} was started with the peer URL {new}, but the one in force is {old}: change it with \
+             NodeHandle::update_member; if most members have moved, first start each with NodeBuilder::moved_members"
+        );
     }
 
     /// The node has ended, its log is closed. On a thread of the node.

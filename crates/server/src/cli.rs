@@ -125,6 +125,10 @@ pub(crate) struct ServeFlags {
     /// Part of the ids of cluster and members, so that clusters founded with equal flags differ.
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub(crate) initial_cluster_token: String,
+    /// Where members are now whose peer URLs in the cluster are outdated: name=url,... or id=url,... For a start after
+    /// most members have moved, until `etcdctl member update` has told the cluster.
+    #[arg(long, value_name = "MEMBERS")]
+    pub(crate) moved_members: Option<String>,
     /// Milliseconds between heartbeats.
     #[arg(long, value_parser = go::number::<u64>, value_name = "MS", default_value_t = 100)]
     pub(crate) heartbeat_interval: u64,

@@ -67,6 +67,8 @@ pub(crate) struct Config {
     pub(crate) advertise_client: Vec<String>,
     /// The name and the peer URLs of each founding member.
     pub(crate) initial_cluster: Vec<(String, Vec<String>)>,
+    /// The name or id, and the new peer URLs, of each member that has moved.
+    pub(crate) moved_members: Vec<(String, Vec<String>)>,
     pub(crate) initial_state: InitialState,
     pub(crate) token: String,
     pub(crate) heartbeat: Duration,
@@ -153,6 +155,7 @@ impl Config {
             },
             advertise_peer,
             initial_cluster,
+            moved_members: moved_members(flags, peer_certificates.is_some())?,
             initial_state: match flags.initial_cluster_state.as_str() {
                 "new" => InitialState::New,
                 "existing" => InitialState::Existing,
@@ -279,6 +282,21 @@ pub(crate) fn member_dir(data_dir: &Path) -> PathBuf {
 
 fn usage(error: impl std::fmt::Display) -> Failure {
     Failure::new(Kind::Usage, error)
+}
+
+/// Reads `--moved-members`. A URL that cannot be dialled would make the transport refuse the listed ones with it.
+fn moved_members(flags: &ServeFlags, has_tls: bool) -> Result<Vec<(String, Vec<String>)>, Failure> {
+    const FLAG: &str = "--moved-members";
+    let Some(list) = &flags.moved_members else { return Ok(Vec::new()) };
+    let moved = parse_initial_cluster(list)
+        .map_err(|_| usage(format!("{FLAG}: {list:?} is not of the form name=url,...")))?;
+    for (_, listed) in &moved {
+        dialable(FLAG, &urls(FLAG, &listed.join(","))?)?;
+        if !has_tls && listed.iter().any(|url| url.starts_with("https://")) {
+            return Err(usage(format!("{FLAG}: https needs --peer-cert-file and --peer-key-file")));
+        }
+    }
+    Ok(moved)
 }
 
 /// The shortest lease in seconds: one and a half election timeouts in whole heartbeats, as in etcd. A lease that is
@@ -460,6 +478,9 @@ mod tests {
                 "--uncommitted-tail keep",
                 "--uncommitted-tail has a meaning only together with --force-new-cluster",
             ),
+            ("--moved-members a", "--moved-members: \"a\" is not of the form"),
+            ("--moved-members a=http://h", "--moved-members: the URL"),
+            ("--moved-members a=https://h:1", "https needs --peer-cert-file"),
             ("--dry-run", "--dry-run has a meaning only"),
             ("--snapshot-count 0", "--snapshot-count"),
             ("--auto-compaction-mode never", "unexpected --auto-compaction-mode"),

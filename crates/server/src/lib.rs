@@ -33,6 +33,7 @@ mod leases;
 mod listen;
 mod loops;
 mod metrics;
+mod moves;
 mod node;
 pub mod pb;
 mod peers;

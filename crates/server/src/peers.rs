@@ -61,7 +61,7 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         }
         Unwelcome::NotItsPlace { .. } => {
             "check --data-dir: it belongs to the other member's place, or is a copy of its data; if the member has \
-             moved, tell the cluster first (etcdctl member update)"
+             moved, tell the cluster first (etcdctl member update), or name it in --moved-members"
         }
         _ => "see what the other members log",
     };

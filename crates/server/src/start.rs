@@ -23,6 +23,7 @@ use crate::{
     fault, founding,
     listen::Open,
     metrics::Metrics,
+    moves,
     node::Node,
     peers,
     preload::Preload,
@@ -210,9 +211,12 @@ fn run(
     let builder = NodeBuilder::new(node_config, recovered, Box::new(store), snapshots);
     // The node bounds the questions that wait for an answer.
     let (asked, questions) = unbounded_channel();
+    let moved = config.moved_members.clone();
     let started = builder
         .publish(&config.name, config.advertise_client.clone())
         .peer_urls(&config.claimed_peer)
+        .moved_members(move |member| moves::new_urls(&moved, member))
+        .observer(Arc::new(moves::Advice))
         .answer_questions(move |question| drop(asked.send(question)))
         .start(machine, |handler| {
             transport.start(handler)?;

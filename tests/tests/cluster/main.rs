@@ -7,6 +7,7 @@ mod damage;
 mod founding;
 mod locks;
 mod members;
+mod moves;
 mod one;
 mod one_way;
 mod operations;

@@ -9,13 +9,14 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use bytes::Bytes;
-use oarlock_membership::{Levels, Profile};
+use oarlock_membership::{Levels, Member, Profile};
 use oarlock_transport::{Handler, Transport};
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 
 use super::handle::{NodeHandle, Running};
 use super::handoff::ApplyQueue;
+use super::moves::Moves;
 use super::node::{Node, Threads};
 use super::peers::{PeerHandler, Queries};
 use super::publish::Attributes;
@@ -82,6 +83,7 @@ pub struct NodeBuilder {
     machine_level: u32,
     attributes: Option<Attributes>,
     claimed: Vec<String>,
+    moves: Moves,
 }
 
 impl std::fmt::Debug for NodeBuilder {
@@ -113,6 +115,7 @@ impl NodeBuilder {
             machine_level: 0,
             attributes: None,
             claimed: Vec::new(),
+            moves: Moves::default(),
         }
     }
 
@@ -145,11 +148,32 @@ impl NodeBuilder {
 
     /// The peer URLs in this member's configuration. If the other members say that these URLs belong to another member,
     /// the node was started with that member's data, or with a copy of it, and ends with
-    /// [`Unwelcome::NotItsPlace`](crate::bootstrap::Unwelcome::NotItsPlace). Defaults to none, which uses the URLs that
-    /// the cluster knows.
+    /// [`Unwelcome::NotItsPlace`](crate::bootstrap::Unwelcome::NotItsPlace). If the cluster lists others for this
+    /// member, [`Observer::peer_urls_differ`] is told. Defaults to none, which uses the URLs that the cluster knows.
     #[must_use]
     pub fn peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.claimed = urls.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Tells the node where members are whose peer URLs in the log are outdated (M8). Use it when so many have moved
+    /// that no majority is connected, and so no [`update_member`](NodeHandle::update_member) can be committed.
+    ///
+    /// `new_urls` returns the URLs to which a member has moved, this one included, or none. The node dials these first,
+    /// and the listed ones too. Start every member with it, and then call `update_member` for each: this setting does
+    /// not change the log. It is called on threads of the node whenever the members change, and must not block.
+    ///
+    /// ```
+    /// # fn moved(builder: oarlock_raftnode::NodeBuilder) -> oarlock_raftnode::NodeBuilder {
+    /// builder.moved_members(|member| vec![format!("http://{}.new.example:2380", member.name)])
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn moved_members(
+        mut self,
+        new_urls: impl Fn(&Member) -> Vec<String> + Send + Sync + 'static,
+    ) -> Self {
+        self.moves = Moves(Arc::new(new_urls));
         self
     }
 
@@ -280,6 +304,7 @@ impl NodeBuilder {
             machine_level,
             attributes,
             claimed,
+            moves,
         } = self;
         config.validate()?;
         let mut allowed = config.clone();
@@ -302,7 +327,8 @@ impl NodeBuilder {
         recovered.check_max_learners()?;
         let mut shared = Shared::new(config, &recovered, snapshots, observer, gate, attributes);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
-        let welcome = Welcome::of(&recovered, claimed);
+        (shared.claimed, shared.moves) = (claimed, moves);
+        let welcome = Welcome::of(&recovered, &shared);
         let shared = Arc::new(shared);
         Ok(Start { shared, recovered, store, queries, answerer, applied, welcome })
     }

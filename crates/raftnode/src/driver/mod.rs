@@ -46,6 +46,7 @@ mod inbox;
 mod log_sizes;
 mod many;
 pub(crate) mod memory;
+mod moves;
 mod node;
 mod outbox;
 mod padded;

@@ -43,6 +43,7 @@ mod data;
 mod events;
 mod goals;
 mod levels;
+mod own_urls;
 mod passes;
 mod publish;
 mod routine;
@@ -111,6 +112,7 @@ pub(super) struct Node {
     log_sizes: LogSizes,
     far_behind: bool,
     publisher: Publisher,
+    own_urls_compared: bool,
     /// When this node, if it leads then, begins the next comparison of states.
     next_comparison: Instant,
     /// When to send or expire the waiting questions next.
@@ -170,6 +172,7 @@ impl Node {
             log_sizes: LogSizes::default(),
             far_behind: false,
             publisher: Publisher::new(now),
+            own_urls_compared: false,
             next_comparison: after(shared.config.comparison_interval),
             next_questions: now,
             leaving: None,

@@ -28,9 +28,9 @@ pub(super) struct Outbox {
 impl Outbox {
     pub(super) fn new(shared: Arc<Shared>, transport: Arc<dyn Transport>) -> Self {
         Self {
+            peers: TransportPeers::new(shared.moves.clone()),
             shared,
             transport,
-            peers: TransportPeers::default(),
             sending: Sending::default(),
             heartbeats: Heartbeats::default(),
             forwards: Vec::new(),

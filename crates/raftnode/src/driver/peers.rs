@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::events::{Control, Data};
 use super::memory::Memory;
+use super::moves::Moves;
 use super::shared::Shared;
 use super::{admission, readiness, snapshots};
 use crate::core::Acknowledged;
@@ -238,9 +239,14 @@ pub(super) struct TransportPeers {
     peers: BTreeMap<u64, Vec<String>>,
     /// This member's own URLs, as last applied.
     own_urls: Vec<String>,
+    moves: Moves,
 }
 
 impl TransportPeers {
+    pub(super) fn new(moves: Moves) -> Self {
+        Self { moves, ..Self::default() }
+    }
+
     pub(super) fn ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.peers.keys().copied()
     }
@@ -261,7 +267,7 @@ impl TransportPeers {
             self.own_urls = listed.peer_urls;
         }
         for member in members.filter(|member| member.id != own && !member.peer_urls.is_empty()) {
-            let urls = member.peer_urls;
+            let urls = self.moves.urls_to_dial(&member);
             let is_replaced = urls.iter().all(|url| self.own_urls.contains(url));
             if is_replaced || self.peers.get(&member.id) == Some(&urls) {
                 continue;
@@ -336,6 +342,23 @@ mod tests {
         cluster.apply(&Change::Remove(c)).expect("it is there");
         known.follow(7, &transport, &cluster, &BTreeSet::from([c]));
         assert_eq!(known.ids().collect::<Vec<_>>(), [a], "{b:x} was replaced, {c:x} removed");
+    }
+
+    #[test]
+    fn a_member_that_has_moved_is_dialled_at_its_new_urls_first_and_at_those_of_the_log() {
+        let mut cluster = Cluster::from_initial("t", &[("a", ["http://old:1"])]).expect("valid");
+        let a = cluster.member_by_name("a").expect("listed").id;
+        let transport = MemNetwork::new(1).endpoint(Identity::new(1, 7));
+        let mut known = TransportPeers::new(Moves(Arc::new(|_| vec!["http://new:1".into()])));
+        for (listed, dialled) in [
+            ("http://old:1", "http://new:1,http://old:1"),
+            ("http://new:1", "http://new:1"),
+            ("http://later:1", "http://new:1,http://later:1"),
+        ] {
+            cluster.update_peer_urls(a, &[listed.into()]).expect("a member");
+            known.follow(1, &transport, &cluster, &BTreeSet::new());
+            assert_eq!(known.peers[&a].join(","), dialled, "M8");
+        }
     }
 
     /// The questions and answers of the first release, byte for byte.

@@ -12,6 +12,7 @@ use oarlock_transport::Transport;
 use parking_lot::{Condvar, Mutex};
 
 use super::inbox::Inbox;
+use super::moves::Moves;
 use super::padded::Padded;
 use super::publish::{Attributes, DesiredAttributes};
 use super::watch::InlineWrite;
@@ -70,6 +71,9 @@ pub(crate) struct Shared {
     pub(crate) writes_inline: AtomicBool,
     pub(crate) transport: OnceLock<Arc<dyn Transport>>,
     pub(crate) links: Links,
+    /// The peer URLs in this member's configuration; empty if the owner names none.
+    pub(super) claimed: Vec<String>,
+    pub(super) moves: Moves,
     /// Decides which peers can read the log. Locked only for moments.
     pub(crate) gate: Mutex<Gate>,
     /// Whether a thread computes a fingerprint of the state.
@@ -159,6 +163,8 @@ impl Shared {
             writes_inline: AtomicBool::new(true),
             transport: OnceLock::new(),
             links: Links::default(),
+            claimed: Vec::new(),
+            moves: Moves::default(),
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
             received: Mutex::default(),

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_membership::same_url;
+use oarlock_membership::{Cluster, same_url, same_urls};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Transport};
 
 use super::events::Control;
@@ -28,18 +28,17 @@ const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration
 #[derive(Debug)]
 pub(super) struct Welcome {
     cluster_id: u64,
-    claimed: Vec<String>,
     others: Vec<(u64, Vec<String>)>,
 }
 
 impl Welcome {
-    /// `claimed` are the peer URLs in this member's configuration. No other member may have them.
-    pub(super) fn of(recovered: &Recovered, claimed: Vec<String>) -> Self {
+    pub(super) fn of(recovered: &Recovered, shared: &Shared) -> Self {
+        let Shared { claimed, moves, .. } = shared;
         let is_claimed = |url: &String| claimed.iter().any(|claimed| same_url(url, claimed));
         let is_own = |urls: &[String]| urls.iter().any(is_claimed);
         let others = recovered.others().filter(|member| !is_own(&member.peer_urls));
-        let others = others.map(|member| (member.id, member.peer_urls.clone())).collect();
-        Self { cluster_id: recovered.cluster.id(), others, claimed }
+        let others = others.map(|member| (member.id, moves.urls_to_dial(member))).collect();
+        Self { cluster_id: recovered.cluster.id(), others }
     }
 
     /// Asks on a new thread, repeatedly until a member answers or the node has ended.
@@ -73,7 +72,10 @@ impl Welcome {
             if answers.iter().any(Option::is_some) {
                 check_birth(shared.id, self.cluster_id, shared.birth, &answers)?;
                 let (cluster_id, id) = (self.cluster_id, shared.id);
-                check_welcome(Place { cluster_id, id, claimed: &self.claimed }, &answers)?;
+                check_welcome(
+                    Place { cluster_id, id, claimed: claimed(shared, &answers) },
+                    &answers,
+                )?;
                 return check_max_learners(shared.cluster().max_learners(), &answers);
             }
             if shared.wait(Some(pause), |published| published.end.clone()).is_some() {
@@ -82,4 +84,12 @@ impl Welcome {
             pause = longest.min(2 * pause);
         }
     }
+}
+
+/// The URLs that no other member may have: those of the configuration, unless this member is said to have moved to
+/// them. The log may then still list them for a member that has moved as well (M8).
+fn claimed<'a>(shared: &'a Shared, answers: &[Option<Cluster>]) -> &'a [String] {
+    let mut listed = answers.iter().flatten().filter_map(|known| known.member(shared.id));
+    let has_moved = listed.any(|own| same_urls(&shared.moves.new_urls(own), &shared.claimed));
+    if has_moved { &[] } else { &shared.claimed }
 }

@@ -142,7 +142,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         transport.map_or(Ok(()), |transport| transport.check_urls(id, peer_urls))
     }
 
-    /// Replaces a member's peer URLs, by an entry that every member applies.
+    /// Replaces a member's peer URLs, by an entry that every member applies. If no majority is connected because most
+    /// members have moved, first start them with [`moved_members`](crate::NodeBuilder::moved_members).
     pub fn update_member(
         &self,
         id: u64,

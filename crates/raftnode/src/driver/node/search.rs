@@ -25,7 +25,8 @@ impl Node {
             return;
         }
         let others = self.core.cluster().members().filter(|member| member.id != self.shared.id);
-        let others: Vec<_> = others.map(|member| (member.id, member.peer_urls.clone())).collect();
+        let moves = &self.shared.moves;
+        let others: Vec<_> = others.map(|member| (member.id, moves.urls_to_dial(member))).collect();
         if others.is_empty() || !self.core.is_driven() {
             return;
         }

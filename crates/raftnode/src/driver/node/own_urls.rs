@@ -1,0 +1,27 @@
+//! Reports a start with other peer URLs than the cluster lists for this member (M8).
+
+use std::time::Instant;
+
+use oarlock_membership::same_urls;
+
+use super::Node;
+
+impl Node {
+    /// Compares the URLs once. An update may have been committed while this member was down, so a follower has an
+    /// election timeout to catch up. It does not wait for a leader: after a move of all members there is none.
+    pub(super) fn compare_own_urls(&mut self, now: Instant) {
+        if self.own_urls_compared || self.shared.claimed.is_empty() {
+            return;
+        }
+        let is_due = self.leadership.0.is_some()
+            || now.saturating_duration_since(self.started) >= self.shared.config.election_timeout();
+        if !is_due || self.core.applied() < self.core.vitals().commit {
+            return;
+        }
+        let Some(listed) = self.core.cluster().member(self.shared.id) else { return };
+        self.own_urls_compared = true;
+        if !same_urls(&listed.peer_urls, &self.shared.claimed) {
+            self.shared.observer.peer_urls_differ(listed, &self.shared.claimed);
+        }
+    }
+}
