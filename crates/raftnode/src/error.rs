@@ -98,7 +98,7 @@ pub enum Busy {
     /// The learner to be promoted has less than nine tenths of the leader's log.
     #[error("the learner has not caught up yet")]
     LearnerBehind,
-    /// The leader is to become a learner, and no other voter has taken over.
+    /// The leader is to be demoted or removed, and no other voter has taken over.
     #[error("no other voter has taken over the leadership")]
     NoSuccessor,
 }

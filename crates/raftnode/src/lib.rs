@@ -69,7 +69,7 @@ pub mod core;
 
 mod driver;
 pub use driver::{
-    Apply, ApplyQueue, Command, NodeBuilder, NodeHandle, Question, Reply, Results, Step,
+    Apply, ApplyQueue, Backup, Command, NodeBuilder, NodeHandle, Question, Reply, Results, Step,
 };
 
 pub mod bootstrap;

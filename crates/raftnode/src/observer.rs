@@ -127,7 +127,8 @@ pub enum Stalled {
     /// The oldest write, or the read of entries to apply, is older than an election timeout. A leader transfers
     /// leadership; an only voter refuses proposals.
     Disk,
-    /// The state machine has entries to apply, and has taken no step for an election timeout.
+    /// The state machine has entries to apply, and has taken no step for an election timeout. A leader transfers
+    /// leadership if another voter has applied these entries.
     Apply,
 }
 

@@ -178,7 +178,7 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the state by what [`SnapshotView::write_to`] wrote on this or another member.
     ///
     /// Read `content` to its end before you discard the old state. It is verified while it is read, so an error may
-    /// come late.
+    /// come late. Reading also fails once the node stops: return that error, and the next start restores again (O46).
     ///
     /// # Errors
     /// Damage ends the node with [`NodeError::Restore`](crate::NodeError::Restore).

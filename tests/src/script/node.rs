@@ -174,8 +174,10 @@ impl Node {
         env: &mut Environment<'_>,
     ) -> Result<(), TransferError> {
         let Some(life) = &mut self.life else { return Ok(()) };
+        // The core may have begun this transfer by itself, before its removal.
+        let is_new = to != self.id && to != life.core.status().transferee;
         let began = life.core.handle_transfer(to);
-        if began.is_ok() && to != self.id {
+        if began.is_ok() && is_new {
             env.twins.transfers(self.id, to);
         }
         self.pump(env);

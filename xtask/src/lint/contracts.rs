@@ -44,7 +44,7 @@ pub(super) fn contracts(root: &Path) -> Report {
 fn numbers() -> impl Iterator<Item = String> {
     let up_to = |letter: char, last: u32| (1..=last).map(move |n| format!("{letter}{n}"));
     let data = [('S', 4), ('K', 8), ('E', 7), ('T', 7), ('D', 4), ('C', 9)];
-    let letters = [('O', 43), ('M', 8), ('B', 2), ('L', 12), ('W', 9)].into_iter().chain(data);
+    let letters = [('O', 46), ('M', 8), ('B', 2), ('L', 12), ('W', 9)].into_iter().chain(data);
     letters.flat_map(move |(letter, last)| up_to(letter, last))
 }
 

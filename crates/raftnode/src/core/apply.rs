@@ -24,6 +24,8 @@ pub(super) struct Handover {
     handed: u64,
     /// The last index that raft-rs gave out as committed.
     committed: u64,
+    /// While the commit of a conf change is not durable: the last index that may be applied or announced (O44).
+    pub(super) limit: Option<u64>,
     /// Hand over nothing for now.
     hold: bool,
     next: Next,
@@ -42,7 +44,7 @@ enum Next {
 
 impl Handover {
     pub(super) const fn new(applied: u64) -> Self {
-        Self { handed: applied, committed: applied, hold: false, next: Next::Unread }
+        Self { handed: applied, committed: applied, limit: None, hold: false, next: Next::Unread }
     }
 
     pub(super) const fn handed(&self) -> u64 {
@@ -66,7 +68,7 @@ impl Handover {
 
     /// The entries to be handed over next, if there are any and they need not be held back.
     fn due(&self) -> Option<Range<u64>> {
-        let range = self.handed + 1..self.committed + 1;
+        let range = self.handed + 1..self.committed.min(self.limit.unwrap_or(u64::MAX)) + 1;
         (!self.hold && !range.is_empty()).then_some(range)
     }
 

@@ -219,6 +219,16 @@ impl Core {
         }
     }
 
+    /// Answers the change that waits for the end of a joint configuration, which this removed member will not see.
+    /// Returns whether there is one.
+    pub(super) fn answer_joint_change(&mut self) -> bool {
+        let Some(Answer { id, result, .. }) = self.changes.answers.pop_front() else {
+            return false;
+        };
+        self.events.push_back(Event::Members { id, result });
+        true
+    }
+
     /// Answers changes when the next one can be proposed: they are applied, and a joint configuration was left again
     /// (O8).
     pub(super) fn answer_changes(&mut self) {

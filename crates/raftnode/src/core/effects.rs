@@ -83,7 +83,8 @@ pub struct Persist {
     pub entries: Arc<Vec<Entry>>,
     /// Term, vote and commit index, if they changed.
     pub hard_state: Option<HardState>,
-    /// Whether the stage must be durable before it is reported. If not, only the commit index changed.
+    /// Whether the stage must be durable before it is reported. If not, only the commit index changed, and it
+    /// covers no further conf change (O44).
     pub must_sync: bool,
 }
 

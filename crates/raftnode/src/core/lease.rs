@@ -21,8 +21,8 @@
 //!   own promises can be in force, and the record becomes shorter ([`Lease::tick`]). The promise is part of each
 //!   answer, not of the handshake, so it binds exactly the incarnation that gave the answer, and the later ones.
 //! * While a member is bound by a promise it does not campaign: not on request, not because it believes itself the only
-//!   voter (it may have forgotten the change that added another: a commit index is not synced), not by ticks that were
-//!   skipped ahead, and not by an election timeout shorter than an old promise.
+//!   voter (it may have forgotten the change that added another: earlier versions did not sync its commit), not by
+//!   ticks that were skipped ahead, and not by an election timeout shorter than an old promise.
 //! * There is no lease in a term in which a transfer of leadership was started: its target campaigns at once, all vote
 //!   for it, and the message that makes it do so may arrive at any time.
 //! * There is no lease across a change of the configuration, by which the answers may not be a majority.

@@ -85,6 +85,8 @@ impl Core {
         self.priorities.note_answer(&message);
         self.update_priority(Some(&message));
         self.note_answer(&message);
+        self.note_applied(&message);
+        self.repeat_transfer(&message);
         self.note_unstable_entries();
         if self.answer_earlier_term(&message) {
             return Ok(());

@@ -35,6 +35,8 @@ mod ready;
 pub use ready::{must_persist_before_apply, should_wait_wal_sync};
 
 mod apply;
+mod apply_stall;
+mod commit;
 mod compact;
 mod conf;
 mod earlier;
@@ -141,6 +143,7 @@ pub struct Core {
 
     ticks: ticks::Ticks,
     stall: stall::Stall,
+    apply_stall: apply_stall::ApplyStall,
     stuck: stuck::Stuck,
     pipeline: pipeline::Pipeline,
     inflight: inflight::Inflight,
@@ -226,10 +229,11 @@ impl Core {
             quarantined: None,
             ticks: ticks::Ticks::new(seed, config.election_ticks),
             stall: stall::Stall::default(),
+            apply_stall: apply_stall::ApplyStall::default(),
             stuck: stuck::Stuck::new(config),
             pipeline: pipeline::Pipeline::new(
                 raw.raft.raft_log.last_index(),
-                recovered.hard_state.term,
+                &raw.raft.hard_state(),
                 applied,
             ),
             inflight,

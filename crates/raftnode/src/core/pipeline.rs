@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use raft::eraftpb::HardState;
+
 use super::Persist;
 use super::apply::Handover;
 
@@ -15,6 +17,8 @@ pub(super) struct Pipeline {
     pub(super) acknowledged: u64,
     durable_index: u64,
     durable_term: u64,
+    /// The commit index in the last hard state that was given out.
+    pub(super) commit: u64,
     /// The number of the stage that installs a snapshot, until the state machine has restored it.
     pub(super) installing: Option<u64>,
     pub(super) handover: Handover,
@@ -27,6 +31,8 @@ struct InFlight {
     last_entry: Option<(u64, u64)>,
     install: Option<u64>,
     hard_state_term: Option<u64>,
+    /// The commit index before this stage, if the stage commits a conf change.
+    commit_before_change: Option<u64>,
     /// The number of a later stage that overwrites entries of this one.
     overwritten_by: Option<u64>,
 }
@@ -41,13 +47,14 @@ pub(super) struct Completed {
 }
 
 impl Pipeline {
-    pub(super) const fn new(durable_index: u64, durable_term: u64, applied: u64) -> Self {
+    pub(super) const fn new(durable_index: u64, hard_state: &HardState, applied: u64) -> Self {
         Self {
             in_flight: VecDeque::new(),
             reported: 0,
             acknowledged: 0,
             durable_index,
-            durable_term,
+            durable_term: hard_state.term,
+            commit: hard_state.commit,
             installing: None,
             handover: Handover::new(applied),
         }
@@ -66,9 +73,19 @@ impl Pipeline {
         self.in_flight.is_empty()
     }
 
+    /// The stage that was given out last commits a conf change, and the commit index was `before` until then. Nothing
+    /// after that index is applied or announced until the stage is durable (O44).
+    pub(super) fn limit_commit(&mut self, before: u64) {
+        if let Some(last) = self.in_flight.back_mut() {
+            last.commit_before_change = Some(before);
+            self.handover.limit.get_or_insert(before);
+        }
+    }
+
     /// A stage is given out.
     pub(super) fn start(&mut self, persist: &Persist) {
         let number = persist.number;
+        self.commit = persist.hard_state.as_ref().map_or(self.commit, |state| state.commit);
         if let Some(mark) = &persist.install {
             self.installing = Some(number);
             // The rest of the log is discarded, and the snapshot is not durable yet. What was applied stays covered.
@@ -89,6 +106,7 @@ impl Pipeline {
             last_entry: persist.entries.last().map(|entry| (entry.index, entry.term)),
             install: persist.install.as_ref().map(|mark| mark.index),
             hard_state_term: persist.hard_state.as_ref().map(|hard_state| hard_state.term),
+            commit_before_change: None,
             overwritten_by: None,
         });
     }
@@ -118,6 +136,10 @@ impl Pipeline {
             if let Some(term) = first.hard_state_term {
                 self.durable_term = term;
             }
+            if first.commit_before_change.is_some() {
+                self.handover.limit =
+                    self.in_flight.iter().find_map(|stage| stage.commit_before_change);
+            }
         }
         if completed.number != 0 {
             self.acknowledged = completed.number;
@@ -130,7 +152,7 @@ impl Pipeline {
 mod tests {
     use std::sync::Arc;
 
-    use raft::eraftpb::{Entry, HardState};
+    use raft::eraftpb::Entry;
 
     use super::*;
     use crate::SnapshotMark;
@@ -139,13 +161,18 @@ mod tests {
         places.iter().map(|&(term, index)| Entry { term, index, ..Entry::default() }).collect()
     }
 
+    /// A pipeline in term 1.
+    fn pipeline(durable_index: u64, applied: u64) -> Pipeline {
+        Pipeline::new(durable_index, &HardState { term: 1, ..HardState::default() }, applied)
+    }
+
     fn stage(number: u64, places: &[(u64, u64)]) -> Persist {
         Persist { number, entries: Arc::new(entries(places)), ..Persist::default() }
     }
 
     #[test]
     fn durable_falls_back_when_an_entry_is_overwritten() {
-        let mut pipeline = Pipeline::new(7, 1, 0);
+        let mut pipeline = pipeline(7, 0);
         pipeline.start(&stage(1, &[(2, 6)]));
         assert_eq!(pipeline.durable_index(), 5);
         pipeline.complete(1);
@@ -154,7 +181,7 @@ mod tests {
 
     #[test]
     fn durable_falls_back_when_a_snapshot_replaces_the_log() {
-        let mut pipeline = Pipeline::new(20, 1, 4);
+        let mut pipeline = pipeline(20, 4);
         let install = Some(SnapshotMark { index: 9, term: 3, ..SnapshotMark::default() });
         pipeline.start(&Persist { number: 1, install, ..Persist::default() });
         assert_eq!(pipeline.durable_index(), 4, "5 to 20 are discarded, 5 to 9 are not written");
@@ -166,7 +193,7 @@ mod tests {
 
     #[test]
     fn an_overwritten_stage_counts_only_with_the_one_that_overwrites_it() {
-        let mut pipeline = Pipeline::new(4, 1, 0);
+        let mut pipeline = pipeline(4, 0);
         pipeline.start(&stage(1, &[(1, 5), (1, 6)]));
         pipeline.start(&stage(2, &[(2, 5), (2, 6)]));
         pipeline.start(&stage(3, &[(1, 5), (1, 6)]));
@@ -184,7 +211,7 @@ mod tests {
 
     #[test]
     fn the_term_is_durable_when_its_stage_is() {
-        let mut pipeline = Pipeline::new(0, 1, 0);
+        let mut pipeline = pipeline(0, 0);
         let hard_state = Some(HardState { term: 2, ..HardState::default() });
         pipeline.start(&Persist { number: 1, hard_state, ..Persist::default() });
         assert_eq!(pipeline.durable_term(), 1);

@@ -15,7 +15,8 @@ use super::Core;
 /// two. For as long, a member that did not take over is not preferred as a successor.
 const PREFERRED_TIMEOUTS: usize = 3;
 
-/// In the field `priority` of an answer to a heartbeat: the sender has a priority, and could not lead now.
+/// In the field `priority` of an answer to a heartbeat: the sender could not lead now. It says so if it has a
+/// priority, or a stalled state machine.
 const CANNOT_LEAD: i64 = -1;
 
 #[derive(Debug, Default)]
@@ -43,6 +44,11 @@ impl Priorities {
 
     pub(super) fn is_able(&self, id: u64) -> bool {
         !self.unable.contains(&id)
+    }
+
+    /// Whether a member has just been offered the leadership, and has not taken it.
+    pub(super) fn was_offered(&self, id: u64) -> bool {
+        self.offered.contains_key(&id)
     }
 
     pub(super) fn transfer_begins(&mut self, to: u64) {
@@ -76,9 +82,10 @@ impl Core {
         self.raw.raft.set_priority(if counts { published.into() } else { 0 });
     }
 
-    /// Tells the leader if this member's priority does not count now. The leader sees only this member's log.
+    /// Tells the leader if this member would be a bad successor. The leader sees only this member's log.
     pub(super) fn report_inability(&self, messages: &mut [Message]) {
-        if self.cluster.profile(self.raw.raft.id).priority() > 0 && !self.could_lead() {
+        let is_preferred = self.cluster.profile(self.raw.raft.id).priority() > 0;
+        if self.apply_stall.is_stalled() || is_preferred && !self.could_lead() {
             let is_answer = |message: &&mut Message| {
                 message.get_msg_type() == MessageType::MsgHeartbeatResponse
             };
@@ -92,6 +99,7 @@ impl Core {
         raft.promotable()
             && !self.installing()
             && !self.stall.is_stalled()
+            && !self.apply_stall.is_stalled()
             && self.pressure.is_none()
             && self.raw.store().last_change(unapplied).is_none()
             && self.priorities.leaderless_ticks < PREFERRED_TIMEOUTS * raft.election_timeout()
@@ -105,7 +113,7 @@ impl Core {
                 && progress.matched >= self.priorities.commits[0]
         });
         let could_lead =
-            keeps_up && self.priorities.is_able(id) && !self.priorities.offered.contains_key(&id);
+            keeps_up && self.priorities.is_able(id) && !self.priorities.was_offered(id);
         if could_lead { self.cluster.profile(id).priority() } else { 0 }
     }
 

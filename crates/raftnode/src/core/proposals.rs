@@ -61,8 +61,12 @@ pub(super) struct Proposals {
     seen: SeenForwards,
     /// The same for conf changes, because the window does not detect their duplicates.
     seen_changes: SeenForwards,
-    /// The demotion of this leader for which it transfers leadership, and the term in which it does.
-    own_demotion: Option<(ProposalId, u64)>,
+    /// The demotion or removal of this leader for which it transfers leadership, and the term in which it does.
+    transfer_for: Option<(ProposalId, u64)>,
+    /// This node's last proposal to remove its own member.
+    own_removal: Option<Forward>,
+    /// The learners of which this leader has told a caller that they have caught up.
+    caught_up: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -101,7 +105,9 @@ impl Proposals {
             committed_term: 0,
             seen: SeenForwards::new(MAX_SEEN),
             seen_changes: SeenForwards::new(MAX_SEEN_CHANGES),
-            own_demotion: None,
+            transfer_for: None,
+            own_removal: None,
+            caught_up: BTreeSet::new(),
         }
     }
 
@@ -148,6 +154,7 @@ impl Core {
     /// to the leader. The outcome is an [`Event::Refused`], or an applied entry.
     pub fn handle_propose(&mut self, proposals: impl IntoIterator<Item = Forward>) {
         for forward in proposals {
+            self.note_own_removal(&forward);
             self.queue_own(Queued::free(forward));
         }
     }
@@ -334,8 +341,8 @@ impl Core {
                 self.refuse(&queued, ProposeError::ConfChangePending);
             } else if self.promotes_too_early(&queued.forward) {
                 self.refuse(&queued, ProposeError::Busy(Busy::LearnerBehind));
-            } else if self.demotes_self(&queued.forward) {
-                self.hand_over_before(queued); // M6
+            } else if let Some(successors) = self.successors_for(&queued.forward) {
+                self.hand_over_before(queued, &successors); // M6
             } else {
                 self.append(&mut vec![queued]);
             }
@@ -389,9 +396,9 @@ impl Core {
     /// Refuses the waiting proposals that are bound to a term. The others can wait for the next leader.
     fn refuse_bound(&mut self, error: &ProposeError) {
         let p = &mut self.proposals;
-        // The demotion that a transfer was begun for waits for the end of the transfer.
+        // The change that a transfer was begun for waits for the end of the transfer.
         let waits =
-            p.own_demotion.filter(|_| *error == ProposeError::Transferring).map(|(id, _)| id);
+            p.transfer_for.filter(|_| *error == ProposeError::Transferring).map(|(id, _)| id);
         let mut refused = Vec::new();
         for queue in [&mut p.waiting, &mut p.changes] {
             let (bound, free): (Vec<_>, Vec<_>) = queue

@@ -19,13 +19,14 @@
 //!   (O17); asserted.
 //! * **While a snapshot is being installed**: ticks wait (O17); a second snapshot is refused, and sent again; further
 //!   stages are allowed.
+//! * **While the commit of a conf change is in flight**: the change is not applied, and no message tells of it (O44).
 //! * **While a committed conf change is not applied**: a follower's messages wait for it (O7); the next change is not
 //!   appended (O8); no campaigns (raft-rs).
 
 use std::sync::Arc;
 
 use raft::StateRole;
-use raft::eraftpb::{Entry, MessageType, Snapshot};
+use raft::eraftpb::{Entry, Snapshot};
 
 use super::{AfterPersist, ApplyStage, Core, Effects, Now, Persist, Restore, RoleChange};
 use crate::snapshot_head::SnapshotHead;
@@ -48,28 +49,6 @@ impl Core {
             return Ok(None);
         }
         self.on_ready().map(Some)
-    }
-
-    /// Tells the followers a new commit index, except those to which an append of this Ready takes it along (O35).
-    /// raft-rs would send a message to each as soon as it commits.
-    fn tell_commit(&mut self) {
-        let committed = self.raw.raft.raft_log.committed;
-        let is_new = committed > std::mem::replace(&mut self.told_commit, committed);
-        if !is_new || self.raw.raft.state != StateRole::Leader {
-            return;
-        }
-        self.pace(); // counts the appends of the proposals
-        let raft = &mut self.raw.raft;
-        let is_told = |id: u64| {
-            let mut appends =
-                raft.msgs.iter().filter(|it| it.get_msg_type() == MessageType::MsgAppend);
-            id == raft.id || appends.any(|append| append.to == id && append.commit == committed)
-        };
-        let mut untold: Vec<u64> =
-            raft.prs().iter().map(|(id, _)| *id).filter(|id| !is_told(*id)).collect();
-        untold.sort_unstable();
-        untold.into_iter().for_each(|id| raft.send_append(id));
-        self.pace();
     }
 
     fn on_ready(&mut self) -> Result<Effects, LogError> {
@@ -102,7 +81,9 @@ impl Core {
         } else {
             persisted_messages.append(&mut ready.take_messages()); // O15
         }
+        self.withhold_commit(&mut now.messages, &mut persisted_messages); // O44
         self.lease.promise(&mut persisted_messages);
+        self.report_applied(&mut persisted_messages); // O45
         self.report_inability(&mut persisted_messages); // M7
         let leads = self.raw.raft.state == StateRole::Leader;
         assert!(
@@ -121,9 +102,13 @@ impl Core {
         if let Some(hard_state) = &hard_state {
             view.set_hard_state(hard_state.clone());
         }
-        let must_sync = ready.must_sync();
+        let (commits_change, commit_before) = (self.has_committed_change(), self.pipeline.commit);
+        let must_sync = ready.must_sync() || commits_change;
         let persist = Persist { number, install, entries, hard_state, must_sync }; // O5
         self.pipeline.start(&persist);
+        if commits_change {
+            self.pipeline.limit_commit(commit_before); // O44
+        }
         self.pipeline.handover.commit(last_index(&committed));
         // This includes changes that were committed while this node was the leader.
         let unapplied = self.applied + 1..self.pipeline.handover.committed() + 1;

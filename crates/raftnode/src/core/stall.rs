@@ -81,6 +81,11 @@ impl Core {
     /// answered. Meanwhile the members that were active before count as active.
     #[must_use]
     pub fn successor(&self) -> Option<u64> {
+        self.successor_among(|_| true)
+    }
+
+    /// The best [`successor`](Self::successor) among the voters that are `eligible`.
+    pub(super) fn successor_among(&self, eligible: impl Fn(u64) -> bool) -> Option<u64> {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader {
             return None;
@@ -89,8 +94,8 @@ impl Core {
         let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
         let fitness = |id: &u64| (self.priorities.is_able(*id), matched(id));
         let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
-        let others =
-            || self.configuration.voters().iter().copied().filter(|id| *id != raft.id).rev();
+        let voters = self.configuration.voters();
+        let others = || voters.iter().copied().filter(|id| *id != raft.id && eligible(*id)).rev();
         let preferred = |id: &u64| self.is_active(*id) && self.priority_as_successor(*id) > 0;
         if let Some(best) = others().filter(preferred).max_by_key(rank) {
             return Some(best);

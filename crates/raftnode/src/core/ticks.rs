@@ -110,11 +110,13 @@ impl Core {
             self.events.push_back(Event::PromisesKept { longest });
         }
         self.tick_stall();
+        self.tick_apply_stall();
         self.tick_stuck();
         self.tick_reads();
         self.tick_forwards();
         self.tick_priorities();
         self.tick_future_voter();
+        self.tick_promotions();
         self.tick_restoring();
     }
 

@@ -54,7 +54,10 @@ impl Conditions {
     }
 
     /// Answers the callers for whose goal there is an `outcome`.
-    pub(super) fn answer(&mut self, outcome: impl Fn(Goal) -> Option<Result<u64, WaitError>>) {
+    pub(super) fn answer(
+        &mut self,
+        mut outcome: impl FnMut(Goal) -> Option<Result<u64, WaitError>>,
+    ) {
         let mut decided = Vec::new();
         for &goal in self.waiting.keys() {
             match outcome(goal) {

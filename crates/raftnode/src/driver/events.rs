@@ -9,6 +9,7 @@ use oarlock_membership::{Cluster, Levels, ProposalId};
 use oarlock_transport::Refusal;
 use raft::eraftpb::{Entry, Message};
 
+use super::backup::BackupRequest;
 use super::conditions::{Goal, Waiter};
 use crate::bootstrap::Unwelcome;
 use crate::core::{MembersApplied, StepError};
@@ -114,6 +115,7 @@ pub(crate) enum Data {
         goal: Goal,
         waiter: Waiter,
     },
+    Backup(Arc<BackupRequest>),
     Transfer {
         /// `None` for the preferred leader.
         to: Option<u64>,
@@ -143,6 +145,7 @@ impl Data {
                 | Self::Read { .. }
                 | Self::Transfer { .. }
                 | Self::Wait { .. }
+                | Self::Backup(_)
                 | Self::Campaign
                 | Self::AdvanceTicks(_)
                 | Self::Status(_)

@@ -365,6 +365,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Stops the node in order (O14): it accepts nothing more, finishes the write in progress, stops the transport, and
     /// closes the log. Returns how the node ended, which may have happened earlier. Can be called repeatedly and from
     /// any thread, and takes no longer than [`Config::stop_timeout`](crate::Config::stop_timeout).
+    ///
+    /// A restore or a snapshot that is under way is given up, and a state machine that hangs is left behind. Only a
+    /// disk that hangs keeps the log open beyond this call, which is logged (O46).
     #[doc(alias = "stop")]
     pub fn shutdown(&self) -> NodeEnd {
         self.node.shutdown(None)

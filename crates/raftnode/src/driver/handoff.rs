@@ -4,14 +4,15 @@
 //! [`StateMachine`](crate::StateMachine). An apply loop of your own pulls from the queue directly.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 
+use super::backup::BackupRequest;
 use super::events::Control;
 use super::shared::Shared;
 use super::spin::Spin;
@@ -59,6 +60,8 @@ pub(super) enum Job {
     SnapshotFailed,
     /// A caller asks for a snapshot that covers this index.
     SnapshotCovering(u64),
+    /// A caller asks for a view of the state.
+    Backup(Weak<BackupRequest>),
     /// The snapshot at this index is no longer offered to followers, so a head without content may replace it (O37).
     DropContent(u64),
     /// The settings have changed.
@@ -129,6 +132,10 @@ pub struct ApplyQueue<R> {
     follower_needs_snapshot: bool,
     /// The indexes that callers want a snapshot to cover.
     requested: BTreeSet<u64>,
+    /// The callers that wait for a backup, in order.
+    backups: VecDeque<Weak<BackupRequest>>,
+    /// Whether a backup has taken the last view. A snapshot or another backup may still be due, without a further job.
+    gave_backup: bool,
     /// Whether the newest snapshot has content that no member needs.
     has_spare_content: bool,
     /// This thread's copy of the settings that may change.
@@ -241,6 +248,9 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if !self.upcoming.is_empty() {
             return true; // the first steps after a start
         }
+        if std::mem::take(&mut self.gave_backup) {
+            return true;
+        }
         let sleep = || match deadline {
             None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             Some(deadline) => {
@@ -270,6 +280,10 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.snapshot_ended(None);
             }
             Ok(Job::SnapshotCovering(index)) => _ = self.requested.insert(index),
+            Ok(Job::Backup(request)) => {
+                self.backups.retain(|earlier| earlier.strong_count() > 0);
+                self.backups.push_back(request);
+            }
             Ok(Job::DropContent(index)) => self.drop_content(index),
             Ok(Job::Reconfigured) => self.settings = self.shared.settings.lock().clone(),
             Err(RecvTimeoutError::Timeout) => return false,
@@ -334,6 +348,8 @@ impl<R> ApplyQueue<R> {
             upcoming: VecDeque::new(),
             follower_needs_snapshot: false,
             requested: BTreeSet::new(),
+            backups: VecDeque::new(),
+            gave_backup: false,
             has_spare_content: false,
             applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
             state_applied,

@@ -67,6 +67,9 @@ pub(crate) mod watch;
 mod welcome;
 mod writer;
 
+mod backup;
+pub use backup::Backup;
+
 mod builder;
 pub use builder::NodeBuilder;
 

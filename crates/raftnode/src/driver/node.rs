@@ -13,6 +13,7 @@ use oarlock_membership::Member;
 use oarlock_transport::Transport;
 use raft::eraftpb::Entry;
 
+use super::backup::BackupRequest;
 use super::conditions::Conditions;
 use super::handoff;
 use super::log_sizes::LogSizes;
@@ -83,6 +84,7 @@ pub(super) struct Node {
     reads: Reads,
     transfers: Transfers,
     conditions: Conditions,
+    backups: Vec<Arc<BackupRequest>>,
     /// This thread's copy of the settings that may change.
     settings: Config,
     compaction: compaction::Compaction,
@@ -152,6 +154,7 @@ impl Node {
             reads: Reads::new(shared.config.max_waiting_proposals),
             transfers: Transfers::new(shared.config.max_waiting_proposals),
             conditions: Conditions::default(),
+            backups: Vec::new(),
             settings: shared.config.clone(),
             compaction: compaction::Compaction::after(core.snapshot_index()),
             awaiting_level: Vec::new(),

@@ -14,10 +14,12 @@ use crate::{NodeError, SnapshotError, SnapshotId, SnapshotStore, StartError};
 
 mod receive;
 mod send;
+mod until_stop;
 mod wanted;
 mod write;
 pub(super) use receive::receive;
 pub(super) use send::Sending;
+pub(super) use until_stop::UntilStop;
 pub(super) use wanted::SnapshotRequests;
 pub(super) use write::write;
 

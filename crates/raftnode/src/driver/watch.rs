@@ -93,6 +93,10 @@ impl ApplyWatch {
         Self { steps: 0, since: now, stalled: false }
     }
 
+    pub(super) const fn is_stalled(&self) -> bool {
+        self.stalled
+    }
+
     /// Whether the loop has made no step for `timeout` although it has work, and this was not reported.
     pub(super) fn stalls(
         &mut self,

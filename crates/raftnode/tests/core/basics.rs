@@ -296,43 +296,6 @@ fn a_joiner_learns_is_promoted_and_removed() {
     assert_eq!(sim.node(1).changed.len(), 3);
 }
 
-/// O19. raft-rs itself would panic when the next write is reported as durable.
-#[test]
-fn a_leader_that_removes_itself_stops_and_the_rest_elect_another() {
-    let mut sim = elected(3);
-    sim.change(1, ChangeEntry::new(Change::Remove(1)));
-    sim.settle();
-    assert!(sim.node(1).removed);
-    sim.core(1).advance_ticks(100);
-    sim.settle();
-    sim.nodes.remove(&1);
-    sim.elect(2);
-    sim.propose(2, "a");
-    sim.settle();
-    assert_eq!(sim.node(3).core.configuration().voters().len(), 2);
-    assert_eq!(sim.node(2).lines, ["a"]);
-}
-
-/// O19: until it stops, the leader repeats the commit index to members that hold the removal and may not know that it
-/// is committed. It sends nothing to the others, which would only keep waiting for it.
-#[test]
-fn a_leader_that_removed_itself_repeats_it_to_those_who_hold_it() {
-    let mut sim = elected(3);
-    assert_eq!(sim.core(1).last_words(), [], "it leads");
-    sim.cut.push(3);
-    sim.change(1, ChangeEntry::new(Change::Remove(1)));
-    sim.settle();
-    assert!(sim.node(1).removed);
-    let commit = sim.core(1).vitals().commit;
-    let messages = sim.core(1).last_words();
-    let sent: Vec<_> =
-        messages.iter().map(|message| (message.to, message.term, message.commit)).collect();
-    assert_eq!(sent, [(2, sim.core(1).vitals().term, commit)]);
-    assert_eq!(sim.core(2).last_words(), [], "it was not removed");
-    let known = sim.core(2).handle_message(1, messages[0].clone());
-    assert!(matches!(known, Err(StepError::Refused(Refused::Removed { from: 1 }))), "{known:?}");
-}
-
 #[test]
 fn two_changes_at_once_one_of_them_waits_or_is_refused_as_pending() {
     let mut sim = elected(3);

@@ -4,6 +4,7 @@
 mod support;
 
 mod admission;
+mod apply_stall;
 mod basics;
 mod campaign;
 mod fetch;
@@ -12,6 +13,7 @@ mod leadership;
 mod lease;
 mod proposals;
 mod reads;
+mod removals;
 mod schedules;
 mod snapshots;
 mod synchronous;

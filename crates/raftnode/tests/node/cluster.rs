@@ -181,7 +181,7 @@ fn a_leader_removes_itself_and_the_others_go_on() {
     let mut cluster = TestCluster::new(3, config());
     let first = cluster.leader();
     cluster.handle(first).propose("before").wait().expect("applied");
-    let _ = cluster.handle(first).change_members(Change::Remove(first)).wait();
+    cluster.handle(first).change_members(Change::Remove(first)).wait().expect("removed");
     assert!(matches!(cluster.handle(first).wait_end(), NodeEnd::Removed));
     cluster.nodes.remove(&first);
     let second = cluster.leader();
@@ -624,31 +624,6 @@ fn a_leader_that_was_removed_while_away_learns_it() {
         let end = wait_for("the end", || cluster.handle(leader).end());
         assert!(matches!(end, NodeEnd::Removed), "check_quorum {check_quorum}: {end:?}");
     }
-}
-
-/// O19: the first message that announces the commit of the removal is lost.
-#[test]
-fn the_one_who_is_left_hears_of_the_removal_although_the_news_is_lost() {
-    // An ordinary heartbeat between the commit and the apply would bring the news, too.
-    let mut cluster = TestCluster::new(2, config().heartbeat_interval(Duration::from_millis(500)));
-    let leader = cluster.ids()[0];
-    let (trace, spy) = cluster.spy_on(leader, false);
-    cluster.elect(leader);
-    let left = cluster.follower();
-    cluster.handle(leader).propose("before").wait().expect("both");
-    trace.shut(true); // delays the commit until the follower holds the change
-    let held = cluster.handle(left).status().durable;
-    let pending = cluster.handle(leader).change_members(Change::Remove(leader));
-    wait_for("the other one to hold the change", || {
-        (cluster.handle(left).status().durable > held).then_some(())
-    });
-    spy.block(left); // no append arrives any more
-    trace.shut(false);
-    pending.wait().expect("committed");
-    wait_for("the other one to apply it", || {
-        (cluster.handle(left).status().voters == [left]).then_some(())
-    });
-    assert!(matches!(cluster.handle(leader).wait_end(), NodeEnd::Removed));
 }
 
 #[test]

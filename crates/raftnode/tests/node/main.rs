@@ -22,6 +22,8 @@ mod many;
 mod order;
 mod outputs;
 mod questions;
+mod removals;
 mod services;
 mod stall;
 mod start;
+mod stop;

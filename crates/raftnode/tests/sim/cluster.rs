@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_raftnode::testing::sim::{
@@ -142,6 +143,20 @@ fn an_only_member_loses_no_answered_write() {
         let alone = simulation(seed).members(1).faults([Fault::Crash, Fault::Torn]);
         alone.run().unwrap_or_else(|failure| panic!("{failure}"));
     }
+}
+
+/// One of two voters is removed, and the member that answers loses power at once (O44).
+#[test]
+fn a_power_cut_after_a_removal_strands_nobody() {
+    let (seeds, mut changes) = (crate::seeds(20), 0);
+    for seed in 0..seeds {
+        let simulation = simulation(seed).members(2).faults([Fault::Crash, Fault::Members]);
+        let outcome = simulation.time(Duration::from_secs(6)).run();
+        let outcome = outcome.unwrap_or_else(|failure| panic!("{failure}"));
+        assert_eq!(outcome.stranded, 0, "seed {seed} needs a removed member");
+        changes += outcome.changes;
+    }
+    assert!(changes > seeds / 2, "{changes} changes");
 }
 
 #[test]

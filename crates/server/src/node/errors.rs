@@ -14,6 +14,7 @@ impl From<ProposeError> for Error {
             | ProposeError::NotLeaderInTerm { .. }
             | ProposeError::Transferring => Self::LeaderChanged,
             ProposeError::Busy(Busy::LearnerBehind) => Self::LearnerNotReady,
+            ProposeError::Busy(Busy::NoSuccessor) => Self::Unhealthy,
             ProposeError::Busy(_) => Self::TooManyRequests,
             ProposeError::TooLarge { .. } => Self::TooLarge,
             ProposeError::ConfChangePending => Self::ChangePending,

@@ -1,6 +1,7 @@
 //! Decides when a learner may become a voter (M2).
 
 use oarlock_membership::{Change, ChangeEntry};
+use raft::ProgressState;
 
 use super::entry_of;
 use crate::convert;
@@ -17,11 +18,29 @@ pub(crate) fn has_caught_up(matched: u64, last: u64) -> bool {
 }
 
 impl Core {
-    /// The index up to which a member holds this leader's log, if that is enough for a promotion.
-    pub(crate) fn caught_up_to(&self, id: u64) -> Option<u64> {
+    /// The index up to which a member holds this leader's log, if that covers `index` and is enough for a promotion.
+    /// The verdict stands while the member answers: one entry in flight may be more than a tenth of a short log.
+    pub(crate) fn confirm_caught_up(&mut self, id: u64, index: u64) -> Option<u64> {
         let raft = &self.raw.raft;
         let held = raft.prs().get(id)?.matched;
-        has_caught_up(held, raft.prs().get(raft.id)?.matched).then_some(held)
+        if held < index || !has_caught_up(held, raft.prs().get(raft.id)?.matched) {
+            return None;
+        }
+        self.proposals.caught_up.insert(id);
+        Some(held)
+    }
+
+    /// Withdraws the verdict on members that no longer answer, need a snapshot, or are no learners any more.
+    pub(in crate::core) fn tick_promotions(&mut self) {
+        let mut caught_up = std::mem::take(&mut self.proposals.caught_up);
+        caught_up.retain(|id| {
+            let progress = self.raw.raft.prs().get(*id);
+            self.leads_in().is_some()
+                && self.configuration.learners().contains(id)
+                && self.is_active(*id)
+                && progress.is_some_and(|progress| progress.state != ProgressState::Snapshot)
+        });
+        self.proposals.caught_up = caught_up;
     }
 
     /// Whether a change promotes a learner that has not caught up. It would count for the majority, and no entry would
@@ -35,6 +54,7 @@ impl Core {
             return false;
         };
         change.changes.iter().any(|change| match change {
+            Change::Promote(id) if self.proposals.caught_up.contains(id) => false,
             Change::Promote(id) => matched(*id).is_some_and(|held| !has_caught_up(held, last)),
             _ => false,
         })

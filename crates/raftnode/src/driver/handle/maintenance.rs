@@ -1,12 +1,17 @@
-//! Snapshots and compaction on request, and settings that change while the node runs.
+//! Snapshots, backups and compaction on request, and settings that change while the node runs.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::NodeHandle;
+use crate::driver::backup::{Backup, BackupRequest};
 use crate::driver::conditions::Goal;
-use crate::driver::events::Control;
+use crate::driver::events::{Control, Data};
+use crate::waiter::{after, pending};
 use crate::{Config, ConfigError, Pending, WaitError};
 
 impl<R: Send + 'static> NodeHandle<R> {
@@ -14,6 +19,30 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// with the snapshot's index when it is durable. A state machine that keeps its own data is flushed instead.
     pub fn snapshot_now(&self, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Goal::Snapshot(self.vitals().commit.max(1)), timeout)
+    }
+
+    /// Takes a backup of the state machine as the node holds it: with its [sessions](crate::sessions), and with its own
+    /// data if it keeps any. [`found_from_backup`](crate::bootstrap::found_from_backup) begins a cluster with it.
+    ///
+    /// The backup covers everything that this node knows to be committed, and needs no majority. To include every
+    /// write that any member has acknowledged, call [`read_index`](Self::read_index) first. The view comes from
+    /// [`StateMachine::snapshot`](crate::StateMachine::snapshot), perhaps while that of a snapshot is still being
+    /// written. Log and snapshots stay as they are.
+    ///
+    /// ```
+    /// # use oarlock_raftnode::{NodeHandle, SnapshotView};
+    /// # use std::{fs::File, io::BufWriter, time::Duration};
+    /// fn back_up(node: &NodeHandle<u64>) -> Result<(), Box<dyn std::error::Error>> {
+    ///     let mut file = BufWriter::new(File::create("the.backup")?);
+    ///     node.backup(Duration::from_secs(10)).wait()?.write_to(&mut file)?;
+    ///     Ok(file.into_inner()?.sync_all()?)
+    /// }
+    /// ```
+    pub fn backup(&self, timeout: Duration) -> Pending<Backup, WaitError> {
+        let ((resolver, pending), deadline) = (pending(), after(timeout));
+        let (index, resolver) = (self.vitals().commit, Mutex::new(Some(resolver)));
+        let request = Arc::new(BackupRequest { index, deadline, resolver });
+        self.ask_node(Data::Backup(request), pending.by(deadline))
     }
 
     /// Compacts this member's log up to and including `index`, after a snapshot if none covers that index. Resolves

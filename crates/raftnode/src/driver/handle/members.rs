@@ -52,7 +52,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Adds, promotes or removes a member. Resolves when the change is applied on this node and the next one can be
-    /// proposed (O8).
+    /// proposed (O8). A leader that is to be removed hands leadership over first (M6).
     ///
     /// Add a member with [`add_voter`](Self::add_voter), or as a learner that you promote after
     /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it is far behind or was

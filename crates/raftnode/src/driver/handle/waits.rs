@@ -33,7 +33,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Resolves when the log of member `id` holds everything that was committed before this call, and enough for a
-    /// promotion, with the last index of that log. Call it on the leader.
+    /// promotion, with the last index of that log. Call it on the leader, which then accepts the promotion for as long
+    /// as it leads and the member answers, however the log grows (M2).
     pub fn until_caught_up(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Goal::CaughtUp { id, index: self.vitals().commit }, timeout)
     }
@@ -66,7 +67,11 @@ impl<R: Send + 'static> NodeHandle<R> {
         )
     }
 
-    fn ask_node<T>(&self, request: Data, answer: Pending<T, WaitError>) -> Pending<T, WaitError> {
+    pub(super) fn ask_node<T>(
+        &self,
+        request: Data,
+        answer: Pending<T, WaitError>,
+    ) -> Pending<T, WaitError> {
         match self.shared().inbox.data(request) {
             Ok(()) => answer,
             Err(NotTaken::Full) => Pending::ready(Err(WaitError::Busy(Busy::Requests))),

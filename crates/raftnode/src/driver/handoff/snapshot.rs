@@ -1,7 +1,10 @@
 //! When an apply loop takes a snapshot or flushes its own data, and the head that goes with either (O9, O36, O37).
 
+use std::sync::Arc;
+
 use super::due::has_grown;
 use super::{ApplyQueue, Written};
+use crate::driver::backup::{Backup, BackupRequest};
 use crate::driver::snapshots;
 use crate::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
@@ -11,8 +14,8 @@ use crate::{SnapshotHead, SnapshotMark, SnapshotView};
 impl<R: Send + 'static> ApplyQueue<R> {
     /// Whether to call [`snapshot`](Self::snapshot) now: enough entries, or bytes of them, were applied since the last
     /// one ([`Config::snapshot_count`](crate::Config::snapshot_count),
-    /// [`snapshot_bytes`](crate::Config::snapshot_bytes)), a caller asks for one, or a follower needs one. Check it
-    /// after every [`Apply`](super::Apply).
+    /// [`snapshot_bytes`](crate::Config::snapshot_bytes)), a caller asks for one or for a backup, or a follower needs
+    /// one. Check it after every [`Apply`](super::Apply).
     ///
     /// `state_bytes` is about the size of a snapshot; 0 if that is not known: then the last snapshot's size counts.
     #[must_use]
@@ -23,16 +26,24 @@ impl<R: Send + 'static> ApplyQueue<R> {
             && self.applied.0 >= self.replay_end
             && has_grown(state_bytes, last, since, self.settings.small_state_bytes);
         let compacts = (enough || self.is_requested()) && !self.has_bare_heads();
-        (compacts && self.applied.0 != self.written.index || self.is_content_awaited())
-            && self.may_write()
+        let is_due = compacts && self.applied.0 != self.written.index || self.is_content_awaited();
+        is_due && self.may_write() || self.due_backup().is_some()
     }
 
     /// Writes a view of the state to a snapshot on another thread, while this loop continues, and then compacts the
     /// log. The view must be that of the last `done`. Ignored while an earlier snapshot is being written, before the
     /// first [`Apply`](super::Apply) is done, and after one was dropped without being done, because the view might
     /// contain some of its steps.
+    ///
+    /// A caller that waits for a [backup](crate::NodeHandle::backup) gets the view instead. The next `Apply` then comes
+    /// at once, so that the loop checks again whether a snapshot is due.
     pub fn snapshot(&mut self, view: Box<dyn SnapshotView>) {
-        if self.may_write() {
+        if let Some((place, request)) = self.due_backup() {
+            self.backups.remove(place);
+            self.gave_backup = true;
+            let (index, machine_level) = (self.applied.0, self.machine_level);
+            request.resolve(Ok(Backup { index, machine_level, view }));
+        } else if self.may_write() {
             self.follower_needs_snapshot = false;
             self.write(Some(view));
         }
@@ -79,13 +90,23 @@ impl<R: Send + 'static> ApplyQueue<R> {
             .is_some_and(|index| *index <= self.applied.0)
     }
 
+    /// The first request for a backup that the present state satisfies, with its place.
+    fn due_backup(&self) -> Option<(usize, Arc<BackupRequest>)> {
+        let waiting = self.backups.iter().enumerate();
+        let mut waiting = waiting.filter_map(|(place, request)| Some((place, request.upgrade()?)));
+        waiting.find(|(_, request)| request.index <= self.applied.0 && self.may_take_view())
+    }
+
     fn may_write(&self) -> bool {
+        self.may_take_view() && !self.writing
+    }
+
+    fn may_take_view(&self) -> bool {
         let index = self.applied.0;
         let is_within_batch = !self.upcoming.is_empty() || self.open || self.ended;
         index > 0
             && index >= self.state_applied // a state that is ahead of the log is not this index's (O9)
             && !self.members.conf_state.get_voters().is_empty()
-            && !self.writing
             && !is_within_batch
     }
 
@@ -101,7 +122,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         };
         (self.snapshot_index, self.bytes_since_snapshot) = (index, 0);
         fail_point!("raftAfterTakeSnap", self.shared.id);
-        snapshots::write(&self.shared, head, view);
+        snapshots::write(&self.shared, &self.stop, head, view);
     }
 
     pub(super) fn snapshot_ended(&mut self, written: Option<Written>) {

@@ -54,8 +54,13 @@ impl<R: Send + 'static> ApplyQueue<R> {
             if self.stop.load(Ordering::Relaxed) {
                 return Err(End::Stopping);
             }
-            if let Some(step) = self.upcoming.pop_front() {
-                return Ok(Some(step));
+            match self.upcoming.pop_front() {
+                Some(Step::Snapshot { id, content }) => {
+                    let content = Box::new(snapshots::UntilStop::new(content, &self.stop)); // O46
+                    return Ok(Some(Step::Snapshot { id, content }));
+                }
+                Some(step) => return Ok(Some(step)),
+                None => {}
             }
             match &mut self.work {
                 Work::Nothing | Work::Restored { .. } => return Ok(None),

@@ -26,6 +26,7 @@ impl Node {
             self.reads.next_deadline(now),
             self.transfers.next_deadline(),
             self.conditions.next_check(),
+            self.backups.iter().map(|request| request.deadline).min(),
             self.shared.questions.any().then_some(self.next_questions.max(now)),
             self.out.sending.next_due(),
             self.early_election.map(|_| now + EARLY_ELECTION_POLL),
@@ -44,6 +45,7 @@ impl Node {
         self.propose_at_level(now);
         self.expire_proposals(now);
         self.conditions.expire(now);
+        self.backups.retain(|request| request.waits_at(now));
         let error =
             if self.core.vitals().leader == 0 { ReadError::NoLeader } else { ReadError::TimedOut };
         let expired = self.reads.expire(now, &error);

@@ -81,11 +81,11 @@ impl Node {
                     "member {:x} stops, because the other members object: {reason}",
                     self.shared.id
                 );
-                let end = match reason {
-                    Unwelcome::Removed { .. } => NodeEnd::Removed,
-                    reason => NodeEnd::Failed(Arc::new(reason.into())),
-                };
-                self.ending.get_or_insert(end);
+                if matches!(reason, Unwelcome::Removed { .. }) {
+                    self.removal_reported();
+                } else {
+                    self.ending.get_or_insert(NodeEnd::Failed(Arc::new(reason.into())));
+                }
             }
             Control::Failed(error) => {
                 if !matches!(self.ending, Some(NodeEnd::Failed(_))) {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_transport::Refusal;
 
+use super::clock::LINGER;
 use super::{Node, status};
 use crate::core::StepError;
 use crate::driver::admission;
@@ -52,6 +53,7 @@ impl Node {
                     }
                 }
                 Data::Wait { goal, waiter } => self.on_wait(goal, waiter),
+                Data::Backup(request) => self.on_backup(request),
                 Data::Unreachable(peer) => self.core.handle_unreachable(peer),
                 Data::Refused { peer, refusal } => self.on_refusal(peer, &refusal),
                 Data::Campaign => self.core.handle_campaign(),
@@ -161,7 +163,17 @@ impl Node {
                 id:% = Hex(self.shared.id), peer:% = Hex(peer);
                 "member {witness} reports that this member, {me}, was removed from the cluster, so this node stops"
             );
-            self.ending = Some(NodeEnd::Removed);
+            self.removal_reported();
+        }
+    }
+
+    /// Another member says that this one was removed. If a caller here has asked for that, it is answered, and has time
+    /// to pass the answer on before the node ends.
+    pub(super) fn removal_reported(&mut self) {
+        if self.core.answer_own_removal() {
+            self.removed_until.get_or_insert(Instant::now() + LINGER);
+        } else if self.removed_until.is_none() {
+            self.ending.get_or_insert(NodeEnd::Removed);
         }
     }
 }

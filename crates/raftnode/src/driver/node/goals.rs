@@ -1,8 +1,12 @@
 //! Decides whether the goals that callers wait for are reached, and starts the work for them.
 
+use std::sync::Arc;
+
 use super::Node;
 use crate::core::Core;
+use crate::driver::backup::BackupRequest;
 use crate::driver::conditions::{Goal, Waiter};
+use crate::driver::handoff;
 use crate::{Busy, WaitError};
 
 impl Node {
@@ -22,14 +26,22 @@ impl Node {
         self.conditions.add(goal, waiter);
     }
 
+    pub(super) fn on_backup(&mut self, request: Arc<BackupRequest>) {
+        if self.backups.len() >= self.shared.config.max_waiting_proposals {
+            return request.resolve(Err(WaitError::Busy(Busy::Requests)));
+        }
+        self.tell_apply(handoff::Job::Backup(Arc::downgrade(&request)));
+        self.backups.push(request);
+    }
+
     pub(super) fn answer_goals(&mut self) {
         let applied = self.applied();
-        self.conditions.answer(|goal| outcome(goal, &self.core, applied));
+        self.conditions.answer(|goal| outcome(goal, &mut self.core, applied));
     }
 }
 
 /// The answer for callers that wait for `goal`; `None` if they go on waiting.
-fn outcome(goal: Goal, core: &Core, applied: u64) -> Option<Result<u64, WaitError>> {
+fn outcome(goal: Goal, core: &mut Core, applied: u64) -> Option<Result<u64, WaitError>> {
     let at_least = |value: u64, wanted: u64| (value >= wanted).then_some(Ok(value));
     let leader = core.vitals().leader;
     match goal {
@@ -41,7 +53,7 @@ fn outcome(goal: Goal, core: &Core, applied: u64) -> Option<Result<u64, WaitErro
         Goal::CaughtUp { .. } if core.leads_in().is_none() => {
             Some(Err(WaitError::NotLeader { leader }))
         }
-        Goal::CaughtUp { id, index } => at_least(core.caught_up_to(id)?, index),
+        Goal::CaughtUp { id, index } => core.confirm_caught_up(id, index).map(Ok),
         Goal::Snapshot(index) => at_least(core.snapshot_index(), index),
         Goal::Compacted(index) => at_least(core.log_bounds().0 - 1, index),
         Goal::Applied(index) => at_least(applied, index),

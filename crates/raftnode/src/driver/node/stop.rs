@@ -51,6 +51,7 @@ impl Node {
             self.refuse(forward.id, ProposeError::Stopped);
         }
         self.shared.subscribers.update(|now| now.leads_in = None); // before the waits for other threads
+        self.backups.clear();
         self.shared.questions.close();
         self.shared.answers.close();
         self.core.refuse_waiting(&ProposeError::Stopped);
@@ -66,12 +67,16 @@ impl Node {
         fail_point!("raftAfterTransportStop", id);
         self.shared.inbox.gone(); // which also ends every wait of the apply loop for this thread
         drop(self.threads.apply);
-        let applied =
-            self.threads.apply_done.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected);
+        // `shutdown` waits for `timeout` in all. A state machine that hangs must leave time to close the log (O46).
+        let has_apply_ended = || {
+            self.threads.apply_done.recv_timeout(timeout / 2) == Err(RecvTimeoutError::Disconnected)
+        };
+        let applied = has_apply_ended();
         let read = self.threads.reader.close(timeout);
         fail_point!("raftBeforeLogClose", id);
         let closed = self.threads.writer.close(timeout);
         fail_point!("raftAfterLogClose", id);
+        let applied = applied || has_apply_ended();
         if !(written && applied && read && closed) {
             log::warn!(
                 id:% = Hex(id), written, applied, read, closed;

@@ -9,8 +9,8 @@ use crate::driver::watch::has_stalled;
 
 impl Node {
     /// If a write is older than an election timeout, the leader steps down (O12), and so it does for a read without
-    /// which no more entries can be applied. A stalled state machine is only reported. Most likely it is stalled on
-    /// every member, because all apply the same entries.
+    /// which no more entries can be applied. With a stalled state machine it hands over if another voter has applied
+    /// further (O45).
     pub(super) fn check_stalls(&mut self, now: Instant) {
         let timeout = self.shared.config.election_timeout();
         if timeout.is_zero() {
@@ -30,5 +30,6 @@ impl Node {
         if self.apply_watch.stalls(now, busy, steps, timeout) {
             self.shared.report_stall(Stalled::Apply, timeout);
         }
+        self.core.handle_apply_stall(self.apply_watch.is_stalled());
     }
 }

@@ -2,8 +2,10 @@
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use super::UntilStop;
 use crate::chain::Chain;
 use crate::driver::events::Control;
 use crate::driver::panicked;
@@ -14,19 +16,20 @@ use crate::failpoint::injected;
 use crate::hex::Hex;
 use crate::{SnapshotError, SnapshotHead, SnapshotStore, SnapshotView};
 
-/// Writes a snapshot of this node's state on a new thread. The outcome is always reported, as
+/// Writes a snapshot of this node's state on a new thread. Unless the node stops, the outcome is reported, as
 /// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.
 ///
 /// Without a view it writes a head without content, which announces a length of 0.
 pub(in crate::driver) fn write(
     shared: &Arc<Shared>,
+    stop: &Arc<AtomicBool>,
     head: SnapshotHead,
     mut view: Option<Box<dyn SnapshotView>>,
 ) {
-    let worker = Arc::clone(shared);
+    let (worker, stop) = (Arc::clone(shared), Arc::clone(stop));
     let spawned = thread::Builder::new().name("oarlock-snapshot".into()).spawn(move || {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            write_file(worker.id, &*worker.snapshots, &head, view.as_mut())
+            write_file(worker.id, &*worker.snapshots, &stop, &head, view.as_mut())
         }));
         let is_bare = view.is_none();
         drop(view);
@@ -37,6 +40,7 @@ pub(in crate::driver) fn write(
                 worker.counters.snapshots_taken.add(1);
                 worker.inbox.control(Control::SnapshotTaken { mark: head.mark, announcement });
             }
+            Ok(Err(_)) if stop.load(Ordering::Relaxed) => {} // the log keeps its entries for the next start
             Ok(Err(error)) => {
                 // Nothing is lost: the log is not compacted, and the next snapshot may succeed.
                 let (index, error) = (head.mark.index, Chain(&error));
@@ -72,13 +76,14 @@ impl Shared {
 fn write_file(
     id: u64,
     store: &dyn SnapshotStore,
+    stop: &Arc<AtomicBool>,
     head: &SnapshotHead,
     view: Option<&mut Box<dyn SnapshotView>>,
 ) -> Result<u64, SnapshotError> {
     let wrap = |source: io::Error| SnapshotError::io("write", source);
     let mut sink = store.create(head.id())?;
     {
-        let mut buffered = BufWriter::with_capacity(1 << 16, &mut sink);
+        let mut buffered = BufWriter::with_capacity(1 << 16, UntilStop::new(&mut sink, stop));
         match view {
             Some(view) => {
                 head.write_to(&mut buffered).map_err(wrap)?;

@@ -132,7 +132,7 @@ impl<M: StateMachine> World<'_, M> {
                 Some(if random.coin() { Change::AddLearner(new) } else { Change::AddVoter(new) })
             }
             3 if !learners.is_empty() => random.choice(&learners).map(Change::Promote),
-            4 | 5 if voters.len() > 2 => random.choice(&voters).map(Change::Remove),
+            4 | 5 if voters.len() > 1 => random.choice(&voters).map(Change::Remove),
             _ => None,
         }
     }

@@ -200,7 +200,12 @@ impl<M: StateMachine> World<'_, M> {
                 self.outcome.overruled += u64::from(self.clients.decisions.contains(&call));
                 self.clients.recorder.is_refused(call);
             }
-            (Asked::Change, Reply::Applied(_) | Reply::Changed) => self.outcome.changes += 1,
+            (Asked::Change, Reply::Applied(_) | Reply::Changed) => {
+                self.outcome.changes += 1;
+                if self.faults.contains(&Fault::Crash) {
+                    self.after(0, SimEvent::LosesPower(life.0));
+                }
+            }
             (Asked::Service(number), reply) => self.tell_service(life, number, reply),
             _ => self.outcome.refused += 1,
         }

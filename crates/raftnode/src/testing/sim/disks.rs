@@ -106,6 +106,14 @@ impl<M: StateMachine> World<'_, M> {
         self.after(delay, SimEvent::Starts(id));
     }
 
+    /// Every second time, a member loses power right after it has answered a change of the members (O44).
+    pub(super) fn cut_power_after_change(&mut self, id: u64) {
+        let mut random = Random::new(self.disks.random.next());
+        if random.coin() && self.faults.contains(&Fault::Crash) {
+            self.cut_power(id, &mut random);
+        }
+    }
+
     /// Draws which unsynced bytes survive a power cut.
     fn surviving_bytes(&self, random: &mut Random) -> Unsynced {
         let drawn = random.next();

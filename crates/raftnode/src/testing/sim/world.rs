@@ -44,6 +44,8 @@ pub(super) enum SimEvent {
     /// Another thread of a member does a step of a compaction.
     Compacts(Life, Task),
     Starts(u64),
+    /// A member that has just answered a change of the members loses power.
+    LosesPower(u64),
     /// The log is read for the core of a member, which hears of it later.
     Fetches(Life, Fetch),
     Fetched(Life, Fetch, Found),
@@ -102,6 +104,7 @@ impl SimEvent {
             | Self::Sent((id, _), _)
             | Self::Unreachable((id, _)) => Some(*id),
             Self::Starts(_)
+            | Self::LosesPower(_)
             | Self::Asks
             | Self::ReadsOn(..)
             | Self::Resumes(_)
@@ -283,6 +286,7 @@ impl<'a, M: StateMachine> World<'a, M> {
             SimEvent::Fetched(life, fetch, found) => self.end_fetch(life, fetch, found),
             SimEvent::Compacts(life, task) => self.do_task(life, task),
             SimEvent::Starts(id) => self.start(id),
+            SimEvent::LosesPower(id) => self.cut_power_after_change(id),
             SimEvent::Sent((from, to), taken) => {
                 self.outcome.snapshots += u64::from(taken);
                 self.notify(from, |life| {

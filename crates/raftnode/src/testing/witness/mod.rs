@@ -407,6 +407,11 @@ impl Witness {
             ChangeEntry::read(&convert::entry_view(entry))
         {
             self.took_effect(id, proposal);
+            self.expect(index <= store.extent().hard_state.commit, || {
+                format!(
+                    "{id} applies the change {term}/{index}, whose commit is not on its disk (O44)"
+                )
+            });
         }
         let bound =
             Payload::of(entry).ok().and_then(|payload| self.bound.get(&payload.id()?).copied());

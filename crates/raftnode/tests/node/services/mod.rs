@@ -1,5 +1,6 @@
 //! What a service asks of the library: state in a database, sessions, events, joins, priorities, waits and settings.
 
+mod backups;
 mod database;
 mod events;
 mod members;

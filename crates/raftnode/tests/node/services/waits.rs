@@ -8,7 +8,7 @@ use std::time::Duration;
 use oarlock_raftnode::membership::Change;
 use oarlock_raftnode::{Busy, ConfigError, NodeEnd, ProposeError, WaitError};
 
-use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
+use crate::support::{PATIENCE, TestCluster, config, config_without_elections, member, wait_for};
 
 /// The id of a member that joins.
 const JOINER: u64 = 9;
@@ -104,6 +104,36 @@ fn a_learner_that_was_awaited_can_be_promoted() {
     leader.change_members(Change::Promote(JOINER)).wait().expect("promoted");
     leader.change_members(Change::Remove(JOINER)).wait().expect("removed");
     assert_eq!(leader.until_voter(JOINER, PATIENCE).wait(), Err(WaitError::Removed { id: JOINER }));
+}
+
+#[test]
+fn a_learner_that_was_awaited_is_promoted_although_the_log_has_grown() {
+    let mut cluster = TestCluster::new(1, config_without_elections());
+    let leader = cluster.handle(cluster.leader()).clone();
+    leader.change_members(Change::AddLearner(member(JOINER))).wait().expect("added");
+    cluster.join(&member(JOINER));
+    leader.until_caught_up(JOINER, PATIENCE).wait().expect("caught up");
+    cluster.handle(JOINER).pause(); // the next entries stay in flight
+    for line in ["a", "b", "c"] {
+        leader.propose(line).wait().expect("applied");
+    }
+    leader.change_members(Change::Promote(JOINER)).wait().expect("promoted");
+}
+
+#[test]
+fn a_learner_that_was_awaited_and_is_lost_is_not_promoted() {
+    let mut cluster = TestCluster::new(1, config());
+    let leader = cluster.handle(cluster.leader()).clone();
+    leader.change_members(Change::AddLearner(member(JOINER))).wait().expect("added");
+    cluster.join(&member(JOINER));
+    leader.until_caught_up(JOINER, PATIENCE).wait().expect("caught up");
+    cluster.stop(JOINER);
+    for line in ["a", "b", "c"] {
+        leader.propose(line).wait().expect("applied");
+    }
+    leader.advance_ticks(200);
+    let refused = leader.change_members(Change::Promote(JOINER)).wait().expect_err("it is behind");
+    assert!(refused.to_string().contains("has not caught up"), "{refused}");
 }
 
 #[test]

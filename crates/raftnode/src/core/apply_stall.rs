@@ -1,0 +1,74 @@
+//! How a leader reacts to its own stalled state machine (O45). It would refuse all proposals once its backlog is full,
+//! and could apply no change of the members.
+//!
+//! All members apply the same entries, so an entry that takes long, or hangs, may stall every one of them. A transfer
+//! helps only if another voter has got past it. Followers therefore send their applied index in the field `index` of
+//! their answers to heartbeats, which raft-rs neither sets nor reads. Earlier versions leave it at 0.
+
+use std::collections::BTreeMap;
+
+use raft::eraftpb::{Message, MessageType};
+
+use super::Core;
+
+#[derive(Debug, Default)]
+pub(super) struct ApplyStall {
+    /// While the state machine is stalled: the last index that it had been handed when the stall was noticed. It hangs
+    /// at one of the entries up to there, but reports only whole batches.
+    handed: Option<u64>,
+    /// The applied indexes that this leader's followers have reported last.
+    followers: BTreeMap<u64, u64>,
+}
+
+impl ApplyStall {
+    pub(super) const fn is_stalled(&self) -> bool {
+        self.handed.is_some()
+    }
+}
+
+impl Core {
+    /// Call this when the state machine has had work and made no progress for an election timeout (`stalled`), and
+    /// when that has ended. Repeated calls do no harm.
+    ///
+    /// With the next tick, a leader transfers leadership to a voter that has applied what it has not. Without such a
+    /// voter it stays the leader.
+    pub fn handle_apply_stall(&mut self, stalled: bool) {
+        let handed = self.apply_stall.handed.unwrap_or(self.pipeline.handover.handed());
+        self.apply_stall.handed = stalled.then_some(handed);
+    }
+
+    /// Adds this member's applied index to its answers to heartbeats, unless its state machine is stalled too.
+    pub(super) fn report_applied(&self, messages: &mut [Message]) {
+        let applied = if self.apply_stall.is_stalled() { 0 } else { self.applied };
+        for answer in messages.iter_mut().filter(|message| is_heartbeat_answer(message)) {
+            // Every version refuses an index beyond the leader's log. The answer may be for an earlier leader.
+            answer.index = applied.min(answer.commit);
+        }
+    }
+
+    pub(super) fn note_applied(&mut self, message: &Message) {
+        if is_heartbeat_answer(message)
+            && self.leads_in() == Some(message.term)
+            && self.configuration.contains(message.from)
+        {
+            self.apply_stall.followers.insert(message.from, message.index);
+        }
+    }
+
+    pub(super) fn tick_apply_stall(&mut self) {
+        let leads = self.leads_in().is_some();
+        self.apply_stall.followers.retain(|id, _| leads && self.configuration.contains(*id));
+        let ApplyStall { handed: Some(handed), followers } = &self.apply_stall else { return };
+        let needed = (*handed).max(self.applied + 1);
+        let is_further = |id| followers.get(&id).is_some_and(|applied| *applied >= needed);
+        // No proposal is appended during a transfer, so a voter that did not take over is not asked again at once.
+        let to = self.successor_among(|id| is_further(id) && !self.priorities.was_offered(id));
+        if let Some(to) = to.filter(|_| !self.is_transferring()) {
+            self.begin_transfer(to);
+        }
+    }
+}
+
+fn is_heartbeat_answer(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgHeartbeatResponse
+}

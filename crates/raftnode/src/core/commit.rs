@@ -1,0 +1,60 @@
+//! When other members hear of a commit index (O35), and when it has to be durable first (O44).
+//!
+//! A configuration takes effect when it is applied, and a restart applies only up to the commit index on disk. A member
+//! that lost the commit of a removal would need the vote of the removed member, which has stopped by then. So a commit
+//! index that covers a conf change is synced, and until then the node neither applies the change nor tells of it.
+
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Core;
+
+impl Core {
+    /// Whether raft-rs has committed a conf change since the last hard state was given out.
+    pub(super) fn has_committed_change(&self) -> bool {
+        let new = self.pipeline.commit + 1..self.raw.raft.raft_log.committed + 1;
+        self.raw.store().last_change(new).is_some()
+    }
+
+    /// The highest commit index that may leave this node, while the commit of a conf change is not durable.
+    fn commit_limit(&self) -> Option<u64> {
+        let unwritten = || self.has_committed_change().then_some(self.pipeline.commit);
+        self.pipeline.handover.limit.or_else(unwritten)
+    }
+
+    /// Keeps the commit of a conf change out of a leader's `early` messages until it is durable. Appends and heartbeats
+    /// leave with an earlier commit index, so that they never wait for the disk (O12). Others move to `held`.
+    pub(super) fn withhold_commit(&self, early: &mut Vec<Message>, held: &mut Vec<Message>) {
+        let Some(limit) = self.commit_limit() else { return };
+        held.extend(early.extract_if(.., |message| match message.get_msg_type() {
+            MessageType::MsgAppend | MessageType::MsgHeartbeat => {
+                message.commit = message.commit.min(limit);
+                false
+            }
+            MessageType::MsgReadIndexResp => message.index > limit, // raft-rs commits up to it
+            _ => message.commit > limit,
+        }));
+    }
+
+    /// Tells the followers a new commit index, except those to which an append of this Ready takes it along (O35).
+    /// raft-rs would send a message to each as soon as it commits.
+    pub(super) fn tell_commit(&mut self) {
+        let committed = self.commit_limit().unwrap_or(self.raw.raft.raft_log.committed);
+        let is_new = committed > std::mem::replace(&mut self.told_commit, committed);
+        if !is_new || self.raw.raft.state != StateRole::Leader {
+            return;
+        }
+        self.pace(); // counts the appends of the proposals
+        let raft = &mut self.raw.raft;
+        let is_told = |id: u64| {
+            let mut appends =
+                raft.msgs.iter().filter(|it| it.get_msg_type() == MessageType::MsgAppend);
+            id == raft.id || appends.any(|append| append.to == id && append.commit >= committed)
+        };
+        let mut untold: Vec<u64> =
+            raft.prs().iter().map(|(id, _)| *id).filter(|id| !is_told(*id)).collect();
+        untold.sort_unstable();
+        untold.into_iter().for_each(|id| raft.send_append(id));
+        self.pace();
+    }
+}

@@ -1,0 +1,41 @@
+//! Ends the restore or the writing of a snapshot when the node stops (O46).
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A reader or writer that fails once `stop` is set. A state machine can be interrupted nowhere else.
+pub(in crate::driver) struct UntilStop<T> {
+    inner: T,
+    stop: Arc<AtomicBool>,
+}
+
+impl<T> UntilStop<T> {
+    pub(in crate::driver) fn new(inner: T, stop: &Arc<AtomicBool>) -> Self {
+        Self { inner, stop: Arc::clone(stop) }
+    }
+
+    fn unless_stopping(&mut self) -> io::Result<&mut T> {
+        if self.stop.load(Ordering::Relaxed) {
+            // Not `ErrorKind::Interrupted`, after which `read_exact` and `write_all` try again.
+            return Err(io::Error::other("the node is stopping"));
+        }
+        Ok(&mut self.inner)
+    }
+}
+
+impl<T: Read> Read for UntilStop<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.unless_stopping()?.read(buffer)
+    }
+}
+
+impl<T: Write> Write for UntilStop<T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.unless_stopping()?.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.unless_stopping()?.flush()
+    }
+}
