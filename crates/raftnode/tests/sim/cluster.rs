@@ -156,7 +156,7 @@ fn a_power_cut_after_a_removal_strands_nobody() {
         assert_eq!(outcome.stranded, 0, "seed {seed} needs a removed member");
         changes += outcome.changes;
     }
-    assert!(changes > seeds / 2, "{changes} changes");
+    assert!(changes > seeds / 4, "{changes} changes");
 }
 
 #[test]

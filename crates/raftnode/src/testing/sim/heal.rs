@@ -71,7 +71,8 @@ impl<M: StateMachine> World<'_, M> {
             let failure = "members have different states at the same index";
             return Err(self.trace.states.explain(failure.into()));
         }
-        Ok(states.len() == 1)
+        // The leader of a joint configuration may be a removed member, and have answered more than these have applied.
+        Ok(states.len() == 1 && indexes.iter().all(|(index, _)| *index >= self.witness.applied()))
     }
 
     /// How far each member is, a line each.
