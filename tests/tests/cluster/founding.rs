@@ -62,6 +62,13 @@ fn an_older_cluster_names_what_it_lacks_takes_a_late_founder_and_refuses_a_wiped
         std::fs::remove_dir_all(&wiped.flags.data_dir)?;
         assert_eq!(wiped.spawn()?.wait(SOON)?.code(), Some(EX_CONFIG));
         assert!(wiped.log_text().contains("already been bootstrapped"), "{}", wiped.log_text());
+
+        // It founds a cluster of its own while the others are down, and ends when the first of them is back.
+        cluster.members.iter_mut().for_each(oarlock_tests::Member::kill);
+        cluster.members[2].spawn()?.wait_for_log("serving clients; they are told", SOON)?;
+        cluster.members[0].spawn()?;
+        assert_eq!(cluster.members[2].process()?.wait(SOON)?.code(), Some(EX_CONFIG));
+        assert!(cluster.members[0].process()?.ended().is_none());
         Ok(())
     });
 }

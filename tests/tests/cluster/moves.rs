@@ -32,6 +32,13 @@ fn members_that_have_all_moved_are_told_how_to_find_each_other() {
         for member in &mut cluster.members {
             member.flags.extra.push(format!("--moved-members={}", moved.join(",")));
         }
+        // The first member's data at the second one's new address.
+        let own = cluster.members[1].flags.data_dir.clone();
+        cluster.members[1].flags.data_dir = cluster.members[0].flags.data_dir.clone();
+        cluster.members[2].spawn()?;
+        assert_eq!(cluster.members[1].spawn()?.wait(SOON)?.code(), Some(78));
+        cluster.members[1].flags.data_dir = own;
+
         cluster.start_all()?;
         let client = cluster.client(0)?;
         for (id, member) in ids.iter().zip(&cluster.members).rev() {

@@ -3,6 +3,8 @@
 //! The limit decides which additions take effect. A member that replayed its log with another one would have other
 //! voters than the rest, and could count a majority that they do not.
 
+use oarlock_membership::DEFAULT_MAX_LEARNERS;
+
 use super::{Recovered, metadata, stored_metadata};
 use crate::StartError;
 use crate::storage::{LogBatch, LogStore};
@@ -26,7 +28,10 @@ impl Recovered {
     pub fn record_max_learners(&self, store: &mut dyn LogStore) -> Result<(), StartError> {
         self.check_max_learners()?;
         let limit = self.cluster.max_learners();
-        if let Some((_, record)) = stored_metadata(store)?
+        // The log of an earlier release, whose owner may only have forgotten the call: a later start may still make it.
+        let may_be_forgotten = self.incarnation > 1 && limit == DEFAULT_MAX_LEARNERS;
+        if !may_be_forgotten
+            && let Some((_, record)) = stored_metadata(store)?
             && metadata::max_learners(&record) != Some(limit)
         {
             let metadata = Some(metadata::with_max_learners(&record, Some(limit)));

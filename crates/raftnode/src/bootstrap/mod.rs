@@ -155,7 +155,7 @@ pub struct Recovered {
     pub(crate) rises: Rises,
     /// Whether the snapshot is a head without content.
     pub(crate) is_bare: bool,
-    /// The limit of learners of the snapshot, or else of the log's metadata; `None` if neither has one yet.
+    /// The limit of learners that the log is kept with; `None` if its metadata has none yet.
     kept_max_learners: Option<u64>,
     /// The public fields as the boot returned them; `None` until it returns.
     seal: Option<Box<seal::Seal>>,

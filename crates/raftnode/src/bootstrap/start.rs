@@ -156,11 +156,14 @@ pub(super) fn recover(
         .map_or_else(|| Cluster::new(metadata.cluster_id), |head| head.cluster.clone());
     // A snapshot from before a rescue still has the old cluster id.
     cluster.set_id(metadata.cluster_id);
+    // Earlier releases let the owner raise the limit above that of the snapshot. So only the metadata binds it.
+    let in_head = head.as_ref().and_then(SnapshotHead::max_learners);
     let kept_max_learners =
-        head.as_ref().and_then(SnapshotHead::max_learners).or(max_learners(&state.metadata));
+        max_learners(&state.metadata).map(|kept| kept.max(in_head.unwrap_or(0)));
+    let limit = kept_max_learners.or(in_head).unwrap_or(DEFAULT_MAX_LEARNERS);
     Ok(Recovered {
         id: metadata.id,
-        cluster: cluster.with_max_learners(kept_max_learners.unwrap_or(DEFAULT_MAX_LEARNERS)),
+        cluster: cluster.with_max_learners(limit),
         kept_max_learners,
         contacts: metadata.contacts.clone(),
         snapshot: mark,

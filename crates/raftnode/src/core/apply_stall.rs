@@ -59,6 +59,12 @@ impl Core {
         let leads = self.leads_in().is_some();
         self.apply_stall.followers.retain(|id, _| leads && self.configuration.contains(*id));
         let ApplyStall { handed: Some(handed), followers } = &self.apply_stall else { return };
+        // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
+        // it leads on for as long as it takes proposals.
+        let unapplied = self.applied + 1..self.raw.raft.raft_log.committed.max(self.applied) + 1;
+        if self.pressure.is_none() && self.raw.store().last_change(unapplied).is_some() {
+            return;
+        }
         let needed = (*handed).max(self.applied + 1);
         let is_further = |id| followers.get(&id).is_some_and(|applied| *applied >= needed);
         // No proposal is appended during a transfer, so a voter that did not take over is not asked again at once.

@@ -46,6 +46,11 @@ impl Priorities {
         !self.unable.contains(&id)
     }
 
+    /// Whether a log up to `index` lags by no more than an election timeout or two.
+    pub(super) const fn is_recent(&self, index: u64) -> bool {
+        index >= self.commits[0]
+    }
+
     /// Whether a member has just been offered the leadership, and has not taken it.
     pub(super) fn was_offered(&self, id: u64) -> bool {
         self.offered.contains_key(&id)
@@ -110,7 +115,7 @@ impl Core {
     pub(super) fn priority_as_successor(&self, id: u64) -> u32 {
         let keeps_up = self.raw.raft.prs().get(id).is_some_and(|progress| {
             progress.state == ProgressState::Replicate
-                && progress.matched >= self.priorities.commits[0]
+                && self.priorities.is_recent(progress.matched)
         });
         let could_lead =
             keeps_up && self.priorities.is_able(id) && !self.priorities.was_offered(id);

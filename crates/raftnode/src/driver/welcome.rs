@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_membership::{Cluster, same_url, same_urls};
+use oarlock_membership::{Cluster, Levels, same_url, same_urls};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Transport};
 
 use super::events::Control;
@@ -23,6 +23,9 @@ use crate::bootstrap::{
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+
+/// The levels above 0.0 at which a program founds that has founded at 0.0 before, as the server does.
+const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
 
 /// The questions, and the members to ask.
 #[derive(Debug)]
@@ -59,7 +62,7 @@ impl Welcome {
         let (mut pause, longest) = RETRY_PAUSES;
         loop {
             let unsupported = AtomicBool::new(false);
-            let answers = ask_all(&self.others, |(id, urls)| {
+            let mut answers = ask_all(&self.others, |(id, urls)| {
                 let answer = transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT);
                 if matches!(answer, Err(QueryError::Unsupported)) {
                     unsupported.store(true, Ordering::Relaxed);
@@ -69,14 +72,19 @@ impl Welcome {
             if unsupported.into_inner() {
                 return Ok(());
             }
+            let has_siblings = self.check_siblings(shared, &mut answers)?;
             if answers.iter().any(Option::is_some) {
+                check_moves(shared, &answers)?;
                 check_birth(shared.id, self.cluster_id, shared.birth, &answers)?;
                 let (cluster_id, id) = (self.cluster_id, shared.id);
                 check_welcome(
                     Place { cluster_id, id, claimed: claimed(shared, &answers) },
                     &answers,
                 )?;
-                return check_max_learners(shared.cluster().max_learners(), &answers);
+                check_max_learners(shared.cluster().max_learners(), &answers)?;
+                if !has_siblings {
+                    return Ok(());
+                }
             }
             if shared.wait(Some(pause), |published| published.end.clone()).is_some() {
                 return Ok(());
@@ -84,6 +92,48 @@ impl Welcome {
             pause = longest.min(2 * pause);
         }
     }
+
+    /// Judges the answers of the same founders at other levels (L11), and returns whether there are any.
+    ///
+    /// A cluster at 0.0 may be older than this member's, and know it by a directory that is lost. Members at higher
+    /// levels may be such wiped ones, so they do not count against a member at 0.0.
+    fn check_siblings(
+        &self,
+        shared: &Shared,
+        answers: &mut [Option<Cluster>],
+    ) -> Result<bool, Unwelcome> {
+        let is_above = |id: u64, base: u64| {
+            FOUNDING_LEVELS.iter().any(|levels| Cluster::new(base).founded_at(*levels).id() == id)
+        };
+        let mut has_siblings = false;
+        for answer in answers {
+            let Some(theirs) = answer.as_ref().map(Cluster::id) else { continue };
+            if is_above(self.cluster_id, theirs) {
+                has_siblings = true;
+                check_birth(shared.id, theirs, shared.birth, std::slice::from_ref(answer))?;
+            } else if is_above(theirs, self.cluster_id) {
+                (has_siblings, *answer) = (true, None);
+            }
+        }
+        Ok(has_siblings)
+    }
+}
+
+/// Refuses to serve at the URLs to which another member is said to have moved (M8).
+fn check_moves(shared: &Shared, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
+    let is_claimed = |urls: &[String]| {
+        urls.iter().any(|url| shared.claimed.iter().any(|claimed| same_url(url, claimed)))
+    };
+    for known in answers.iter().flatten() {
+        let Some(own) = known.member(shared.id) else { continue };
+        if !is_claimed(&shared.moves.urls_to_dial(own))
+            && let Some(other) = known.members().find(|it| is_claimed(&shared.moves.new_urls(it)))
+        {
+            let (own, other) = (Box::new(own.clone()), Box::new(other.clone()));
+            return Err(Unwelcome::NotItsPlace { own, other });
+        }
+    }
+    Ok(())
 }
 
 /// The URLs that no other member may have: those of the configuration, unless this member is said to have moved to

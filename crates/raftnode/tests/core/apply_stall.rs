@@ -1,5 +1,7 @@
 //! A leader whose state machine hangs (O45).
 
+use oarlock_raftnode::Busy;
+use oarlock_raftnode::membership::Change;
 use oarlock_raftnode::raft::eraftpb::MessageType;
 
 use crate::support::sim::{Packet, Sim, elected};
@@ -63,6 +65,20 @@ fn a_successor_that_does_not_take_over_is_followed_by_the_next() {
     sim.cut.push(2);
     pass_ticks(&mut sim, 13, &[3]);
     assert_eq!(sim.leader(), Some(3));
+}
+
+/// The remaining voter could not be elected without the stalled member's vote.
+#[test]
+fn a_leader_that_has_a_change_to_apply_leads_on_while_it_takes_proposals() {
+    let mut sim = elected(3);
+    sim.change(1, Change::Remove(2));
+    pass_ticks(&mut sim, 2, &[3]);
+    sim.core(1).handle_apply_stall(true);
+    pass_ticks(&mut sim, 5, &[3]);
+    assert_eq!(sim.leader(), Some(1));
+    sim.core(1).set_pressure(Some(Busy::Requests));
+    pass_ticks(&mut sim, 3, &[3]);
+    assert_ne!(sim.leader(), Some(1));
 }
 
 /// The releases refuse an answer whose `index` is beyond the leader's log, and otherwise ignore that field.

@@ -100,10 +100,13 @@ fn a_stop_interrupts_the_writing_of_a_snapshot() {
 #[test]
 fn a_state_machine_that_hangs_does_not_keep_the_directory_locked() {
     let dir = tempfile::tempdir().expect("a directory");
-    let timeout = Duration::from_secs(4);
+    let timeout = Duration::from_secs(10);
     let (node, _never_pulled) = start(dir.path(), config().stop_timeout(timeout));
     let began = Instant::now();
-    drop(node.request_shutdown(Duration::ZERO));
-    wait_for("the lock", || WalOptions::new(dir.path()).open().ok());
-    assert!(began.elapsed() < timeout, "locked for longer than `shutdown` waits");
+    node.shutdown();
+    assert!(
+        began.elapsed() < timeout && node.end().is_some(),
+        "locked for longer than `shutdown` waits"
+    );
+    WalOptions::new(dir.path()).open().expect("not locked");
 }

@@ -30,7 +30,7 @@ impl Core {
         Some(held)
     }
 
-    /// Withdraws the verdict on members that no longer answer, need a snapshot, or are no learners any more.
+    /// Withdraws the verdict on members that no longer answer, fall behind, need a snapshot, or are no learners.
     pub(in crate::core) fn tick_promotions(&mut self) {
         let mut caught_up = std::mem::take(&mut self.proposals.caught_up);
         caught_up.retain(|id| {
@@ -38,6 +38,8 @@ impl Core {
             self.leads_in().is_some()
                 && self.configuration.learners().contains(id)
                 && self.is_active(*id)
+                && self.priorities.is_able(*id)
+                && progress.is_some_and(|progress| self.priorities.is_recent(progress.matched))
                 && progress.is_some_and(|progress| progress.state != ProgressState::Snapshot)
         });
         self.proposals.caught_up = caught_up;

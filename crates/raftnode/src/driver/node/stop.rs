@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Node, status};
 use crate::chain::Chain;
@@ -37,7 +37,7 @@ impl Node {
     /// Stops accepting, finishes the write in progress, stops the transport, closes the log; each within bounds (O14).
     pub(super) fn finish(mut self, end: NodeEnd) {
         let timeout = self.shared.config.stop_timeout;
-        let id = self.shared.id;
+        let (id, begun) = (self.shared.id, Instant::now());
         fail_point!("raftBeforeStop", id);
         self.shared.publish(|published| published.leads_alone = false);
         for data in self.shared.inbox.close() {
@@ -68,15 +68,16 @@ impl Node {
         self.shared.inbox.gone(); // which also ends every wait of the apply loop for this thread
         drop(self.threads.apply);
         // `shutdown` waits for `timeout` in all. A state machine that hangs must leave time to close the log (O46).
-        let has_apply_ended = || {
-            self.threads.apply_done.recv_timeout(timeout / 2) == Err(RecvTimeoutError::Disconnected)
+        let has_apply_ended = |within: Duration| {
+            let left = within.saturating_sub(begun.elapsed());
+            self.threads.apply_done.recv_timeout(left) == Err(RecvTimeoutError::Disconnected)
         };
-        let applied = has_apply_ended();
+        let applied = has_apply_ended(timeout / 2);
         let read = self.threads.reader.close(timeout);
         fail_point!("raftBeforeLogClose", id);
         let closed = self.threads.writer.close(timeout);
         fail_point!("raftAfterLogClose", id);
-        let applied = applied || has_apply_ended();
+        let applied = applied || has_apply_ended(timeout / 4 * 3);
         if !(written && applied && read && closed) {
             log::warn!(
                 id:% = Hex(id), written, applied, read, closed;
