@@ -295,7 +295,7 @@ impl<B: Backend> Batches<B> {
             match self.api.read_few(&request, &call.client, state) {
                 Ok(Some((response, held))) => self.answers.send(&mut call.respond, &response, held),
                 Ok(None) => {
-                    self.spawn(self.api.clone().read_many(request, call.client.clone()), call)
+                    self.spawn(self.api.clone().read_many(request, call.client.clone()), call);
                 }
                 Err(error) => self.answers.error(&mut call.respond, error),
             }

@@ -1,7 +1,7 @@
 //! A leader whose state machine hangs (O45).
 
 use oarlock_raftnode::Busy;
-use oarlock_raftnode::membership::Change;
+use oarlock_raftnode::membership::{Change, ChangeRequest};
 use oarlock_raftnode::raft::eraftpb::MessageType;
 
 use crate::support::sim::{Packet, Sim, elected};
@@ -71,7 +71,7 @@ fn a_successor_that_does_not_take_over_is_followed_by_the_next() {
 #[test]
 fn a_leader_that_has_a_change_to_apply_leads_on_while_it_takes_proposals() {
     let mut sim = elected(3);
-    sim.change(1, Change::Remove(2));
+    sim.change(1, ChangeRequest::new(Change::Remove(2)));
     pass_ticks(&mut sim, 2, &[3]);
     sim.core(1).handle_apply_stall(true);
     pass_ticks(&mut sim, 5, &[3]);
