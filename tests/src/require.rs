@@ -40,7 +40,10 @@ pub fn etcdctl(program: &Path, endpoints: &str, args: &[&str]) -> Outcome<String
         .args(["--command-timeout=10s", "--dial-timeout=5s", "--endpoints", endpoints])
         .args(args);
     let output = command.output()?;
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    // Debian's etcdctl 3.5.30 draws its tables with other characters than etcd's own builds.
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stdout =
+        stdout.replace('│', "|").replace('─', "-").replace(|it| "┌┬┐├┼┤└┴┘".contains(it), "+");
     if output.status.success() {
         return Ok(stdout);
     }

@@ -27,8 +27,8 @@ impl Shared {
     /// deletion of all keys does. Applying an entry never makes this check.
     ///
     /// # Errors
-    /// [`Refusal::TooCostly`], if the ranges that it compares and deletes hold about ten million keys more than twice
-    /// the store.
+    /// [`Refusal::TooCostly`], if the ranges that it compares and deletes hold more than twice the store's keys plus
+    /// about ten million. Overlapping ranges count each time.
     pub fn check_cost(&self, request: &TxnRequest) -> Result<(), Refusal> {
         // Each deletion of a range may visit the keys that the transaction itself has put.
         let (puts, deletions) = count_writes(request);

@@ -452,9 +452,9 @@ impl Config {
     /// [the cluster's limit](crate::membership::Cluster::max_learners), which is 1, as in etcd: each learner that
     /// catches up takes a snapshot's worth of the leader's disk and network.
     ///
-    /// The entry carries the limit, so members with different values still agree on its result (L12). That needs
-    /// [library level 4](crate::levels::LEARNER_LIMITS); below it, these requests fail with
-    /// [`ChangeMembersError::Level`](crate::ChangeMembersError::Level).
+    /// The entry carries the limit, so members with different values still agree on its result (L12). A value
+    /// other than the cluster's limit needs [library level 4](crate::levels::LEARNER_LIMITS); below it, requests fail
+    /// with [`ChangeMembersError::Level`](crate::ChangeMembersError::Level).
     pub const fn max_learners(mut self, learners: u64) -> Self {
         self.max_learners = Some(learners);
         self
