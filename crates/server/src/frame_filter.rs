@@ -1,7 +1,7 @@
 //! Corrects the frames of clients that etcd serves, and `h2` would not.
 //!
-//! `h2` resets a stream whose `:authority` is not valid, and closes a connection at its 101st empty DATA frame. It has
-//! no setting for either.
+//! `h2` resets a stream whose `:authority` is not valid, or that uses the server's window before the client has
+//! acknowledged it. It closes a connection at its 101st empty DATA frame. It has no setting for any of these.
 
 mod authority;
 
@@ -19,6 +19,11 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const ACK: u8 = 0x1;
+/// Stands in for the client's acknowledgement of the server's only settings. They raise limits, so they may count
+/// from the start.
+const SETTINGS_ACK: [u8; FRAME_HEADER] = [0, 0, 0, SETTINGS, ACK, 0, 0, 0, 0];
 /// A kind of frame that is not assigned, which receivers ignore (RFC 9113, 5.5).
 const IGNORED: u8 = 0xef;
 const END_STREAM: u8 = 0x1;
@@ -51,6 +56,7 @@ impl<T> Corrected<T> {
 
 impl<T: AsyncRead + Unpin> Corrected<T> {
     /// Waits for the first bytes, and returns whether they begin HTTP/2. Later reads still return these bytes.
+    /// Call it once, before them.
     pub(crate) async fn speaks_http2(&mut self) -> io::Result<bool> {
         while self.filter == Filter::Preface {
             if self.inner.read_buf(&mut self.pending).await? == 0 {
@@ -58,7 +64,12 @@ impl<T: AsyncRead + Unpin> Corrected<T> {
             }
             self.clear_pending();
         }
-        Ok(self.filter != Filter::Off)
+        if self.filter == Filter::Off {
+            return Ok(false);
+        }
+        self.pending.splice(PREFACE.len()..PREFACE.len(), SETTINGS_ACK);
+        self.cleared += FRAME_HEADER;
+        Ok(true)
     }
 }
 
@@ -176,7 +187,8 @@ impl Filter {
             (*skip, at) = (*skip - step, at + step);
             let Some(&[a, b, c, kind, flags, ..]) = bytes.get(at..at + FRAME_HEADER) else { break };
             let mut len = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-            if kind == DATA && len == 0 && flags & END_STREAM == 0 {
+            let is_empty_data = kind == DATA && flags & END_STREAM == 0;
+            if len == 0 && (is_empty_data || kind == SETTINGS && flags & ACK != 0) {
                 bytes[at + 3] = IGNORED;
             }
             if kind == HEADERS && len <= MAX_HEADERS {
@@ -202,7 +214,7 @@ impl Filter {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use tokio::io::AsyncReadExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
@@ -239,7 +251,7 @@ mod tests {
     async fn read(bytes: Vec<u8>, chunk: usize) -> Vec<u8> {
         let (mut from, to) = tokio::io::duplex(chunk);
         let writer = tokio::spawn(async move {
-            tokio::io::AsyncWriteExt::write_all(&mut from, &bytes).await.expect("read to the end");
+            from.write_all(&bytes).await.expect("read to the end");
         });
         let mut out = Vec::new();
         Corrected::new(to).read_to_end(&mut out).await.expect("no error");
@@ -275,6 +287,37 @@ mod tests {
             [frame(HEADERS, 4, b"\x83\x86"), frame(IGNORED, 0, b""), frame(DATA, 1, b"")];
         let [given, expected] = [given, expected].map(|it| [PREFACE, &it.concat()].concat());
         assert_eq!(read(given, 1000).await, expected);
+    }
+
+    #[tokio::test]
+    async fn a_client_may_use_the_window_before_it_acknowledges_it() {
+        const WINDOW: u32 = 1 << 20;
+        let settings = [0, 0, 0, SETTINGS, 0, 0, 0, 0, 0];
+        let request = [frame(HEADERS, 4, b"\x83\x86\x84"), frame(DATA, 0, &[0; 16_000]).repeat(5)];
+        let ends = [&SETTINGS_ACK[..], &frame(DATA, END_STREAM, b"")].concat();
+        let (mut client, server) = tokio::io::duplex(WINDOW as usize);
+        client.write_all(&[PREFACE, &settings].concat()).await.expect("there is room");
+        let mut server = Corrected::new(server);
+        assert!(server.speaks_http2().await.expect("no error"));
+        let mut builder = h2::server::Builder::new();
+        builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        let mut server = builder.handshake::<_, bytes::Bytes>(server).await.expect("HTTP/2");
+        let _client = tokio::spawn(async move {
+            const WINDOW_UPDATE: [u8; 4] = [0, 0, 4, 8];
+            let mut received = Vec::new();
+            while !received.windows(4).any(|head| head == WINDOW_UPDATE) {
+                client.read_buf(&mut received).await.expect("the connection lives");
+            }
+            client.write_all(&[request.concat(), ends].concat()).await.expect("there is room");
+            client
+        });
+        let (request, _respond) = server.accept().await.expect("a request").expect("no error");
+        tokio::spawn(async move { server.accept().await.map(drop) });
+        let (mut body, mut len) = (request.into_body(), 0);
+        while let Some(data) = body.data().await {
+            len += data.expect("the stream lives").len();
+        }
+        assert_eq!(len, 80_000);
     }
 
     #[tokio::test]
