@@ -30,7 +30,10 @@ const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
 /// The questions, and the members to ask.
 #[derive(Debug)]
 pub(super) struct Welcome {
+    id: u64,
     cluster_id: u64,
+    /// The commit index at the start.
+    commit: u64,
     others: Vec<(u64, Vec<String>)>,
 }
 
@@ -41,7 +44,12 @@ impl Welcome {
         let is_own = |urls: &[String]| urls.iter().any(is_claimed);
         let others = recovered.others().filter(|member| !is_own(&member.peer_urls));
         let others = others.map(|member| (member.id, moves.urls_to_dial(member))).collect();
-        Self { cluster_id: recovered.cluster.id(), others }
+        Self {
+            id: recovered.id,
+            cluster_id: recovered.cluster.id(),
+            commit: recovered.hard_state.commit,
+            others,
+        }
     }
 
     /// Asks on a new thread, repeatedly until a member answers or the node has ended.
@@ -77,12 +85,14 @@ impl Welcome {
                 check_moves(shared, &answers)?;
                 check_birth(shared.id, self.cluster_id, shared.birth, &answers)?;
                 let (cluster_id, id) = (self.cluster_id, shared.id);
-                check_welcome(
-                    Place { cluster_id, id, claimed: claimed(shared, &answers) },
-                    &answers,
-                )?;
+                let place = Place { cluster_id, id, claimed: claimed(shared, &answers) };
+                let is_outdated = match check_welcome(place, &answers) {
+                    Err(Unwelcome::NotItsPlace { .. }) if self.log_lists_claimed(shared) => true,
+                    judged => judged.map(|()| false)?,
+                };
                 check_max_learners(shared.cluster().max_learners(), &answers)?;
-                if !has_siblings {
+                let is_whole = answers.iter().flatten().any(|known| self.is_whole(known));
+                if is_whole && !is_outdated && !has_siblings {
                     return Ok(());
                 }
             }
@@ -91,6 +101,24 @@ impl Welcome {
             }
             pause = longest.min(2 * pause);
         }
+    }
+
+    /// Whether this member's own log, once it is applied, gives it the URLs that it claims. A peer that says otherwise
+    /// may not have applied the update yet (M8).
+    fn log_lists_claimed(&self, shared: &Shared) -> bool {
+        let replayed = shared.wait(None, |published| {
+            let is_over = published.vitals.applied >= self.commit || published.end.is_some();
+            is_over.then(|| Arc::clone(&published.cluster))
+        });
+        let own = replayed.as_ref().and_then(|cluster| cluster.member(self.id));
+        own.is_some_and(|own| same_urls(&own.peer_urls, &shared.claimed))
+    }
+
+    /// Whether an answer is final. A member that has just started and still applies its log knows only some members.
+    fn is_whole(&self, known: &Cluster) -> bool {
+        let knows = |id| known.member(id).is_some() || known.is_removed(id);
+        known.id() != self.cluster_id
+            || self.others.iter().all(|(id, _)| knows(*id)) && knows(self.id)
     }
 
     /// Judges the answers of the same founders at other levels (L11), and returns whether there are any.
@@ -142,4 +170,30 @@ fn claimed<'a>(shared: &'a Shared, answers: &[Option<Cluster>]) -> &'a [String] 
     let mut listed = answers.iter().flatten().filter_map(|known| known.member(shared.id));
     let has_moved = listed.any(|own| same_urls(&shared.moves.new_urls(own), &shared.claimed));
     if has_moved { &[] } else { &shared.claimed }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_from_the_middle_of_a_replay_is_not_final() {
+        let founders = [("a", ["http://a:1"]), ("b", ["http://b:1"])];
+        let whole = Cluster::from_initial("token", &founders).expect("valid founders");
+        let ids: Vec<_> = whole.members().map(|member| member.id).collect();
+        let welcome = Welcome {
+            id: ids[0],
+            cluster_id: whole.id(),
+            commit: 0,
+            others: vec![(ids[1], Vec::new())],
+        };
+        let mut known = Cluster::new(whole.id());
+        for member in whole.members() {
+            assert!(!welcome.is_whole(&known));
+            known
+                .apply(&oarlock_membership::Change::AddVoter(member.clone()))
+                .expect("a new member");
+        }
+        assert!(welcome.is_whole(&known));
+    }
 }
