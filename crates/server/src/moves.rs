@@ -1,13 +1,51 @@
 //! Members whose peer URLs are not those that the cluster lists (M8).
 
-use oarlock_membership::Member;
-use oarlock_raftnode::Observer;
+use std::{thread, time::Duration};
+
+use oarlock_membership::{Cluster, Member};
+use oarlock_raftnode::{NodeHandle, Observer};
+
+use crate::replica::Outcome;
 
 /// The URLs that `--moved-members` has for a member, by its id in hexadecimal or by its name.
 pub(crate) fn new_urls(moved: &[(String, Vec<String>)], member: &Member) -> Vec<String> {
     let by_id = moved.iter().find(|(key, _)| u64::from_str_radix(key, 16) == Ok(member.id));
     let found = by_id.or_else(|| moved.iter().find(|(key, _)| *key == member.name));
     found.map(|(_, urls)| urls.clone()).unwrap_or_default()
+}
+
+/// The names and ids in `--moved-members` that stand for no member of `cluster`.
+fn unknown<'a>(moved: &'a [(String, Vec<String>)], cluster: &Cluster) -> Vec<&'a str> {
+    let is_known = |entry| {
+        cluster.members().any(|member| !new_urls(std::slice::from_ref(entry), member).is_empty())
+    };
+    moved.iter().filter(|entry| !is_known(entry)).map(|(key, _)| key.as_str()).collect()
+}
+
+/// Warns of entries of `--moved-members` that have no effect, once the log is applied up to `commit`. They are no
+/// error: later entries may add or name the member.
+pub(crate) fn warn_of_unknown(
+    moved: &[(String, Vec<String>)],
+    node: &NodeHandle<Outcome>,
+    commit: u64,
+) {
+    if moved.is_empty() {
+        return;
+    }
+    let (moved, node) = (moved.to_vec(), node.clone());
+    let warn = move || {
+        let is_applied = node.wait_applied(commit, Duration::from_secs(600));
+        let cluster = node.cluster();
+        let unknown = unknown(&moved, &cluster);
+        if is_applied && !unknown.is_empty() {
+            let known = cluster.members().map(|it| format!("{:x} {:?}", it.id, it.name));
+            let known = known.collect::<Vec<_>>().join(", ");
+            log::warn!(
+                "--moved-members: {unknown:?} is no member's name or id; the members are {known}"
+            );
+        }
+    };
+    drop(thread::Builder::new().name("oarlock-moves".into()).spawn(warn));
 }
 
 /// Words the node's warning in terms of flags and commands.
@@ -38,5 +76,9 @@ mod tests {
         assert_eq!(urls(1, "m1"), ["http://a:1"]);
         assert_eq!(urls(0xb, "m1"), ["http://b:1"]);
         assert_eq!(urls(2, ""), [""; 0]);
+        let (mut cluster, peer_urls) = (Cluster::new(1), vec!["http://h:1".into()]);
+        let member = Member { id: 0xb, peer_urls, ..Member::default() };
+        cluster.apply(&oarlock_membership::Change::AddVoter(member)).expect("the first");
+        assert_eq!(unknown(&moved, &cluster), ["m1"]);
     }
 }

@@ -208,6 +208,7 @@ fn run(
 
     let node_config = node_config(config);
     let request_timeout = node_config.effective_request_timeout();
+    let commit = recovered.hard_state.commit;
     let builder = NodeBuilder::new(node_config, recovered, Box::new(store), snapshots);
     // The node bounds the questions that wait for an answer.
     let (asked, questions) = unbounded_channel();
@@ -223,6 +224,7 @@ fn run(
             Ok(Arc::clone(&transport))
         })
         .map_err(|error| fault::start(&error))?;
+    moves::warn_of_unknown(&config.moved_members, &started, commit);
     Ok(Node::new(started, transport, wal, published, metrics, request_timeout, questions))
 }
 

@@ -30,7 +30,10 @@ fn members_that_have_all_moved_are_told_how_to_find_each_other() {
         let moved: Vec<_> =
             cluster.members.iter().map(|member| member.flags.as_initial()).collect();
         for member in &mut cluster.members {
-            member.flags.extra.push(format!("--moved-members={}", moved.join(",")));
+            member
+                .flags
+                .extra
+                .push(format!("--moved-members={},typo=http://127.0.0.1:1", moved.join(",")));
         }
         // The first member's data at the second one's new address.
         let own = cluster.members[1].flags.data_dir.clone();
@@ -45,6 +48,12 @@ fn members_that_have_all_moved_are_told_how_to_find_each_other() {
             let url = member.flags.peer_url();
             eventually("an update", SOON, || client.member_update(*id, &url).ok())?;
         }
+        eventually("a warning of the unknown name alone", SOON, || {
+            cluster.members[0]
+                .log_text()
+                .contains(r#"--moved-members: ["typo"] is no"#)
+                .then_some(())
+        })?;
         // Each member has then synced a commit index beyond the updates.
         for at in (0..3).chain(0..3) {
             put_eventually(&cluster.client(at)?, "other", "v", SOON)?;
