@@ -16,5 +16,6 @@ mod rescue;
 mod serving;
 mod sysexits;
 mod tls;
+#[cfg(target_os = "linux")]
 mod unit_file;
 mod wal_tools;
