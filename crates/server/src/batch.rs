@@ -198,6 +198,8 @@ impl<B: Backend> Batches<B> {
             };
             match reply {
                 Ok(reply) => self.answer_write(call, reply, pin, &state),
+                // It had no effect. The service proposes it until the next leader takes it (S3).
+                Err(Error::LeaderChanged) => self.pass_on(call),
                 Err(error) => self.answers.error(&mut call.respond, error),
             }
         }
@@ -214,7 +216,6 @@ impl<B: Backend> Batches<B> {
                 Ok(Dispatch::Write { command, pin }) => {
                     self.next += 1;
                     commands.push((self.next, command));
-                    call.body = Bytes::new();
                     self.written.insert(self.next, Written { call, pin, since });
                 }
                 Ok(Dispatch::Read(request)) if request.serializable => {

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use oarlock_kv::{Reply, Shared};
 use oarlock_membership::{Change, Cluster};
-use oarlock_raftnode::{LinkStatus, NodeHandle, Question, Results, Status};
+use oarlock_raftnode::{LinkStatus, NodeHandle, ProposeError, Question, Results, Status};
 use oarlock_transport::Transport;
 use oarlock_wal::Wal;
 use parking_lot::Mutex;
@@ -34,6 +34,9 @@ use crate::{
 /// The additional time after which a request fails here. Normally the node ends every request by its deadline. Only in
 /// a cluster of one, where the node thread writes to disk itself, can it be blocked.
 const GRACE: Duration = Duration::from_millis(500);
+
+/// The pause before a write is proposed again that a leader refused because it hands over.
+const HAND_OVER_PAUSE: Duration = Duration::from_millis(10);
 
 /// The deadline of proposals that wait for their outcome: it is known at the latest when the next term has an entry.
 const LONGEST_TERM: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -108,7 +111,17 @@ impl Node {
 
 impl Backend for Node {
     async fn propose(&self, command: Bytes) -> Result<Reply, Error> {
-        Ok(self.bounded(self.0.handle.propose(command)).await?.output?)
+        let outcome = async {
+            loop {
+                match self.0.handle.propose(command.clone()).await {
+                    Err(ProposeError::Transferring | ProposeError::NotLeader { .. }) => {
+                        tokio::time::sleep(HAND_OVER_PAUSE).await; // it had no effect (S3)
+                    }
+                    outcome => break outcome,
+                }
+            }
+        };
+        Ok(self.bounded(outcome).await?.output?)
     }
 
     fn propose_many(&self, commands: Vec<(u64, Bytes)>, queue: &Arc<Queue>) {

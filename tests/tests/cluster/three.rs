@@ -2,6 +2,7 @@
 
 use crate::util::{SOON, has_applied, put_eventually};
 use oarlock_tests::{Cluster, etcdctl, require, scenario};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The server's default.
@@ -114,11 +115,29 @@ fn a_leader_that_is_asked_to_stop_hands_over_first() {
         let survivor = cluster.client((leader + 1) % 3)?;
         survivor.put("k", "1")?;
         let process = cluster.members[leader].process()?;
-        process.terminate()?;
-        assert_eq!(process.wait(SOON)?.code(), Some(0));
+        let is_over = AtomicBool::new(false);
+        let mut stop = || {
+            process.terminate()?;
+            assert_eq!(process.wait(SOON)?.code(), Some(0));
+            // Without the hand-over nobody would campaign for at least one election timeout.
+            put_eventually(&survivor, "k", "2", ELECTION_TIMEOUT)
+        };
+        let stopped = std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    let end = Instant::now() + SOON;
+                    while !is_over.load(Ordering::Relaxed) && Instant::now() < end {
+                        let put = format!("{:?}", survivor.put("k", "1"));
+                        assert!(!put.contains("leader changed"), "S3: {put}");
+                    }
+                });
+            }
+            let stopped = stop();
+            is_over.store(true, Ordering::Relaxed);
+            stopped
+        });
         cluster.members[leader].kill(); // forget the process
-        // Without the hand-over nobody would campaign for at least one election timeout.
-        put_eventually(&survivor, "k", "2", ELECTION_TIMEOUT)?;
+        stopped?;
         Ok(())
     });
 }

@@ -197,7 +197,6 @@ async fn errors_have_etcds_words_and_codes() {
         (Error::NoLeader, Code::Unavailable, "etcdserver: no leader"),
         (Error::TimedOut, Code::Unavailable, "etcdserver: request timed out"),
         (Error::Stopped, Code::Unavailable, "etcdserver: server stopped"),
-        (Error::LeaderChanged, Code::Unavailable, "etcdserver: leader changed"),
         (Error::Corrupt, Code::DataLoss, "etcdserver: corrupt cluster"),
         (
             Error::Rejected(Refusal::LeaseNotFound),
@@ -209,6 +208,12 @@ async fn errors_have_etcds_words_and_codes() {
         served.fake.fail(error);
         assert_status(served.kv().put(put("k", "v")).await, code, message);
     }
+    // A put would be proposed again.
+    assert_status(
+        Err::<(), _>(Error::LeaderChanged.into()),
+        Code::Unavailable,
+        "etcdserver: leader changed",
+    );
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     served.kv().put(put("k", "v")).await.expect("served");
     served.kv().put(put("k", "v")).await.expect("served");

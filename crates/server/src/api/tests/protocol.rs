@@ -137,6 +137,27 @@ async fn renewals_that_the_server_does_not_take_yet_stop_neither_the_connection_
 }
 
 #[tokio::test]
+async fn a_stream_with_a_full_window_leaves_one_for_other_calls() {
+    let served = at_level_1().await;
+    let connection = Connection::open(&served).await;
+    let (_answer, mut renewals) = connection.begin(KEEP_ALIVE, "application/grpc");
+    connection.settle().await;
+    // The client takes the stream's whole window out of that of the connection.
+    renewals.reserve_capacity(1 << 30);
+    assert!(renewals.capacity() > 0);
+    connection.settle().await;
+}
+
+#[tokio::test]
+async fn a_write_that_a_leader_refused_in_a_hand_over_is_proposed_again() {
+    let served = Served::start(ROOMY).await;
+    served.fake.fail(Error::LeaderChanged);
+    served.kv().put(put("k", "v")).await.expect("the second proposal is taken");
+    let read = served.kv().range(get("k")).await.expect("served").into_inner();
+    assert_eq!(read.kvs[0].version, 1);
+}
+
+#[tokio::test]
 async fn only_a_write_that_changed_keys_is_said_to_have_taken_effect() {
     let served = Served::start(Limits { max_txn_ops: 128, ..ROOMY }).await;
     let ops = |request, times| vec![RequestOp { request: Some(request) }; times];
