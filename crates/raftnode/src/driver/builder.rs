@@ -397,12 +397,14 @@ impl Start {
         let answers = answerer.map(|answerer| shared.answers.start(answerer)).transpose();
         let answers = answers.map_err(StartError::Thread)?; // it ends with `shared`
         let handler = Arc::new(PeerHandler::new(Arc::clone(&shared), queries));
-        let transport: Arc<dyn Transport> = connect(handler).map_err(StartError::Transport)?;
+        let transport: Arc<dyn Transport> =
+            connect(Arc::clone(&handler) as _).map_err(StartError::Transport)?;
         if let Err(error) = shared.config.validate_frame(transport.max_frame()) {
             transport.stop();
             return Err(error.into());
         }
         let _ = shared.transport.set(Arc::clone(&transport)); // set here only
+        handler.add_unlisted();
 
         let stop = Arc::new(AtomicBool::new(false));
         let members = MembersApplied {

@@ -28,11 +28,28 @@ pub(super) struct PeerHandler {
     queries: Option<Queries>,
     /// Locked while a snapshot is received, so that only one is received at a time.
     receiving: Mutex<()>,
+    /// The URLs of peers that connected while the transport was being started, and are no known members.
+    unlisted: Mutex<BTreeMap<u64, Vec<String>>>,
 }
 
 impl PeerHandler {
     pub(super) fn new(shared: Arc<Shared>, queries: Option<Queries>) -> Self {
-        Self { shared, queries, receiving: Mutex::new(()) }
+        Self { shared, queries, receiving: Mutex::new(()), unlisted: Mutex::default() }
+    }
+
+    /// Gives the unlisted peers to the transport, if it is known by now. A member that is behind must be able to answer
+    /// a leader whose addition it has not applied yet.
+    pub(super) fn add_unlisted(&self) {
+        let Some(transport) = self.shared.transport.get() else { return };
+        let unlisted = std::mem::take(&mut *self.unlisted.lock());
+        for (id, urls) in unlisted {
+            if let Err(error) = transport.add_unlisted_peer(id, &urls) {
+                log::debug!(
+                    "member {} cannot be answered by the URLs that it names: {error}",
+                    Hex(id)
+                );
+            }
+        }
     }
 
     /// Whether a peer may connect to this node.
@@ -59,16 +76,9 @@ impl PeerHandler {
         };
         let (hello, memory) = admission::judge(&peer.hello, known, may_have_grown)?;
         admission::judge_max_learners(&memory, &cluster)?;
-        if let Some(transport) = transport
-            && cluster.member(peer.id).is_none()
-            && !peer.urls.is_empty()
-            && let Err(error) = transport.add_unlisted_peer(peer.id, &peer.urls)
-        {
-            // A member that is behind must be able to answer a leader whose addition it has not applied yet.
-            log::debug!(
-                "member {} cannot be answered by the URLs that it names: {error}",
-                Hex(peer.id)
-            );
+        if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
+            self.unlisted.lock().insert(peer.id, peer.urls.clone());
+            self.add_unlisted();
         }
         let is_member = cluster.member(peer.id).is_some();
         admission::judge_levels(peer, is_member, &mut self.shared.gate.lock())?;

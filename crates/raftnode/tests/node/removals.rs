@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_raftnode::NodeEnd;
-use oarlock_raftnode::membership::Change;
+use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::membership::{Change, Cluster};
+use oarlock_raftnode::transport::Transport;
+use oarlock_raftnode::{MemSnapshots, MemStore, NodeBuilder, NodeEnd};
 
-use crate::support::{TestCluster, config, config_without_elections, member, wait_for};
+use crate::support::{Journal, TestCluster, config, config_without_elections, member, wait_for};
 
 /// The id of a member that joins.
 const JOINER: u64 = 9;
@@ -88,4 +90,30 @@ fn the_one_who_is_left_hears_of_the_removal_although_the_news_is_lost() {
         (status.voters == [JOINER] && status.voters_outgoing.is_empty()).then_some(())
     });
     assert!(matches!(cluster.handle(leader).wait_end(), NodeEnd::Removed));
+}
+
+/// The leader that is being replaced is not among the joiner's contacts: it is known only by its handshake.
+#[test]
+fn a_leader_that_connects_while_the_joiner_starts_is_answered() {
+    let cluster = TestCluster::new(1, config_without_elections());
+    let leader = cluster.ids()[0];
+    cluster.elect(leader);
+    let changes = vec![Change::AddVoter(member(JOINER)), Change::Remove(leader)];
+    let _pending = cluster.handle(leader).change_members_jointly(changes);
+    let known = wait_for("the joint configuration", || {
+        Some(cluster.handle(leader).cluster()).filter(|known| known.member(JOINER).is_some())
+    });
+    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+    let how = Boot::Join { id: JOINER, cluster: Cluster::clone(&known) };
+    let recovered = boot(&mut log, &snapshots, &how).expect("it boots");
+    let transport = Arc::new(cluster.network.endpoint(recovered.identity()));
+    let builder =
+        NodeBuilder::new(cluster.config.clone(), recovered, Box::new(log), Arc::new(snapshots));
+    let joiner = builder.start(Journal::default(), |handler| {
+        transport.start(handler);
+        wait_for("a handshake", || transport.stats().peers.contains_key(&leader).then_some(()));
+        Ok(transport)
+    });
+    let joiner = joiner.expect("it starts");
+    wait_for("the leader's entries", || (joiner.vitals().applied > 0).then_some(()));
 }
