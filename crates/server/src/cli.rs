@@ -177,6 +177,11 @@ pub(crate) struct ServeFlags {
     /// The largest number of operations in a transaction.
     #[arg(long, value_parser = go::number::<usize>, value_name = "N", default_value_t = 128)]
     pub(crate) max_txn_ops: usize,
+    /// How many learners there may be after an addition that this member is asked for. Another value than 1 needs
+    /// library level 4.
+    #[arg(long, value_parser = go::number::<u64>, value_name = "N", default_value_t = 1)]
+    #[arg(alias = "experimental-max-learners")]
+    pub(crate) max_learners: u64,
     /// Refuse changes of the membership that would endanger the quorum.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
     #[arg(default_missing_value = "true", default_value = "true")]

@@ -78,6 +78,7 @@ pub(crate) struct Config {
     pub(crate) snapshot_count: u64,
     pub(crate) snapshot_catchup: u64,
     pub(crate) max_levels: Levels,
+    pub(crate) max_learners: u64,
     pub(crate) limits: Limits,
     pub(crate) retention: Retention,
     /// The interval at which the members' states are compared. Zero means never.
@@ -177,6 +178,7 @@ impl Config {
                 .snapshot_catchup_entries
                 .unwrap_or(DEFAULT_CATCHUP.min(flags.snapshot_count)),
             max_levels: flags.max_levels.unwrap_or(Levels::ALL),
+            max_learners: flags.max_learners,
             limits: Limits {
                 max_request_bytes: flags.max_request_bytes,
                 max_txn_ops: flags.max_txn_ops,

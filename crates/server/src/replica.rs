@@ -17,8 +17,8 @@ use crate::{freeing::Freeing, leases::Leases, preload::Preload, quota};
 /// second, in which members rarely apply as much.
 const KEPT_FOR_READERS: u64 = 64 << 20;
 
-/// The highest level of commands and images that this program reads: that of [`Level::History`].
-const MAX_LEVEL: u32 = 1;
+/// The highest level of commands and images that this program reads: that of [`Level::ChangedRanges`].
+const MAX_LEVEL: u32 = 2;
 
 /// The result of a command: a reply, or a refusal, which is the same on every member.
 pub(crate) type Outcome = Result<Reply, Refusal>;

@@ -240,5 +240,6 @@ fn node_config(config: &Config) -> oarlock_raftnode::Config {
         .snapshot_catchup_entries(config.snapshot_catchup)
         .shared_passes(true)
         .max_levels(config.max_levels)
+        .max_learners(config.max_learners)
         .comparison_interval(config.corrupt_check)
 }

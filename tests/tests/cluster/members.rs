@@ -51,6 +51,23 @@ fn a_learner_catches_up_is_promoted_and_counts() {
     });
 }
 
+/// L12.
+#[test]
+fn learners_that_a_flag_allowed_outlive_a_restart_without_it() {
+    scenario("max-learners", |scratch| {
+        let mut cluster = Cluster::start_with(scratch, 1, &["--max-learners=2"])?;
+        let client = cluster.client(0)?;
+        client.member_add("http://127.0.0.1:1", true)?;
+        client.member_add("http://127.0.0.1:2", true)?;
+        let refused = client.member_add("http://127.0.0.1:3", true).expect_err("one too many");
+        assert!(refused.message().contains("too many learner"), "{refused}");
+        cluster.members[0].flags.extra.clear();
+        cluster.members[0].start()?;
+        assert_eq!(cluster.client(0)?.members()?.len(), 3);
+        Ok(())
+    });
+}
+
 #[test]
 fn a_removed_member_learns_it_and_stops() {
     scenario("remove", |scratch| {

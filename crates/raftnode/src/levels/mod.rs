@@ -10,6 +10,7 @@
 //! | 1 | the entry that raises levels (payload of kind 3), and heads of snapshots with levels in them (version 2) |
 //! | 2 | entries by which members compare their states (payload of kind 4) |
 //! | 3 | profiles of members, conditions on changes, awaited promotions, demotions, heads without content |
+//! | 4 | changes of the members that carry their limit of learners |
 //!
 //! When a build can reach a level, the level is final. Later additions need the next one.
 //!
@@ -32,7 +33,7 @@ mod hello;
 pub use hello::Readable;
 
 /// The highest library level that this version reads and writes.
-pub const LIBRARY: u32 = 3;
+pub const LIBRARY: u32 = 4;
 
 /// The library level from which the log may hold a [`Profile`](crate::membership::Profile), or a
 /// [`ChangeRequest`](crate::membership::ChangeRequest) that is not plain.

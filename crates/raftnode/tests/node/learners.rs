@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use oarlock_raftnode::bootstrap::{Boot, Recovered, Standalone, boot, found_from_backup};
-use oarlock_raftnode::membership::{Change, UncommittedTail};
+use oarlock_raftnode::membership::{Change, ChangeError, UncommittedTail};
 use oarlock_raftnode::transport::TcpTransport;
 use oarlock_raftnode::{
     ChangeMembersError, Levels, MemSnapshots, MemStore, NodeBuilder, StartError, StateMachine,
@@ -135,4 +135,28 @@ fn a_limit_in_an_entry_needs_its_level() {
         Err(ChangeMembersError::Level(error)) => assert_eq!(error.needed.library, 4),
         other => panic!("proposed below its level: {other:?}"),
     }
+}
+
+#[test]
+fn members_with_different_limits_agree_because_the_entry_carries_one() {
+    let mut cluster = TestCluster::new(2, config().max_learners(3));
+    let [generous, strict] = cluster.ids()[..] else { panic!("two members") };
+    cluster.handle(strict).reconfigure(config().max_learners(1)).expect("it may change");
+    add_learners(&cluster, generous, 7..10);
+    for (by, max) in [(generous, 3), (strict, 1)] {
+        match cluster.handle(by).change_members(Change::AddLearner(member(10))).wait() {
+            Err(ChangeMembersError::Refused(error)) => {
+                assert_eq!(error, ChangeError::TooManyLearners { max });
+            }
+            other => panic!("beyond the limit of its proposer: {other:?}"),
+        }
+    }
+    cluster.config = config().max_levels(Levels::ALL);
+    cluster.crash(generous);
+    cluster.restart(generous);
+    cluster.join(&member(9));
+    wait_for("the same learners on members without the setting", || {
+        let has_all = |id| cluster.handle(id).cluster().learners().count() == 3;
+        cluster.ids().into_iter().all(has_all).then_some(())
+    });
 }

@@ -94,11 +94,6 @@ const GROUPS: &[Group] = &[
         defaults: &[],
         treatment: Harmless,
     },
-    Group {
-        names: &["max-learners"],
-        defaults: &["1"],
-        treatment: Refused("a cluster has one learner at a time: leave this flag out"),
-    },
     // Services.
     Group {
         names: &["proxy"],
