@@ -67,7 +67,7 @@ const FLAGS: [&str; 8] = [
     "--heartbeat-interval",
     "50",
     "--election-timeout",
-    "500",
+    "1000",
 ];
 
 /// How many writes are acknowledged at least between two steps.

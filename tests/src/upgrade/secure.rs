@@ -17,8 +17,6 @@ use std::time::Duration;
 
 /// The server checks its certificate files once a second.
 const CERTIFICATE_RELOAD: Duration = Duration::from_millis(1200);
-/// What a member logs when a write takes an election timeout.
-const DISK_STALLED: &str = "the disk of member";
 
 impl Upgrade<'_> {
     pub(super) fn secure(&mut self, dir: &Path, say: &mut dyn FnMut(&str)) -> Outcome {
@@ -80,10 +78,6 @@ impl Upgrade<'_> {
     fn expect_term(&self, before: u64, when: &str) -> Outcome {
         match self.term()? {
             now if now == before => Ok(()),
-            // A leader whose disk stalls hands over, whatever the certificates are (O12).
-            _ if self.cluster.members.iter().any(|it| it.log_text().contains(DISK_STALLED)) => {
-                Ok(())
-            }
             now => Err(Failure::new(format!("an election {when}: term {before} became {now}"))),
         }
     }
