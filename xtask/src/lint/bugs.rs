@@ -14,8 +14,8 @@ mod tests {
     use super::*;
     use crate::fixture::Fixture;
 
-    const LIST: &str = "[[bug]]\nname = 'late'\nwhy = 'W1'\nfile = 'src/lib.rs'\nfind = 'a < b'\nreplace = 'true'\n\
-                        build = '--lib'\ntest = 't'\nsays = 's'\n";
+    const LIST: &str = "[[bug]]\nname = 'late'\nwhy = 'W1'\nfile = 'crates/wal/src/lib.rs'\nfind = 'a < b'\n\
+                        replace = 'true'\nbuild = '--lib'\ntest = 't'\nsays = 's'\n";
 
     #[test]
     fn an_edit_whose_text_has_changed_is_seen() {

@@ -18,7 +18,7 @@ pub(super) fn select(root: &Path, all: &[Bug], since: Option<&str>) -> Result<Ve
     let texts: Vec<String> =
         files.iter().map(|file| fs::read_to_string(root.join(file)).unwrap_or_default()).collect();
     let rank = |bug: &Bug| {
-        let is_edited = |file: &PathBuf| bug.edits.iter().any(|edit| bug.file_of(edit) == *file);
+        let is_edited = |file: &PathBuf| bug.edits.iter().any(|edit| edit.file == *file);
         let name = |test: &str| format!("fn {}(", test.rsplit("::").next().unwrap_or(test));
         let tests: Vec<String> = bug.catches.iter().map(|catch| name(&catch.test)).collect();
         let concerns = |(file, text): (&PathBuf, &String)| {
@@ -80,7 +80,7 @@ mod tests {
         let mut bugs =
             ["old", "code", "newer", "listed", "tested"].map(|name| list::sample(name, name));
         bugs[4].catches[0].test = "module::guards".to_owned();
-        let code = |bug: &Bug| bug.file_of(&bug.edits[0]).to_string_lossy().into_owned();
+        let code = |bug: &Bug| bug.edits[0].file.to_string_lossy().into_owned();
         let changes = [
             (code(&bugs[0]), "", 1),
             (code(&bugs[1]), "", 5),

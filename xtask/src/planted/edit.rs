@@ -19,9 +19,11 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
     let mut edits: BTreeMap<PathBuf, Vec<(&Bug, &Edit)>> = BTreeMap::new();
     for bug in bugs {
         for edit in &bug.edits {
-            edits.entry(bug.file_of(edit)).or_default().push((bug, edit));
+            edits.entry(edit.file.clone()).or_default().push((bug, edit));
         }
     }
+    let crates: BTreeSet<PathBuf> =
+        edits.keys().map(|file| file.iter().take(2).collect()).collect();
     let (mut edited, mut faults) = (BTreeMap::new(), Vec::new());
     for (file, edits) in edits {
         let text = match fs::read_to_string(root.join(&file)) {
@@ -40,8 +42,7 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
             }
         }
     }
-    for crate_name in bugs.iter().map(|bug| &bug.crate_name).collect::<BTreeSet<_>>() {
-        let library = Path::new("crates").join(crate_name).join("src/lib.rs");
+    for library in crates.iter().map(|directory| directory.join("src/lib.rs")) {
         let text =
             edited.remove(&library).map_or_else(|| fs::read_to_string(root.join(&library)), Ok);
         match text {

@@ -18,7 +18,7 @@ const SHIPPED_LIMIT: Duration = Duration::from_secs(60);
 /// One bug, and the tests that must catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Bug {
-    /// The directory of its crate below `crates/`.
+    /// The directory of its list: the crate whose tests `build` means, unless that names a package.
     pub(super) crate_name: String,
     /// The file that lists it, below the root of the workspace.
     pub(super) list: PathBuf,
@@ -35,11 +35,6 @@ pub(super) struct Bug {
 impl Bug {
     pub(super) fn is_called(&self, name: &str) -> bool {
         self.name == name || self.crate_name == name
-    }
-
-    /// The file that one of its edits changes, below the root of the workspace.
-    pub(super) fn file_of(&self, edit: &Edit) -> PathBuf {
-        Path::new("crates").join(&self.crate_name).join(&edit.file)
     }
 
     /// A bug that others shipped, with the one test that has to find it in time.
@@ -65,7 +60,7 @@ pub(super) struct Catch {
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Edit {
-    /// Below the directory of the crate.
+    /// Below the root of the workspace: `crates/<crate>/src/…`.
     pub(super) file: PathBuf,
     pub(super) find: String,
     pub(super) replace: String,
@@ -240,8 +235,8 @@ pub(super) fn duplicate_names(bugs: &[Bug]) -> Vec<String> {
 #[cfg(test)]
 pub(super) fn sample(crate_name: &str, name: &str) -> Bug {
     let list = format!(
-        "[[bug]]\nname = '{name}'\nwhy = 'W1'\nfile = 'src/a.rs'\nfind = 'x < 5'\nreplace = 'true'\n\
-         build = '--test log'\ntest = 'crash::keeps'\nsays = 'LOST'\n"
+        "[[bug]]\nname = '{name}'\nwhy = 'W1'\nfile = 'crates/{crate_name}/src/a.rs'\nfind = 'x < 5'\n\
+         replace = 'true'\nbuild = '--test log'\ntest = 'crash::keeps'\nsays = 'LOST'\n"
     );
     parse(crate_name, &list).expect("a list").remove(0)
 }
