@@ -14,92 +14,90 @@
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
-#[cfg(all(feature = "protobuf-codec", feature = "prost-codec"))]
-compile_error!(
-    "features `protobuf-codec` and `prost-codec` exclude each other: raft-rs has one codec at a time"
-);
-
 #[cfg(feature = "wal")]
 pub use oarlock_wal as wal;
 pub use {oarlock_membership as membership, oarlock_transport as transport, raft, slog};
-
-mod chain;
-mod failpoint;
-
-mod hex;
-
-mod comparison;
-pub use comparison::{Comparison, Difference};
-
-mod config;
-pub use config::{Config, ConfigError, WriteMode};
-
-mod error;
-pub use error::{
-    AskError, Busy, ChangeMembersError, LevelError, NodeEnd, NodeError, ProposeError, ReadError,
-    StartError, TransferError, Unknown, WaitError,
-};
-
-mod state_machine;
-pub use state_machine::{
-    Applied, ApplyError, Committed, Fingerprint, RestoreError, SnapshotView, StateMachine,
-};
-
-mod status;
-pub use status::{
-    HeldBack, LevelStatus, LinkStatus, PeerState, PeerStatus, Quarantine, RefusalStatus, Role,
-    Status, Vitals,
-};
-
-pub mod levels;
-pub use oarlock_membership::Levels;
-
-mod observer;
-pub use observer::{NoObserver, Observer, ProposalTimes, Stalled, Stats};
-
-mod subscription;
-pub use subscription::{NodeEvent, Subscription};
-
-pub mod sessions;
-
-mod waiter;
-pub use waiter::{Abandoned, Pending};
-
-pub mod core;
 
 mod driver;
 pub use driver::{
     Apply, ApplyQueue, Backup, Command, NodeBuilder, NodeHandle, Question, Reply, Results, Step,
 };
 
-pub mod bootstrap;
+mod waiter;
+pub use waiter::{Abandoned, Pending};
 
-pub mod convert;
+pub mod sessions;
 
-mod proposal;
-pub use proposal::{
-    AttributeUpdate, ComparisonStep, HeaderError, Payload, Verdict, Window, WindowError,
+mod ask;
+
+// The crates below, by name: a glob would also publish the seams between them.
+
+pub use oarlock_core::{
+    Applied, ApplyError, AskError, Busy, ChangeMembersError, Committed, Comparison, Config,
+    ConfigError, Difference, Fetch, Fingerprint, HeldBack, LevelError, LevelStatus, LinkStatus,
+    LogView, NoObserver, NodeEnd, NodeError, NodeEvent, Observer, PeerState, PeerStatus,
+    ProposalTimes, ProposeError, Quarantine, ReadError, RefusalStatus, RestoreError, Role,
+    SnapshotView, SnapshotWish, Stalled, StartError, StateMachine, Stats, Status, Subscription,
+    TransferError, Unknown, Vitals, WaitError, WriteMode, raft_logger,
 };
-
-mod slog_bridge;
-pub use slog_bridge::raft_logger;
-
-mod snapshot_head;
-pub use snapshot_head::{SnapshotHead, SnapshotHeadError};
-
-mod storage;
-pub use storage::{
-    Fetch, LogBatch, LogError, LogReader, LogState, LogStore, LogView, SnapshotError, SnapshotId,
-    SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, SnapshotWish, encoding,
+pub use oarlock_logstore::convert;
+pub use oarlock_logstore::{
+    HeaderError, LogBatch, LogError, LogReader, LogState, LogStore, SnapshotError, SnapshotId,
+    SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, encoding,
 };
-#[cfg(any(test, feature = "testing"))]
-pub use storage::{MemSnapshots, MemStore};
+#[cfg(feature = "testing")]
+pub use oarlock_logstore::{MemSnapshots, MemStore};
 #[cfg(feature = "wal")]
-pub use storage::{SnapshotFiles, WalOptions, WalStore, WalStoreError, WalView};
+pub use oarlock_logstore::{SnapshotFiles, WalOptions, WalStore, WalStoreError, WalView};
+pub use oarlock_membership::Levels;
+pub use oarlock_wire::{
+    AttributeUpdate, ComparisonStep, Payload, SnapshotHead, SnapshotHeadError, Verdict, Window,
+    WindowError, levels,
+};
 
-mod random;
+/// Prepares a log so that a node can start from it: [`boot`](bootstrap::boot) checks it, and writes what a new member
+/// needs.
+pub mod bootstrap {
+    pub use oarlock_core::bootstrap::{
+        Boot, BootError, FieldChanged, Metadata, MetadataError, Place, Recovered, Standalone,
+        Unwelcome, boot, boot_or_restart, check_not_bootstrapped, check_welcome, forget_promises,
+        found_from_backup, is_initialised, plan_standalone, plan_standalone_with_data,
+        record_own_data,
+    };
 
-#[cfg(any(test, feature = "testing"))]
-pub mod testing;
+    pub use crate::ask::{ask_members, ask_members_with};
+}
 
-pub mod wire;
+/// A node's decisions without threads, clocks, files or sockets, for simulators and for loops of your own.
+pub mod core {
+    pub use oarlock_core::{
+        AfterPersist, ApplyStage, Core, Effects, Event, Held, MembersApplied, Now, Persist,
+        ReadsConfirmed, Restore, RoleChange, StepError, must_persist_before_apply, prune_messages,
+        should_wait_wal_sync,
+    };
+}
+
+/// The messages between nodes, and their validation in front of raft-rs.
+pub mod wire {
+    pub use oarlock_wire::{
+        Abilities, AnswerFrame, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
+        MAX_ENTRIES, MAX_HEAD, QuestionFrame, QuestionId, Refused, Route, Unanswered, View, Way,
+        WireError, check_conf_state, decode, decode_snapshot, encode, encode_answer,
+        encode_forward, encode_forward_reply, encode_question, encode_snapshot, promise, route,
+        set_promise, validate,
+    };
+}
+
+/// Conformance suites for stores and state machines, a checker of histories, and with feature `wal` a simulated
+/// cluster.
+#[cfg(feature = "testing")]
+pub mod testing {
+    pub use oarlock_linearizability as linearizability;
+    pub use oarlock_logstore::testing::{
+        Check, LogFixture, SnapshotFixture, entries, entry, hard_state, log_store,
+        log_store_checks, mark, snapshot_store, snapshot_store_checks,
+    };
+    #[cfg(feature = "wal")]
+    pub use oarlock_sim::sim;
+    pub use oarlock_sim::{MachineFixture, state_machine, state_machine_checks, witness};
+}

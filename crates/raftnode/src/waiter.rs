@@ -9,26 +9,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use oarlock_core::driver::after;
 use parking_lot::{Condvar, Mutex};
-
-/// The errors with which a [`Pending`] can resolve without an answer. The errors of requests implement this.
-pub trait Abandoned {
-    /// The resolver was dropped. For a proposal, the outcome is unknown.
-    fn abandoned() -> Self;
-
-    /// The deadline passed long ago without an answer, because the node thread is blocked.
-    fn overdue() -> Self;
-}
 
 /// How long after its deadline a waiting thread gives up.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The instant `timeout` from now. An endless timeout, such as `Duration::MAX`, becomes a century, which an `Instant`
-/// can hold.
-pub(crate) fn after(timeout: Duration) -> Instant {
-    const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-    Instant::now() + timeout.min(CENTURY)
-}
+mod abandoned;
+pub use abandoned::Abandoned;
 
 /// The pending result of a request. Block on it with [`wait`](Self::wait), or `.await` it.
 ///

@@ -2,13 +2,12 @@
 
 use std::sync::mpsc::{Sender, SyncSender};
 
-use super::compare;
+use oarlock_core::driver::flush_checked;
+use oarlock_core::{ApplyError, MembersApplied, StateMachine};
+
 use super::handoff::{Apply, ApplyQueue};
-use super::panicked;
 use super::step::{Command, Step};
-use crate::core::MembersApplied;
-use crate::state_machine::flush_checked;
-use crate::{ApplyError, StateMachine};
+use super::{compare, panicked};
 
 /// The number of entries for one call of [`StateMachine::prefetch`].
 const PREFETCHED: usize = 16;

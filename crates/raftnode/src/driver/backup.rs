@@ -4,10 +4,10 @@ use std::fmt;
 use std::io::{self, Write};
 use std::time::Instant;
 
+use oarlock_core::{SnapshotView, WaitError};
 use parking_lot::Mutex;
 
 use crate::waiter::Resolver;
-use crate::{SnapshotView, WaitError};
 
 /// The whole state of a node's state machine after one entry, from [`NodeHandle::backup`](crate::NodeHandle::backup).
 ///

@@ -9,8 +9,17 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use bytes::Bytes;
+use oarlock_core::bootstrap::{Recovered, record_own_data};
+use oarlock_core::driver::admission;
+use oarlock_core::driver::publish::Attributes;
+use oarlock_core::{
+    Config, ConfigError, Core, MembersApplied, NoObserver, Observer, StartError, StateMachine,
+    WriteMode,
+};
+use oarlock_logstore::{LogBatch, LogStore, SnapshotId, SnapshotStore};
 use oarlock_membership::{Levels, Member, Profile};
 use oarlock_transport::{Handler, Transport};
+use oarlock_wire::{Payload, SnapshotHead};
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 
@@ -19,7 +28,6 @@ use super::handoff::ApplyQueue;
 use super::moves::Moves;
 use super::node::{Node, Threads};
 use super::peers::{PeerHandler, Queries};
-use super::publish::Attributes;
 use super::reader::Reader;
 use super::shared::Shared;
 use super::shared::answers::{Answerer, Question};
@@ -28,14 +36,7 @@ use super::timing::Timing;
 use super::waiters::Waiters;
 use super::welcome::Welcome;
 use super::writer::{Writer, WriterHandle};
-use super::{admission, apply, panicked, snapshots};
-use crate::bootstrap::{Recovered, record_own_data};
-use crate::core::{Core, MembersApplied};
-use crate::proposal::Payload;
-use crate::{
-    Config, ConfigError, LogBatch, LogStore, NoObserver, Observer, SnapshotHead, SnapshotId,
-    SnapshotStore, StartError, StateMachine, WriteMode,
-};
+use super::{apply, panicked, snapshots};
 
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
 /// snapshots.
@@ -307,11 +308,10 @@ impl NodeBuilder {
             moves,
         } = self;
         config.validate()?;
-        let mut allowed = config.clone();
-        if keeps_own_data || profile.is_some() {
-            allowed.max_levels.get_or_insert(Levels::ALL);
-        }
-        let gate = admission::gate(admission::program(machine_level), &allowed, &recovered.rises)?;
+        let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
+        let allowed =
+            if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
+        let gate = admission::gate(admission::program(machine_level), &allowed, recovered.rises())?;
         // With the term, vote or incarnation of an earlier start, the node would vote twice, and give old answers to
         // new proposals.
         if !recovered.is_of(&store.state()?) {
@@ -383,10 +383,7 @@ impl Start {
         let mut writer = WriterHandle::Inline(Box::new(Writer::new(store, Arc::clone(&shared))));
         let alone = recovered.contacts.iter().all(|member| member.id == recovered.id)
             && (core.is_alone() || core.configuration().ids().is_empty());
-        let inline = match shared.config.write_mode {
-            WriteMode::Auto => alone,
-            WriteMode::Pipelined => false,
-        };
+        let inline = alone && shared.config.write_mode == WriteMode::Auto;
         let watcher = if inline {
             Some(shared.watch_inline_writes().map_err(StartError::Thread)?)
         } else {

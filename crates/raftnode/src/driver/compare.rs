@@ -5,13 +5,14 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use oarlock_core::Fingerprint;
+use oarlock_core::driver::after;
+use oarlock_core::util::hex::Hex;
+use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
+
 use super::events::Data;
+use super::framer::Proposal;
 use super::shared::Shared;
-use crate::Fingerprint;
-use crate::hex::Hex;
-use crate::proposal::{ComparisonStep, Payload, Proposal};
-use crate::waiter::after;
-use crate::wire::{Forward, ForwardKind};
 
 /// How often a fingerprint is proposed until it is in the log. After that, the next comparison has to do.
 const TRIES: u32 = 5;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::WaitError;
+use oarlock_core::WaitError;
+
 use crate::waiter::Resolver;
 
 /// The interval at which deadlines are checked. A wait may end this much after its deadline.

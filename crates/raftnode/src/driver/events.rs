@@ -5,21 +5,20 @@ use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
 use bytes::Bytes;
+use oarlock_core::bootstrap::Unwelcome;
+use oarlock_core::{
+    Fetch, MembersApplied, NodeError, ReadError, Status, StepError, TransferError, WaitError,
+};
+use oarlock_logstore::{LogError, SnapshotMark};
 use oarlock_membership::{Cluster, Levels, ProposalId};
 use oarlock_transport::Refusal;
+use oarlock_wire::{AttributeUpdate, Forward, ForwardReply, SnapshotHead};
 use raft::eraftpb::{Entry, Message};
 
 use super::backup::BackupRequest;
 use super::conditions::{Goal, Waiter};
-use crate::bootstrap::Unwelcome;
-use crate::core::{MembersApplied, StepError};
-use crate::proposal::{AttributeUpdate, Proposal};
-use crate::snapshot_head::SnapshotHead;
+use super::framer::Proposal;
 use crate::waiter::Resolver;
-use crate::wire::{Forward, ForwardReply};
-use crate::{
-    Fetch, LogError, NodeError, ReadError, SnapshotMark, Status, TransferError, WaitError,
-};
 
 /// Reports of the node's own threads, and of the transport's callbacks. The inbox never refuses them.
 #[derive(Debug)]
@@ -160,7 +159,7 @@ impl Data {
                 message
                     .entries
                     .iter()
-                    .map(|entry| crate::core::entry_bytes(entry) as usize)
+                    .map(|entry| oarlock_core::driver::entry_bytes(entry) as usize)
                     .sum::<usize>()
                     + SMALL
             }

@@ -8,22 +8,23 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_core::driver::after;
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{
+    Applied, Busy, Comparison, NodeEnd, ProposeError, ReadError, Stats, Status, TransferError,
+    Vitals,
+};
 use oarlock_membership::{Cluster, ProposalId};
 use oarlock_transport::Transport;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 
 use super::events::{Control, Data, ReadKind};
+use super::framer::Proposal;
 use super::inbox::NotTaken;
 use super::shared::Shared;
 use super::waiters::{Waiter, WaiterTable, Waiters};
-use crate::hex::Hex;
-use crate::proposal::Proposal;
-use crate::waiter::{Pending, after, pending};
-use crate::{
-    Applied, Busy, Comparison, NodeEnd, ProposeError, ReadError, Stats, Status, TransferError,
-    Vitals,
-};
+use crate::waiter::{Pending, pending};
 
 mod leader;
 mod levels;
@@ -332,7 +333,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
         let (mut status, vitals) =
             self.shared().read(|published| (published.status.clone(), published.vitals));
-        let Vitals { term, role, leader, commit, applied } = vitals;
+        let Vitals { term, role, leader, commit, applied, .. } = vitals;
         (status.id, status.term, status.role) = (self.id(), term, role);
         (status.leader, status.commit, status.applied) = (leader, commit, applied);
         status.disk_stalled |= self.shared().inline_write.is_stalled();

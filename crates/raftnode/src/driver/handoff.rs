@@ -10,6 +10,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_core::bootstrap::Recovered;
+use oarlock_core::driver::{Fingerprints, after};
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::{Applied, ApplyError, Config, MembersApplied, NodeError, Restore};
+use oarlock_wire::{Payload, Window};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::backup::BackupRequest;
@@ -18,13 +23,6 @@ use super::shared::Shared;
 use super::spin::Spin;
 use super::step::{Command, Step};
 use super::waiters::{Answers, Waiters};
-use crate::bootstrap::Recovered;
-use crate::comparison::Fingerprints;
-use crate::core::{MembersApplied, Restore};
-use crate::failpoint::fail_point;
-use crate::proposal::{Payload, Window};
-use crate::waiter::after;
-use crate::{Applied, ApplyError, Config, NodeError};
 
 mod compare;
 pub(super) use compare::FingerprintRequest;
@@ -302,7 +300,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
     /// Adds the entries that wait already, if jobs are merged. Returns the bytes of all.
     fn merge(&mut self, entries: &mut Vec<Entry>) -> u64 {
-        let size = |entries: &[Entry]| entries.iter().map(crate::core::entry_bytes).sum::<u64>();
+        let size =
+            |entries: &[Entry]| entries.iter().map(oarlock_core::driver::entry_bytes).sum::<u64>();
         let mut bytes = size(entries);
         while self.merges && entries.len() < FULL_BATCH_ENTRIES && bytes < FULL_BATCH_BYTES {
             match self.jobs.try_recv() {
@@ -365,7 +364,7 @@ impl<R> ApplyQueue<R> {
             writing: false,
             written: Written {
                 index: recovered.applied(),
-                len: if recovered.is_bare { 0 } else { recovered.snapshot_len },
+                len: if recovered.is_bare() { 0 } else { recovered.snapshot_len },
             },
             open: false,
             ended: false,

@@ -298,12 +298,13 @@ impl Inbox {
 mod tests {
     use std::sync::Arc;
 
+    use oarlock_core::ReadError;
+    use oarlock_logstore::convert;
     use raft::eraftpb::{Entry, Message};
 
     use super::*;
     use crate::driver::events::ReadKind;
     use crate::waiter::pending;
-    use crate::{ReadError, convert};
 
     fn read() -> Data {
         let (resolver, _) = pending::<u64, ReadError>();

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+use oarlock_core::{Applied, ProposeError};
+
 use crate::waiter::Abandoned;
-use crate::{Applied, ProposeError};
 
 /// Where the results of [`NodeHandle::propose_many`](crate::NodeHandle::propose_many) go.
 pub trait Results<R>: Send + Sync {

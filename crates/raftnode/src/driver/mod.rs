@@ -32,38 +32,35 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use crate::NodeError;
+use oarlock_core::NodeError;
 
-pub(crate) mod admission;
 mod apply;
 mod compare;
 mod conditions;
+mod desired;
 mod events;
+mod framer;
 mod gather;
 mod handoff;
 mod heartbeats;
 mod inbox;
 mod log_sizes;
 mod many;
-pub(crate) mod memory;
 mod moves;
 mod node;
 mod outbox;
 mod padded;
 mod peers;
-pub(crate) mod publish;
 mod reader;
 mod readiness;
 mod requests;
-pub(crate) mod search;
 mod shared;
 mod snapshots;
 mod spin;
 mod step;
-pub(crate) mod ticker;
 mod timing;
 mod waiters;
-pub(crate) mod watch;
+mod watch;
 mod welcome;
 mod writer;
 

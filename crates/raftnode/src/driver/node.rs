@@ -9,32 +9,33 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
+use oarlock_core::driver::after;
+use oarlock_core::driver::search::Search;
+use oarlock_core::driver::ticker::Ticker;
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::{
+    Busy, Config, Core, Effects, Held, NodeEnd, NodeError, ProposeError, Role, Status, Vitals,
+};
 use oarlock_membership::Member;
 use oarlock_transport::Transport;
+use oarlock_wire::Forward;
+use oarlock_wire::levels::Rises;
 use raft::eraftpb::Entry;
 
 use super::backup::BackupRequest;
 use super::conditions::Conditions;
+use super::framer::Framer;
 use super::handoff;
 use super::log_sizes::LogSizes;
 use super::outbox::Outbox;
 use super::reader::Reader;
 use super::requests::{Reads, Transfers};
-use super::search::Search;
 use super::shared::Shared;
 use super::shared::watch::Watcher;
 use super::snapshots::SnapshotRequests;
-use super::ticker::Ticker;
 use super::waiters::WaiterTable;
 use super::watch::ApplyWatch;
 use super::writer::{Job, WriterHandle};
-use crate::core::{Core, Effects, Held};
-use crate::failpoint::fail_point;
-use crate::levels::Rises;
-use crate::proposal::Framer;
-use crate::waiter::after;
-use crate::wire::Forward;
-use crate::{Busy, Config, NodeEnd, NodeError, ProposeError, Role, Status, Vitals};
 
 mod clock;
 mod compaction;
@@ -291,7 +292,7 @@ impl Node {
     fn hand_to_apply(&mut self, entries: Vec<Entry>) {
         if !entries.is_empty() {
             fail_point!("raftBeforeApply", self.shared.id);
-            self.unapplied += entries.iter().map(crate::core::entry_bytes).sum::<u64>();
+            self.unapplied += entries.iter().map(oarlock_core::driver::entry_bytes).sum::<u64>();
             self.tell_apply(handoff::Job::Entries(entries));
             fail_point!("raftAfterApply", self.shared.id);
         }
@@ -360,7 +361,8 @@ impl Node {
 
     /// Publishes the vitals, if they have changed.
     fn publish(&mut self) {
-        let vitals = Vitals { applied: self.applied(), ..self.core.vitals() };
+        let mut vitals = self.core.vitals();
+        vitals.applied = self.applied();
         let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
         let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
         let leads_alone = leadership.0.is_some() && self.core.is_alone();

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use oarlock_core::prune_messages;
+use oarlock_core::util::hex::Hex;
 use oarlock_transport::{Envelope, Lane, Transport};
+use oarlock_wire::{self as wire, Forward, ForwardReply, WireError};
 use raft::eraftpb::{Message, MessageType};
 
 use super::heartbeats::Heartbeats;
 use super::peers::TransportPeers;
 use super::shared::Shared;
 use super::snapshots::Sending;
-use crate::core::prune_messages;
-use crate::hex::Hex;
-use crate::wire::{self, Forward, ForwardReply, WireError};
 
 pub(super) struct Outbox {
     shared: Arc<Shared>,

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use oarlock_core::driver::memory::Memory;
+use oarlock_core::driver::{Acknowledged, admission};
+use oarlock_core::util::hex::Hex;
 use oarlock_membership::{Cluster, Member};
 use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport};
+use oarlock_wire::{self as wire, Abilities, Inbound};
 use parking_lot::Mutex;
 
 use super::events::{Control, Data};
-use super::memory::Memory;
 use super::moves::Moves;
 use super::shared::Shared;
-use super::{admission, readiness, snapshots};
-use crate::core::Acknowledged;
-use crate::hex::Hex;
-use crate::wire::{self, Abilities, Inbound};
+use super::{readiness, snapshots};
 
 /// Answers queries of kinds that this crate does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
 pub(super) type Queries = Arc<dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync>;
@@ -90,6 +90,7 @@ impl PeerHandler {
     }
 
     /// Decodes a message for the node thread. Handles other messages itself.
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn decode(
         &self,
         from: u64,
@@ -110,6 +111,9 @@ impl PeerHandler {
             Inbound::Raft(message) => Data::Message { from, message },
             Inbound::Forward(forward) => Data::Forward { from, forward },
             Inbound::ForwardReply(reply) => Data::ForwardReply { from, reply },
+            other => {
+                return Err(FrameFault::Undecodable { reason: format!("unexpected {other:?}") });
+            }
         }))
     }
 
@@ -317,14 +321,15 @@ impl TransportPeers {
 
 #[cfg(test)]
 mod tests {
+    use oarlock_core::bootstrap::{Boot, boot};
+    use oarlock_core::{Config, NoObserver, Role};
+    use oarlock_logstore::{MemSnapshots, MemStore};
     use oarlock_membership::{Change, Levels};
     use oarlock_transport::{Identity, MemNetwork};
+    use oarlock_wire::Hello;
+    use oarlock_wire::levels::{Gate, Rises};
 
     use super::*;
-    use crate::bootstrap::{Boot, boot};
-    use crate::levels::{Gate, Rises};
-    use crate::wire::Hello;
-    use crate::{Config, MemSnapshots, MemStore, NoObserver, Role};
 
     /// The handler of a leader of three.
     fn handler() -> (PeerHandler, u64) {

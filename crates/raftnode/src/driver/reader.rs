@@ -6,10 +6,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
+use oarlock_core::Fetch;
+use oarlock_logstore::{LogError, LogReader};
+
 use super::events::Control;
 use super::panicked;
 use super::shared::Shared;
-use crate::{Fetch, LogError, LogReader};
 
 /// Makes reads that the node thread must not wait for (O12), one after the other. The thread is started with the first
 /// one.

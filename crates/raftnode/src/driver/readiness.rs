@@ -2,10 +2,10 @@
 //! that check to the leader, which makes it when it appends the promotion.
 
 use bytes::Bytes;
+use oarlock_core::Role;
+use oarlock_core::driver::has_caught_up;
 
 use super::shared::Published;
-use crate::Role;
-use crate::core::has_caught_up;
 
 /// The kind of the query; its payload is the learner's id, little-endian.
 pub(super) const QUERY: &str = "oarlock.learner-readiness";

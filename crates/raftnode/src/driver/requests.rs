@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use oarlock_core::{Busy, ReadError, TransferError};
+
 use crate::waiter::Resolver;
-use crate::{Busy, ReadError, TransferError};
 
 /// The shortest interval at which the deadlines of reads are checked. A read may end this much after its deadline.
 const DEADLINE_GRAIN: Duration = Duration::from_millis(50);

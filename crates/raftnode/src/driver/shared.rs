@@ -7,24 +7,23 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use oarlock_core::bootstrap::Recovered;
+use oarlock_core::driver::publish::Attributes;
+use oarlock_core::driver::{Counters, Subscribers, after};
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{Comparison, Config, NodeEnd, Observer, Status, Vitals, WaitError};
+use oarlock_logstore::{SnapshotId, SnapshotStore};
 use oarlock_membership::{Cluster, Profile, ProposalId};
 use oarlock_transport::Transport;
+use oarlock_wire::levels::Gate;
 use parking_lot::{Condvar, Mutex};
 
+use super::desired::DesiredAttributes;
 use super::inbox::Inbox;
 use super::moves::Moves;
 use super::padded::Padded;
-use super::publish::{Attributes, DesiredAttributes};
 use super::watch::InlineWrite;
-use crate::bootstrap::Recovered;
-use crate::hex::Hex;
-use crate::levels::Gate;
-use crate::observer::Counters;
-use crate::subscription::Subscribers;
-use crate::waiter::{Pending, Resolver, after, pending};
-use crate::{
-    Comparison, Config, NodeEnd, Observer, SnapshotId, SnapshotStore, Status, Vitals, WaitError,
-};
+use crate::waiter::{Pending, Resolver, pending};
 
 pub(super) mod answers;
 mod levels;
@@ -133,12 +132,9 @@ impl Shared {
         gate: Gate,
         attributes: Option<Attributes>,
     ) -> Self {
-        let vitals = Vitals {
-            term: recovered.hard_state.term,
-            commit: recovered.hard_state.commit,
-            applied: recovered.applied(),
-            ..Vitals::default()
-        };
+        let mut vitals = Vitals::default();
+        (vitals.term, vitals.commit) = (recovered.hard_state.term, recovered.hard_state.commit);
+        vitals.applied = recovered.applied();
         Self {
             id: recovered.id,
             inbox: Padded(Inbox::new(config.max_waiting_proposals)),
@@ -208,7 +204,7 @@ impl Shared {
 
     /// Whether this node's snapshots are heads without content, at the levels of `cluster` (O36).
     pub(crate) fn has_bare_heads(&self, cluster: &Cluster) -> bool {
-        self.keeps_own_data && cluster.levels().library >= crate::levels::BARE_HEADS
+        self.keeps_own_data && cluster.levels().library >= oarlock_wire::levels::BARE_HEADS
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Published) -> T) -> T {

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use oarlock_core::bootstrap::Recovered;
+use oarlock_core::util::chain::Chain;
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{NodeError, StartError};
+use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
+use oarlock_wire::{SnapshotHead, SnapshotHeadError};
+
 use super::shared::Shared;
-use crate::bootstrap::Recovered;
-use crate::chain::Chain;
-use crate::hex::Hex;
-use crate::snapshot_head::{SnapshotHead, SnapshotHeadError};
-use crate::{NodeError, SnapshotError, SnapshotId, SnapshotStore, StartError};
 
 mod receive;
 mod send;

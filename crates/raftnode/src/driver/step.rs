@@ -4,9 +4,9 @@ use std::io::Read;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use oarlock_core::Committed;
+use oarlock_logstore::SnapshotId;
 use oarlock_membership::{Cluster, ProposalId};
-
-use crate::{Committed, SnapshotId};
 
 /// One step of an apply loop. The enum is exhaustive on purpose: a loop must not skip a kind that it does not know, so
 /// a new kind is a breaking change.

@@ -5,9 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
+use oarlock_core::{Observer, ProposalTimes, Vitals};
 use parking_lot::Mutex;
-
-use crate::{Observer, ProposalTimes, Vitals};
 
 /// How many commit times are kept for entries that are not applied. Further commits get the time of a later one.
 const MAX_COMMITS: usize = 16_384;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use oarlock_core::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vitals};
 use oarlock_membership::{Cluster, ProposalId};
 use parking_lot::Mutex;
 
@@ -14,7 +15,6 @@ use super::many::{Numbered, deliver};
 use super::padded::Padded;
 use super::timing::Timing;
 use crate::waiter::Resolver;
-use crate::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vitals};
 
 /// The number of outdated deadlines that may be kept, in addition to one for each waiting proposal.
 const STALE_DEADLINES: usize = 1024;

@@ -3,21 +3,21 @@
 //! The transport refuses the same peers anyway. This ends the member with a clear error, instead of letting it wait for
 //! ever (M1).
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use bytes::Bytes;
+use oarlock_core::bootstrap::{
+    Place, Recovered, Unwelcome, check_birth, check_max_learners, check_welcome,
+};
 use oarlock_membership::{Cluster, Levels, same_url, same_urls};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Transport};
 
 use super::events::Control;
 use super::shared::Shared;
-use crate::bootstrap::{
-    Place, Recovered, Unwelcome, ask_all, check_birth, check_max_learners, check_welcome,
-};
+use crate::ask::ask_all;
 
 /// How long one member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);

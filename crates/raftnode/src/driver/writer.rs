@@ -10,18 +10,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_core::Persist;
+use oarlock_core::bootstrap::forget_promises;
+use oarlock_core::util::chain::Chain;
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::util::hex::Hex;
+use oarlock_logstore::{LogBatch, LogError, LogStore, SnapshotMark};
 use raft::eraftpb::{Entry, HardState};
 
 use super::events::Control;
 use super::gather::Gather;
 use super::inbox::Urgency;
 use super::shared::Shared;
-use crate::bootstrap::forget_promises;
-use crate::chain::Chain;
-use crate::core::Persist;
-use crate::failpoint::fail_point;
-use crate::hex::Hex;
-use crate::{LogBatch, LogError, LogStore, SnapshotMark};
 
 /// The largest number of bytes that are written before a sync, so that earlier writes do not wait too long for it.
 const MAX_GROUP: u64 = 64 << 20;
@@ -138,7 +138,7 @@ impl Writer {
 
 #[cfg(feature = "failpoints")]
 fn injected() -> LogError {
-    LogError::Io { op: "write", source: crate::failpoint::injected() }
+    LogError::Io { op: "write", source: oarlock_core::util::failpoint::injected() }
 }
 
 /// Several persist stages as one.

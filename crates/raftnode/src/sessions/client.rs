@@ -5,9 +5,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use oarlock_core::{Applied, ProposeError};
 
 use super::{ClientId, Limits, Outcome, Refusal, Request, SessionCommand};
-use crate::{Applied, NodeHandle, Pending, ProposeError};
+use crate::{NodeHandle, Pending};
 
 /// Numbers the requests of one client. It belongs to no member, and cannot be cloned, because two commands with the
 /// same number would count as one.

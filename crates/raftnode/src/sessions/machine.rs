@@ -9,13 +9,12 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+use oarlock_core::{ApplyError, Committed, Fingerprint, RestoreError, SnapshotView, StateMachine};
+use oarlock_logstore::SnapshotId;
 use oarlock_membership::Cluster;
 
 use super::command::{ClientId, Request, SessionCommand};
 use super::table::{Record, Refusal, SessionStore, Table};
-use crate::{
-    ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
-};
 
 const MAGIC: [u8; 8] = *b"OARSESS1";
 

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use oarlock_core::ApplyError;
 
 use super::command::{ClientId, Limits, Request, numbers};
-use crate::ApplyError;
 
 /// What an answer counts towards [`Limits::bytes`] beside its length.
 const ANSWER_OVERHEAD: u64 = 64;

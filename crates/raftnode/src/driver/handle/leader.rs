@@ -3,11 +3,12 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use oarlock_core::{Applied, AskError, ProposeError, ReadError};
 
 use super::NodeHandle;
+use crate::Pending;
 use crate::driver::events::ReadKind;
-use crate::proposal::Proposal;
-use crate::{Applied, AskError, Pending, ProposeError, ReadError};
+use crate::driver::framer::Proposal;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Confirms that this member leads. Resolves with the term, once a majority has confirmed that in a round of

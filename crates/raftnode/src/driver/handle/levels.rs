@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use oarlock_core::{LevelError, LevelStatus};
 use oarlock_membership::Levels;
 
 use super::NodeHandle;
-use crate::{LevelError, LevelStatus};
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// The levels in force on this node. Proposals may use them. They never fall.
@@ -51,6 +51,6 @@ impl<R: Send + 'static> NodeHandle<R> {
                 return Ok(());
             }
         }
-        Err(LevelError { needed, now: self.levels(), held_back_by })
+        Err(LevelError::new(needed, self.levels(), held_back_by))
     }
 }

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use oarlock_core::driver::after;
+use oarlock_core::{Config, ConfigError, WaitError};
 use parking_lot::Mutex;
 
 use super::NodeHandle;
+use crate::Pending;
 use crate::driver::backup::{Backup, BackupRequest};
 use crate::driver::conditions::Goal;
 use crate::driver::events::{Control, Data};
-use crate::waiter::{after, pending};
-use crate::{Config, ConfigError, Pending, WaitError};
+use crate::waiter::pending;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Takes a snapshot that covers everything that this node knows to be committed, unless there is one. Resolves

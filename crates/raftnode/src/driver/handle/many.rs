@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use oarlock_core::{Busy, ProposeError};
 
 use super::{NodeHandle, PROPOSAL_BYTES};
 use crate::driver::events::Data;
+use crate::driver::framer::Proposal;
 use crate::driver::inbox::NotTaken;
 use crate::driver::many::{Numbered, Results, deliver};
 use crate::driver::waiters::Waiter;
-use crate::proposal::Proposal;
-use crate::{Busy, ProposeError};
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes

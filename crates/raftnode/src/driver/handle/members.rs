@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use oarlock_core::ChangeMembersError;
+use oarlock_core::driver::publish::Attributes;
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, ChangeRequest, Cluster, EntryKind, Member, Profile};
 use oarlock_transport::{PeerError, Transport};
+use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
+use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
 use super::NodeHandle;
-use crate::ChangeMembersError;
-use crate::driver::publish::Attributes;
+use crate::driver::framer::Proposal;
 use crate::driver::waiters::Waiter;
-use crate::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
-use crate::proposal::{AttributeUpdate, Payload, Proposal};
 use crate::waiter::{Pending, pending};
-use crate::wire::{Forward, ForwardKind};
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Adds a member that becomes a voter by itself. Resolves when the member is a learner; start it then.

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use oarlock_core::driver::after;
+use oarlock_core::{Busy, NodeEnd, Status, Subscription, WaitError};
+
 use super::NodeHandle;
 use crate::driver::conditions::{Goal, Waiter};
 use crate::driver::events::{Control, Data};
 use crate::driver::inbox::NotTaken;
-use crate::waiter::{Pending, after, pending};
-use crate::{Busy, NodeEnd, Status, Subscription, WaitError};
+use crate::waiter::{Pending, pending};
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Subscribes to this node's events: leadership, peers, members and snapshots. The first events describe the

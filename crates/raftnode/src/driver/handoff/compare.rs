@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use oarlock_core::Difference;
+use oarlock_core::util::hex::{Hex, HexList};
+use oarlock_wire::ComparisonStep;
+
 use super::{Apply, ApplyQueue};
-use crate::comparison::Difference;
 use crate::driver::shared::Shared;
-use crate::hex::{Hex, HexList};
-use crate::proposal::ComparisonStep;
 
 /// A comparison for which the state machine is to give a fingerprint.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +35,7 @@ impl<R> ApplyQueue<R> {
             ComparisonStep::Answer { index, fingerprint } => {
                 self.fingerprints.add(index, by, fingerprint)
             }
+            _ => None,
         };
         self.publish_comparison();
         if let Some(difference) = found {

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use oarlock_core::util::failpoint::fail_point;
+
 use super::due::has_grown;
 use super::{ApplyQueue, Written};
 use crate::driver::backup::{Backup, BackupRequest};
 use crate::driver::snapshots;
-use crate::failpoint::fail_point;
+use oarlock_core::SnapshotView;
 #[cfg(feature = "failpoints")]
-use crate::failpoint::injected;
-use crate::{SnapshotHead, SnapshotMark, SnapshotView};
+use oarlock_core::util::failpoint::injected;
+use oarlock_logstore::SnapshotMark;
+use oarlock_wire::SnapshotHead;
 
 impl<R: Send + 'static> ApplyQueue<R> {
     /// Whether to call [`snapshot`](Self::snapshot) now: enough entries, or bytes of them, were applied since the last

@@ -7,21 +7,22 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use bytes::Bytes;
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::{MembersApplied, Restore};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::{ApplyQueue, Written};
-use crate::core::{MembersApplied, Restore};
 use crate::driver::events::Control;
 use crate::driver::inbox::Urgency;
 use crate::driver::snapshots;
 use crate::driver::step::{Command, Step};
 use crate::driver::waiters::WaiterTable;
-use crate::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
-use crate::failpoint::injected;
-use crate::proposal::{Payload, Verdict};
-use crate::snapshot_head::SnapshotHead;
-use crate::{Levels, NodeError, ProposeError, SnapshotMark, Unknown};
+use oarlock_core::util::failpoint::injected;
+use oarlock_core::{NodeError, ProposeError, Unknown};
+use oarlock_logstore::SnapshotMark;
+use oarlock_membership::Levels;
+use oarlock_wire::{Payload, SnapshotHead, Verdict};
 
 /// How often a thread that waits for the node thread's answer checks whether the node is stopping.
 const STOP_POLL: Duration = Duration::from_millis(50);
@@ -139,6 +140,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 Ok(None)
             }
             Payload::Empty => Ok(None),
+            _ => unreachable!(),
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use oarlock_core::{NodeEnd, ProposeError, ReadError, Role, Unknown};
+
 use super::Node;
 use crate::driver::shared::questions::DEADLINE_GRAIN;
-use crate::{NodeEnd, ProposeError, ReadError, Role, Unknown};
 
 /// How long a removed node keeps running, so that its last messages and the answers to them arrive, as in etcd.
 pub(super) const LINGER: Duration = Duration::from_secs(1);

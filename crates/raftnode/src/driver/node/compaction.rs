@@ -3,14 +3,16 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{NodeError, WaitError};
+use oarlock_logstore::SnapshotMark;
+use oarlock_wire::SnapshotHead;
 
 use super::Node;
 use crate::driver::conditions::Goal;
-use crate::driver::handoff::Written;
+use crate::driver::handoff::{self, Written};
+use crate::driver::snapshots;
 use crate::driver::writer::Job;
-use crate::driver::{handoff, snapshots};
-use crate::hex::Hex;
-use crate::{NodeError, SnapshotHead, SnapshotMark, WaitError};
 
 /// How far the log is to be compacted.
 #[derive(Debug, Default)]

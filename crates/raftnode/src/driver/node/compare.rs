@@ -2,11 +2,12 @@
 
 use std::time::Instant;
 
+use oarlock_core::Role;
+use oarlock_core::driver::{COMPARISONS, after};
+use oarlock_wire::ComparisonStep;
+
 use super::Node;
 use crate::driver::compare::step;
-use crate::proposal::ComparisonStep;
-use crate::waiter::after;
-use crate::{Role, comparison};
 
 impl Node {
     /// Begins a comparison when one is due, on a leader of several members that know such entries.
@@ -19,7 +20,7 @@ impl Node {
         let is_alone = self.core.cluster().members().count() < 2;
         if self.core.vitals().role != Role::Leader
             || is_alone
-            || self.core.rises().applied().library < comparison::LEVEL
+            || self.core.rises().applied().library < COMPARISONS
         {
             return;
         }

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use oarlock_core::bootstrap::Unwelcome;
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{NodeEnd, NodeError};
+use oarlock_logstore::SnapshotMark;
+use oarlock_wire::SnapshotHead;
+
 use super::Node;
-use crate::bootstrap::Unwelcome;
 use crate::driver::events::Control;
 use crate::driver::writer::Job;
 use crate::driver::{apply, handoff};
-use crate::failpoint::fail_point;
-use crate::hex::Hex;
-use crate::{NodeEnd, NodeError, SnapshotHead, SnapshotMark};
 
 impl Node {
     pub(super) fn on_control(&mut self, control: Control) -> Result<(), NodeError> {

@@ -3,17 +3,16 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use oarlock_core::driver::admission;
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{Busy, NodeEnd, ReadError, StepError, TransferError};
 use oarlock_transport::Refusal;
 
 use super::clock::LINGER;
 use super::{Node, status};
-use crate::core::StepError;
-use crate::driver::admission;
 use crate::driver::events::{Data, ReadKind};
-use crate::hex::Hex;
-use crate::proposal::Proposal;
+use crate::driver::framer::Proposal;
 use crate::waiter::Resolver;
-use crate::{Busy, NodeEnd, ReadError, TransferError};
 
 impl Node {
     pub(super) fn on_data(&mut self, data: &mut VecDeque<Data>) {
@@ -143,7 +142,7 @@ impl Node {
                 }
             }
             StepError::Shed => self.shared.counters.messages_shed.add(1),
-            StepError::Inert | StepError::Raft(_) | StepError::Stale | StepError::NotNamed => {
+            _ => {
                 let from = Hex(from);
                 log::trace!(
                     id:% = Hex(self.shared.id), from:%, error:%;

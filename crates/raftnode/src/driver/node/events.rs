@@ -3,17 +3,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{Event, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange};
+use oarlock_logstore::LogError;
+
 use super::Node;
 use super::clock::LINGER;
-use crate::core::{Event, RoleChange};
 use crate::driver::handoff;
 use crate::driver::shared::Published;
 use crate::driver::writer::Job;
-use crate::failpoint::fail_point;
-use crate::hex::Hex;
-use crate::{LogError, NodeError, ProposeError, Quarantine, ReadError, Role, Vitals};
 
 impl Node {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn on_events(&mut self) -> Result<(), NodeError> {
         while let Some(event) = self.core.poll_event() {
             match event {
@@ -69,6 +71,7 @@ impl Node {
                 Event::Disagreement { index, reason } => {
                     return Err(NodeError::Disagreement { index, reason });
                 }
+                other => unreachable!("no arm for {other:?}"), // clippy refuses that
             }
         }
         self.out.flush();
@@ -151,8 +154,8 @@ impl Node {
     }
 
     pub(super) fn role_changed(&mut self, change: RoleChange) {
-        let RoleChange { vitals, new_leader } = change;
-        let vitals = Vitals { applied: self.applied(), ..vitals };
+        let RoleChange { mut vitals, new_leader } = change;
+        vitals.applied = self.applied();
         if new_leader {
             self.shared.counters.leader_changes.add(1);
         }

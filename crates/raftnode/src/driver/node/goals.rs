@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use oarlock_core::{Busy, Core, WaitError};
+
 use super::Node;
-use crate::core::Core;
 use crate::driver::backup::BackupRequest;
 use crate::driver::conditions::{Goal, Waiter};
 use crate::driver::handoff;
-use crate::{Busy, WaitError};
 
 impl Node {
     pub(super) fn on_wait(&mut self, goal: Goal, waiter: Waiter) {

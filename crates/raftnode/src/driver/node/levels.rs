@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{ChangeMembersError, LevelError};
+use oarlock_membership::Levels;
+use oarlock_wire::levels::MEMBER_REQUESTS;
+
 use super::Node;
-use crate::hex::Hex;
-use crate::levels::MEMBER_REQUESTS;
-use crate::{ChangeMembersError, LevelError, Levels};
 
 impl Node {
     pub(super) fn has_request_level(&self) -> bool {
@@ -29,7 +31,7 @@ impl Node {
             let needed = Levels { library, ..levels };
             let held_back_by = self.shared.held_back_by(needed);
             let cannot_rise = held_back_by.iter().any(|member| member.reads.is_some());
-            let error = LevelError { needed, now: levels, held_back_by };
+            let error = LevelError::new(needed, levels, held_back_by);
             for (forward, ..) in self.awaiting_level.extract_if(.., |(_, level, deadline)| {
                 *level == library && (cannot_rise || *deadline <= now)
             }) {

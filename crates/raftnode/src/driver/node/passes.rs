@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use oarlock_core::{NodeEnd, NodeError};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Node;
@@ -12,7 +13,6 @@ use crate::driver::events::{Control, Data};
 use crate::driver::inbox::{Bursts, Passes};
 use crate::driver::panicked;
 use crate::driver::spin::Spin;
-use crate::{NodeEnd, NodeError};
 
 /// The node with the state of its loop. The thread that holds the lock makes the pass.
 struct Looped {

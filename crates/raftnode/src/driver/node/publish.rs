@@ -2,13 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use oarlock_core::driver::publish::Attributes;
+use oarlock_core::util::hex::Hex;
 use oarlock_membership::ProposalId;
+use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
 use super::Node;
-use crate::driver::publish::Attributes;
-use crate::hex::Hex;
-use crate::proposal::{AttributeUpdate, Payload};
-use crate::wire::{Forward, ForwardKind};
 
 /// The pause between two comparisons of the cluster's record with this member's attributes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

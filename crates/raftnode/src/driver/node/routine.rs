@@ -1,9 +1,9 @@
 //! Decides which reports and answers are not worth a wake (O35). A wake costs more than a small entry.
 
+use oarlock_core::Effects;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
 use super::Node;
-use crate::core::Effects;
 use crate::driver::inbox::Urgency;
 
 impl Node {
@@ -80,8 +80,9 @@ impl Repeats {
 
 #[cfg(test)]
 mod tests {
+    use oarlock_logstore::convert;
+
     use super::*;
-    use crate::convert;
 
     fn message(kind: MessageType) -> Message {
         let mut message = Message { term: 2, index: 7, ..Message::default() };

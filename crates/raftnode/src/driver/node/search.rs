@@ -5,13 +5,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_core::driver::search::newcomers;
 use oarlock_membership::Cluster;
 use oarlock_transport::{QUERY_MEMBERS, Transport};
 
 use super::Node;
-use crate::bootstrap::ask_all;
+use crate::ask::ask_all;
 use crate::driver::events::Control;
-use crate::driver::search::newcomers;
 
 /// How long one member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
+use oarlock_core::util::chain::Chain;
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{Event, NodeEnd, ProposeError, ReadError, Role, TransferError};
+
 use super::{Node, status};
-use crate::chain::Chain;
-use crate::core::Event;
 use crate::driver::events::Data;
-use crate::failpoint::fail_point;
-use crate::hex::Hex;
-use crate::{NodeEnd, ProposeError, ReadError, Role, TransferError};
 
 impl Node {
     pub(super) fn on_stop(&mut self, transfer_until: Option<Instant>) {
@@ -91,14 +91,10 @@ impl Node {
         self.reads.refuse_all(&ReadError::Stopped);
         self.waiters.close();
         let me = self.shared.own_label();
-        match &end {
-            NodeEnd::Failed(error) => {
-                let error = Chain(&**error);
-                log::error!(id:% = Hex(id), error:%; "member {me} has failed and ends: {error}");
-            }
-            NodeEnd::Stopped | NodeEnd::Removed => {
-                log::info!(id:% = Hex(id), end:?; "member {me} has ended: {end:?}");
-            }
+        if let Some(error) = end.error().map(|error| Chain(error)) {
+            log::error!(id:% = Hex(id), error:%; "member {me} has failed and ends: {error}");
+        } else {
+            log::info!(id:% = Hex(id), end:?; "member {me} has ended: {end:?}");
         }
         self.shared.observer.ended(&end);
         let status = status(&self.core, &self.shared, &self.out, self.unapplied);

@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use oarlock_core::Stalled;
+use oarlock_core::driver::stall::has_stalled;
+
 use super::Node;
-use crate::Stalled;
-use crate::driver::watch::has_stalled;
 
 impl Node {
     /// If a write is older than an election timeout, the leader steps down (O12), and so it does for a read without

@@ -8,13 +8,13 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use oarlock_core::Role;
+use oarlock_core::util::hex::Hex;
+use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 use parking_lot::Mutex;
 
 use super::Shared;
 use super::questions::MAX_BYTES;
-use crate::Role;
-use crate::hex::Hex;
-use crate::wire::{self, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 
 /// Answers the questions that members ask the leader: see
 /// [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
@@ -127,7 +127,7 @@ impl Shared {
         from: u64,
         question: QuestionFrame,
     ) {
-        let QuestionFrame { id, data } = question;
+        let QuestionFrame { id, data, .. } = question;
         let (leads, is_member) = self.read(|published| {
             (published.vitals.role == Role::Leader, published.cluster.member(from).is_some())
         });
@@ -169,7 +169,7 @@ impl Shared {
             );
             answer = Err(Unanswered::TooLarge);
         }
-        let answer = AnswerFrame { id, answer };
+        let answer = AnswerFrame::new(id, answer);
         if to == self.id {
             self.question_answered(to, answer);
         } else {

@@ -2,20 +2,23 @@
 
 use std::collections::BTreeSet;
 
+use oarlock_core::{HeldBack, LevelStatus};
 use oarlock_membership::Levels;
 
 use super::Shared;
-use crate::{HeldBack, LevelStatus};
 
 impl Shared {
     /// The levels, and the members that keep them from rising.
     pub(in crate::driver) fn level_status(&self) -> LevelStatus {
-        let (now, in_log, reads) = {
+        let mut status = LevelStatus::default();
+        (status.now, status.in_log, status.reads) = {
             let gate = self.gate.lock();
             (gate.rises().applied(), gate.rises().in_log(), gate.own())
         };
-        let held_back_by = if now.covers(reads) { Vec::new() } else { self.held_back_by(reads) };
-        LevelStatus { now, in_log, reads, held_back_by }
+        if !status.now.covers(status.reads) {
+            status.held_back_by = self.held_back_by(status.reads);
+        }
+        status
     }
 
     /// The members that do not read these levels, or are not connected.
@@ -25,7 +28,7 @@ impl Shared {
         let connected = self.connected(&members);
         let gate = self.gate.lock();
         let lacking = gate.lacking(needed, self.id, members, |id| connected.contains(&id));
-        lacking.into_iter().map(|(id, reads)| HeldBack { id, reads }).collect()
+        lacking.into_iter().map(|(id, reads)| HeldBack::new(id, reads)).collect()
     }
 
     /// The members to which this one is connected. Call it before locking the gate, because a transport may hold locks

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{LinkStatus, RefusalStatus};
 use oarlock_transport::{PeerInfo, Refusal, Transport};
+use oarlock_wire::Abilities;
 use parking_lot::Mutex;
 
 use super::Shared;
-use crate::hex::Hex;
-use crate::wire::Abilities;
-use crate::{LinkStatus, RefusalStatus};
 
 /// The limit of remembered peers. Known members are few, but any process can dial and claim any id.
 const MAX_LINKS: usize = 256;
@@ -82,18 +82,11 @@ impl Links {
             let refused = link
                 .and_then(|link| link.refused.as_ref())
                 .filter(|refused| active.is_none_or(|since| since <= refused.last));
-            LinkStatus {
-                id,
-                connected_ms: active.map(millis),
-                max_frame: link.map_or(0, |link| link.max_frame),
-                refused: refused.map(|refused| RefusalStatus {
-                    by_peer: refused.by_peer,
-                    kind: refused.refusal.label(),
-                    reason: refused.refusal.to_string(),
-                    since_ms: millis(refused.first),
-                    last_ms: millis(refused.last),
-                }),
-            }
+            let refused = refused.map(|Refused { by_peer, refusal, first, last }| {
+                let (kind, reason) = (refusal.label(), refusal.to_string());
+                RefusalStatus::new(*by_peer, kind, reason, millis(*first), millis(*last))
+            });
+            LinkStatus::new(id, active.map(millis), refused, link.map_or(0, |link| link.max_frame))
         });
         known.collect()
     }

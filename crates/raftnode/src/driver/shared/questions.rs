@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_core::{AskError, Busy};
+use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 use parking_lot::Mutex;
 
 use super::Shared;
 use crate::waiter::{Pending, Resolver, pending};
-use crate::wire::{self, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
-use crate::{AskError, Busy};
 
 /// The limit of the questions that wait, in bytes. A single one may be larger.
 pub(in crate::driver) const MAX_BYTES: usize = 16 << 20;
@@ -161,7 +161,7 @@ impl Questions {
         let answer = answer.map_err(|reason| match reason {
             Unanswered::Busy => AskError::Busy(Busy::Leader),
             Unanswered::TooLarge => AskError::TooLargeForLeader,
-            Unanswered::NotLeader | Unanswered::ByOwner => AskError::Unanswered { leader: from },
+            _ => AskError::Unanswered { leader: from },
         });
         if let Some(Waiting { resolver, .. }) = waiting {
             resolver.resolve(answer);
@@ -213,7 +213,7 @@ impl Shared {
             resolver.resolve(Err(error));
         }
         for (sequence, data) in due {
-            let question = QuestionFrame { id: QuestionId { life: self.life, sequence }, data };
+            let question = QuestionFrame::new(QuestionId::new(self.life, sequence), data);
             if leader == self.id {
                 self.question_arrived(self.id, question);
             } else {
@@ -226,7 +226,7 @@ impl Shared {
     pub(in crate::driver) fn question_answered(
         &self,
         from: u64,
-        AnswerFrame { id, answer }: AnswerFrame,
+        AnswerFrame { id, answer, .. }: AnswerFrame,
     ) {
         if id.life == self.life {
             self.questions.answered(from, id.sequence, answer);

@@ -1,17 +1,17 @@
 //! The thread `oarlock-watch`, and the report of a stall (O12).
 
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
+
+use oarlock_core::Stalled;
+use oarlock_core::util::hex::Hex;
 
 use super::Shared;
-use crate::Stalled;
 use crate::driver::events::Control;
 use crate::driver::panicked;
-use crate::hex::Hex;
 
 /// Ends the watching thread when it is dropped.
 pub(in crate::driver) struct Watcher(Arc<Shared>);
@@ -68,15 +68,13 @@ impl Shared {
     }
 
     pub(in crate::driver) fn report_stall(&self, what: Stalled, timeout: Duration) {
-        match what {
-            Stalled::Disk => self.counters.disk_stalls.add(1),
-            Stalled::Apply => self.counters.apply_stalls.add(1),
-        }
-        let (id, me) = (Hex(self.id), self.own_label());
-        let who = match what {
-            Stalled::Disk => "the disk",
-            Stalled::Apply => "the state machine",
+        let (stalls, who) = if what == Stalled::Disk {
+            (&self.counters.disk_stalls, "the disk")
+        } else {
+            (&self.counters.apply_stalls, "the state machine")
         };
+        stalls.add(1);
+        let (id, me) = (Hex(self.id), self.own_label());
         log::warn!(
             id:%, what:?, timeout:?;
             "{who} of member {me} has made no progress for {timeout:?}, an election timeout"

@@ -5,19 +5,19 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use oarlock_core::StepError;
+use oarlock_core::util::chain::Chain;
+use oarlock_core::util::failpoint::fail_point;
 use oarlock_transport::Refusal;
 use raft::eraftpb::Message;
 
-use crate::chain::Chain;
-use crate::core::StepError;
 use crate::driver::events::Control;
 use crate::driver::shared::Shared;
-use crate::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
-use crate::failpoint::injected;
-use crate::hex::Hex;
-use crate::wire::Refused;
-use crate::{SnapshotError, SnapshotHead, SnapshotHeadError, SnapshotId, SnapshotStore};
+use oarlock_core::util::failpoint::injected;
+use oarlock_core::util::hex::Hex;
+use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
+use oarlock_wire::{Refused, SnapshotHead, SnapshotHeadError};
 
 /// How long a received snapshot waits until older entries are applied. By default, its sender waits as long for an
 /// answer (`TcpOptions::snapshot_timeout`).

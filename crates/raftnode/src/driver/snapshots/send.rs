@@ -5,15 +5,16 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Instant;
 
+use oarlock_core::util::chain::Chain;
+use oarlock_core::util::hex::Hex;
+use oarlock_logstore::{SnapshotId, SnapshotStore};
 use oarlock_transport::Transport;
+use oarlock_wire::{self as wire, SnapshotHead};
 use raft::eraftpb::Message;
 
 use super::pause;
-use crate::chain::Chain;
 use crate::driver::events::Control;
 use crate::driver::shared::Shared;
-use crate::hex::Hex;
-use crate::{SnapshotHead, SnapshotId, SnapshotStore, wire};
 
 /// The largest number of snapshots that are sent at the same time (O10), as in etcd.
 const MAX_IN_FLIGHT: usize = 16;

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use oarlock_core::util::chain::Chain;
+use oarlock_core::util::failpoint::fail_point;
+
 use super::UntilStop;
-use crate::chain::Chain;
 use crate::driver::events::Control;
 use crate::driver::panicked;
 use crate::driver::shared::Shared;
-use crate::failpoint::fail_point;
+use oarlock_core::SnapshotView;
 #[cfg(feature = "failpoints")]
-use crate::failpoint::injected;
-use crate::hex::Hex;
-use crate::{SnapshotError, SnapshotHead, SnapshotStore, SnapshotView};
+use oarlock_core::util::failpoint::injected;
+use oarlock_core::util::hex::Hex;
+use oarlock_logstore::{SnapshotError, SnapshotStore};
+use oarlock_wire::SnapshotHead;
 
 /// Writes a snapshot of this node's state on a new thread. Unless the node stops, the outcome is reported, as
 /// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.

@@ -1,0 +1,44 @@
+//! Keeps the cluster's limit of learners with the log (L12).
+//!
+//! The limit decides which additions take effect. A member that replayed its log with another one would have other
+//! voters than the rest, and could count a majority that they do not.
+
+use oarlock_logstore::{LogBatch, LogStore};
+use oarlock_membership::DEFAULT_MAX_LEARNERS;
+
+use super::{Recovered, metadata, stored_metadata};
+use crate::StartError;
+
+impl Recovered {
+    /// Refuses another limit in `cluster` than the log is kept with.
+    #[doc(hidden)]
+    pub fn check_max_learners(&self) -> Result<(), StartError> {
+        let given = self.cluster.max_learners();
+        match self.kept_max_learners {
+            Some(kept) if kept != given => Err(StartError::MaxLearners { kept, given }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records the [limit of learners](oarlock_membership::Cluster::with_max_learners) of `cluster` durably. Later
+    /// boots return it, and later starts refuse another one. `NodeBuilder` makes this call; make
+    /// it yourself if you create the [`Core`](crate::core::Core). Writes and syncs once in the life of a log.
+    ///
+    /// # Errors
+    /// [`StartError::MaxLearners`] if the log has another limit; [`StartError::Log`]. The member must not start.
+    pub fn record_max_learners(&self, store: &mut dyn LogStore) -> Result<(), StartError> {
+        self.check_max_learners()?;
+        let limit = self.cluster.max_learners();
+        // The log of an earlier release, whose owner may only have forgotten the call: a later start may still make it.
+        let may_be_forgotten = self.incarnation > 1 && limit == DEFAULT_MAX_LEARNERS;
+        if !may_be_forgotten
+            && let Some((_, record)) = stored_metadata(store)?
+            && metadata::max_learners(&record) != Some(limit)
+        {
+            let metadata = Some(metadata::with_max_learners(&record, Some(limit)));
+            store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+            store.sync()?;
+        }
+        Ok(())
+    }
+}

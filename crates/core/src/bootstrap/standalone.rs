@@ -1,0 +1,244 @@
+//! Forced standalone restart: one member continues alone after the majority was lost for good.
+//!
+//! This is etcd's `--force-new-cluster`, with the differences documented at
+//! [`StandalonePlan`](oarlock_membership::StandalonePlan).
+
+use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
+use oarlock_membership::{LogSpan, Member, PlanError, StandalonePlan, Survivor, UncommittedTail};
+use oarlock_wire::Payload;
+use raft::eraftpb::{Entry, EntryType};
+
+use super::metadata::has_own_data;
+use super::start::{read_metadata, recover, restart, write};
+use super::{BootError, Metadata, Recovered};
+
+const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::standalone";
+
+/// The options of a forced standalone restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Standalone {
+    /// What to do with entries above the commit index. There is no default: keeping them may commit what clients were
+    /// told had failed, and discarding them may lose what they were told had succeeded.
+    pub tail: UncommittedTail,
+    /// Keep the cluster's id, although former members that come back can then connect to the rescued one.
+    pub keep_cluster_id: bool,
+    /// Do it even if this log was rescued before. Otherwise a flag that was left in a unit file has no effect at the
+    /// next start.
+    pub again: bool,
+}
+
+impl Standalone {
+    /// A rescue that gives the cluster a new id, and does nothing to a log that was rescued before.
+    #[must_use]
+    pub const fn new(tail: UncommittedTail) -> Self {
+        Self { tail, keep_cluster_id: false, again: false }
+    }
+}
+
+/// What [`Boot::Standalone`](super::Boot::Standalone) would do, without doing it. `None` if it would do nothing,
+/// because the log was rescued before.
+///
+/// # Errors
+/// As for [`boot`](super::boot); nothing is written.
+#[doc(alias("restartAsStandaloneNode", "createConfigChangeEnts", "force_new_cluster"))]
+pub fn plan_standalone(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    rescue: Standalone,
+) -> Result<Option<StandalonePlan>, BootError> {
+    preview(store, snapshots, rescue, None)
+}
+
+/// As [`plan_standalone`], for [`Boot::StandaloneWithData`](super::Boot::StandaloneWithData).
+///
+/// # Errors
+/// As for [`boot`](super::boot); nothing is written.
+pub fn plan_standalone_with_data(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    rescue: Standalone,
+    applied: u64,
+) -> Result<Option<StandalonePlan>, BootError> {
+    preview(store, snapshots, rescue, Some(applied))
+}
+
+fn preview(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    rescue: Standalone,
+    applied: Option<u64>,
+) -> Result<Option<StandalonePlan>, BootError> {
+    let state = state_with(store, applied)?;
+    let metadata = read_metadata(&state)?;
+    if metadata.rescue_epoch > 0 && !rescue.again {
+        return Ok(None);
+    }
+    let (recovered, entries) = examine(store, snapshots, &state, &metadata)?;
+    let plan = plan(&recovered, &entries, rescue)?;
+    check_own_data(&plan, &recovered, &state, applied)?;
+    Ok(Some(plan))
+}
+
+/// The state of the log, in which everything that the state machine has `applied` counts as committed (O38).
+fn state_with(store: &dyn LogStore, applied: Option<u64>) -> Result<LogState, BootError> {
+    let mut state = store.state()?;
+    state.hard_state.commit = state.hard_state.commit.max(applied.unwrap_or(0));
+    Ok(state)
+}
+
+/// Refuses data that is too old, and refuses to discard entries without knowing whether the data contains them (O38).
+fn check_own_data(
+    plan: &StandalonePlan,
+    recovered: &Recovered,
+    state: &LogState,
+    applied: Option<u64>,
+) -> Result<(), BootError> {
+    if let Some(applied) = applied {
+        return recovered.check_applied(applied).map_err(|error| BootError::OwnData(error.into()));
+    }
+    match plan.discarded {
+        Some(LogSpan { first, .. }) if has_own_data(&state.metadata) => {
+            Err(BootError::AppliedUnknown { first })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rescues, or restarts if the log was rescued before.
+pub(super) fn rescue(
+    store: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    rescue: Standalone,
+    applied: Option<u64>,
+) -> Result<Recovered, BootError> {
+    let state = state_with(store, applied)?;
+    let metadata = read_metadata(&state)?;
+    if metadata.rescue_epoch > 0 && !rescue.again {
+        log::warn!(
+            target: LOG_TARGET, "member {:x} was rescued before (rescue {}): it restarts normally, without another rescue",
+            metadata.id,
+            metadata.rescue_epoch
+        );
+        return restart(store, snapshots);
+    }
+    let (mut recovered, entries) = examine(store, snapshots, &state, &metadata)?;
+    let plan = plan(&recovered, &entries, rescue)?;
+
+    check_own_data(&plan, &recovered, &state, applied)?;
+    let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
+    let planned = &plan.hard_state;
+    let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
+    if entries.is_empty() && plan.discarded.is_some() {
+        // The end of a log can only be discarded by an entry that replaces it.
+        hard_state.commit += 1;
+        let (index, term) = (hard_state.commit, hard_state.term);
+        entries.push(convert::entry(index, term, EntryType::EntryNormal, Payload::Empty.encode()));
+    }
+    let metadata = Metadata {
+        cluster_id: plan.cluster_id,
+        incarnation: metadata.incarnation + 1,
+        rescue_epoch: plan.epoch,
+        // The rescued member must not connect to the lost ones.
+        contacts: vec![own_member(&recovered)],
+        ..metadata
+    };
+    // In one batch, so that a crash leaves the log either of the old member or of the rescued one.
+    let batch = LogBatch {
+        metadata: Some(metadata.encode_over(&state.metadata)),
+        entries: &entries,
+        hard_state: Some(hard_state.clone()),
+        ..LogBatch::default()
+    };
+    write(metadata.id, store, &batch)?;
+    if let Some(LogSpan { first, last, conf_changes, .. }) = plan.discarded {
+        let count = last - first + 1;
+        log::warn!(
+            target: LOG_TARGET, member:% = format_args!("{:x}", plan.id), count, first, last, conf_changes;
+            "the rescue discards {count} entries, {first} to {last}, that are not known to be committed; \
+             {conf_changes} of them change members"
+        );
+    }
+    log::warn!(
+        target: LOG_TARGET, "member {:x} continues alone as cluster {:x} (rescue {}) from index {}: {} other members are removed",
+        plan.id,
+        plan.cluster_id,
+        plan.epoch,
+        hard_state.commit,
+        plan.removed.len()
+    );
+    recovered.changes.append(&entries);
+    recovered.rises.append(&entries); // those of the entries that are kept stay (L7)
+    recovered.last_index = hard_state.commit;
+    recovered.hard_state = hard_state;
+    recovered.cluster.set_id(plan.cluster_id);
+    recovered.incarnation = metadata.incarnation;
+    recovered.rescue_epoch = metadata.rescue_epoch;
+    recovered.contacts = metadata.contacts;
+    recovered.rescued = Some(plan);
+    Ok(recovered)
+}
+
+fn plan(
+    recovered: &Recovered,
+    entries: &[Entry],
+    rescue: Standalone,
+) -> Result<StandalonePlan, BootError> {
+    let conf = recovered.snapshot.as_ref().map(|mark| &mark.conf_state);
+    let conf = conf.map(convert::conf_state_to_record).unwrap_or_default();
+    let survivor = Survivor {
+        member: &own_member(recovered),
+        cluster_id: recovered.cluster.id(),
+        cluster: Some(&recovered.cluster),
+        conf: &conf,
+        snapshot_index: recovered.applied(),
+        snapshot_term: recovered.snapshot_id().map_or(0, |id| id.term),
+        hard_state: oarlock_membership::HardState {
+            term: recovered.hard_state.term,
+            vote: recovered.hard_state.vote,
+            commit: recovered.hard_state.commit,
+        },
+    };
+    let plan = |epoch| {
+        let views = entries.iter().map(convert::entry_view);
+        StandalonePlan::new(&survivor, views, rescue.tail, epoch, |cluster, entry| {
+            if let Ok(Payload::Attributes { update, .. }) = Payload::decode_slice(entry.data) {
+                // An update that is refused here is refused by the apply loop as well.
+                let _ = update.apply_to(cluster);
+            }
+        })
+    };
+    let plan = match plan(recovered.rescue_epoch + 1) {
+        // The member joined the cluster after a rescue by another member. The log contains that rescue, but this
+        // member's metadata does not.
+        Err(PlanError::NotNewer { newest, .. }) => plan(newest + 1),
+        planned => planned,
+    }?;
+    Ok(if rescue.keep_cluster_id { plan.keep_cluster_id() } else { plan })
+}
+
+/// This member, with everything that is known about it.
+fn own_member(recovered: &Recovered) -> Member {
+    let known = recovered.cluster.member(recovered.id);
+    let known =
+        known.or_else(|| recovered.contacts.iter().find(|member| member.id == recovered.id));
+    known.cloned().unwrap_or_else(|| Member { id: recovered.id, ..Member::default() })
+}
+
+/// Checks the log, and returns the entries that a plan needs, without application data, which may be large.
+fn examine(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    state: &LogState,
+    metadata: &Metadata,
+) -> Result<(Recovered, Vec<Entry>), BootError> {
+    let mut entries = Vec::new();
+    let mut on_entry = |mut entry: Entry| {
+        let normal = entry.get_entry_type() == EntryType::EntryNormal;
+        if normal && !matches!(Payload::decode_slice(&entry.data), Ok(Payload::Attributes { .. })) {
+            entry.data = convert::to_raft(Payload::Empty.encode());
+        }
+        entries.push(entry);
+    };
+    let recovered = recover(store, snapshots, state, metadata, &mut on_entry)?;
+    Ok((recovered, entries))
+}

@@ -1,0 +1,298 @@
+//! Founds a cluster, joins one, and restarts a member.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
+use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels};
+use oarlock_wire::levels::{self, Rises};
+use oarlock_wire::{Payload, SnapshotHead, Window};
+use raft::eraftpb::{Entry, EntryType, HardState};
+
+use super::checks::{Boundaries, Found, check_log, find_snapshot};
+use super::metadata::{max_learners, with_max_learners};
+use super::{BootError, Metadata, Recovered};
+use crate::log_view::Changes;
+use crate::util::failpoint::fail_point;
+
+const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::start";
+
+/// Founds a cluster as etcd's raft does in `StartNode`: conf changes 1 to n of term 1 add the founding members, and
+/// count as committed. The configuration at index 0 is empty, so a member that joins later replays the same entries,
+/// and never considers itself the only voter. If the cluster starts at a level above 0, the next entry says so (L6).
+pub(super) fn found(
+    store: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    id: u64,
+    cluster: &Cluster,
+) -> Result<Recovered, BootError> {
+    expect_empty(&store.state()?)?;
+    expect_no_snapshot(snapshots)?;
+    check_founders(id, cluster)?;
+    let levels = cluster.levels();
+    let metadata = first_metadata(id, cluster);
+    let mut entries: Vec<_> = cluster
+        .founding_entries()
+        .into_iter()
+        .map(|planned| convert::planned_entry(&planned))
+        .collect();
+    let members = entries.len() as u64;
+    debug_assert!(entries.iter().all(|e| e.get_entry_type() == EntryType::EntryConfChange));
+    if levels != Levels::ZERO {
+        let data = Payload::Levels(levels).encode();
+        entries.push(convert::entry(members + 1, 1, EntryType::EntryNormal, data));
+    }
+    let last_index = entries.len() as u64;
+    let hard_state = HardState { term: 1, commit: last_index, ..HardState::default() };
+    let batch = LogBatch {
+        metadata: Some(metadata.encode()),
+        entries: &entries,
+        hard_state: Some(hard_state.clone()),
+        ..LogBatch::default()
+    };
+    write(id, store, &batch)?;
+    log::info!(target: LOG_TARGET, "member {id:x} founded cluster {:x} of {members}", cluster.id());
+    let mut recovered = Recovered { hard_state, last_index, ..fresh(metadata) };
+    recovered.changes.append(&entries);
+    recovered.rises.append(&entries);
+    Ok(recovered)
+}
+
+/// Joins a cluster. Only metadata is written; everything else comes from the leader.
+pub(super) fn join(
+    store: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    id: u64,
+    cluster: &Cluster,
+) -> Result<Recovered, BootError> {
+    expect_empty(&store.state()?)?;
+    expect_no_snapshot(snapshots)?;
+    if cluster.is_removed(id) {
+        return Err(BootError::Removed { id });
+    }
+    if cluster.birth(id).is_some() {
+        return Err(BootError::AlreadyStarted { id });
+    }
+    check_self(id, cluster)?;
+    let metadata = first_metadata(id, cluster);
+    // The default says nothing, because the caller may have made the list itself, and set the limit after the boot.
+    let kept_max_learners = Some(cluster.max_learners()).filter(|max| *max != DEFAULT_MAX_LEARNERS);
+    let record = with_max_learners(&metadata.encode(), kept_max_learners);
+    write(id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
+    log::info!(target: LOG_TARGET, "member {id:x} joins cluster {:x}", cluster.id());
+    let cluster = Cluster::new(cluster.id()).with_max_learners(cluster.max_learners());
+    Ok(Recovered { cluster, kept_max_learners, ..fresh(metadata) })
+}
+
+/// Continues from the log, in a new incarnation.
+pub(super) fn restart(
+    store: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+) -> Result<Recovered, BootError> {
+    let state = store.state()?;
+    let mut metadata = read_metadata(&state)?;
+    let mut recovered = recover(store, snapshots, &state, &metadata, &mut drop)?;
+    // A rescue brings a removed survivor back with entries after the snapshot.
+    let rescued_since = metadata.rescue_epoch > recovered.cluster.epoch();
+    // A member removed by a joint change votes until the joint configuration is left, and that may take its vote.
+    let needed = recovered.snapshot.as_ref().is_some_and(|mark| {
+        let conf = &mark.conf_state;
+        conf.get_voters().contains(&metadata.id)
+            || conf.get_voters_outgoing().contains(&metadata.id)
+    });
+    if recovered.cluster.is_removed(metadata.id) && !rescued_since && !needed {
+        return Err(BootError::Removed { id: metadata.id });
+    }
+    metadata.incarnation += 1;
+    recovered.incarnation = metadata.incarnation;
+    // The sync also makes durable what was only in the page cache, before raft-rs relies on it (O20).
+    write(
+        metadata.id,
+        store,
+        &LogBatch { metadata: Some(metadata.encode_over(&state.metadata)), ..LogBatch::default() },
+    )?;
+    log::info!(
+        target: LOG_TARGET, "member {:x} of cluster {:x} restarted from its log (start {}, term {}, commit index {}, last index {})",
+        recovered.id,
+        recovered.cluster.id(),
+        recovered.incarnation,
+        recovered.hard_state.term,
+        recovered.hard_state.commit,
+        recovered.last_index
+    );
+    Ok(recovered)
+}
+
+/// Checks the log and its snapshot, and returns their contents, with the incarnation that wrote them. Calls `on_entry`
+/// with every entry after the snapshot.
+pub(super) fn recover(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    state: &LogState,
+    metadata: &Metadata,
+    on_entry: &mut dyn FnMut(Entry),
+) -> Result<Recovered, BootError> {
+    let reader = store.reader();
+    let found = find_snapshot(reader.as_ref(), snapshots, state)?;
+    if let Some(Found { head, .. }) = &found
+        && head.cluster.id() != metadata.cluster_id
+        && head.cluster.epoch() >= metadata.rescue_epoch
+    {
+        let (log, snapshot) = (metadata.cluster_id, head.cluster.id());
+        return Err(BootError::ForeignSnapshot { log, snapshot });
+    }
+    let is_bare = found.as_ref().is_some_and(|found| !found.has_content);
+    let (head, snapshot_len) = found.map_or((None, 0), |found| (Some(found.head), found.len));
+    let mark = head.as_ref().map(|head| head.mark.clone());
+    let bounds = Boundaries::of(state, mark.as_ref())?;
+    let mut rises = Rises::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
+    let mut on_entry = |entry: Entry| {
+        rises.append(std::slice::from_ref(&entry));
+        on_entry(entry);
+    };
+    let changes = check_log(reader.as_ref(), &bounds, &mut on_entry)?;
+    let mut hard_state = state.hard_state.clone();
+    // Everything in a snapshot is committed, but the commit index may lag: it is not synced by itself.
+    hard_state.commit = hard_state.commit.max(bounds.snapshot.index);
+    let mut cluster = head
+        .as_ref()
+        .map_or_else(|| Cluster::new(metadata.cluster_id), |head| head.cluster.clone());
+    // A snapshot from before a rescue still has the old cluster id.
+    cluster.set_id(metadata.cluster_id);
+    // Earlier releases let the owner raise the limit above that of the snapshot. So only the metadata binds it.
+    let in_head = head.as_ref().and_then(SnapshotHead::max_learners);
+    let kept_max_learners =
+        max_learners(&state.metadata).map(|kept| kept.max(in_head.unwrap_or(0)));
+    let limit = kept_max_learners.or(in_head).unwrap_or(DEFAULT_MAX_LEARNERS);
+    Ok(Recovered {
+        id: metadata.id,
+        cluster: cluster.with_max_learners(limit),
+        kept_max_learners,
+        contacts: metadata.contacts.clone(),
+        snapshot: mark,
+        snapshot_len,
+        hard_state,
+        first_index: state.first_index,
+        last_index: state.last_index,
+        incarnation: metadata.incarnation,
+        birth: metadata.birth,
+        births: head.as_ref().map_or_else(BTreeMap::new, |head| head.births.clone()),
+        window: head.as_ref().map_or_else(Window::new, |head| head.window.clone()),
+        rescue_epoch: metadata.rescue_epoch,
+        rescued: None,
+        promised: metadata.promised,
+        head,
+        changes,
+        rises,
+        is_bare,
+        seal: None,
+    })
+}
+
+/// Writes everything that a boot has to write, atomically and durably.
+pub(super) fn write(
+    id: u64,
+    store: &mut dyn LogStore,
+    batch: &LogBatch<'_>,
+) -> Result<(), BootError> {
+    fail_point!("bootBeforeSave", id, Err(injected()));
+    store.append(batch)?;
+    store.sync()?;
+    fail_point!("bootAfterSave", id, Err(injected()));
+    Ok(())
+}
+
+#[cfg(feature = "failpoints")]
+fn injected() -> BootError {
+    let source = crate::util::failpoint::injected();
+    oarlock_logstore::LogError::Io { op: "write", source }.into()
+}
+
+pub(super) fn read_metadata(state: &LogState) -> Result<Metadata, BootError> {
+    if !state.metadata.is_empty() {
+        return Ok(Metadata::decode(state.metadata.clone())?);
+    }
+    if state.last_index > 0 || state.snapshot.is_some() {
+        return Err(BootError::ForeignLog { last: state.last_index });
+    }
+    Err(BootError::NotInitialised)
+}
+
+pub(super) fn expect_empty(state: &LogState) -> Result<(), BootError> {
+    match read_metadata(state) {
+        Err(BootError::NotInitialised) => Ok(()),
+        Err(error) => Err(error),
+        Ok(Metadata { id, cluster_id, .. }) => {
+            Err(BootError::AlreadyInitialised { id, cluster_id })
+        }
+    }
+}
+
+/// A log without an owner has no snapshot, unless a [founding from a backup](super::found_from_backup) was interrupted.
+fn expect_no_snapshot(snapshots: &dyn SnapshotStore) -> Result<(), BootError> {
+    snapshots.newest(&|_| true)?.map_or(Ok(()), |left| Err(BootError::Unfinished(left)))
+}
+
+pub(super) fn check_founders(id: u64, cluster: &Cluster) -> Result<(), BootError> {
+    check_self(id, cluster)?;
+    if cluster.learners().next().is_some() {
+        return Err(BootError::Founders("a founder does not vote"));
+    }
+    if !cluster.removed().is_empty() {
+        return Err(BootError::Founders("a member was removed already"));
+    }
+    let levels = cluster.levels();
+    if levels != Levels::ZERO && (levels.library == 0 || levels.library > levels::LIBRARY) {
+        return Err(BootError::Founders("their library level is not one that this version writes"));
+    }
+    Ok(())
+}
+
+fn check_self(id: u64, cluster: &Cluster) -> Result<(), BootError> {
+    if id == 0 || cluster.id() == 0 || cluster.members().any(|member| member.id == 0) {
+        return Err(BootError::ZeroId);
+    }
+    if cluster.member(id).is_none() {
+        return Err(BootError::NotAMember { id });
+    }
+    Ok(())
+}
+
+pub(super) fn first_metadata(id: u64, cluster: &Cluster) -> Metadata {
+    Metadata {
+        id,
+        cluster_id: cluster.id(),
+        birth: fastrand::u64(1..),
+        incarnation: 1,
+        rescue_epoch: 0,
+        contacts: cluster.members().cloned().collect(),
+        promised: Duration::ZERO,
+    }
+}
+
+/// The state of a log that has only metadata.
+pub(super) fn fresh(metadata: Metadata) -> Recovered {
+    Recovered {
+        id: metadata.id,
+        cluster: Cluster::new(metadata.cluster_id),
+        contacts: metadata.contacts,
+        snapshot: None,
+        head: None,
+        snapshot_len: 0,
+        hard_state: HardState::default(),
+        first_index: 1,
+        last_index: 0,
+        incarnation: metadata.incarnation,
+        birth: metadata.birth,
+        births: BTreeMap::new(),
+        window: Window::new(),
+        rescue_epoch: metadata.rescue_epoch,
+        rescued: None,
+        changes: Changes::none_through(0),
+        rises: Rises::default(),
+        is_bare: false,
+        kept_max_learners: None,
+        seal: None,
+        promised: metadata.promised,
+    }
+}

@@ -1,0 +1,434 @@
+//! Proposals: the leader appends them in batches (O21), and other members forward them to it (O22).
+//!
+//! A follower that gets no answer to a forwarded proposal sends it again to the same leader, which appends it once in
+//! its term. It asks the next leader only when the previous attempt has certainly failed: the leader refused it, or an
+//! entry of a later term is committed, and the log up to there does not contain the proposal. A leader appends a
+//! forwarded proposal only in the term that the forward names, so it cannot append it later. So proposals that were in
+//! flight when a leader died go to the next one without waiting for a deadline.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use oarlock_logstore::convert;
+use oarlock_membership::ProposalId;
+use oarlock_wire::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
+use raft::StateRole;
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::{Core, Event};
+use crate::{Busy, ProposeError};
+
+mod demotion;
+mod forwarded;
+mod forwards;
+mod outcome;
+mod places;
+mod promotion;
+use forwarded::Forwarded;
+use forwards::{SeenForwards, reason_of};
+use places::{Place, Places};
+pub use promotion::has_caught_up;
+
+/// Entries in one MsgPropose, so that one step of raft-rs stays short.
+const MAX_BATCH: usize = 4096;
+/// How many conf changes may wait for an earlier one to be applied. Far more than any caller needs at once.
+const MAX_CHANGES: usize = 64;
+/// How many forwarded proposals a leader remembers. If a forgotten one arrives again, it is appended a second time, and
+/// the window of applied ids gives it only one effect (O22).
+const MAX_SEEN: usize = 16_384;
+/// Forwarded conf changes that a leader remembers. They are appended one after the other, each when the one before has
+/// been applied, so none is forgotten while its proposer may still repeat it.
+const MAX_SEEN_CHANGES: usize = 1024;
+
+#[derive(Debug)]
+pub(super) struct Proposals {
+    max_waiting: usize,
+    /// Not yet appended or forwarded, in order.
+    waiting: VecDeque<Queued>,
+    /// Always empty between calls; kept to reuse its memory.
+    batch: Vec<Queued>,
+    /// The waiting conf changes. They are appended one at a time, and must not hold up the others.
+    changes: VecDeque<Queued>,
+    forwarded: Forwarded,
+    /// Whether some of the waiting proposals may be bound to a term.
+    has_bound: bool,
+    /// A leader and its term, if it answered *not leader*. Nothing more is forwarded to it in that term.
+    deposed: (u64, u64),
+    /// This node's own proposals that were appended, by this leader or another one, until their indexes are committed.
+    places: Places,
+    /// The term of the last entry that is known to be committed.
+    committed_term: u64,
+    /// Proposals that were forwarded to this node.
+    seen: SeenForwards,
+    /// The same for conf changes, because the window does not detect their duplicates.
+    seen_changes: SeenForwards,
+    /// The demotion or removal of this leader for which it transfers leadership, and the term in which it does.
+    transfer_for: Option<(ProposalId, u64)>,
+    /// This node's last proposal to remove its own member.
+    own_removal: Option<Forward>,
+    /// The learners of which this leader has told a caller that they have caught up.
+    caught_up: BTreeSet<u64>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    /// The member that forwarded it; 0 for this node.
+    from: u64,
+    /// Whether only this node may append the proposal, as the leader of the term that the proposal names (O22, O32).
+    bound: bool,
+    forward: Forward,
+}
+
+impl Queued {
+    /// A proposal of this node that any leader may append.
+    const fn free(forward: Forward) -> Self {
+        Self { from: 0, bound: false, forward }
+    }
+}
+
+impl From<Place> for Queued {
+    fn from(Place { bound, forward, .. }: Place) -> Self {
+        Self { from: 0, bound, forward }
+    }
+}
+
+impl Proposals {
+    pub(super) fn new(max_waiting: usize) -> Self {
+        Self {
+            max_waiting,
+            waiting: VecDeque::new(),
+            batch: Vec::new(),
+            changes: VecDeque::new(),
+            forwarded: Forwarded::default(),
+            has_bound: false,
+            deposed: (0, 0),
+            places: Places::default(),
+            committed_term: 0,
+            seen: SeenForwards::new(MAX_SEEN),
+            seen_changes: SeenForwards::new(MAX_SEEN_CHANGES),
+            transfer_for: None,
+            own_removal: None,
+            caught_up: BTreeSet::new(),
+        }
+    }
+
+    const fn memory(&mut self, kind: ForwardKind) -> &mut SeenForwards {
+        if kind.is_change() { &mut self.seen_changes } else { &mut self.seen }
+    }
+
+    fn remember(&mut self, forward: &Forward, reply: Option<ForwardReply>) {
+        self.memory(forward.kind).remember(forward.id, forward.term, reply);
+    }
+
+    fn queue(&mut self, queued: Queued) -> Result<(), Queued> {
+        let (queue, max) = if queued.forward.kind.is_change() {
+            (&mut self.changes, MAX_CHANGES)
+        } else {
+            (&mut self.waiting, self.max_waiting)
+        };
+        if queue.len() >= max {
+            return Err(queued);
+        }
+        queue.push_back(queued);
+        Ok(())
+    }
+
+    /// Puts proposals that were certainly not appended back into the queue, in front of later ones.
+    fn queue_again(&mut self, proposals: impl IntoIterator<Item = Queued>) {
+        for again in proposals {
+            let queue =
+                if again.forward.kind.is_change() { &mut self.changes } else { &mut self.waiting };
+            let earlier = |queued: &Queued| queued.forward.id < again.forward.id;
+            queue.insert(queue.partition_point(earlier), again);
+        }
+    }
+}
+
+impl Core {
+    /// Proposals of this node, in order. Their data includes the header.
+    ///
+    /// They wait until there is a leader. The next [`poll_effects`](Core::poll_effects) appends them, or forwards them
+    /// to the leader. The outcome is an [`Event::Refused`], or an applied entry.
+    pub fn handle_propose(&mut self, proposals: impl IntoIterator<Item = Forward>) {
+        for forward in proposals {
+            self.note_own_removal(&forward);
+            self.queue_own(Queued::free(forward));
+        }
+    }
+
+    /// A proposal of this node that counts only if this node appends it as the leader of [`Forward::term`] (O32).
+    ///
+    /// It is never forwarded, nor proposed again in another term. If this node does not lead in that term, it is
+    /// refused at once. If it is appended and does not stay in the log, it is refused once an entry of a later term is
+    /// committed without it.
+    pub fn handle_propose_in_term(&mut self, forward: Forward) {
+        let (raft, queued) = (&self.raw.raft, Queued { from: 0, bound: true, forward });
+        if self.leads_in() != Some(queued.forward.term) {
+            let error = ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id };
+            return self.refuse(&queued, error);
+        }
+        self.proposals.has_bound = true;
+        self.queue_own(queued);
+    }
+
+    fn queue_own(&mut self, queued: Queued) {
+        if let Err(queued) = self.proposals.queue(queued) {
+            self.refuse(&queued, ProposeError::Busy(Busy::Requests));
+        }
+    }
+
+    /// Withdraws proposals whose callers no longer wait. Returns, in order, those that were not appended or forwarded
+    /// yet, and so certainly have no effect.
+    ///
+    /// The time that it takes grows with `ids` and the proposals still waiting, not with what was appended: after a
+    /// partition, hundreds of thousands of deadlines may pass at once.
+    #[must_use = "these are certain to have no effect, the others are not"]
+    pub fn cancel(&mut self, ids: &[ProposalId]) -> Vec<ProposalId> {
+        let p = &mut self.proposals;
+        for id in ids {
+            p.forwarded.remove(*id);
+            p.places.forget(*id);
+        }
+        let mut certain = Vec::new();
+        if !(ids.is_empty() || p.waiting.is_empty() && p.changes.is_empty()) {
+            let ids: BTreeSet<&ProposalId> = ids.iter().collect();
+            for queue in [&mut p.waiting, &mut p.changes] {
+                queue.retain(|queued| {
+                    let cancelled = queued.from == 0 && ids.contains(&queued.forward.id);
+                    if cancelled {
+                        certain.push(queued.forward.id);
+                    }
+                    !cancelled
+                });
+            }
+        }
+        certain.sort_unstable();
+        certain
+    }
+
+    /// Refuses every proposal that was not appended or forwarded yet.
+    pub fn refuse_waiting(&mut self, error: &ProposeError) {
+        let p = &mut self.proposals;
+        let waiting: Vec<Queued> = p.waiting.drain(..).chain(p.changes.drain(..)).collect();
+        for queued in waiting {
+            self.refuse(&queued, error.clone());
+        }
+    }
+
+    /// Whether changes of the members wait to be appended.
+    pub(super) fn changes_wait(&self) -> bool {
+        !self.proposals.changes.is_empty()
+    }
+
+    /// Whether this node could append a proposal now, or why not.
+    pub(super) fn may_append(&self) -> Result<(), ProposeError> {
+        let raft = &self.raw.raft;
+        if self.removed {
+            return Err(ProposeError::NotMember);
+        }
+        if self.quarantined.is_some() {
+            return Err(ProposeError::Quarantined);
+        }
+        if raft.state != StateRole::Leader {
+            return Err(ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id });
+        }
+        if raft.lead_transferee.is_some() {
+            return Err(ProposeError::Transferring);
+        }
+        if self.stall.refuses() {
+            return Err(ProposeError::Busy(Busy::DiskStalled));
+        }
+        match self.pressure {
+            Some(busy) => Err(ProposeError::Busy(busy)),
+            None => Ok(()),
+        }
+    }
+
+    /// Appends the waiting proposals if this node leads, else forwards them to the leader.
+    pub(super) fn flush_proposals(&mut self) {
+        let p = &self.proposals;
+        if p.waiting.is_empty() && p.changes.is_empty() && !p.forwarded.has_overdue() {
+            return;
+        }
+        let raft = &self.raw.raft;
+        if raft.state == StateRole::Leader {
+            self.append_waiting();
+            self.append_changes();
+            return;
+        }
+        let (id, leader, term) = (raft.id, raft.leader_id, raft.term);
+        if std::mem::take(&mut self.proposals.has_bound) {
+            // Those that others forwarded while this node led are refused at once, so that they can try elsewhere.
+            self.refuse_bound(&ProposeError::NotLeader { asked: id, leader });
+        }
+        let p = &mut self.proposals;
+        if leader == 0 || p.deposed == (leader, term) {
+            return;
+        }
+        let mut room = p.forwarded.room((leader, term));
+        // Uses half of the room, so that proposals that are lost each time do not block the others.
+        for _ in 0..room.div_ceil(2) {
+            let Some(forward) = p.forwarded.send_again() else { break };
+            self.events.push_back(Event::Forward { to: leader, forward });
+            room -= 1;
+        }
+        let room = room.min(p.waiting.len());
+        for queued in p.waiting.drain(..room).chain(p.changes.drain(..)) {
+            let forward = Forward { term, ..queued.forward };
+            p.forwarded.send(forward.clone());
+            self.events.push_back(Event::Forward { to: leader, forward });
+        }
+    }
+
+    fn append_waiting(&mut self) {
+        while !self.proposals.waiting.is_empty() {
+            match self.may_append() {
+                // This node's own proposals can wait: either the transfer fails, or they are forwarded to the new
+                // leader.
+                Err(ProposeError::Transferring) => {
+                    return self.refuse_bound(&ProposeError::Transferring);
+                }
+                Err(error) => return self.refuse_waiting(&error),
+                Ok(()) => {}
+            }
+            let (mut bytes, mut count) = (0, 0);
+            for queued in self.proposals.waiting.iter().take(MAX_BATCH) {
+                bytes += queued.forward.data.len() as u64;
+                if count > 0 && bytes > self.max_msg_bytes {
+                    break;
+                }
+                count += 1;
+            }
+            let mut batch = std::mem::take(&mut self.proposals.batch);
+            batch.extend(self.proposals.waiting.drain(..count));
+            self.append(&mut batch);
+            batch.clear();
+            self.proposals.batch = batch;
+        }
+    }
+
+    /// Appends conf changes one at a time, each when the one before is applied.
+    ///
+    /// If the one before is committed and only has to be applied, the next one waits, because a caller that was told of
+    /// a success must be able to request another change at once (etcd #15528). It also waits until a new leader has
+    /// committed an entry of its term, because raft-rs assumes a pending change until then. Behind an uncommitted
+    /// change, which may stay so for ever, it is refused.
+    fn append_changes(&mut self) {
+        while !self.proposals.changes.is_empty() {
+            match self.may_append() {
+                Err(ProposeError::Transferring) => {
+                    return self.refuse_bound(&ProposeError::Transferring);
+                }
+                Err(error) => return self.refuse_waiting(&error),
+                Ok(()) => {}
+            }
+            if self.rises.is_under_way() {
+                return; // L5
+            }
+            let raft = &self.raw.raft;
+            let pending = raft.has_pending_conf();
+            if pending
+                && (raft.pending_conf_index <= raft.raft_log.committed
+                    || !raft.commit_to_current_term())
+            {
+                return;
+            }
+            let Some(queued) = self.proposals.changes.pop_front() else { return };
+            if pending {
+                self.refuse(&queued, ProposeError::ConfChangePending);
+            } else if self.promotes_too_early(&queued.forward) {
+                self.refuse(&queued, ProposeError::Busy(Busy::LearnerBehind));
+            } else if let Some(successors) = self.successors_for(&queued.forward) {
+                self.hand_over_before(queued, &successors); // M6
+            } else {
+                self.append(&mut vec![queued]);
+            }
+        }
+    }
+
+    fn append(&mut self, batch: &mut Vec<Queued>) {
+        if batch.iter().any(|queued| self.is_for_this_term(queued).is_err()) {
+            let (raft, taken) = (&self.raw.raft, std::mem::take(batch));
+            let error = ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id };
+            for queued in taken {
+                match self.is_for_this_term(&queued) {
+                    Ok(()) => batch.push(queued),
+                    Err(_) => self.refuse(&queued, error.clone()),
+                }
+            }
+        }
+        if batch.is_empty() {
+            return; // raft-rs panics over a proposal without entries
+        }
+        let raft = &mut self.raw.raft;
+        let mut message = Message { from: raft.id, ..Message::default() };
+        message.set_msg_type(MessageType::MsgPropose);
+        let entries = batch.iter().map(|queued| entry_of(&queued.forward)).collect();
+        message.set_entries(convert::list_to_raft(entries));
+        let first = raft.raft_log.last_index() + 1;
+        if raft.step(message).is_err() {
+            let error = if raft.prs().get(raft.id).is_none() {
+                ProposeError::NotMember
+            } else {
+                ProposeError::Busy(Busy::Uncommitted)
+            };
+            for queued in batch.drain(..) {
+                self.refuse(&queued, error.clone());
+            }
+            return;
+        }
+        let term = raft.term;
+        self.pace();
+        for (index, Queued { from, bound, forward }) in (first..).zip(batch.drain(..)) {
+            if from == 0 {
+                self.proposals.places.insert(Place { index, term, bound, forward });
+            } else {
+                let reply = ForwardReply::Accepted { id: forward.id, index, term };
+                self.proposals.remember(&forward, Some(reply.clone()));
+                self.events.push_back(Event::ForwardReply { to: from, reply });
+            }
+        }
+    }
+
+    /// Refuses the waiting proposals that are bound to a term. The others can wait for the next leader.
+    fn refuse_bound(&mut self, error: &ProposeError) {
+        let p = &mut self.proposals;
+        // The change that a transfer was begun for waits for the end of the transfer.
+        let waits =
+            p.transfer_for.filter(|_| *error == ProposeError::Transferring).map(|(id, _)| id);
+        let mut refused = Vec::new();
+        for queue in [&mut p.waiting, &mut p.changes] {
+            let (bound, free): (Vec<_>, Vec<_>) = queue
+                .drain(..)
+                .partition(|queued| queued.bound && Some(queued.forward.id) != waits);
+            queue.extend(free);
+            refused.extend(bound);
+        }
+        for queued in refused {
+            self.refuse(&queued, error.clone());
+        }
+    }
+
+    fn refuse(&mut self, queued: &Queued, error: ProposeError) {
+        let Queued { from, bound, forward } = queued;
+        let id = forward.id;
+        if *from == 0 {
+            let error = match error {
+                ProposeError::NotLeader { leader, .. } if *bound => {
+                    ProposeError::NotLeaderInTerm { term: forward.term, leader }
+                }
+                error => error,
+            };
+            return self.events.push_back(Event::Refused { id, error });
+        }
+        let (term, reason) = (forward.term, reason_of(&error));
+        let reply = ForwardReply::Refused { id, term, reason };
+        if !matches!(reason, ForwardRefusal::NotLeader { .. }) {
+            self.proposals.remember(forward, Some(reply.clone()));
+        }
+        self.events.push_back(Event::ForwardReply { to: *from, reply });
+    }
+}
+
+fn entry_of(forward: &Forward) -> Entry {
+    convert::entry(0, 0, forward.kind.entry_type(), forward.data.clone())
+}

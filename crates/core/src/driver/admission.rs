@@ -1,0 +1,190 @@
+//! Decides which peers may connect to this node, by functions that the driver and the simulator share.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use oarlock_membership::{Cluster, Levels};
+use oarlock_transport::{PeerInfo, Refusal};
+use oarlock_wire::levels::{self, Gate, Readable, Rises};
+use oarlock_wire::{Abilities, Hello, WireError};
+
+use super::memory::Memory;
+use crate::core::{Acknowledged, Core};
+use crate::{Config, Role, StartError, Vitals};
+
+const WAY_OUT: &str = "remove this member and add it as a new one, with an empty data directory";
+
+/// The levels that this program reads, with a state machine that reads up to `machine_level`.
+pub const fn program(machine_level: u32) -> Levels {
+    Levels { library: levels::LIBRARY, machine: machine_level }
+}
+
+/// Creates the gate of a starting node whose program reads up to `reads`.
+///
+/// # Errors
+/// [`StartError::Level`]: this program cannot read the log (L4).
+pub fn gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate, StartError> {
+    let needed = rises.in_log();
+    if !reads.covers(needed) {
+        return Err(StartError::Level { needed, reads }); // L4
+    }
+    let cap = match config.max_levels {
+        Some(cap) => cap,
+        None if config.max_learners.is_some() => Levels::ALL,
+        None if reads.machine > 0 || !config.comparison_interval.is_zero() => Levels::ALL,
+        None => Levels::ZERO,
+    };
+    Ok(Gate::new(reads.lower(cap).higher(needed), rises.clone()))
+}
+
+/// What a node knows of itself when it says hello to a peer.
+#[derive(Debug)]
+pub struct Own<'a> {
+    pub id: u64,
+    pub birth: u64,
+    /// See [`Memory::life`].
+    pub life: u64,
+    pub vitals: Vitals,
+    /// The last index known to be durable.
+    pub durable: u64,
+    pub cluster: &'a Cluster,
+    /// What its peers have acknowledged, in the term `matched_term`.
+    pub matched: &'a BTreeMap<u64, u64>,
+    pub matched_term: u64,
+}
+
+impl Own<'_> {
+    /// Encodes the hello for a peer, without URLs if it would be too long with them. `levels` are those that the node
+    /// reads.
+    pub fn hello(&self, peer: u64, levels: Levels) -> Bytes {
+        let term = self.vitals.term;
+        let acknowledged = self.matched.get(&peer).filter(|_| self.matched_term == term);
+        let acknowledged = acknowledged.copied().unwrap_or(0);
+        let max_learners = Some(self.cluster.max_learners());
+        let memory =
+            Memory { life: self.life, acknowledged, commit: self.vitals.commit, max_learners };
+        let own = self.cluster.member(self.id);
+        let peer_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
+        // While a snapshot replaces the log, the durable index falls back, and the commit index is the snapshot's.
+        let last_index = self.durable.max(self.vitals.commit);
+        let mut hello = Hello { birth: self.birth, last_index, term, peer_urls };
+        let encode = |hello: &Hello| {
+            let bytes = memory.add_to(&Readable::add_to(hello, levels));
+            Abilities::all().add_to(&bytes)
+        };
+        let bytes = encode(&hello);
+        if bytes.len() <= Hello::MAX {
+            return bytes;
+        }
+        hello.peer_urls.clear();
+        encode(&hello)
+    }
+}
+
+/// What this node knows about a peer that sends a hello.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Known {
+    /// Whether the peer was removed, and no half of the configuration needs it.
+    pub gone: bool,
+    /// The birth id that it has published.
+    pub birth: Option<u64>,
+    /// The last index that the peer has acknowledged to this leader.
+    pub acknowledged: Option<Acknowledged>,
+}
+
+fn unreadable(error: &WireError) -> Refusal {
+    Refusal::Protocol { reason: error.to_string() }
+}
+
+/// Checks the identity of a peer, and whether its log has lost entries (M1). `may_have_grown` says whether this start
+/// of the peer may have acknowledged more entries since it sent the hello.
+pub fn judge(
+    hello: &Bytes,
+    known: Known,
+    may_have_grown: impl FnOnce(&Memory) -> bool,
+) -> Result<(Hello, Memory), Refusal> {
+    let memory = Memory::of(hello.clone()).map_err(|error| unreadable(&error))?;
+    let hello = Hello::decode(hello.clone()).map_err(|error| unreadable(&error))?;
+    if known.gone {
+        return Err(Refusal::Removed);
+    }
+    if known.birth.is_some_and(|birth| hello.birth != 0 && hello.birth != birth) {
+        return Err(Refusal::rejected(format!(
+            "the data directory is not the one that was started: {WAY_OUT}"
+        )));
+    }
+    if let Some(matched) = known.acknowledged.map(|known| known.must_reach(hello.term))
+        && hello.last_index < matched
+        && !may_have_grown(&memory)
+    {
+        let last = hello.last_index;
+        return Err(Refusal::rejected(format!(
+            "the log ends at {last}, it had acknowledged {matched}: {WAY_OUT}"
+        )));
+    }
+    Ok((hello, memory))
+}
+
+/// Refuses a peer that would apply the same changes of the members with other results (L12).
+pub fn judge_max_learners(peer: &Memory, cluster: &Cluster) -> Result<(), Refusal> {
+    let ours = cluster.max_learners();
+    match peer.max_learners {
+        Some(theirs) if theirs != ours => Err(Refusal::rejected(format!(
+            "max_learners is {theirs} on the refused member, and {ours} on the other: replace the one that differs \
+             from the rest of the cluster"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Checks whether a peer can read this log (L2). Call it last, so that the levels of a peer are recorded only after its
+/// identity was checked.
+pub fn judge_levels(peer: &PeerInfo, is_member: bool, gate: &mut Gate) -> Result<(), Refusal> {
+    let reads = Readable::of(peer.hello.clone()).map_err(|error| unreadable(&error))?;
+    if !gate.has_room_for(peer.id, is_member) {
+        return Err(Refusal::Busy);
+    }
+    gate.admit(peer.id, peer.incarnation, reads)
+        .map_err(|error| Refusal::rejected(error.to_string()))
+}
+
+/// Whether a node ends because `peer` refuses it: a current member says that this one was removed (O19).
+///
+/// A leader ignores that. If it had been removed while it was the leader, it would have applied the removal itself, and
+/// if it had been isolated, check-quorum would have made it a follower. Without check-quorum it could lead in vain for
+/// ever, so then it ends, too.
+pub fn ends_by(refusal: &Refusal, peer: u64, core: &Core, config: &Config) -> bool {
+    matches!(refusal, Refusal::Removed)
+        && (core.vitals().role != Role::Leader || !config.check_quorum)
+        && core.cluster().member(peer).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_installs_a_snapshot_has_lost_nothing() {
+        let (cluster, matched) = (&Cluster::new(1), &BTreeMap::new());
+        let acknowledged = Some(Acknowledged { term: 2, index: 9, commit: 20 });
+        let is_admitted = |commit| {
+            let vitals = Vitals { term: 2, commit, ..Vitals::default() };
+            let own = Own {
+                id: 2,
+                birth: 1,
+                life: 1,
+                vitals,
+                durable: 3,
+                cluster,
+                matched,
+                matched_term: 0,
+            };
+            judge(&own.hello(1, Levels::ZERO), Known { acknowledged, ..Known::default() }, |_| {
+                false
+            })
+            .is_ok()
+        };
+        assert!(is_admitted(20), "the snapshot of entry 20 is being installed");
+        assert!(!is_admitted(3), "an old copy of the log");
+    }
+}

@@ -1,0 +1,19 @@
+//! The rules that every loop around a [`Core`](crate::Core) shares: the threads of `oarlock-raftnode`, and the
+//! simulator.
+//!
+//! Time and I/O are arguments here. This module promises no stable API.
+#![expect(missing_docs, reason = "fields and accessors of a seam, whose names say all")]
+
+pub mod admission;
+pub mod memory;
+pub mod publish;
+pub mod search;
+pub mod stall;
+pub mod ticker;
+
+pub use crate::config::Settings;
+pub use crate::core::{Acknowledged, entry_bytes, has_caught_up};
+pub use crate::report::comparison::{COMPARISONS, Fingerprints};
+pub use crate::report::observer::Counters;
+pub use crate::report::subscription::{Subscribers, after};
+pub use crate::state_machine::flush_checked;

@@ -1,0 +1,42 @@
+//! The attributes that this member wants the cluster to have (M1).
+
+use oarlock_membership::Member;
+use oarlock_wire::AttributeUpdate;
+
+use crate::core::Core;
+
+/// The attributes of a member, beside the birth id of its data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attributes {
+    pub name: String,
+    pub client_urls: Vec<String>,
+}
+
+impl Attributes {
+    pub fn update(self, member: u64, birth: u64) -> AttributeUpdate {
+        let Self { name, client_urls } = self;
+        AttributeUpdate::Publish { member, name, client_urls, birth }
+    }
+
+    /// What `member` still has to publish: `wanted`, or else its known attributes, with the birth id of its data
+    /// directory. `None` if the applied cluster shows all of that.
+    pub fn unpublished(
+        wanted: Option<Self>,
+        member: &Member,
+        birth: u64,
+        core: &Core,
+    ) -> Option<AttributeUpdate> {
+        let wanted = wanted.unwrap_or_else(|| Self::known(member));
+        let born = core.births().get(&member.id) == Some(&birth);
+        let is_known = member.name == wanted.name && member.client_urls == wanted.client_urls;
+        (!born || !is_known).then(|| wanted.update(member.id, birth))
+    }
+
+    /// The known attributes of a member whose owner publishes none. A member without a name gets its id as the name,
+    /// because the name shows others that it has run ([`Member::is_started`]).
+    fn known(member: &Member) -> Self {
+        let name = &member.name;
+        let name = if name.is_empty() { format!("{:x}", member.id) } else { name.clone() };
+        Self { name, client_urls: member.client_urls.clone() }
+    }
+}

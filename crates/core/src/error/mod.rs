@@ -1,0 +1,13 @@
+//! Errors of a node, with their cause and what to do.
+
+mod node;
+pub use node::{NodeEnd, NodeError, StartError};
+
+mod request;
+pub use request::{
+    AskError, Busy, ChangeMembersError, HeldBack, LevelError, ProposeError, ReadError,
+    TransferError, Unknown, WaitError,
+};
+
+mod unwelcome;
+pub use unwelcome::Unwelcome;

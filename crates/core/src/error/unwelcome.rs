@@ -1,0 +1,60 @@
+//! Why the other members object to this one.
+
+use oarlock_membership::Member;
+
+/// Why the other members object to this one.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unwelcome {
+    /// The member was removed. Delete its data, and add it again under a new id.
+    #[error("member {id:x} has been permanently removed from the cluster")]
+    Removed {
+        /// The id of the member.
+        id: u64,
+    },
+    /// The member has run before, and its data is lost, with its votes and acknowledgements. Use its own data
+    /// directory. If that is lost, remove the member, add it again, and let it join.
+    #[error("member {id:x} has already been bootstrapped, and its data is gone")]
+    AlreadyBootstrapped {
+        /// The id of the member.
+        id: u64,
+    },
+    /// The peers have another cluster, which has added this member. Join that cluster instead of founding one.
+    #[error("the peers run cluster {theirs:x}, which lists this member already")]
+    ListedElsewhere {
+        /// The id of their cluster.
+        theirs: u64,
+    },
+    /// All peers belong to another cluster. Check the list of members and its token, or the data directory. To become a
+    /// member of their cluster, this one must be added there, and join with an empty log.
+    #[error("this member is of cluster {ours:x}, and all the peers belong to another one")]
+    Strangers {
+        /// The id of this member's cluster.
+        ours: u64,
+    },
+    /// The member uses the peer URLs of another one, so the data is another member's, or a copy. Two members with the
+    /// same id would vote twice. Check the data directory. If the member has new URLs, update them in the cluster
+    /// first.
+    #[error(
+        "the data is of member {:x} ({}, {}), and it claims the peer URLs of member {:x} ({})",
+        .own.id, .own.name, .own.peer_urls.join(","), .other.id, .other.name
+    )]
+    NotItsPlace {
+        /// The member to which the data belongs.
+        own: Box<Member>,
+        /// The member that has the URLs.
+        other: Box<Member>,
+    },
+    /// All other members have another [limit of learners](oarlock_membership::Cluster::with_max_learners). This member's log is kept with
+    /// its own, so replace the member.
+    #[error(
+        "max_learners is {ours} here, and {theirs} on all other members: remove this member, and add it as a new one \
+         that sets no limit"
+    )]
+    MaxLearners {
+        /// The limit of this member.
+        ours: u64,
+        /// The limit of another one.
+        theirs: u64,
+    },
+}

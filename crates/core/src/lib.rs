@@ -1,0 +1,47 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+
+pub use {
+    oarlock_logstore as logstore, oarlock_membership as membership, oarlock_wire as wire, raft,
+};
+
+mod core;
+pub use core::{
+    AfterPersist, ApplyStage, Core, Effects, Event, Held, MembersApplied, Now, Persist,
+    ReadsConfirmed, Restore, RoleChange, StepError, must_persist_before_apply, prune_messages,
+    should_wait_wal_sync,
+};
+
+pub mod bootstrap;
+
+mod config;
+pub use config::{Config, ConfigError, WriteMode};
+
+mod state_machine;
+pub use state_machine::{
+    Applied, ApplyError, Committed, Fingerprint, RestoreError, SnapshotView, StateMachine,
+};
+
+mod error;
+pub use error::{
+    AskError, Busy, ChangeMembersError, HeldBack, LevelError, NodeEnd, NodeError, ProposeError,
+    ReadError, StartError, TransferError, Unknown, WaitError,
+};
+
+mod report;
+pub use report::comparison::{Comparison, Difference};
+pub use report::observer::{NoObserver, Observer, ProposalTimes, Stalled, Stats};
+pub use report::status::{
+    LevelStatus, LinkStatus, PeerState, PeerStatus, Quarantine, RefusalStatus, Role, Status, Vitals,
+};
+pub use report::subscription::{NodeEvent, Subscription};
+
+mod log_view;
+pub use log_view::{Fetch, LogView, SnapshotWish};
+
+pub mod driver;
+
+#[doc(hidden)]
+pub mod util;
+pub use util::slog_bridge::raft_logger;

@@ -1,0 +1,232 @@
+//! Counters, and callbacks for events.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use oarlock_membership::{Cluster, Member};
+use serde::Serialize;
+
+use crate::{Difference, NodeEnd, Vitals};
+
+const LOG_TARGET: &str = "oarlock_raftnode::observer";
+
+/// Callbacks for events of a node, for metrics and alerts. Every method defaults to doing nothing, unless it says
+/// otherwise.
+///
+/// The node calls them on its own threads (each method says on which), so they should return quickly and must not wait
+/// for the node. A panic in one ends the node.
+///
+/// ```
+/// use std::sync::Arc;
+/// use std::sync::atomic::{AtomicU64, Ordering};
+/// use std::time::Duration;
+///
+/// use oarlock_raftnode::{Observer, Stalled};
+///
+/// /// Given to [`NodeBuilder::observer`](oarlock_raftnode::NodeBuilder::observer) as an `Arc`.
+/// #[derive(Default)]
+/// struct Metrics {
+///     slowest_sync_us: AtomicU64,
+///     stalls: AtomicU64,
+/// }
+///
+/// impl Observer for Metrics {
+///     fn log_synced(&self, took: Duration) {
+///         self.slowest_sync_us.fetch_max(took.as_micros() as u64, Ordering::Relaxed);
+///     }
+///     fn stalled(&self, _: Stalled) {
+///         self.stalls.fetch_add(1, Ordering::Relaxed);
+///     }
+/// }
+/// ```
+///
+/// With [`Config::shared_passes`](crate::Config::shared_passes), the methods that say "on the node thread" may also
+/// run on the other threads that make passes.
+pub trait Observer: Send + Sync + 'static {
+    /// Term, role or leader changed; called before anything else of that Ready is done (O1). On the node thread.
+    fn role_changed(&self, vitals: &Vitals) {
+        let _ = vitals;
+    }
+
+    /// A write and its sync took this long. On whichever thread writes.
+    fn log_synced(&self, took: Duration) {
+        let _ = took;
+    }
+
+    /// A proposal of this node was applied, and its caller is about to get the result. Only with
+    /// [`Config::time_proposals`](crate::Config::time_proposals). On the apply thread or the node thread.
+    fn proposal_timed(&self, times: &ProposalTimes) {
+        let _ = times;
+    }
+
+    /// The members changed. On the node thread.
+    fn members_changed(&self, cluster: &Cluster) {
+        let _ = cluster;
+    }
+
+    /// A heartbeat to `peer` left later than twice its interval after the last one, by `late` (O11). On the node
+    /// thread.
+    fn heartbeat_late(&self, peer: u64, late: Duration) {
+        let _ = (peer, late);
+    }
+
+    /// The disk or the apply loop has made no progress for an election timeout (O12). Called once, until there is
+    /// progress again. On the node thread, or, if that is blocked in a write, on a separate thread.
+    fn stalled(&self, what: Stalled) {
+        let _ = what;
+    }
+
+    /// Members have different states after the same entries ([`Config::comparison_interval`]). Called on every member
+    /// that sees the comparison, and again if another member turns out to differ. On the thread that applies entries.
+    ///
+    /// [`Config::comparison_interval`]: crate::Config::comparison_interval
+    fn states_differ(&self, difference: &Difference) {
+        let _ = difference;
+    }
+
+    /// The node was started with other peer URLs than the cluster has `listed` for it.
+    /// The listed ones stay in force (M8). Called at most once, on the node thread.
+    ///
+    /// Defaults to a warning that names the calls of this crate. Replace it to name the commands of your service.
+    fn peer_urls_differ(&self, listed: &Member, configured: &[String]) {
+        let (id, old, new) = (listed.id, listed.peer_urls.join(","), configured.join(","));
+        log::warn!(
+            target: LOG_TARGET, "member {id:x} was started with the peer URL {new}, but the one in force is {old}: change it with \
+             NodeHandle::update_member; if most members have moved, first start each with NodeBuilder::moved_members"
+        );
+    }
+
+    /// The node has ended, its log is closed. On a thread of the node.
+    fn ended(&self, end: &NodeEnd) {
+        let _ = end;
+    }
+}
+
+/// How long a proposal took, counted from the call that proposed it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProposalTimes {
+    /// The index of the proposal's entry.
+    pub index: u64,
+    /// Until this node knew that the entry is committed.
+    pub to_commit: Duration,
+    /// Until this node had applied the entry, and ended its batch.
+    pub to_apply: Duration,
+}
+
+impl ProposalTimes {
+    /// The times of the entry at `index`.
+    #[must_use]
+    pub const fn new(index: u64, to_commit: Duration, to_apply: Duration) -> Self {
+        Self { index, to_commit, to_apply }
+    }
+}
+
+/// What has made no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Stalled {
+    /// The oldest write, or the read of entries to apply, is older than an election timeout. A leader transfers
+    /// leadership; an only voter refuses proposals.
+    Disk,
+    /// The state machine has entries to apply, and has taken no step for an election timeout. A leader transfers
+    /// leadership if another voter has applied these entries.
+    Apply,
+}
+
+/// An [`Observer`] that does nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NoObserver;
+
+impl Observer for NoObserver {}
+
+macro_rules! stats {
+    ($($(#[doc = $doc:expr])+ $name:ident,)+) => {
+        /// The counters of a node since its start.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+        #[non_exhaustive]
+        pub struct Stats { $($(#[doc = $doc])+ pub $name: u64,)+ }
+
+        /// The counters, for use by any thread.
+        #[derive(Debug, Default)]
+        pub struct Counters { $($(#[doc = $doc])+ pub $name: Count,)+ }
+
+        impl Counters {
+            /// Their present values.
+            pub fn stats(&self) -> Stats {
+                Stats { $($name: self.$name.get(),)+ }
+            }
+        }
+    };
+}
+
+stats! {
+    /// How often a leader was seen after another one or none (etcd's `leader_changes_seen_total`).
+    leader_changes,
+    /// Proposals of local callers.
+    proposals,
+    /// Proposals that ended without a result.
+    proposals_failed,
+    /// Proposals forwarded to the leader.
+    forwards,
+    /// Proposals forwarded by others and appended here.
+    forwards_accepted,
+    /// Linearizable reads answered.
+    reads,
+    /// The part of `reads` that a leader answered by its lease.
+    reads_by_lease,
+    /// Linearizable reads that ended without an answer.
+    reads_failed,
+    /// Tries of read rounds beyond the first (etcd's `slow_read_indexes_total`).
+    read_retries,
+    /// Entries applied.
+    applied,
+    /// Writes to the log.
+    writes,
+    /// Syncs of the log; far fewer than writes means that group commit works.
+    syncs,
+    /// Heartbeats that left later than twice their interval (etcd's `heartbeat_send_failures_total`, O11).
+    heartbeats_late,
+    /// Ticks skipped, because a snapshot was being installed or the node thread was late.
+    ticks_skipped,
+    /// How often sending to a follower was paused, because the limit of data in flight to it was reached:
+    /// [`Config::max_inflight_bytes`](crate::Config::max_inflight_bytes) or
+    /// [`max_inflight_msgs`](crate::Config::max_inflight_msgs).
+    inflight_pauses,
+    /// Messages from peers that the validator refused.
+    messages_refused,
+    /// Messages of peers that were dropped because of a limit, and which the peers repeat.
+    messages_shed,
+    /// Snapshots of this node's own state that were written.
+    snapshots_taken,
+    /// Snapshots of this node's own state that could not be written.
+    snapshots_failed,
+    /// Snapshots sent and accepted.
+    snapshots_sent,
+    /// Snapshots that could not be sent, or were not accepted.
+    snapshots_send_failed,
+    /// Snapshots received from a leader and installed.
+    snapshots_installed,
+    /// How often the disk was stalled for longer than an election timeout (O12).
+    disk_stalls,
+    /// How often the apply loop was stalled for longer than an election timeout.
+    apply_stalls,
+    /// The part of `snapshots_taken` that were heads without content.
+    bare_heads,
+}
+
+/// One counter.
+#[derive(Debug, Default)]
+pub struct Count(AtomicU64);
+
+impl Count {
+    /// Adds `n`.
+    #[inline]
+    pub fn add(&self, n: u64) {
+        self.0.fetch_add(n, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}

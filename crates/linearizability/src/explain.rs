@@ -1,0 +1,294 @@
+//! The fewest calls that contradict each other, in words.
+
+use std::fmt::{self, Write as _};
+use std::time::{Duration, Instant};
+
+use crate::misfit::Misfit;
+use crate::search::{End, Part, Search};
+use crate::{Call, Limits, Precedence, SequentialModel};
+
+/// The longest text has this many calls.
+const SHOWN: usize = 50;
+
+/// One attempt to leave calls out may take this part of the time left, and of the configurations.
+const ATTEMPTS: u32 = 50;
+
+/// The approximate number of calls with which an answer is compared to decide whether it is vague.
+const SAMPLE: usize = 64;
+
+/// With this many possible causes of an answer, the causes are not tried first.
+const CAUSES: usize = 8;
+
+/// Calls whose answers no order explains, whenever the other calls take effect, or if they never do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contradiction {
+    /// Their places in the history, in the order in which they were made.
+    pub calls: Vec<usize>,
+    /// Whether each of them is needed. If not, the time ran out before the others were left out.
+    pub shortest: bool,
+    text: String,
+}
+
+/// Each call in a line, with its client and its times in milliseconds.
+impl fmt::Display for Contradiction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// Finds the contradicting calls in a part of the history that cannot be explained up to the answer of `wrong`.
+pub(super) fn contradiction<M: SequentialModel>(
+    model: &M,
+    history: &[Call<M::Operation, M::Answer>],
+    part: &[Part],
+    wrong: usize,
+    limits: &Limits,
+) -> Option<Contradiction> {
+    find(model, history, part, (wrong, &[]), limits, true)
+}
+
+/// Looks for contradicting calls around an answer that does not fit a known order. `None` proves nothing.
+pub(super) fn near<M: SequentialModel>(
+    model: &M,
+    history: &[Call<M::Operation, M::Answer>],
+    part: &[Part],
+    misfit: &Misfit<M::Answer>,
+    limits: &Limits,
+) -> Option<Contradiction> {
+    find(model, history, part, (misfit.call, &misfit.causes), limits, false)
+}
+
+/// Finds the contradicting calls around the answer of `wrong`, which should perhaps have come from `ignored`.
+fn find<M: SequentialModel>(
+    model: &M,
+    history: &[Call<M::Operation, M::Answer>],
+    part: &[Part],
+    (wrong, ignored): (usize, &[usize]),
+    limits: &Limits,
+    is_certain: bool,
+) -> Option<Contradiction> {
+    let begun = Instant::now();
+    let at = history[wrong].answered.as_ref().map_or(Duration::MAX, |(at, _)| *at);
+    // A later call cannot affect the wrong answer, but it may explain a later answer to an earlier call.
+    let asked = |call: &&Part| call.called <= at && call.answered.is_some();
+    let end = part.iter().filter(asked).filter_map(|call| call.answered).max().unwrap_or(at);
+    let before: Vec<Part> = part.iter().filter(|call| call.called <= end).copied().collect();
+    let mut answered: Vec<usize> = before.iter().filter(asked).map(|call| call.call).collect();
+    answered.sort_by_key(|&call| history[call].answered.as_ref().map(|(at, _)| *at));
+
+    // Most contradictions consist of the wrong answer, its causes, and the last few other calls.
+    let clues = Clues { model, history, part: &before };
+    let mut causes = clues.causes(wrong);
+    causes.extend(ignored);
+    answered
+        .sort_by_cached_key(|&call| (call == wrong, causes.contains(&call), !clues.is_vague(call)));
+    let refusals = !is_certain;
+    let part = &before[..];
+    let mut reduction = Reduction { model, history, part, begun, limits, refusals, shortest: true };
+    let mut is_found = is_certain;
+    let mut last = 2;
+    while last < answered.len() {
+        if reduction.contradicts(&answered[answered.len() - last..]) {
+            answered.drain(..answered.len() - last);
+            is_found = true;
+            break;
+        }
+        last *= 2;
+    }
+    if !is_found {
+        return None;
+    }
+    reduction.shorten(&mut answered);
+    // Perhaps a write that was refused would explain it all: then its answer belongs to the contradiction.
+    reduction.refusals = true;
+    if !refusals && !reduction.contradicts(&answered) {
+        clues.add_refusals(&mut answered);
+        reduction.shorten(&mut answered);
+    }
+
+    answered.sort_by_key(|&call| history[call].called);
+    let shortest = reduction.shortest;
+    let writes = |call: &&Part| !clues.only_reads(call.call) && !answered.contains(&call.call);
+    let others = before.iter().filter(writes).count();
+    let mut text = text(history, &answered, others, shortest);
+    if !shortest {
+        let at = at.as_secs_f64() * 1e3;
+        let _ = write!(
+            text,
+            "\n  All answers before {at:.3} ms can be explained, the one at that time cannot."
+        );
+    }
+    Some(Contradiction { calls: answered, shortest, text })
+}
+
+/// Leaves out calls as long as the others still contradict each other.
+struct Reduction<'a, M: SequentialModel> {
+    model: &'a M,
+    history: &'a [Call<M::Operation, M::Answer>],
+    part: &'a [Part],
+    begun: Instant,
+    limits: &'a Limits,
+    /// Whether a write whose refusal is left out may have happened after all.
+    refusals: bool,
+    /// Whether each call that is left is known to be needed.
+    shortest: bool,
+}
+
+impl<M: SequentialModel> Reduction<'_, M> {
+    /// Whether no order explains the answers of `kept`, whatever came of the other writes.
+    ///
+    /// An answer that is forgotten leaves a call that may take effect at any later time, or never. What cannot be
+    /// explained without it does not depend on it.
+    fn contradicts(&mut self, kept: &[usize]) -> bool {
+        // Some attempts take much longer than others, so none gets the whole budget.
+        let time = self.limits.time.saturating_sub(self.begun.elapsed()) / ATTEMPTS;
+        if time < Duration::from_millis(1) {
+            self.shortest = false;
+            return false;
+        }
+        let configurations = self.limits.configurations / ATTEMPTS as usize;
+        let limits = Limits { time, configurations };
+        let mut sorted = kept.to_vec();
+        sorted.sort_unstable();
+        let forget = |mut call: Part| {
+            if sorted.binary_search(&call.call).is_err() {
+                let Call { operation, answered, .. } = &self.history[call.call];
+                let answer = answered.as_ref().map(|(_, answer)| answer);
+                if !self.refusals && self.model.only_reads(operation, answer) {
+                    return None;
+                }
+                call.answered = None;
+            }
+            Some(call)
+        };
+        let some: Vec<Part> = self.part.iter().copied().filter_map(forget).collect();
+        let end = Search::new(self.model, self.history, &some, Instant::now(), &limits).run();
+        self.shortest &= !matches!(end, End::OutOfTime | End::OutOfMemory);
+        matches!(end, End::Contradiction { .. })
+    }
+
+    /// Leaves out one chunk after the other, in the end one call after the other.
+    fn shorten(&mut self, calls: &mut Vec<usize>) {
+        let mut chunk = calls.len().div_ceil(2);
+        loop {
+            self.shortest = true;
+            let mut from = 0;
+            while from < calls.len() {
+                if self.begun.elapsed() > self.limits.time {
+                    self.shortest = false;
+                    return;
+                }
+                let to = (from + chunk).min(calls.len());
+                let rest = [&calls[..from], &calls[to..]].concat();
+                if !rest.is_empty() && self.contradicts(&rest) {
+                    *calls = rest;
+                } else {
+                    from = to;
+                }
+            }
+            if chunk <= 1 {
+                return;
+            }
+            chunk = chunk.div_ceil(2);
+        }
+    }
+}
+
+/// Which calls an answer may come from.
+struct Clues<'a, M: SequentialModel> {
+    model: &'a M,
+    history: &'a [Call<M::Operation, M::Answer>],
+    part: &'a [Part],
+}
+
+impl<M: SequentialModel> Clues<'_, M> {
+    fn only_reads(&self, call: usize) -> bool {
+        let Call { operation, answered, .. } = &self.history[call];
+        self.model.only_reads(operation, answered.as_ref().map(|(_, answer)| answer))
+    }
+
+    /// Adds the writes that were refused, and that these calls, or each other, would have seen.
+    fn add_refusals(&self, calls: &mut Vec<usize>) {
+        let mut looked = 0;
+        while let Some(&later) = calls.get(looked) {
+            looked += 1;
+            let Call { operation, answered, .. } = &self.history[later];
+            let later = (operation, answered.as_ref().map(|(_, answer)| answer));
+            for Part { call, .. } in self.part {
+                let operation = &self.history[*call].operation;
+                let is_seen = self.model.precedence((operation, None), later) == Precedence::Seen;
+                let is_refusal = self.only_reads(*call) && !self.model.only_reads(operation, None);
+                if is_refusal && is_seen && !calls.contains(call) {
+                    calls.push(*call);
+                }
+            }
+        }
+    }
+
+    fn helps(&self, earlier: usize, later: usize) -> bool {
+        let done = |call: usize| {
+            let call = &self.history[call];
+            (&call.operation, call.answered.as_ref().map(|(_, answer)| answer))
+        };
+        !self.only_reads(earlier)
+            && self.model.precedence(done(earlier), done(later)) == Precedence::Seen
+    }
+
+    /// Whether many others could have led to this answer, such as to a swap that was refused.
+    fn is_vague(&self, call: usize) -> bool {
+        let step = (self.part.len() / SAMPLE).max(1);
+        let mut sample = self.part.iter().step_by(step).map(|other| other.call);
+        sample.by_ref().filter(|&other| self.helps(other, call)).nth(2).is_some()
+    }
+
+    /// The calls that this answer comes from, and those that they come from, as long as they are few.
+    fn causes(&self, wrong: usize) -> Vec<usize> {
+        let mut causes = vec![wrong];
+        let mut looked = 0;
+        while let Some(&later) = causes.get(looked).filter(|_| causes.len() < CAUSES) {
+            looked += 1;
+            let new = self.part.iter().map(|call| call.call);
+            let new = new.filter(|call| !causes.contains(call) && self.helps(*call, later));
+            let new: Vec<usize> = new.take(CAUSES).collect();
+            if new.len() < CAUSES {
+                causes.extend(new);
+            }
+        }
+        causes
+    }
+}
+
+fn text<O: fmt::Debug, A: fmt::Debug>(
+    history: &[Call<O, A>],
+    calls: &[usize],
+    others: usize,
+    shortest: bool,
+) -> String {
+    let mut text =
+        format!("not linearizable: no order explains the answers of these {} calls", calls.len());
+    if others > 0 {
+        let _ = write!(text, ", whatever came of {others} other writes to the same keys");
+    }
+    if !shortest {
+        text.push_str(" (fewer may do: the time was up)");
+    }
+    let hidden = calls.len().saturating_sub(SHOWN);
+    if hidden > 0 {
+        let _ = write!(text, "\n  {hidden} earlier ones, and");
+    }
+    calls[hidden..].iter().for_each(|call| text.push_str(&line(&history[*call])));
+    text
+}
+
+/// A line break, and a call with its client and its times.
+pub(super) fn line<O: fmt::Debug, A: fmt::Debug>(call: &Call<O, A>) -> String {
+    let ms = |time: Duration| format!("{:.3}", time.as_secs_f64() * 1e3);
+    let Call { client, operation, called, answered } = call;
+    let from = ms(*called);
+    match answered {
+        Some((at, answer)) => {
+            format!("\n  client {client}, {from} to {} ms: {operation:?} -> {answer:?}", ms(*at))
+        }
+        None => format!("\n  client {client}, from {from} ms: {operation:?} without an answer"),
+    }
+}

@@ -1,0 +1,39 @@
+//! A check that begins with a guess at the order of the calls.
+
+use crate::misfit::{Misfit, follow};
+use crate::{Call, CheckError, Contradiction, Limits, SequentialModel, check, explain, parts};
+
+/// As [`check`], for a history of which `order` probably explains every answer: the order of a replicated log, for
+/// example, with each read where its state was. It lists places in the history.
+///
+/// A right guess takes linear time, however many calls were made at once or never answered. A wrong guess never changes
+/// the result: the calls around the first one that it does not explain are looked at first, and then everything.
+///
+/// # Errors
+/// As for [`check`].
+pub fn check_guess<M: SequentialModel>(
+    model: &M,
+    history: &[Call<M::Operation, M::Answer>],
+    order: &[usize],
+    limits: &Limits,
+) -> Result<(), CheckError> {
+    let Err(misfit) = follow(model, history, order) else { return Ok(()) };
+    around(model, history, &misfit, limits).map_or_else(
+        || check(model, history, limits),
+        |found| Err(CheckError::Contradiction(found)),
+    )
+}
+
+/// The fewest calls that no order explains, looked for around a call that does not fit the known one. `None` proves
+/// nothing.
+#[doc(hidden)]
+pub fn around<M: SequentialModel>(
+    model: &M,
+    history: &[Call<M::Operation, M::Answer>],
+    misfit: &Misfit<M::Answer>,
+    limits: &Limits,
+) -> Option<Contradiction> {
+    let parts = parts::parts(model, history);
+    let part = parts.iter().find(|part| part.iter().any(|call| call.call == misfit.call))?;
+    explain::near(model, history, part, misfit, limits)
+}

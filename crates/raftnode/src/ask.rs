@@ -1,0 +1,59 @@
+//! Asks the other members for their member lists.
+
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use oarlock_membership::Cluster;
+use oarlock_transport::{QUERY_MEMBERS, QueryError, TcpOptions, query_with};
+
+const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::welcome";
+
+/// Queries the member list at each of these lists of URLs, and returns the clusters in the same order. `None` if a
+/// member does not answer, or does not know any members yet.
+///
+/// All are queried at the same time, so this blocks for at most about `patience`.
+#[must_use]
+pub fn ask_members(members: &[Vec<String>], patience: Duration) -> Vec<Option<Cluster>> {
+    ask_members_with(&TcpOptions::new(), members, patience)
+}
+
+/// As [`ask_members`], with the certificates in these options for URLs that begin with `https`.
+#[must_use]
+pub fn ask_members_with(
+    options: &TcpOptions,
+    members: &[Vec<String>],
+    patience: Duration,
+) -> Vec<Option<Cluster>> {
+    ask_all(members, |urls| query_with(options, urls, QUERY_MEMBERS, Bytes::new(), patience))
+}
+
+/// Asks all at the same time, each on a new thread.
+pub(crate) fn ask_all<T: Sync>(
+    members: &[T],
+    ask: impl Fn(&T) -> Result<Bytes, QueryError> + Sync,
+) -> Vec<Option<Cluster>> {
+    let ask = &ask;
+    thread::scope(|scope| {
+        let named = || thread::Builder::new().name("oarlock-ask".into());
+        let begin = members
+            .iter()
+            .map(|member| named().spawn_scoped(scope, move || members_in(ask(member))));
+        let asking: Vec<_> = begin.collect();
+        // If no thread can be started, that counts as no answer.
+        asking.into_iter().map(|asking| asking.ok()?.join().ok()?).collect()
+    })
+}
+
+fn members_in(answer: Result<Bytes, QueryError>) -> Option<Cluster> {
+    let answer = answer
+        .map_err(|error| log::debug!(target: LOG_TARGET, "a member does not answer: {error}"))
+        .ok()?;
+    let cluster = Cluster::decode(&answer)
+        .map_err(
+            |error| log::warn!(target: LOG_TARGET, "a member's answer cannot be read: {error}"),
+        )
+        .ok()?;
+    let has_any = cluster.members().len() > 0;
+    has_any.then_some(cluster)
+}

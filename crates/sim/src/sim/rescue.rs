@@ -1,0 +1,131 @@
+//! The majority is lost for good: one member goes on alone by force, and new ones join it.
+
+use oarlock_core::StateMachine;
+use oarlock_core::bootstrap::{Boot, Standalone, boot, plan_standalone};
+use oarlock_core::util::random::Random;
+use oarlock_logstore::{LogReader, LogStore};
+use oarlock_membership::UncommittedTail;
+use oarlock_transport::PeerInfo;
+use oarlock_wal::testing::SimDisk;
+use raft::eraftpb::Entry;
+
+use super::coverage::Met;
+use super::features::switch_off;
+use super::member::{Member, StepContext, options};
+use super::refusal::Refusal;
+use super::world::{SimEvent, World};
+
+impl<M: StateMachine> World<'_, M> {
+    /// Only a minority survives. The survivor with the newest log is rescued, and the others are stopped for good, as
+    /// `docs/operations.md` says.
+    pub(super) fn lose_majority(&mut self, random: &mut Random) {
+        let is_whole = |member: &&Member<M>| {
+            !member.gone && member.loss.is_none() && member.durable.last_index() > 0
+        };
+        let mut left: Vec<u64> =
+            self.members.values().filter(is_whole).map(|member| member.id).collect();
+        let voters = self.witness.configuration().map_or(1, |known| known.voters().len() as u64);
+        let survivors = random.within(1..(voters / 2).max(1) + 1) as usize;
+        while left.len() > survivors {
+            left.swap_remove(random.below(left.len() as u64) as usize);
+        }
+        let newest = |id: &u64| {
+            let log = &self.members[id].durable;
+            (log.term(log.last_index()).unwrap_or(0), log.last_index())
+        };
+        let Some(id) = left.into_iter().max_by_key(newest) else { return };
+        let keep_cluster_id = random.coin();
+        // Only a new id promises to keep members of the old cluster out.
+        let others: Vec<u64> = if keep_cluster_id { Vec::new() } else { self.ids() };
+        let others = others.into_iter().filter(|other| *other != id);
+        self.operator.left_over = others.filter_map(|other| self.introduce(other, id)).collect();
+        self.trace.log(id, || "is rescued: the majority is lost for good".into());
+        for member in self.members.values_mut() {
+            if self.features.are_on {
+                switch_off(&member.disk); // the log loses its newest commit index
+            }
+            member.kill();
+            (member.gone, member.copy) = (member.id != id, None);
+        }
+        let tail = if random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
+        if let Some(member) = self.members.get_mut(&id) {
+            let again = member.rescue.is_some();
+            member.rescue = Some(Standalone { tail, keep_cluster_id, again });
+        }
+        self.outcome.rescues += 1;
+        self.subscribers = self.simulation.make_subscribers(self.case.seed);
+        self.after(random.within(10..2_000), SimEvent::Starts(id));
+        self.add_new_members(voters - 1);
+    }
+
+    /// Members of the old cluster are started again and dial member `id`, which has to refuse them.
+    pub(super) fn refuse_left_over(&mut self, id: u64) {
+        let hellos: Vec<PeerInfo> = self.operator.left_over.clone();
+        for hello in hellos {
+            if self.admit(id, &hello, true).is_ok() {
+                let peer = hello.id;
+                self.witness.violation(format!("{id} admits {peer}, which its rescue removed"));
+            }
+        }
+    }
+}
+
+/// What a rescue has done to the history.
+pub(super) struct Rescued {
+    /// The last index at which the old and the new history agree.
+    pub(super) common: u64,
+    /// The committed entries after `common`, which only lost members held.
+    pub(super) lost: Vec<Entry>,
+}
+
+/// How a member is rescued. `applied` is the index of its own data, if it has any.
+pub(super) fn rescue_boot(rescue: Standalone, applied: Option<u64>) -> Boot {
+    applied.map_or(Boot::Standalone(rescue), |applied| Boot::StandaloneWithData { rescue, applied })
+}
+
+/// Rescues a copy of the disk, and shows the result to the witness. A rescue commits its log without a majority, so the
+/// witness has to know that log before the member runs.
+pub(super) fn preview_rescue(
+    id: u64,
+    disk: &SimDisk,
+    rescue: Standalone,
+    applied: Option<u64>,
+    context: &mut StepContext<'_>,
+) -> Result<Option<Rescued>, Refusal> {
+    let mut store = options(id, disk.fork()).open()?;
+    let held = store.state()?;
+    // Entries that are known to be committed always stay. Later ones may differ from those that the majority committed.
+    let log = store.reader();
+    let is_committed =
+        |index: &u64| log.term(*index).ok() == context.witness.committed_term(*index);
+    let known = held.hard_state.commit.max(applied.unwrap_or(0)); // O38
+    let kept = match rescue.tail {
+        UncommittedTail::Keep => {
+            let last = held.last_index.min(context.witness.committed());
+            (known + 1..=last).rev().find(is_committed).unwrap_or(known)
+        }
+        UncommittedTail::Discard => known,
+    };
+    let snapshots = store.snapshots();
+    let is_data_at_risk = known > held.hard_state.commit && rescue.tail == UncommittedTail::Discard;
+    if is_data_at_risk
+        && let Ok(Some(plan)) = plan_standalone(&store, &*snapshots, rescue)
+        && plan.discarded.is_some()
+    {
+        context
+            .witness
+            .violation(format!("a rescue of {id} discards without the applied index (O38)"));
+    }
+    let recovered = boot(&mut store, &*snapshots, &rescue_boot(rescue, applied))?;
+    if recovered.rescued.is_none() {
+        return Ok(None);
+    }
+    let log = store.reader();
+    let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?;
+    context.features.coverage.count_if(Met::RescueKeptData, is_data_at_risk);
+    let before = context.witness.ledger().to_vec();
+    let common = context.witness.rescued(id, recovered.cluster.id(), &entries, Some(kept));
+    context.trace.states.forget_after(common);
+    let lost = before.into_iter().skip(common as usize).collect();
+    Ok(Some(Rescued { common, lost }))
+}

@@ -1,0 +1,94 @@
+//! The duties of a state machine that keeps its own data (O36, O38). Every other state machine passes these checks.
+
+use oarlock_core::StateMachine;
+use oarlock_logstore::SnapshotId;
+
+use super::{MachineFixture, SOME, after, apply, at, index, restore, snapshot};
+
+/// So many commands that the next index of the suite's log is no command's.
+const FEW: u64 = 7;
+
+/// The machine after `commands` commands, if it keeps its own data.
+fn with_own_data<F: MachineFixture>(fixture: &mut F, commands: u64) -> Option<F::Machine> {
+    Some(after(fixture, commands)).filter(StateMachine::keeps_own_data)
+}
+
+fn flush(machine: &mut impl StateMachine, index: u64) {
+    machine.flush(index).unwrap_or_else(|error| panic!("the flush at {index}: {error}"));
+}
+
+/// The state must be that after exactly the commands up to the stored index, which must be at least `flushed`.
+fn assert_consistent<F: MachineFixture>(fixture: &mut F, machine: &F::Machine, flushed: u64) {
+    let stored = machine.applied_index();
+    assert!(stored >= flushed, "the stored index is {stored} after a flush at {flushed}");
+    let expected = after(fixture, (0..SOME).filter(|n| index(*n) <= stored).count() as u64);
+    assert_eq!(fixture.state(machine), fixture.state(&expected), "the stored index is {stored}");
+}
+
+pub(super) fn a_flush_stores_its_index<F: MachineFixture>(fixture: &mut F) {
+    for commands in [0, FEW] {
+        let Some(mut machine) = with_own_data(fixture, commands) else { return };
+        // The same index may be flushed twice, and an index may be beyond the last command.
+        let last = at(commands).index;
+        for flushed in [last, last, last + 1] {
+            flush(&mut machine, flushed);
+            assert_consistent(fixture, &machine, flushed);
+        }
+    }
+}
+
+pub(super) fn flushed_data_survives_a_crash<F: MachineFixture>(fixture: &mut F) {
+    for flushed in [at(FEW).index, at(FEW).index + 1] {
+        let Some(mut applied) = with_own_data(fixture, FEW) else { return };
+        let mut restored = fixture.create();
+        restore(&mut restored, at(FEW), &snapshot(&mut applied));
+        for mut machine in [applied, restored] {
+            flush(&mut machine, flushed);
+            let Some(machine) = fixture.crash(machine) else { return };
+            assert_consistent(fixture, &machine, flushed);
+        }
+    }
+}
+
+pub(super) fn commits_have_their_index<F: MachineFixture>(fixture: &mut F) {
+    assert_consistent_after(fixture, |fixture, machine| apply(fixture, machine, FEW, SOME));
+}
+
+pub(super) fn a_restore_stores_its_index<F: MachineFixture>(fixture: &mut F) {
+    let Some(mut source) = with_own_data(fixture, SOME) else { return };
+    let content = snapshot(&mut source);
+    // The content of a backup comes from another log, whose indexes may be higher or lower.
+    for index in [at(FEW).index, at(2 * SOME).index] {
+        let mut machine = fixture.create();
+        restore(&mut machine, SnapshotId { index, term: 1 }, &content);
+        flush(&mut machine, index);
+        assert_eq!(machine.applied_index(), index, "the index after a restore and a flush");
+
+        let (mut machine, empty) = (fixture.create(), fixture.create());
+        restore(&mut machine, SnapshotId { index, term: 1 }, &content);
+        let reopened = fixture.reopen(machine);
+        if let Some(machine) = reopened.filter(|new| fixture.state(new) != fixture.state(&empty)) {
+            assert_eq!(machine.applied_index(), index, "the index of the restored data");
+        }
+    }
+}
+
+pub(super) fn a_restore_is_one_atomic_step<F: MachineFixture>(fixture: &mut F) {
+    let content = snapshot(&mut after(fixture, SOME));
+    assert_consistent_after(fixture, |_, machine| restore(machine, at(SOME), &content));
+}
+
+/// Changes a flushed machine, and restarts it without another flush: once with a power cut, and once without.
+fn assert_consistent_after<F: MachineFixture>(
+    fixture: &mut F,
+    change: impl Fn(&F, &mut F::Machine),
+) {
+    for restart in [F::reopen, F::crash] {
+        let Some(mut machine) = with_own_data(fixture, FEW) else { return };
+        flush(&mut machine, at(FEW).index);
+        change(fixture, &mut machine);
+        if let Some(machine) = restart(fixture, machine) {
+            assert_consistent(fixture, &machine, at(FEW).index);
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Decides which peers are admitted, what is sent to them, and when the levels can rise.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oarlock_membership::Levels;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Rises;
+
+/// The limit of remembered peers that are no members, because any process can claim any id.
+const MAX_NON_MEMBERS: usize = 256;
+
+/// The levels of the log, and the levels that each peer reads according to its last hello.
+///
+/// Admission and the proposal of a rise use the same value under one lock. So either a peer's hello is known before the
+/// rise is proposed, or the rise is known when the peer is checked.
+#[derive(Clone, Debug)]
+pub struct Gate {
+    own: Levels,
+    rises: Rises,
+    /// The levels of a rise that is being appended to this leader's log.
+    rising: Levels,
+    peers: BTreeMap<u64, PeerLevels>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PeerLevels {
+    /// The incarnation of the peer that sent the hello.
+    incarnation: u64,
+    reads: Levels,
+}
+
+/// A member cannot read what is in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the log is at level {needed}, the member reads up to {reads}: upgrade it, or raise the level that it is \
+     capped at (a library user sets Config::max_levels to Levels::ALL)"
+)]
+#[non_exhaustive]
+pub struct NotReadable {
+    /// The levels of the log.
+    pub needed: Levels,
+    /// The levels that the member reads, according to its hello.
+    pub reads: Levels,
+}
+
+impl NotReadable {
+    /// A log at the levels `needed`, and a member that `reads` less.
+    #[must_use]
+    pub const fn new(needed: Levels, reads: Levels) -> Self {
+        Self { needed, reads }
+    }
+}
+
+impl Gate {
+    /// The gate of a member that reads up to `own`, and whose log contains these rises.
+    #[must_use]
+    pub const fn new(own: Levels, rises: Rises) -> Self {
+        Self { own, rises, rising: Levels::ZERO, peers: BTreeMap::new() }
+    }
+
+    /// The entries of the log that raise the levels.
+    #[must_use]
+    pub const fn rises(&self) -> &Rises {
+        &self.rises
+    }
+
+    /// The levels that this member says it reads.
+    #[must_use]
+    pub const fn own(&self) -> Levels {
+        self.own
+    }
+
+    /// The log has changed. Call this before any appended entry is sent.
+    pub fn follow(&mut self, rises: &Rises) {
+        self.rises.clone_from(rises);
+        self.rising = Levels::ZERO;
+    }
+
+    /// Checks the hello of a peer in its incarnation `incarnation` (L2).
+    ///
+    /// # Errors
+    /// The log contains entries that the peer cannot read, committed or not.
+    pub fn admit(&mut self, peer: u64, incarnation: u64, reads: Levels) -> Result<(), NotReadable> {
+        // Handshakes run in parallel, so one of an earlier incarnation may be checked last.
+        let late = self.peers.get(&peer).is_some_and(|hello| hello.incarnation > incarnation);
+        if !late {
+            self.peers.insert(peer, PeerLevels { incarnation, reads });
+        }
+        let needed = self.rises.in_log().higher(self.rising);
+        if reads.covers(needed) { Ok(()) } else { Err(NotReadable { needed, reads }) }
+    }
+
+    /// Whether a hello of this peer can be remembered. That is always so for a member.
+    #[must_use]
+    pub fn has_room_for(&self, peer: u64, is_member: bool) -> bool {
+        is_member || self.peers.len() < MAX_NON_MEMBERS || self.peers.contains_key(&peer)
+    }
+
+    /// Forgets peers that were removed from the cluster.
+    pub fn forget(&mut self, gone: &BTreeSet<u64>) {
+        self.peers.retain(|peer, _| !gone.contains(peer));
+    }
+
+    /// The levels that a peer reads, according to its last hello.
+    #[must_use]
+    pub fn reads(&self, peer: u64) -> Option<Levels> {
+        self.peers.get(&peer).map(|hello| hello.reads)
+    }
+
+    /// Whether a message may be sent: not if it contains entries that the receiver cannot read according to its last
+    /// hello (L2). A peer without a hello has no connection yet, and [`admit`](Self::admit) will check it.
+    #[must_use]
+    pub fn may_carry(&self, message: &Message) -> bool {
+        let last = match message.get_msg_type() {
+            MessageType::MsgAppend => message.entries.last().map(|entry| entry.index),
+            MessageType::MsgSnapshot => Some(message.get_snapshot().get_metadata().index),
+            _ => None,
+        };
+        let Some((last, reads)) = last.zip(self.reads(message.to)) else { return true };
+        self.rises.beyond(reads).is_none_or(|first| last < first)
+    }
+
+    /// The levels to which to rise, if all `members` are connected and read more than the log's levels (L1). From then
+    /// on, peers that cannot read them are refused. Append the entry, and then call [`follow`](Self::follow).
+    pub fn rise(
+        &mut self,
+        id: u64,
+        members: &BTreeSet<u64>,
+        connected: impl Fn(u64) -> bool,
+    ) -> Option<Levels> {
+        let mut all = self.own;
+        for &member in members.iter().filter(|member| **member != id) {
+            all = all.lower(self.reads(member).filter(|_| connected(member))?);
+        }
+        let (now, to) = (self.rises.in_log(), self.rises.in_log().higher(all));
+        if to == now || all.library == 0 {
+            return None; // only library level 1 has the entry that raises levels
+        }
+        self.rising = to;
+        Some(to)
+    }
+
+    /// The members that cannot read `needed`, with the levels that each reads, or `None` if it is not connected.
+    pub fn lacking(
+        &self,
+        needed: Levels,
+        id: u64,
+        members: impl IntoIterator<Item = u64>,
+        connected: impl Fn(u64) -> bool,
+    ) -> Vec<(u64, Option<Levels>)> {
+        let levels = members.into_iter().map(|member| {
+            let reads = if member == id { Some(self.own) } else { self.reads(member) };
+            (member, reads.filter(|_| member == id || connected(member)))
+        });
+        levels.filter(|(_, reads)| reads.is_none_or(|reads| !reads.covers(needed))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oarlock_logstore::convert;
+    use raft::eraftpb::Entry;
+
+    use super::*;
+
+    const ONE: Levels = Levels { library: 1, machine: 0 };
+    const TWO: Levels = Levels { library: 1, machine: 2 };
+
+    fn append(to: u64, last: u64) -> Message {
+        let mut message = Message { to, ..Message::default() };
+        message.set_msg_type(MessageType::MsgAppend);
+        message.set_entries(convert::list_to_raft(vec![Entry { index: last, ..Entry::default() }]));
+        message
+    }
+
+    #[test]
+    fn levels_rise_only_while_every_member_is_connected_and_reads_them() {
+        let members = BTreeSet::from([1, 2, 3]);
+        let mut gate = Gate::new(TWO, Rises::default());
+        gate.admit(2, 1, TWO).expect("nothing is asked for");
+        assert_eq!(gate.rise(1, &members, |_| true), None, "3 has said nothing");
+        gate.admit(3, 1, Levels::ZERO).expect("nothing is asked for");
+        assert_eq!(gate.rise(1, &members, |_| true), None, "3 reads nothing new");
+        assert_eq!(gate.lacking(TWO, 1, members.clone(), |_| true), [(3, Some(Levels::ZERO))]);
+        gate.admit(3, 2, ONE).expect("nothing is asked for");
+        assert_eq!(gate.rise(1, &members, |id| id != 2), None, "2 is not connected");
+        let lacking = gate.lacking(TWO, 1, members.clone(), |id| id != 2);
+        assert_eq!(lacking, [(2, None), (3, Some(ONE))]);
+        assert_eq!(gate.rise(1, &members, |_| true), Some(ONE), "as much as all read");
+    }
+
+    #[test]
+    fn a_peer_is_judged_by_what_the_log_holds_or_is_about_to() {
+        let mut gate = Gate::new(TWO, Rises::default());
+        gate.admit(2, 1, ONE).expect("nothing is asked for");
+        assert_eq!(gate.rise(1, &BTreeSet::from([1, 2]), |_| true), Some(ONE));
+        let refused = NotReadable { needed: ONE, reads: Levels::ZERO };
+        assert_eq!(gate.admit(2, 2, Levels::ZERO), Err(refused), "its entry is being appended");
+        gate.follow(&Rises::default());
+        gate.admit(2, 3, Levels::ZERO).expect("it came to nothing");
+        let mut rises = Rises::default();
+        rises.begin(7, ONE);
+        gate.follow(&rises);
+        assert_eq!(gate.admit(2, 4, Levels::ZERO), Err(refused), "committed or not");
+    }
+
+    /// The connection was made before this member's log held the rise, which came from another leader.
+    #[test]
+    fn what_a_peer_cannot_read_is_not_sent_over_an_older_connection() {
+        let mut gate = Gate::new(TWO, Rises::default());
+        gate.admit(2, 5, Levels::ZERO).expect("nothing is asked for");
+        gate.admit(2, 4, TWO).expect("an earlier life, judged late");
+        gate.admit(3, 1, ONE).expect("nothing is asked for");
+        let mut rises = Rises::default();
+        rises.begin(7, ONE);
+        gate.follow(&rises);
+        assert!(gate.may_carry(&append(2, 6)), "it reads what comes before");
+        assert!(!gate.may_carry(&append(2, 7)), "an entry that it cannot read is sent");
+        assert!(gate.may_carry(&append(3, 7)) && gate.may_carry(&append(4, 7)));
+        rises.apply(7, ONE);
+        gate.follow(&rises);
+        assert!(!gate.may_carry(&append(2, 6)), "it would be told of what follows");
+    }
+}

@@ -1,0 +1,43 @@
+//! Levels: how members with different versions work together.
+//!
+//! A cluster has two level numbers ([`Levels`](oarlock_membership::Levels)). They say which kinds of entries and snapshot heads this crate writes,
+//! and which commands and snapshots the state machine writes. Both begin at 0. The leader raises them by an entry in
+//! the log, when every member is connected and has said in its hello that it reads the next level.
+//!
+//! | library level | adds |
+//! |---|---|
+//! | 0 | everything that the first release wrote |
+//! | 1 | the entry that raises levels (payload of kind 3), and heads of snapshots with levels in them (version 2) |
+//! | 2 | entries by which members compare their states (payload of kind 4) |
+//! | 3 | profiles of members, conditions on changes, awaited promotions, demotions, heads without content |
+//! | 4 | changes of the members that carry their limit of learners |
+//!
+//! When a build can reach a level, the level is final. Later additions need the next one.
+//!
+//! [`Rises`] finds the entries that raise levels in a log. [`Gate`] decides which peers are admitted, what is sent to
+//! them, and when the next rise can be proposed. Both are values without threads or clocks, so simulations use them
+//! too.
+
+mod gate;
+pub use gate::{Gate, NotReadable};
+
+mod rises;
+pub use rises::Rises;
+
+mod hello;
+pub use hello::Readable;
+
+/// The highest library level that this version reads and writes.
+pub const LIBRARY: u32 = 4;
+
+/// The library level from which the log may hold a [`Profile`](oarlock_membership::Profile), or a
+/// [`ChangeRequest`](oarlock_membership::ChangeRequest) that is not plain.
+pub const MEMBER_REQUESTS: u32 = 3;
+
+/// The library level from which a state machine that keeps its own data has
+/// snapshots without content.
+pub const BARE_HEADS: u32 = 3;
+
+/// The library level from which a change of the members
+/// [carries its limit of learners](oarlock_membership::ChangeRequest::with_max_learners).
+pub const LEARNER_LIMITS: u32 = 4;

@@ -1,0 +1,21 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+
+mod peer;
+pub use peer::{
+    Abilities, AnswerFrame, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
+    MAX_ENTRIES, MAX_HEAD, QuestionFrame, QuestionId, Refused, Route, Unanswered, View, Way,
+    WireError, check_conf_state, decode, decode_snapshot, encode, encode_answer, encode_forward,
+    encode_forward_reply, encode_question, encode_snapshot, promise, route, set_promise, validate,
+};
+
+mod proposal;
+#[doc(hidden)]
+pub use proposal::{APPLICATION, framed_len, put_framed};
+pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError};
+
+mod snapshot_head;
+pub use snapshot_head::{SnapshotHead, SnapshotHeadError};
+
+pub mod levels;

@@ -1,0 +1,306 @@
+//! The head of a snapshot, which this crate writes before the state machine's bytes.
+//!
+//! ```text
+//! content   magic "OARSNAP1" | head length: u32 LE | crc32 of the head: u32 LE | head | the state machine's bytes
+//! bare      magic "OARHEAD1" | the same up to the head, and nothing after it; from library level 3 on, never sent
+//! announce  content length: u64 LE | head                        (the data of a MsgSnapshot)
+//! ```
+//!
+//! The head is protobuf: version, position, configuration, members, the window of applied proposals, birth ids, and in
+//! version 2 the levels. Version 1 means levels 0 and 0, and equals the first release's byte for byte.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+
+use bytes::{Buf, Bytes};
+use oarlock_logstore::{SnapshotId, SnapshotMark, convert};
+use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels, record};
+use prost::Message;
+
+use crate::proposal::{Window, WindowError};
+use crate::{levels, peer};
+
+const MAGIC: [u8; 8] = *b"OARSNAP1";
+/// Begins a head without content. An older version refuses the file, instead of restoring an empty state from it.
+const BARE_MAGIC: [u8; 8] = *b"OARHEAD1";
+/// The version of a head without levels.
+const VERSION_1: u32 = 1;
+/// The version of a head with levels.
+const VERSION_2: u32 = 2;
+
+/// Everything that a node needs to continue after a snapshot, except the state machine's own bytes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SnapshotHead {
+    /// The end of the snapshot, and the configuration there.
+    pub mark: SnapshotMark,
+    /// The members there, the removed ids, and the levels.
+    pub cluster: Cluster,
+    /// The proposals applied up to there (O22).
+    pub window: Window,
+    /// The birth ids that members have published, by member.
+    pub births: BTreeMap<u64, u64>,
+}
+
+/// Why the head of a snapshot cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SnapshotHeadError {
+    /// The head could not be read: it is damaged or truncated, or the connection to the sender is lost.
+    #[error("cannot read the head of a snapshot")]
+    Io(#[from] io::Error),
+    /// The content does not begin like a snapshot of this crate.
+    #[error("not a snapshot of this kind")]
+    Magic,
+    /// The head is longer than this crate writes.
+    #[error("a head of {len} bytes is beyond the limit of {}", SnapshotHead::MAX)]
+    TooLarge {
+        /// The length of the head.
+        len: u64,
+    },
+    /// The head does not match its checksum.
+    #[error("the head of the snapshot is damaged")]
+    Checksum,
+    /// A newer version wrote it: upgrade this member first.
+    #[error("version {0} of the snapshot's head is not known here")]
+    Version(u32),
+    /// The snapshot is at a library level that this version does not read. Upgrade this member first.
+    #[error("the snapshot is of library level {needed}, this version reads up to {reads}")]
+    Level {
+        /// The level of the snapshot.
+        needed: u32,
+        /// The highest level that this version reads.
+        reads: u32,
+    },
+    /// The head is not valid protobuf, or a part of it cannot be decoded.
+    #[error("malformed head: {0}")]
+    Malformed(String),
+    /// Parts of the head contradict each other.
+    #[error("inconsistent head: {0}")]
+    Inconsistent(String),
+    /// The snapshot is a head without content, because its state machine keeps its own data. Read it with
+    /// [`SnapshotHead::read_any`].
+    #[error("the snapshot has no content: its state machine keeps its own data")]
+    NoContent,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Record {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(uint64, tag = "2")]
+    index: u64,
+    #[prost(uint64, tag = "3")]
+    term: u64,
+    #[prost(message, optional, tag = "4")]
+    conf_state: Option<record::ConfState>,
+    #[prost(bytes = "bytes", tag = "5")]
+    cluster: Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    window: Bytes,
+    #[prost(message, repeated, tag = "7")]
+    births: Vec<Birth>,
+    #[prost(uint32, tag = "8")]
+    library_level: u32,
+    #[prost(uint32, tag = "9")]
+    machine_level: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Birth {
+    #[prost(fixed64, tag = "1")]
+    member: u64,
+    #[prost(fixed64, tag = "2")]
+    birth: u64,
+}
+
+impl SnapshotHead {
+    /// The head of the snapshot at `mark`. All other arguments are as of that entry.
+    #[must_use]
+    pub const fn new(
+        mark: SnapshotMark,
+        cluster: Cluster,
+        window: Window,
+        births: BTreeMap<u64, u64>,
+    ) -> Self {
+        Self { mark, cluster, window, births }
+    }
+
+    /// The limit for an encoded head in bytes, so that it fits into the head of a message.
+    pub const MAX: usize = peer::MAX_HEAD - 4096;
+
+    /// The id of the snapshot.
+    #[must_use]
+    pub const fn id(&self) -> SnapshotId {
+        self.mark.id()
+    }
+
+    /// Encodes only the head.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let births = self.births.iter().map(|(&member, &birth)| Birth { member, birth });
+        let levels = self.cluster.levels();
+        let record = Record {
+            version: if levels == Levels::ZERO { VERSION_1 } else { VERSION_2 },
+            index: self.mark.index,
+            term: self.mark.term,
+            conf_state: Some(convert::conf_state_to_record(&self.mark.conf_state)),
+            cluster: self.cluster.encode().into(),
+            window: self.window.encode().into(),
+            births: births.collect(),
+            library_level: levels.library,
+            machine_level: levels.machine,
+        };
+        record.encode_to_vec().into()
+    }
+
+    /// Decodes only a head.
+    ///
+    /// # Errors
+    /// The bytes are not the result of [`encode`](Self::encode), or contradict themselves.
+    pub fn decode(bytes: Bytes) -> Result<Self, SnapshotHeadError> {
+        let malformed = |error: prost::DecodeError| SnapshotHeadError::Malformed(error.to_string());
+        if bytes.len() > Self::MAX {
+            return Err(SnapshotHeadError::TooLarge { len: bytes.len() as u64 });
+        }
+        let record = Record::decode(bytes).map_err(malformed)?;
+        if record.version != VERSION_1 && record.version != VERSION_2 {
+            return Err(SnapshotHeadError::Version(record.version));
+        }
+        let levels = Levels { library: record.library_level, machine: record.machine_level };
+        if (record.version == VERSION_2) != (levels.library > 0) {
+            return Err(SnapshotHeadError::Inconsistent(format!(
+                "version {} at level {levels}",
+                record.version
+            )));
+        }
+        if levels.library > levels::LIBRARY {
+            let (needed, reads) = (levels.library, levels::LIBRARY);
+            return Err(SnapshotHeadError::Level { needed, reads });
+        }
+        if record.index == 0 || record.term == 0 {
+            return Err(SnapshotHeadError::Inconsistent("it names no last entry".into()));
+        }
+        let conf_record = record.conf_state.unwrap_or_default();
+        let mut cluster = Cluster::decode(&record.cluster)
+            .map_err(|error| SnapshotHeadError::Malformed(error.to_string()))?;
+        cluster.raise_levels(levels);
+        cluster
+            .agrees_with(&conf_record)
+            .map_err(|error| SnapshotHeadError::Inconsistent(error.to_string()))?;
+        let conf_state = convert::conf_state_from_record(conf_record);
+        peer::check_conf_state(&conf_state)
+            .map_err(|error| SnapshotHeadError::Inconsistent(error.into()))?;
+        let window = Window::decode(&record.window)
+            .map_err(|error: WindowError| SnapshotHeadError::Malformed(error.to_string()))?;
+        let births = record.births.iter().map(|birth| (birth.member, birth.birth)).collect();
+        let mark = SnapshotMark { index: record.index, term: record.term, conf_state };
+        Ok(Self { mark, cluster, window, births })
+    }
+
+    /// Writes the head where a snapshot's content begins; the state machine's bytes follow.
+    ///
+    /// # Errors
+    /// The errors of `to`, and `InvalidInput` for a head beyond [`MAX`](Self::MAX).
+    pub fn write_to(&self, to: &mut dyn Write) -> io::Result<()> {
+        self.write_after(MAGIC, to)
+    }
+
+    /// Writes a whole snapshot without content, for a state machine that is durable up to this head (O36).
+    ///
+    /// # Errors
+    /// As for [`write_to`](Self::write_to).
+    pub fn write_bare(&self, to: &mut dyn Write) -> io::Result<()> {
+        self.write_after(BARE_MAGIC, to)
+    }
+
+    fn write_after(&self, magic: [u8; 8], to: &mut dyn Write) -> io::Result<()> {
+        let head = self.encode();
+        let len = u32::try_from(head.len()).ok().filter(|_| head.len() <= Self::MAX);
+        let len = len.ok_or_else(|| {
+            let error = SnapshotHeadError::TooLarge { len: head.len() as u64 };
+            io::Error::new(io::ErrorKind::InvalidInput, error)
+        })?;
+        to.write_all(&magic)?;
+        to.write_all(&len.to_le_bytes())?;
+        to.write_all(&crc32fast::hash(&head).to_le_bytes())?;
+        to.write_all(&head)
+    }
+
+    /// Reads the head and leaves `content` at the state machine's first byte.
+    ///
+    /// # Errors
+    /// The content does not begin with a head. No more than [`MAX`](Self::MAX) bytes are allocated.
+    pub fn read_from(content: &mut dyn Read) -> Result<Self, SnapshotHeadError> {
+        let (head, has_content) = Self::read_any(content)?;
+        if has_content { Ok(head) } else { Err(SnapshotHeadError::NoContent) }
+    }
+
+    /// As [`read_from`](Self::read_from), but also reads a [bare](Self::write_bare) head. Returns the head, and whether
+    /// the state machine's bytes follow.
+    ///
+    /// # Errors
+    /// The content does not begin with a head.
+    pub fn read_any(content: &mut dyn Read) -> Result<(Self, bool), SnapshotHeadError> {
+        let mut fixed = [0; 16];
+        content.read_exact(&mut fixed)?;
+        let mut fixed = fixed.as_slice();
+        let magic = fixed.copy_to_bytes(MAGIC.len());
+        let has_content = magic == MAGIC[..];
+        if !has_content && magic != BARE_MAGIC[..] {
+            return Err(SnapshotHeadError::Magic);
+        }
+        let (len, crc) = (fixed.get_u32_le(), fixed.get_u32_le());
+        if len as usize > Self::MAX {
+            return Err(SnapshotHeadError::TooLarge { len: u64::from(len) });
+        }
+        let mut head = vec![0; len as usize];
+        content.read_exact(&mut head)?;
+        if crc32fast::hash(&head) != crc {
+            return Err(SnapshotHeadError::Checksum);
+        }
+        Ok((Self::decode(head.into())?, has_content))
+    }
+
+    /// The cluster's limit of learners (L12). `None` for the snapshot of a founding from a backup, which is written
+    /// before the owner can set the limit.
+    #[doc(hidden)]
+    pub fn max_learners(&self) -> Option<u64> {
+        let limit = self.cluster.max_learners();
+        (self.mark.index > 1 || limit != DEFAULT_MAX_LEARNERS).then_some(limit)
+    }
+
+    /// Takes the limit of learners of the cluster that this snapshot replaces, if it has none itself.
+    #[doc(hidden)]
+    pub fn inherit_max_learners(mut self, replaced: &Cluster) -> Self {
+        let limit = self.max_learners().unwrap_or(replaced.max_learners());
+        self.cluster = self.cluster.with_max_learners(limit);
+        self
+    }
+
+    /// The data of a `MsgSnapshot`: the head, and the length of the content that is sent with it.
+    #[must_use]
+    pub fn announce(&self, content_len: u64) -> Bytes {
+        [content_len.to_le_bytes().as_slice(), &self.encode()].concat().into()
+    }
+
+    /// The content's length, as [`announce`](Self::announce) wrote it, without decoding the head.
+    #[doc(hidden)]
+    pub fn announced_len(data: impl Into<Bytes>) -> Result<u64, SnapshotHeadError> {
+        let len = data.into().try_get_u64_le();
+        len.map_err(|_| SnapshotHeadError::Malformed("cut off".into()))
+    }
+
+    /// Reads what [`announce`](Self::announce) wrote: the head and the content's length.
+    ///
+    /// # Errors
+    /// As for [`decode`](Self::decode).
+    pub fn parse_announcement(data: impl Into<Bytes>) -> Result<(Self, u64), SnapshotHeadError> {
+        let mut data = data.into();
+        let len = Self::announced_len(data.clone())?;
+        data.advance(size_of::<u64>());
+        Ok((Self::decode(data)?, len))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
