@@ -19,9 +19,7 @@ pub use oarlock_wal as wal;
 pub use {oarlock_membership as membership, oarlock_transport as transport, raft, slog};
 
 mod driver;
-pub use driver::{
-    Apply, ApplyQueue, Backup, Command, NodeBuilder, NodeHandle, Question, Reply, Results, Step,
-};
+pub use driver::{Apply, ApplyQueue, Backup, NodeBuilder, NodeHandle, Question, Reply, Results};
 
 mod waiter;
 pub use waiter::{Abandoned, Pending};
@@ -32,6 +30,7 @@ mod ask;
 
 // The crates below, by name: a glob would also publish the seams between them.
 
+pub use oarlock_core::driver::apply::{Command, Step};
 pub use oarlock_core::{
     Applied, ApplyError, AskError, Busy, ChangeMembersError, Committed, Comparison, Config,
     ConfigError, Difference, Fetch, Fingerprint, HeldBack, LevelError, LevelStatus, LinkStatus,

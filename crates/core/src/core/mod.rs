@@ -272,6 +272,11 @@ impl Core {
         self.leads_in().filter(|_| self.raw.raft.apply_to_current_term())
     }
 
+    /// The id of this member.
+    pub(crate) fn id(&self) -> u64 {
+        self.raw.raft.id
+    }
+
     /// Adopts the settings of `config` that may change while a node runs.
     pub const fn reconfigure(&mut self, config: &Config) {
         self.max_apply_bytes = config.0.max_apply_bytes;

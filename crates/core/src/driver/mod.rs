@@ -5,9 +5,12 @@
 #![expect(missing_docs, reason = "fields and accessors of a seam, whose names say all")]
 
 pub mod admission;
+pub mod apply;
 pub mod memory;
 pub mod publish;
+pub mod ready_loop;
 pub mod search;
+pub mod snapshot;
 pub mod stall;
 pub mod ticker;
 

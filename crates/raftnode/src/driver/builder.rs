@@ -11,10 +11,11 @@ use std::thread;
 use bytes::Bytes;
 use oarlock_core::bootstrap::{Recovered, record_own_data};
 use oarlock_core::driver::admission;
+use oarlock_core::driver::apply::{Applier, Machine, Step};
 use oarlock_core::driver::publish::Attributes;
+use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_core::{
-    Config, ConfigError, Core, MembersApplied, NoObserver, Observer, StartError, StateMachine,
-    WriteMode,
+    Config, ConfigError, Core, NoObserver, Observer, StartError, StateMachine, WriteMode,
 };
 use oarlock_logstore::{LogBatch, LogStore, SnapshotId, SnapshotStore};
 use oarlock_membership::{Levels, Member, Profile};
@@ -31,7 +32,6 @@ use super::peers::{PeerHandler, Queries};
 use super::reader::Reader;
 use super::shared::Shared;
 use super::shared::answers::{Answerer, Question};
-use super::step::Step;
 use super::timing::Timing;
 use super::waiters::Waiters;
 use super::welcome::Welcome;
@@ -228,7 +228,7 @@ impl NodeBuilder {
     /// [promise](Recovered::promise) and the [limit of learners](Recovered::record_max_learners).
     pub fn start<S: StateMachine, T: Transport>(
         mut self,
-        mut machine: S,
+        machine: S,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<NodeHandle<S::Output>, StartError> {
         let applied = machine.applied_index();
@@ -236,15 +236,15 @@ impl NodeBuilder {
         self.keeps_own_data = machine.keeps_own_data();
         let start = self.prepare(applied)?;
         start.shared.session_level.store(machine.session_level(), Ordering::Relaxed);
-        machine.level_changed(start.recovered.cluster.levels().machine);
+        let mut machine = Machine::new(machine, start.recovered.cluster.levels().machine);
         if let Some(id) = start.to_restore() {
             let restore = || {
                 let (_, mut content) = start.open(id)?;
-                machine.restore(id, &mut *content).map_err(StartError::Restore)
+                machine.state.restore(id, &mut *content).map_err(StartError::Restore)
             };
             start.shared.watch_first_restore(restore).map_err(StartError::Thread)??;
         }
-        machine.members_changed(&start.recovered.cluster);
+        machine.state.members_changed(&start.recovered.cluster);
         let Launched { handle, queue, finished } = start.launch(connect)?;
         let thread = thread::Builder::new()
             .name("oarlock-apply".into())
@@ -353,7 +353,7 @@ impl Start {
     }
 
     fn open(&self, id: SnapshotId) -> Result<(SnapshotHead, Box<dyn Read + Send>), StartError> {
-        Ok(snapshots::open(&*self.shared.snapshots, id)?)
+        Ok(open_snapshot(&*self.shared.snapshots, id)?)
     }
 
     /// Starts the node thread. The caller starts the apply loop.
@@ -404,12 +404,7 @@ impl Start {
         handler.add_unlisted();
 
         let stop = Arc::new(AtomicBool::new(false));
-        let members = MembersApplied {
-            cluster: Arc::clone(core.cluster()),
-            conf_state: core.conf_state(),
-            births: recovered.births.clone(),
-            changed: false,
-        };
+        let applier = Applier::new(&core, &recovered, applied, shared.gate.lock().own());
         let (jobs, pulled) = channel();
         let (finished, apply_done) = channel::<()>();
         let queue = ApplyQueue::new(
@@ -417,9 +412,8 @@ impl Start {
             Arc::clone(&shared),
             Arc::clone(&waiters),
             Arc::clone(&stop),
-            members,
+            applier,
             &recovered,
-            applied,
         );
         let reader = Reader::new(log, Arc::clone(&shared), Arc::clone(&stop));
         let threads = Threads { writer, reader, apply: jobs, apply_done, stop, _watcher: watcher };

@@ -6,13 +6,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::Unwelcome;
+use oarlock_core::driver::apply::MembersEntry;
 use oarlock_core::{
     Fetch, MembersApplied, NodeError, ReadError, Status, StepError, TransferError, WaitError,
 };
 use oarlock_logstore::{LogError, SnapshotMark};
-use oarlock_membership::{Cluster, Levels, ProposalId};
+use oarlock_membership::Cluster;
 use oarlock_transport::Refusal;
-use oarlock_wire::{AttributeUpdate, Forward, ForwardReply, SnapshotHead};
+use oarlock_wire::{Forward, ForwardReply, SnapshotHead};
 use raft::eraftpb::{Entry, Message};
 
 use super::backup::BackupRequest;
@@ -35,17 +36,8 @@ pub(crate) enum Control {
     Applied { index: u64, bytes: u64 },
     /// A snapshot was restored.
     Restored { mark: SnapshotMark, head: Box<SnapshotHead>, announcement: Bytes },
-    /// A committed conf change has to be validated.
-    Change { entry: Entry, reply: SyncSender<MembersApplied> },
-    /// A committed entry with a member's attributes has to be validated.
-    Attributes {
-        index: u64,
-        id: ProposalId,
-        update: AttributeUpdate,
-        reply: SyncSender<MembersApplied>,
-    },
-    /// A committed entry raises the levels.
-    Levels { index: u64, to: Levels, reply: SyncSender<MembersApplied> },
+    /// The apply loop has reached an entry that the core has to apply.
+    Members { entry: MembersEntry, reply: SyncSender<MembersApplied> },
     /// The apply thread or the snapshot thread failed, or a thread panicked. Ends the node.
     Failed(Arc<NodeError>),
     /// A snapshot of this node's own state is durable.

@@ -3,7 +3,7 @@
 //! The built-in apply thread (`super::apply`) is a short loop over an [`ApplyQueue`] that calls a
 //! [`StateMachine`](crate::StateMachine). An apply loop of your own pulls from the queue directly.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Weak};
@@ -11,23 +11,23 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::Recovered;
+use oarlock_core::driver::apply::{Applier, Command, Step};
+use oarlock_core::driver::snapshot::{SnapshotNotice, SnapshotSchedule};
 use oarlock_core::driver::{Fingerprints, after};
 use oarlock_core::util::failpoint::fail_point;
-use oarlock_core::{Applied, ApplyError, Config, MembersApplied, NodeError, Restore};
-use oarlock_wire::{Payload, Window};
+use oarlock_core::{Applied, ApplyError, NodeError, Restore};
+use oarlock_wire::Payload;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::backup::BackupRequest;
 use super::events::Control;
 use super::shared::Shared;
 use super::spin::Spin;
-use super::step::{Command, Step};
 use super::waiters::{Answers, Waiters};
 
 mod compare;
 pub(super) use compare::FingerprintRequest;
 
-mod due;
 mod snapshot;
 
 mod work;
@@ -37,31 +37,14 @@ use work::{End, Work};
 const FULL_BATCH_ENTRIES: usize = 4096;
 const FULL_BATCH_BYTES: u64 = 4 << 20;
 
-/// A snapshot whose file and mark are durable.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Written {
-    pub(super) index: u64,
-    /// Bytes of its content; 0 if it has none that followers can be sent.
-    pub(super) len: u64,
-}
-
 /// Messages of the node thread to the apply loop.
 #[derive(Debug)]
 pub(super) enum Job {
     Entries(Vec<Entry>),
     Restore(Restore),
-    /// Take a snapshot, however few entries were applied: a follower needs one.
-    Snapshot,
-    /// The snapshot that was being written is offered to followers, or was given up (`None`). The next one may be due.
-    SnapshotEnded(Option<Written>),
-    /// The snapshot could not be written, and the callers that asked for one were told so.
-    SnapshotFailed,
-    /// A caller asks for a snapshot that covers this index.
-    SnapshotCovering(u64),
+    Snapshot(SnapshotNotice),
     /// A caller asks for a view of the state.
     Backup(Weak<BackupRequest>),
-    /// The snapshot at this index is no longer offered to followers, so a head without content may replace it (O37).
-    DropContent(u64),
     /// The settings have changed.
     Reconfigured,
 }
@@ -126,24 +109,12 @@ pub struct ApplyQueue<R> {
     work: Work,
     /// Steps to be returned before anything else.
     upcoming: VecDeque<Step>,
-    /// Whether a follower needs a newer snapshot than the present ones.
-    follower_needs_snapshot: bool,
-    /// The indexes that callers want a snapshot to cover.
-    requested: BTreeSet<u64>,
+    applier: Applier,
+    schedule: SnapshotSchedule,
     /// The callers that wait for a backup, in order.
     backups: VecDeque<Weak<BackupRequest>>,
     /// Whether a backup has taken the last view. A snapshot or another backup may still be due, without a further job.
     gave_backup: bool,
-    /// Whether the newest snapshot has content that no member needs.
-    has_spare_content: bool,
-    /// This thread's copy of the settings that may change.
-    settings: Config,
-    /// Index and term of the last entry that was pulled.
-    applied: (u64, u64),
-    /// The index up to which the state contained every command at the start.
-    state_applied: u64,
-    window: Window,
-    members: MembersApplied,
     /// The machine's level for the step that was pulled last, and for what follows it.
     machine_level: u32,
     fingerprints: Fingerprints,
@@ -151,14 +122,6 @@ pub struct ApplyQueue<R> {
     compared: u64,
     /// The last comparison that was pulled and not taken, with the machine's level at its entry.
     fingerprint_request: Option<FingerprintRequest>,
-    /// The commit index at the start. The length of the log causes no snapshot before that is applied.
-    replay_end: u64,
-    snapshot_index: u64,
-    bytes_since_snapshot: u64,
-    /// Whether a snapshot was begun that followers cannot get yet. Until they can, they request another one.
-    writing: bool,
-    /// The newest complete snapshot; writing a newer one may have failed.
-    written: Written,
     /// Whether an [`Apply`] was returned and is not `done`.
     open: bool,
     /// Whether the node is stopping, or the queue has reported a failure to it.
@@ -169,7 +132,7 @@ pub struct ApplyQueue<R> {
 
 impl<R> std::fmt::Debug for ApplyQueue<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ApplyQueue").field("applied", &self.applied).finish_non_exhaustive()
+        f.debug_struct("ApplyQueue").field("applied", &self.applier.index()).finish_non_exhaustive()
     }
 }
 
@@ -225,7 +188,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
     /// The index up to which everything has been pulled.
     #[must_use]
     pub const fn applied(&self) -> u64 {
-        self.applied.0
+        self.applier.index()
     }
 
     fn open(&mut self) -> Apply<'_, R> {
@@ -271,19 +234,12 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.commands = 0;
             }
             Ok(Job::Restore(restore)) => self.work = Work::Restore(restore),
-            Ok(Job::Snapshot) => self.follower_needs_snapshot = true,
-            Ok(Job::SnapshotEnded(written)) => self.snapshot_ended(written),
-            Ok(Job::SnapshotFailed) => {
-                self.requested.clear();
-                self.snapshot_ended(None);
-            }
-            Ok(Job::SnapshotCovering(index)) => _ = self.requested.insert(index),
+            Ok(Job::Snapshot(notice)) => self.schedule.handle(notice),
             Ok(Job::Backup(request)) => {
                 self.backups.retain(|earlier| earlier.strong_count() > 0);
                 self.backups.push_back(request);
             }
-            Ok(Job::DropContent(index)) => self.drop_content(index),
-            Ok(Job::Reconfigured) => self.settings = self.shared.settings.lock().clone(),
+            Ok(Job::Reconfigured) => self.schedule.settings = self.shared.settings.lock().clone(),
             Err(RecvTimeoutError::Timeout) => return false,
             Err(RecvTimeoutError::Disconnected) => {
                 self.ended = true;
@@ -320,22 +276,24 @@ impl<R: Send + 'static> ApplyQueue<R> {
 }
 
 impl<R> ApplyQueue<R> {
-    /// The queue of a node that continues from `recovered`, and whose state contains the commands up to
-    /// `state_applied`.
+    /// The queue of a node that continues from `recovered`.
     pub(super) fn new(
         jobs: Receiver<Job>,
         shared: Arc<Shared>,
         waiters: Arc<Waiters<R>>,
         stop: Arc<AtomicBool>,
-        members: MembersApplied,
+        applier: Applier,
         recovered: &Recovered,
-        state_applied: u64,
     ) -> Self {
         Self {
             jobs,
             merges: false,
             next_job: None,
-            settings: shared.config.clone(),
+            schedule: SnapshotSchedule::new(
+                shared.config.clone(),
+                recovered,
+                shared.keeps_own_data,
+            ),
             shared,
             answers: Answers::new(Arc::clone(&waiters)),
             spin: Spin::new(),
@@ -345,27 +303,13 @@ impl<R> ApplyQueue<R> {
             stop,
             work: Work::Nothing,
             upcoming: VecDeque::new(),
-            follower_needs_snapshot: false,
-            requested: BTreeSet::new(),
             backups: VecDeque::new(),
             gave_backup: false,
-            has_spare_content: false,
-            applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
-            state_applied,
-            window: recovered.window.clone(),
-            machine_level: members.cluster.levels().machine,
-            members,
+            machine_level: applier.members().cluster.levels().machine,
+            applier,
             fingerprints: Fingerprints::default(),
             compared: recovered.last_index,
             fingerprint_request: None,
-            replay_end: recovered.hard_state.commit,
-            snapshot_index: recovered.applied(),
-            bytes_since_snapshot: 0,
-            writing: false,
-            written: Written {
-                index: recovered.applied(),
-                len: if recovered.is_bare() { 0 } else { recovered.snapshot_len },
-            },
             open: false,
             ended: false,
             finished: None,
@@ -380,7 +324,7 @@ impl<R> ApplyQueue<R> {
 
     /// Ends the node, because the state machine failed after the last applied entry.
     pub(super) fn fail_at_applied(&mut self, source: ApplyError) {
-        self.fail(Arc::new(NodeError::Apply { index: self.applied.0, source }));
+        self.fail(Arc::new(NodeError::Apply { index: self.applier.index(), source }));
     }
 
     /// Ends the node with this error.
@@ -491,7 +435,7 @@ impl<R: Send + 'static> Apply<'_, R> {
         let source = source.into();
         let error = match &self.queue.work {
             Work::Restored { mark, .. } => NodeError::Restore { index: mark.index, source },
-            _ => NodeError::Apply { index: self.queue.applied.0, source },
+            _ => NodeError::Apply { index: self.queue.applier.index(), source },
         };
         self.queue.fail(Arc::new(error));
     }

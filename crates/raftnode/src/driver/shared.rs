@@ -202,11 +202,6 @@ impl Shared {
         self.begins_with_restore.load(Ordering::Acquire)
     }
 
-    /// Whether this node's snapshots are heads without content, at the levels of `cluster` (O36).
-    pub(crate) fn has_bare_heads(&self, cluster: &Cluster) -> bool {
-        self.keeps_own_data && cluster.levels().library >= oarlock_wire::levels::BARE_HEADS
-    }
-
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Published) -> T) -> T {
         read(&self.published.lock())
     }

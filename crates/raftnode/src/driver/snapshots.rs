@@ -1,27 +1,25 @@
 //! Writes snapshots while entries are applied, sends them to followers, and receives them from a leader.
 
-use std::io::Read;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use oarlock_core::StartError;
 use oarlock_core::bootstrap::Recovered;
+use oarlock_core::driver::snapshot::OpenError;
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::hex::Hex;
-use oarlock_core::{NodeError, StartError};
 use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
-use oarlock_wire::{SnapshotHead, SnapshotHeadError};
+use oarlock_wire::SnapshotHead;
 
 use super::shared::Shared;
 
 mod receive;
 mod send;
-mod until_stop;
 mod wanted;
 mod write;
 pub(super) use receive::receive;
 pub(super) use send::Sending;
-pub(super) use until_stop::UntilStop;
 pub(super) use wanted::SnapshotRequests;
 pub(super) use write::write;
 
@@ -35,53 +33,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The pause after `failures` in a row.
 fn pause(failures: u32) -> Duration {
     PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(LONGEST_PAUSE)
-}
-
-/// Why a stored snapshot cannot be opened. The released errors of a node have room only for the text of a head's
-/// error, so the conversions keep all its causes in that text.
-#[derive(Debug)]
-pub(super) enum OpenError {
-    Store(SnapshotError),
-    Head { id: SnapshotId, source: SnapshotHeadError },
-}
-
-impl From<OpenError> for NodeError {
-    fn from(error: OpenError) -> Self {
-        match error {
-            OpenError::Store(error) => Self::Snapshot(error),
-            OpenError::Head { id, source } => {
-                Self::BadSnapshot { index: id.index, reason: Chain(&source).to_string() }
-            }
-        }
-    }
-}
-
-impl From<OpenError> for StartError {
-    fn from(error: OpenError) -> Self {
-        match error {
-            OpenError::Store(error) => Self::Snapshot(error),
-            OpenError::Head { id, source } => {
-                Self::SnapshotHead(format!("snapshot {id}: {}", Chain(&source)))
-            }
-        }
-    }
-}
-
-/// Opens a stored snapshot. Returns its verified head, and the rest as a reader for the state machine.
-pub(super) fn open(
-    store: &dyn SnapshotStore,
-    id: SnapshotId,
-) -> Result<(SnapshotHead, Box<dyn Read + Send>), OpenError> {
-    let mut content = store.open(id).map_err(OpenError::Store)?.content;
-    let bad = |source| OpenError::Head { id, source };
-    let head = SnapshotHead::read_from(&mut content).map_err(bad)?;
-    if head.id() != id {
-        return Err(bad(SnapshotHeadError::Inconsistent(format!(
-            "it says that it is {}",
-            head.id()
-        ))));
-    }
-    Ok((head, content))
 }
 
 /// The head of a stored snapshot with or without content.

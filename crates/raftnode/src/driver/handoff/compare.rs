@@ -19,18 +19,20 @@ pub(in crate::driver) struct FingerprintRequest {
 }
 
 impl<R> ApplyQueue<R> {
-    /// The entry at this index and term, which the member `by` proposed, is a step of a comparison.
-    pub(super) fn compare(&mut self, (index, term): (u64, u64), by: u64, step: ComparisonStep) {
+    /// The last entry, which the member `by` proposed, is a step of a comparison.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn compare(&mut self, by: u64, step: ComparisonStep) {
+        let (index, term) = (self.applier.index(), self.applier.term());
         if index <= self.compared {
             return;
         }
         let found = match step {
             ComparisonStep::Begin => {
-                if index > self.state_applied {
+                if index > self.applier.state_applied() {
                     let machine_level = self.machine_level;
                     self.fingerprint_request = Some(FingerprintRequest { index, machine_level });
                 }
-                self.fingerprints.begin(index, term, &self.members.cluster)
+                self.fingerprints.begin(index, term, &self.applier.members().cluster)
             }
             ComparisonStep::Answer { index, fingerprint } => {
                 self.fingerprints.add(index, by, fingerprint)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use oarlock_core::bootstrap::Unwelcome;
+use oarlock_core::driver::ready_loop::{self, Driver};
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{NodeEnd, NodeError};
@@ -12,13 +13,12 @@ use oarlock_wire::SnapshotHead;
 
 use super::Node;
 use crate::driver::events::Control;
-use crate::driver::writer::Job;
-use crate::driver::{apply, handoff};
+use crate::driver::handoff;
 
 impl Node {
     pub(super) fn on_control(&mut self, control: Control) -> Result<(), NodeError> {
         match control {
-            Control::Persisted { number } => self.persisted(number)?,
+            Control::Persisted { number } => self.persisted(number),
             Control::WriteFailed(error) => return Err(error.into()),
             Control::Fetched { fetch, entries } => {
                 if fetch.is_to_apply() {
@@ -35,33 +35,29 @@ impl Node {
             Control::Restored { mark, head, announcement } => {
                 self.restored(mark, *head, announcement)?;
             }
-            Control::Change { entry, reply } => {
-                let members = self.core.handle_change_committed(&entry);
-                self.on_events()?; // the transport learns of it before the state machine does
-                apply::reply(&reply, members);
-                self.release(); // O7
-            }
-            Control::Attributes { index, id, update, reply } => {
-                let members = self.core.handle_attributes_committed(index, id, &update);
-                self.on_events()?;
-                apply::reply(&reply, members);
-            }
-            Control::Levels { index, to, reply } => {
-                let members = self.core.handle_levels_committed(index, to);
-                self.follow_levels();
-                apply::reply(&reply, members);
+            Control::Members { entry, reply } => {
+                ready_loop::apply_members(self, entry, |node, members| {
+                    node.follow_levels();
+                    // The channel holds the only answer; an error means that the apply loop has ended.
+                    let _ = reply.try_send(members);
+                })?;
             }
             Control::SnapshotTaken { mark, announcement } => {
-                self.snapshot_taken(mark, announcement)?;
+                let sent = self.out.sending.oldest();
+                self.compactor.snapshot_written(&mut self.core, mark, announcement, sent)?;
+                self.begin_compaction_tasks()?;
             }
             Control::SnapshotFailed => self.snapshot_failed(),
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
-                self.snapshot_marked(mark, announcement)?;
+                let sent = self.out.sending.oldest();
+                self.compactor.snapshot_marked(&mut self.core, mark, announcement, sent)?;
+                self.begin_compaction_tasks()?;
             }
             Control::Reconfigured => {
                 self.settings = self.shared.settings.lock().clone();
                 self.core.reconfigure(&self.settings);
+                self.compactor.settings = self.settings.clone();
                 self.tell_apply(handoff::Job::Reconfigured);
             }
             Control::SnapshotSent { to, index, ok } => {
@@ -115,14 +111,18 @@ impl Node {
             id:% = Hex(self.shared.id), index;
             "the state was replaced by the leader's snapshot of entry {index}"
         );
-        self.core.handle_restored(mark, head, announcement);
+        self.compactor.restored(
+            &mut self.core,
+            mark,
+            head,
+            announcement,
+            self.out.sending.oldest(),
+        );
         self.follow_levels();
         self.on_events()?;
         self.publish();
         self.answer_reads();
-        self.log_sizes.forget(index);
-        self.submit(Job::Release(index + 1))?;
-        self.purge_snapshots();
+        self.begin_compaction_tasks()?;
         self.shared.subscribers.update(|now| now.snapshot_installed = index);
         Ok(())
     }

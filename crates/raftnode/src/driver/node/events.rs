@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_core::driver::snapshot::SnapshotNotice;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Event, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange};
@@ -44,7 +45,7 @@ impl Node {
                             id:% = Hex(self.shared.id), to:%;
                             "member {to} needs a newer snapshot than there is; one is written"
                         );
-                        self.tell_apply(handoff::Job::Snapshot);
+                        self.tell_apply(handoff::Job::Snapshot(SnapshotNotice::Wanted));
                     }
                 }
                 Event::Quarantined(quarantine) => {
@@ -153,7 +154,7 @@ impl Node {
         self.shared.subscribers.update(|now| now.cluster = Some(Arc::clone(self.core.cluster())));
     }
 
-    pub(super) fn role_changed(&mut self, change: RoleChange) {
+    pub(super) fn on_role_change(&mut self, change: RoleChange) {
         let RoleChange { mut vitals, new_leader } = change;
         vitals.applied = self.applied();
         if new_leader {

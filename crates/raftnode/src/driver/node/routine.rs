@@ -1,6 +1,7 @@
 //! Decides which reports and answers are not worth a wake (O35). A wake costs more than a small entry.
 
 use oarlock_core::Effects;
+use oarlock_core::driver::ready_loop::Driver;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
 use super::Node;

@@ -1,23 +1,18 @@
 //! Writes snapshots of this node's own state while entries are applied.
 
-use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use oarlock_core::SnapshotView;
+use oarlock_core::driver::snapshot::write_snapshot;
 use oarlock_core::util::chain::Chain;
-use oarlock_core::util::failpoint::fail_point;
+use oarlock_core::util::hex::Hex;
+use oarlock_wire::SnapshotHead;
 
-use super::UntilStop;
 use crate::driver::events::Control;
 use crate::driver::panicked;
 use crate::driver::shared::Shared;
-use oarlock_core::SnapshotView;
-#[cfg(feature = "failpoints")]
-use oarlock_core::util::failpoint::injected;
-use oarlock_core::util::hex::Hex;
-use oarlock_logstore::{SnapshotError, SnapshotStore};
-use oarlock_wire::SnapshotHead;
 
 /// Writes a snapshot of this node's state on a new thread. Unless the node stops, the outcome is reported, as
 /// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.
@@ -32,13 +27,12 @@ pub(in crate::driver) fn write(
     let (worker, stop) = (Arc::clone(shared), Arc::clone(stop));
     let spawned = thread::Builder::new().name("oarlock-snapshot".into()).spawn(move || {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            write_file(worker.id, &*worker.snapshots, &stop, &head, view.as_mut())
+            write_snapshot(worker.id, &*worker.snapshots, &head, view.as_mut(), &stop)
         }));
         let is_bare = view.is_none();
         drop(view);
         match outcome {
-            Ok(Ok(len)) => {
-                let announcement = head.announce(if is_bare { 0 } else { len });
+            Ok(Ok(announcement)) => {
                 worker.counters.bare_heads.add(is_bare.into());
                 worker.counters.snapshots_taken.add(1);
                 worker.inbox.control(Control::SnapshotTaken { mark: head.mark, announcement });
@@ -74,30 +68,4 @@ impl Shared {
         self.counters.snapshots_failed.add(1);
         self.inbox.control(Control::SnapshotFailed);
     }
-}
-
-fn write_file(
-    id: u64,
-    store: &dyn SnapshotStore,
-    stop: &Arc<AtomicBool>,
-    head: &SnapshotHead,
-    view: Option<&mut Box<dyn SnapshotView>>,
-) -> Result<u64, SnapshotError> {
-    let wrap = |source: io::Error| SnapshotError::io("write", source);
-    let mut sink = store.create(head.id())?;
-    {
-        let mut buffered = BufWriter::with_capacity(1 << 16, UntilStop::new(&mut sink, stop));
-        match view {
-            Some(view) => {
-                head.write_to(&mut buffered).map_err(wrap)?;
-                view.write_to(&mut buffered).map_err(wrap)?;
-            }
-            None => head.write_bare(&mut buffered).map_err(wrap)?,
-        }
-        buffered.flush().map_err(wrap)?;
-    }
-    fail_point!("raftBeforeCommitSnap", id, Err(wrap(injected())));
-    let len = sink.commit()?;
-    fail_point!("raftAfterCommitSnap", id, Err(wrap(injected())));
-    Ok(len)
 }

@@ -4,9 +4,10 @@ use std::io::Read;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oarlock_core::Committed;
 use oarlock_logstore::SnapshotId;
 use oarlock_membership::{Cluster, ProposalId};
+
+use crate::Committed;
 
 /// One step of an apply loop. The enum is exhaustive on purpose: a loop must not skip a kind that it does not know, so
 /// a new kind is a breaking change.
@@ -15,7 +16,7 @@ pub enum Step {
     Command(Command),
     /// The new members: at the start, after a change, and after a snapshot.
     Members(Arc<Cluster>),
-    /// Replace the state by this snapshot, which is always newer than the state (O23). Read the content to its end
+    /// Replace the state by this snapshot, which is always newer than the state. Read the content to its end
     /// before you discard the old state. It is verified while it is read, so an error may come late.
     Snapshot {
         /// The snapshot: the last entry that it covers.
@@ -37,7 +38,7 @@ impl std::fmt::Debug for Step {
     }
 }
 
-/// A committed proposal; give it to [`Apply::answer`](crate::Apply::answer) with its result.
+/// A committed proposal; give it to `Apply::answer` with its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Command {

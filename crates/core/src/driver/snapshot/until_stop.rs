@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A reader or writer that fails once `stop` is set. A state machine can be interrupted nowhere else.
-pub(in crate::driver) struct UntilStop<T> {
+#[derive(Debug)]
+pub struct UntilStop<T> {
     inner: T,
     stop: Arc<AtomicBool>,
 }
 
 impl<T> UntilStop<T> {
-    pub(in crate::driver) fn new(inner: T, stop: &Arc<AtomicBool>) -> Self {
+    pub fn new(inner: T, stop: &Arc<AtomicBool>) -> Self {
         Self { inner, stop: Arc::clone(stop) }
     }
 

@@ -1,0 +1,226 @@
+//! Turns committed entries into the steps of an apply loop: in order, each once, without a gap (O22, O23).
+
+use std::sync::Arc;
+
+use oarlock_logstore::SnapshotMark;
+use oarlock_membership::{Levels, ProposalId};
+use oarlock_wire::{AttributeUpdate, ComparisonStep, Payload, SnapshotHead, Verdict, Window};
+use raft::eraftpb::{Entry, EntryType};
+
+use super::Command;
+use crate::bootstrap::Recovered;
+use crate::{Core, MembersApplied, NodeError};
+
+/// The state that an apply loop keeps beside the state machine's: all that the head of a snapshot holds.
+#[derive(Debug)]
+pub struct Applier {
+    /// Index and term of the last entry that was taken.
+    applied: (u64, u64),
+    /// The index up to which the state contained every command at the start.
+    state_applied: u64,
+    window: Window,
+    members: MembersApplied,
+    /// The highest levels that this member reads.
+    readable: Levels,
+}
+
+/// What an apply loop does for one entry.
+#[derive(Debug)]
+pub enum Action {
+    /// Nothing: the entry is empty, or a duplicate.
+    Skip,
+    /// Tell the proposer that the outcome is unknown: the proposal is older than the window, and takes no effect.
+    Stale(ProposalId),
+    /// Nothing: the state machine's own data contains this command.
+    Contained(ProposalId),
+    /// Apply this command.
+    Command(Command),
+    /// The core has applied a [`MembersEntry`]. If the members have `changed`, tell the state machine.
+    Members { changed: bool },
+    /// Take this step of a comparison of the states, which the member `origin` has proposed.
+    Comparison { origin: u64, step: ComparisonStep },
+}
+
+/// A committed entry that changes the members, their attributes or the levels. Only the core can apply it.
+#[derive(Debug)]
+pub enum MembersEntry {
+    Change(Entry),
+    Attributes { index: u64, id: ProposalId, update: AttributeUpdate },
+    Levels { index: u64, to: Levels },
+}
+
+impl MembersEntry {
+    /// For [`apply_members`](crate::driver::ready_loop::apply_members).
+    pub(in crate::driver) fn apply_to(self, core: &mut Core) -> MembersApplied {
+        match self {
+            Self::Change(entry) => core.handle_change_committed(&entry),
+            Self::Attributes { index, id, update } => {
+                core.handle_attributes_committed(index, id, &update)
+            }
+            Self::Levels { index, to } => core.handle_levels_committed(index, to),
+        }
+    }
+}
+
+impl Applier {
+    /// For a `core` that has just been made from `recovered`. The state contains the commands up to `state_applied`.
+    #[must_use]
+    pub fn new(core: &Core, recovered: &Recovered, state_applied: u64, readable: Levels) -> Self {
+        Self {
+            applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
+            state_applied,
+            window: recovered.window.clone(),
+            members: MembersApplied {
+                cluster: Arc::clone(core.cluster()),
+                conf_state: core.conf_state(),
+                births: recovered.births.clone(),
+                changed: false,
+            },
+            readable,
+        }
+    }
+
+    /// The index of the last entry that was taken.
+    #[must_use]
+    pub const fn index(&self) -> u64 {
+        self.applied.0
+    }
+
+    /// The term of that entry.
+    #[must_use]
+    pub const fn term(&self) -> u64 {
+        self.applied.1
+    }
+
+    /// The index up to which the state contained every command at the start.
+    #[must_use]
+    pub const fn state_applied(&self) -> u64 {
+        self.state_applied
+    }
+
+    /// The members and the levels after the last entry.
+    #[must_use]
+    pub const fn members(&self) -> &MembersApplied {
+        &self.members
+    }
+
+    /// Takes the next committed entry. `ask_core` has [`apply_members`](crate::driver::ready_loop::apply_members)
+    /// called, and returns the result.
+    ///
+    /// # Errors
+    /// The entry leaves a gap or cannot be read, or `ask_core` has failed. The node has to end.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub fn take<E: From<NodeError>>(
+        &mut self,
+        entry: Entry,
+        ask_core: impl FnOnce(MembersEntry) -> Result<MembersApplied, E>,
+    ) -> Result<Action, E> {
+        let (index, term) = (entry.index, entry.term);
+        let bad = |reason| NodeError::BadEntry { index, reason };
+        if index <= self.applied.0 {
+            return Ok(Action::Skip); // applied before (O23)
+        }
+        if index != self.applied.0 + 1 {
+            return Err(bad(format!("it follows entry {}", self.applied.0)).into());
+        }
+        let action = if entry.get_entry_type() == EntryType::EntryNormal {
+            let payload = Payload::from_entry(entry).map_err(|error| bad(error.to_string()))?;
+            match (payload.id().map(|id| (id, self.window.accept(id))), payload) {
+                (Some((_, Verdict::Duplicate)), _) => Action::Skip, // the first one was answered (O22)
+                (Some((id, Verdict::Stale)), _) => Action::Stale(id),
+                (_, payload) => match payload {
+                    Payload::Application { id, .. } if index <= self.state_applied => {
+                        Action::Contained(id)
+                    }
+                    Payload::Application { id, data } => {
+                        Action::Command(Command { index, term, data, id })
+                    }
+                    Payload::Attributes { id, update } => {
+                        self.follow(ask_core(MembersEntry::Attributes { index, id, update })?)
+                    }
+                    Payload::Levels(to) => {
+                        self.check_levels(index, to)?;
+                        self.follow(ask_core(MembersEntry::Levels { index, to })?)
+                    }
+                    Payload::Comparison { id, step } => {
+                        Action::Comparison { origin: id.origin, step }
+                    }
+                    Payload::Empty => Action::Skip,
+                    other => return Err(bad(format!("nothing applies {other:?}")).into()),
+                },
+            }
+        } else {
+            self.follow(ask_core(MembersEntry::Change(entry))?)
+        };
+        self.applied = (index, term);
+        Ok(action)
+    }
+
+    fn follow(&mut self, members: MembersApplied) -> Action {
+        // Proposals that a removed member still had in flight take no effect, so their ids need not be remembered
+        // (O22).
+        for origin in members.gone() {
+            self.window.close(origin);
+        }
+        self.members = members;
+        Action::Members { changed: self.members.changed }
+    }
+
+    /// Peers send only entries that this member reads, so this is a bug, or the log belongs to another member.
+    fn check_levels(&self, index: u64, needed: Levels) -> Result<(), NodeError> {
+        let reads = self.readable;
+        if reads.covers(needed) { Ok(()) } else { Err(NodeError::Level { index, needed, reads }) }
+    }
+
+    /// Begins the restore of a leader's snapshot at `index`. Returns what `open` returns, with the head as this member
+    /// takes it.
+    ///
+    /// # Errors
+    /// The snapshot is not newer than the state, cannot be opened, or is of a level that this member does not read.
+    pub fn begin_restore<C>(
+        &self,
+        index: u64,
+        open: impl FnOnce() -> Result<(SnapshotHead, C), NodeError>,
+    ) -> Result<(SnapshotHead, C), NodeError> {
+        if index <= self.applied.0 {
+            let reason = format!("entry {} is applied already", self.applied.0);
+            return Err(NodeError::BadSnapshot { index, reason }); // never backwards (O23)
+        }
+        let (head, content) = open()?;
+        let head = head.inherit_max_learners(&self.members.cluster);
+        self.check_levels(index, head.cluster.levels())?;
+        Ok((head, content))
+    }
+
+    /// The state machine has restored the snapshot with this mark and head.
+    pub fn restored(&mut self, mark: &SnapshotMark, head: &SnapshotHead) {
+        self.applied = (mark.index, mark.term);
+        self.window = head.window.clone();
+        self.members = MembersApplied {
+            cluster: Arc::new(head.cluster.clone()),
+            conf_state: mark.conf_state.clone(),
+            births: head.births.clone(),
+            changed: true,
+        };
+    }
+
+    /// Whether the state is that of the last entry, so that a snapshot of it may be taken between two batches.
+    #[must_use]
+    pub fn may_take_view(&self) -> bool {
+        self.applied.0 > 0
+            && self.applied.0 >= self.state_applied // a state that is ahead of the log is not this index's (O9)
+            && !self.members.conf_state.get_voters().is_empty()
+    }
+
+    /// The head for a snapshot of the present state.
+    #[must_use]
+    pub fn head(&self) -> SnapshotHead {
+        let (index, term) = self.applied;
+        SnapshotHead {
+            mark: SnapshotMark { index, term, conf_state: self.members.conf_state.clone() },
+            cluster: (*self.members.cluster).clone(),
+            window: self.window.clone(),
+            births: self.members.births.clone(),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Writes and opens the file of a snapshot: its head, and then the state machine's content.
+
+use std::io::{self, BufWriter, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
+use oarlock_wire::{SnapshotHead, SnapshotHeadError};
+
+use super::UntilStop;
+use crate::util::chain::Chain;
+use crate::util::failpoint::fail_point;
+#[cfg(feature = "failpoints")]
+use crate::util::failpoint::injected;
+use crate::{NodeError, SnapshotView, StartError};
+
+/// Makes a snapshot of `member` durable, unless `stop` is set meanwhile; without a view, a head without content.
+/// Returns its announcement, which then has a length of 0.
+///
+/// # Errors
+/// The store's or the view's. Nothing is lost, since the log is not compacted.
+pub fn write_snapshot(
+    member: u64,
+    store: &dyn SnapshotStore,
+    head: &SnapshotHead,
+    view: Option<&mut Box<dyn SnapshotView>>,
+    stop: &Arc<AtomicBool>,
+) -> Result<Bytes, SnapshotError> {
+    let wrap = |source: io::Error| SnapshotError::io("write", source);
+    let has_content = view.is_some();
+    let mut sink = store.create(head.id())?;
+    {
+        let mut buffered = BufWriter::with_capacity(1 << 16, UntilStop::new(&mut sink, stop));
+        match view {
+            Some(view) => {
+                head.write_to(&mut buffered).map_err(wrap)?;
+                view.write_to(&mut buffered).map_err(wrap)?;
+            }
+            None => head.write_bare(&mut buffered).map_err(wrap)?,
+        }
+        buffered.flush().map_err(wrap)?;
+    }
+    fail_point!("raftBeforeCommitSnap", member, Err(wrap(injected())));
+    let len = sink.commit()?;
+    fail_point!("raftAfterCommitSnap", member, Err(wrap(injected())));
+    Ok(head.announce(if has_content { len } else { 0 }))
+}
+
+/// Why a stored snapshot cannot be opened. The released errors of a node hold only the text of a head's
+/// error, so the conversions keep all its causes in that text.
+#[derive(Debug)]
+pub enum OpenError {
+    Store(SnapshotError),
+    Head { id: SnapshotId, source: SnapshotHeadError },
+}
+
+impl From<OpenError> for NodeError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Store(error) => Self::Snapshot(error),
+            OpenError::Head { id, source } => {
+                Self::BadSnapshot { index: id.index, reason: Chain(&source).to_string() }
+            }
+        }
+    }
+}
+
+impl From<OpenError> for StartError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Store(error) => Self::Snapshot(error),
+            OpenError::Head { id, source } => {
+                Self::SnapshotHead(format!("snapshot {id}: {}", Chain(&source)))
+            }
+        }
+    }
+}
+
+/// Opens a stored snapshot. Returns its verified head, and the rest as a reader for the state machine.
+///
+/// # Errors
+/// [`OpenError`].
+pub fn open_snapshot(
+    store: &dyn SnapshotStore,
+    id: SnapshotId,
+) -> Result<(SnapshotHead, Box<dyn Read + Send>), OpenError> {
+    let mut content = store.open(id).map_err(OpenError::Store)?.content;
+    let bad = |source| OpenError::Head { id, source };
+    let head = SnapshotHead::read_from(&mut content).map_err(bad)?;
+    if head.id() != id {
+        return Err(bad(SnapshotHeadError::Inconsistent(format!(
+            "it says that it is {}",
+            head.id()
+        ))));
+    }
+    Ok((head, content))
+}

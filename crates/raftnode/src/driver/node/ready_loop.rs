@@ -1,0 +1,156 @@
+//! The ready loop on threads: where each stage of a Ready goes.
+//!
+//! [`oarlock_core::driver::ready_loop`] calls these methods in the order that Raft demands, for the simulator too.
+
+use std::time::Instant;
+
+use oarlock_core::driver::entry_bytes;
+use oarlock_core::driver::ready_loop::{self, Driver};
+use oarlock_core::{
+    Core, Effects, Fetch, Held, NodeError, Persist, ReadsConfirmed, Restore, Role, RoleChange,
+};
+use raft::eraftpb::{Entry, Message};
+
+use super::{Node, routine};
+use crate::driver::handoff;
+use crate::driver::inbox::Urgency;
+use crate::driver::writer::Job;
+
+/// The approximate memory of a persist stage beside its entries, and of each message that waits for it, in bytes.
+const STAGE_BYTES: u64 = 256;
+
+/// How the writer thread treats a persist stage.
+pub(in crate::driver) struct WriteHint {
+    /// Whether another member waits for it.
+    awaited: bool,
+    urgency: Urgency,
+    /// The memory that the stage holds beside its entries, in bytes.
+    overhead: u64,
+}
+
+impl Node {
+    /// Does all work that the core has, after an input.
+    pub(super) fn poll(&mut self) -> Result<(), NodeError> {
+        let pressure = self.pressure();
+        self.core.set_pressure(pressure);
+        ready_loop::drain(self)?;
+        if std::mem::take(&mut self.is_compaction_due) {
+            self.compactor.compact(&mut self.core, self.out.sending.oldest())?;
+            self.begin_compaction_tasks()?;
+        }
+        self.on_events()?;
+        self.publish();
+        self.answer_goals();
+        Ok(())
+    }
+
+    /// The writer has made the persist stages up to `number` durable.
+    pub(super) fn persisted(&mut self, number: u64) {
+        while let Some(&(first, _, bytes)) = self.writes.front()
+            && first <= number
+        {
+            self.writes.pop_front();
+            self.unsynced -= bytes;
+        }
+        ready_loop::persisted(self, number);
+    }
+}
+
+impl Driver for Node {
+    type Error = NodeError;
+    type WriteHint = WriteHint;
+
+    fn parts(&mut self) -> (&mut Core, &mut Held) {
+        (&mut self.core, &mut self.held)
+    }
+
+    fn prepare(&mut self, effects: &mut Effects) -> WriteHint {
+        self.follow_levels(); // before anything is sent
+        if !self.ticker.is_inert() {
+            self.repeats.withhold(effects);
+        }
+        let held = &effects.after_persist.messages;
+        WriteHint {
+            // No other member waits for a leader's own write, because the followers already have the entries (O4).
+            awaited: self.core.vitals().role != Role::Leader || !held.is_empty(),
+            urgency: routine::urgency_of_write(effects),
+            overhead: STAGE_BYTES * (1 + held.len() as u64),
+        }
+    }
+
+    fn role_changed(&mut self, change: RoleChange) {
+        self.on_role_change(change);
+    }
+
+    fn publish(&mut self) {
+        let mut vitals = self.core.vitals();
+        vitals.applied = self.applied();
+        let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
+        let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
+        let leads_alone = leadership.0.is_some() && self.core.is_alone();
+        let shown = (vitals, self.core.durable_index(), leads_alone);
+        if self.shown != Some(shown) {
+            self.shown = Some(shown);
+            self.waiters.note_progress(&vitals);
+            self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone) = shown);
+        }
+        if std::mem::replace(&mut self.leadership, leadership) != leadership {
+            self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41
+        }
+    }
+
+    fn reads_confirmed(&mut self, reads: ReadsConfirmed) {
+        self.reads.confirm(reads.tokens, reads.index);
+        self.answer_reads();
+    }
+
+    /// The apply loop gets whole batches, so one batch may exceed the limit.
+    fn is_apply_full(&self) -> bool {
+        self.unapplied > self.settings.max_apply_backlog
+    }
+
+    fn apply(&mut self, entries: Vec<Entry>) {
+        self.unapplied += entries.iter().map(entry_bytes).sum::<u64>();
+        self.tell_apply(handoff::Job::Entries(entries));
+    }
+
+    fn restore(&mut self, restore: Restore) {
+        self.restoring = true;
+        self.tell_apply(handoff::Job::Restore(restore));
+    }
+
+    fn send_early(&mut self, messages: Vec<Message>) {
+        while let Some((to, reply)) = self.core.poll_accepted() {
+            self.out.forward_reply(to, &reply, &messages);
+        }
+        self.send(messages);
+    }
+
+    fn send(&mut self, messages: Vec<Message>) {
+        self.out.send(messages, self.core.gone());
+    }
+
+    fn is_writing(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    fn write(&mut self, persist: Persist, hint: WriteHint) -> Result<(), NodeError> {
+        let WriteHint { awaited, urgency, overhead } = hint;
+        self.compactor.appended(&persist);
+        let (number, bytes) = (persist.number, persist.bytes() + overhead);
+        self.unsynced += bytes;
+        self.writes.push_back((number, Instant::now(), bytes));
+        self.submit(Job::Write { persist, awaited, urgency })
+    }
+
+    fn fetch(&mut self, fetch: Fetch) -> Result<(), NodeError> {
+        if fetch.is_to_apply() {
+            self.reading = Some(Instant::now());
+        }
+        Ok(self.threads.reader.submit(fetch)?)
+    }
+
+    fn handle_events(&mut self) -> Result<(), NodeError> {
+        self.on_events()
+    }
+}
