@@ -7,10 +7,12 @@ pub use {
 };
 
 mod core;
-pub use core::{
-    AfterPersist, ApplyStage, Core, Effects, Event, Held, MembersApplied, Now, Persist,
-    ReadsConfirmed, Restore, RoleChange, StepError, must_persist_before_apply, prune_messages,
-    should_wait_wal_sync,
+pub use core::{Core, StepError, must_persist_before_apply, should_wait_wal_sync};
+
+mod effects;
+pub use effects::{
+    AfterPersist, ApplyStage, Effects, Event, Held, MembersApplied, Now, Persist, ReadsConfirmed,
+    Restore, RoleChange, prune_messages,
 };
 
 pub mod bootstrap;

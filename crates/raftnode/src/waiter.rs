@@ -174,9 +174,10 @@ impl<T, E: Abandoned> Drop for Resolver<T, E> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::task::Wake;
     use std::thread;
+
+    use super::*;
 
     #[derive(Debug, PartialEq, Eq)]
     struct Lost;

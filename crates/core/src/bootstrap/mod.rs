@@ -259,7 +259,7 @@ impl Recovered {
     /// a crash, the next incarnation keeps the promise even if its configuration is another one. The core never
     /// promises more than this call recorded; without it, the core promises nothing.
     /// `NodeBuilder` makes this call; make it yourself if you create the
-    /// [`Core`](crate::core::Core).
+    /// [`Core`](crate::Core).
     ///
     /// Writes and syncs only if the promise is longer than any before. Only [`forget_promises`] shortens it.
     ///
@@ -300,7 +300,7 @@ impl Recovered {
 }
 
 /// Records that no promise longer than `longest` is in force, so that later starts need not wait for one. Call it only
-/// when the core says so ([`Event::PromisesKept`](crate::core::Event::PromisesKept)), and never while
+/// when the core says so ([`Event::PromisesKept`](crate::Event::PromisesKept)), and never while
 /// [`Recovered::promise`] runs.
 ///
 /// The record is not synced. If a crash undoes it, the next start waits once more.
@@ -318,7 +318,7 @@ pub fn forget_promises(store: &mut dyn LogStore, longest: Duration) -> Result<()
 
 /// Records durably that the log is used with a state machine that keeps its own data. From then on a rescue discards
 /// entries only if it is told what the state machine has applied (O38). `NodeBuilder` makes this
-/// call; make it yourself if you create the [`Core`](crate::core::Core).
+/// call; make it yourself if you create the [`Core`](crate::Core).
 ///
 /// # Errors
 /// The log could not be read or written. The member must not start.

@@ -51,7 +51,7 @@ impl Recovered {
 
     /// Checks that the fields which describe the log are as the boot returned them.
     /// `NodeBuilder` makes this check; make it yourself if you create the
-    /// [`Core`](crate::core::Core).
+    /// [`Core`](crate::Core).
     ///
     /// # Errors
     /// [`FieldChanged`] names one of the changed fields.

@@ -15,8 +15,9 @@ use oarlock_logstore::LogError;
 use raft::StateRole;
 use raft::eraftpb::Entry;
 
-use super::{ApplyStage, Core, must_persist_before_apply};
+use super::{Core, must_persist_before_apply};
 use crate::Fetch;
+use crate::effects::ApplyStage;
 
 /// How far committed entries have been handed over.
 #[derive(Debug)]
@@ -111,7 +112,7 @@ impl Core {
     /// The next committed entries to apply: up to [`Config::max_apply_bytes`](crate::Config::max_apply_bytes), at least
     /// one. `None` if there are none, or if they are [held back](Self::hold_apply) or have to be
     /// [read](Self::poll_fetch) first. They are durable here (O3), and follow those returned before, by this method or
-    /// in [`Effects::apply`](super::Effects::apply).
+    /// in [`Effects::apply`](crate::Effects::apply).
     pub fn poll_apply(&mut self) -> Option<ApplyStage> {
         let entries = self.next_to_apply();
         (!entries.is_empty()).then_some(ApplyStage { entries })

@@ -18,7 +18,7 @@ impl Core {
 
     /// A head without content and its mark are durable, and so is the state machine up to `index` (O36). The log may be
     /// compacted. Followers are never offered such a head: one that needs the state causes an
-    /// [`Event::SnapshotWanted`](super::Event::SnapshotWanted).
+    /// [`Event::SnapshotWanted`](crate::Event::SnapshotWanted).
     pub fn handle_bare_head_ready(&mut self, index: u64) {
         assert!(index <= self.pipeline.durable_index(), "a head of what is not durable (O9)");
         self.raw.mut_store().set_bare_head(index);

@@ -32,8 +32,9 @@ use oarlock_membership::Configuration;
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
-use super::{Core, entry_bytes};
+use super::Core;
 use crate::Config;
+use crate::effects::entry_bytes;
 
 #[derive(Debug)]
 pub(super) struct Inflight {

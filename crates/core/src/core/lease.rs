@@ -37,10 +37,11 @@ use oarlock_wire::{self as wire, Refused};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, StateRole};
 
-use super::{Core, Event, StepError};
+use super::{Core, StepError};
 use crate::Config;
 use crate::bootstrap::Recovered;
 use crate::config::LEASE_SLACK;
+use crate::effects::Event;
 
 /// The promises that this node gave as a follower, and those that it got as a leader.
 #[derive(Debug)]

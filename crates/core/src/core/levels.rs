@@ -7,7 +7,8 @@ use oarlock_wire::levels::Rises;
 use raft::StateRole;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
-use super::{Core, MembersApplied};
+use super::Core;
+use crate::effects::MembersApplied;
 
 impl Core {
     /// The entries of the log that raise the levels.

@@ -4,8 +4,9 @@ use oarlock_wire::{Refused, View, validate};
 use raft::SnapshotStatus;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Core, Event};
+use super::Core;
 use crate::Quarantine;
+use crate::effects::Event;
 
 /// The number of read rounds that a leader may have open for other members. Each member has one at a time, and another
 /// if that takes long. raft-rs keeps all of them until a majority has answered.

@@ -15,46 +15,54 @@ use raft::eraftpb::ConfState;
 use raft::{RawNode, StateRole};
 
 use crate::bootstrap::Recovered;
+use crate::effects::Event;
 use crate::{Busy, Config, LogView, Quarantine, Role, StartError, TransferError};
 
-mod effects;
-pub use effects::entry_bytes;
-pub use effects::{
-    AfterPersist, ApplyStage, Effects, Event, MembersApplied, Now, Persist, ReadsConfirmed,
-    Restore, RoleChange,
-};
-
-mod held;
-pub use held::{Held, prune_messages};
-
-mod messages;
-pub use messages::Acknowledged;
-pub use messages::StepError;
-
+// From a Ready to its effects.
+mod apply;
+mod commit;
+mod fetch;
+mod pipeline;
 mod ready;
 pub use ready::{must_persist_before_apply, should_wait_wal_sync};
 
-mod apply;
-mod apply_stall;
-mod commit;
-mod compact;
-mod conf;
-mod earlier;
-mod fetch;
-mod future_voter;
-mod inflight;
-mod lease;
-mod levels;
-mod pipeline;
-mod priority;
-mod proposals;
-pub use proposals::has_caught_up;
-mod reads;
-mod restoring;
-mod stall;
-mod status;
-mod stuck;
+// Inputs.
+mod messages;
+pub use messages::{Acknowledged, StepError};
+mod stale_terms;
 mod ticks;
+
+// Proposals.
+mod forwards_in;
+mod forwards_out;
+mod proposal_outcome;
+mod proposal_positions;
+mod proposals;
+
+// Reads.
+mod lease;
+mod reads;
+
+// Followers, snapshots and compaction.
+mod compact;
+mod inflight;
+mod restoring;
+mod stuck_followers;
+
+// Members and levels.
+mod demotion;
+mod future_voter;
+mod levels;
+mod members;
+mod promotion;
+pub use promotion::has_caught_up;
+
+// Who should lead.
+mod apply_stall;
+mod disk_stall;
+mod priority;
+
+mod status;
 
 /// The deterministic part of a node: raft-rs's `RawNode`, and every decision around it.
 ///
@@ -141,13 +149,13 @@ pub struct Core {
     quarantined: Option<Quarantine>,
 
     ticks: ticks::Ticks,
-    stall: stall::Stall,
+    stall: disk_stall::Stall,
     apply_stall: apply_stall::ApplyStall,
-    stuck: stuck::Stuck,
+    stuck: stuck_followers::Stuck,
     pipeline: pipeline::Pipeline,
     inflight: inflight::Inflight,
     proposals: proposals::Proposals,
-    changes: conf::Changes,
+    changes: members::Changes,
     reads: reads::Reads,
     lease: lease::Lease,
     priorities: priority::Priorities,
@@ -221,16 +229,16 @@ impl Core {
             catch_up: config.snapshot_catchup_entries,
             cluster: Arc::new(recovered.cluster.clone()),
             present: configuration.contains(recovered.id),
-            gone: conf::gone(recovered.id, &recovered.cluster, &configuration),
+            gone: members::gone(recovered.id, &recovered.cluster, &configuration),
             configuration,
             births: recovered.births.clone(),
             removed: false,
             rescue_epoch: recovered.rescue_epoch,
             quarantined: None,
             ticks: ticks::Ticks::new(seed, config.election_ticks),
-            stall: stall::Stall::default(),
+            stall: disk_stall::Stall::default(),
             apply_stall: apply_stall::ApplyStall::default(),
-            stuck: stuck::Stuck::new(config),
+            stuck: stuck_followers::Stuck::new(config),
             pipeline: pipeline::Pipeline::new(
                 raw.raft.raft_log.last_index(),
                 &raw.raft.hard_state(),
@@ -238,7 +246,7 @@ impl Core {
             ),
             inflight,
             proposals: proposals::Proposals::new(config.max_waiting_proposals),
-            changes: conf::Changes::default(),
+            changes: members::Changes::default(),
             reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
             lease: lease::Lease::new(config, recovered),
             priorities: priority::Priorities::default(),

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::HardState;
 
-use super::Persist;
 use super::apply::Handover;
+use crate::effects::Persist;
 
 /// The persist stages that were given out and are not reported as durable yet, and what the reports so far add up to.
 #[derive(Debug)]

@@ -14,19 +14,12 @@ use oarlock_wire::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
 use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Core, Event};
+use super::Core;
+use super::forwards_in::{SeenForwards, reason_of};
+use super::forwards_out::Forwarded;
+use super::proposal_positions::{Place, Places};
+use crate::effects::Event;
 use crate::{Busy, ProposeError};
-
-mod demotion;
-mod forwarded;
-mod forwards;
-mod outcome;
-mod places;
-mod promotion;
-use forwarded::Forwarded;
-use forwards::{SeenForwards, reason_of};
-use places::{Place, Places};
-pub use promotion::has_caught_up;
 
 /// Entries in one MsgPropose, so that one step of raft-rs stays short.
 const MAX_BATCH: usize = 4096;
@@ -41,46 +34,46 @@ const MAX_SEEN_CHANGES: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Proposals {
-    max_waiting: usize,
+    pub(super) max_waiting: usize,
     /// Not yet appended or forwarded, in order.
-    waiting: VecDeque<Queued>,
+    pub(super) waiting: VecDeque<Queued>,
     /// Always empty between calls; kept to reuse its memory.
-    batch: Vec<Queued>,
+    pub(super) batch: Vec<Queued>,
     /// The waiting conf changes. They are appended one at a time, and must not hold up the others.
-    changes: VecDeque<Queued>,
-    forwarded: Forwarded,
+    pub(super) changes: VecDeque<Queued>,
+    pub(super) forwarded: Forwarded,
     /// Whether some of the waiting proposals may be bound to a term.
-    has_bound: bool,
+    pub(super) has_bound: bool,
     /// A leader and its term, if it answered *not leader*. Nothing more is forwarded to it in that term.
-    deposed: (u64, u64),
+    pub(super) deposed: (u64, u64),
     /// This node's own proposals that were appended, by this leader or another one, until their indexes are committed.
-    places: Places,
+    pub(super) places: Places,
     /// The term of the last entry that is known to be committed.
-    committed_term: u64,
+    pub(super) committed_term: u64,
     /// Proposals that were forwarded to this node.
-    seen: SeenForwards,
+    pub(super) seen: SeenForwards,
     /// The same for conf changes, because the window does not detect their duplicates.
-    seen_changes: SeenForwards,
+    pub(super) seen_changes: SeenForwards,
     /// The demotion or removal of this leader for which it transfers leadership, and the term in which it does.
-    transfer_for: Option<(ProposalId, u64)>,
+    pub(super) transfer_for: Option<(ProposalId, u64)>,
     /// This node's last proposal to remove its own member.
-    own_removal: Option<Forward>,
+    pub(super) own_removal: Option<Forward>,
     /// The learners of which this leader has told a caller that they have caught up.
-    caught_up: BTreeSet<u64>,
+    pub(super) caught_up: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
-struct Queued {
+pub(super) struct Queued {
     /// The member that forwarded it; 0 for this node.
-    from: u64,
+    pub(super) from: u64,
     /// Whether only this node may append the proposal, as the leader of the term that the proposal names (O22, O32).
-    bound: bool,
-    forward: Forward,
+    pub(super) bound: bool,
+    pub(super) forward: Forward,
 }
 
 impl Queued {
     /// A proposal of this node that any leader may append.
-    const fn free(forward: Forward) -> Self {
+    pub(super) const fn free(forward: Forward) -> Self {
         Self { from: 0, bound: false, forward }
     }
 }
@@ -111,15 +104,15 @@ impl Proposals {
         }
     }
 
-    const fn memory(&mut self, kind: ForwardKind) -> &mut SeenForwards {
+    pub(super) const fn memory(&mut self, kind: ForwardKind) -> &mut SeenForwards {
         if kind.is_change() { &mut self.seen_changes } else { &mut self.seen }
     }
 
-    fn remember(&mut self, forward: &Forward, reply: Option<ForwardReply>) {
+    pub(super) fn remember(&mut self, forward: &Forward, reply: Option<ForwardReply>) {
         self.memory(forward.kind).remember(forward.id, forward.term, reply);
     }
 
-    fn queue(&mut self, queued: Queued) -> Result<(), Queued> {
+    pub(super) fn queue(&mut self, queued: Queued) -> Result<(), Queued> {
         let (queue, max) = if queued.forward.kind.is_change() {
             (&mut self.changes, MAX_CHANGES)
         } else {
@@ -133,7 +126,7 @@ impl Proposals {
     }
 
     /// Puts proposals that were certainly not appended back into the queue, in front of later ones.
-    fn queue_again(&mut self, proposals: impl IntoIterator<Item = Queued>) {
+    pub(super) fn queue_again(&mut self, proposals: impl IntoIterator<Item = Queued>) {
         for again in proposals {
             let queue =
                 if again.forward.kind.is_change() { &mut self.changes } else { &mut self.waiting };
@@ -408,7 +401,7 @@ impl Core {
         }
     }
 
-    fn refuse(&mut self, queued: &Queued, error: ProposeError) {
+    pub(super) fn refuse(&mut self, queued: &Queued, error: ProposeError) {
         let Queued { from, bound, forward } = queued;
         let id = forward.id;
         if *from == 0 {
@@ -429,6 +422,6 @@ impl Core {
     }
 }
 
-fn entry_of(forward: &Forward) -> Entry {
+pub(super) fn entry_of(forward: &Forward) -> Entry {
     convert::entry(0, 0, forward.kind.entry_type(), forward.data.clone())
 }

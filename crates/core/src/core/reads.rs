@@ -3,7 +3,8 @@
 use raft::eraftpb::Message;
 use raft::{ReadOnlyOption, ReadState, StateRole};
 
-use super::{Core, ReadsConfirmed};
+use super::Core;
+use crate::effects::ReadsConfirmed;
 
 /// The waiting reads, and the round in progress.
 ///
@@ -76,7 +77,7 @@ impl Reads {
 }
 
 impl Core {
-    /// Adds a read. [`Now::reads`](super::Now::reads) returns `token` when a round has confirmed the read. The core has
+    /// Adds a read. [`Now::reads`](crate::Now::reads) returns `token` when a round has confirmed the read. The core has
     /// no deadlines: see [`cancel_reads`](Self::cancel_reads).
     pub fn handle_read(&mut self, token: u64) {
         self.reads.waiting.push(token);

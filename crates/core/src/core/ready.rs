@@ -9,7 +9,7 @@
 //! * **Applying what is durable**: allowed, and it may lag behind (O3).
 //! * **A leader's messages**: leave at once, unless its own term is among what is in flight (O4, O15); asserted.
 //! * **A follower's or candidate's messages**: wait until their stage is durable and raft-rs has been told so (O7,
-//!   O16): [`Held`](super::Held).
+//!   O16): [`Held`](crate::Held).
 //! * **Overwriting entries in flight**: allowed. The overwritten stage counts only together with the one that
 //!   overwrites it.
 //! * **A new term**: allowed. Its votes and entries wait for its stage like any others.
@@ -30,7 +30,8 @@ use oarlock_wire::SnapshotHead;
 use raft::StateRole;
 use raft::eraftpb::{Entry, Snapshot};
 
-use super::{AfterPersist, ApplyStage, Core, Effects, Now, Persist, Restore, RoleChange};
+use super::Core;
+use crate::effects::{AfterPersist, ApplyStage, Effects, Now, Persist, Restore, RoleChange};
 
 impl Core {
     /// The next piece of work; `None` when there is none for now.
@@ -149,7 +150,7 @@ impl Core {
         Some(RoleChange { vitals, new_leader })
     }
 
-    /// Everything up to this number is durable. Release from [`Held`](super::Held) what has become due afterwards.
+    /// Everything up to this number is durable. Release from [`Held`](crate::Held) what has become due afterwards.
     pub fn handle_persisted(&mut self, number: u64) {
         let completed = self.pipeline.complete(number);
         if completed.number == 0 || self.removed {

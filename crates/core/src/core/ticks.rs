@@ -2,7 +2,8 @@
 
 use raft::StateRole;
 
-use super::{Core, Event};
+use super::Core;
+use crate::effects::Event;
 use crate::util::random::Random;
 
 /// The largest number of missed ticks that are made up for (O17). A burst of them would start an unnecessary election.

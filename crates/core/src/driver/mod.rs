@@ -15,7 +15,8 @@ pub mod stall;
 pub mod ticker;
 
 pub use crate::config::Settings;
-pub use crate::core::{Acknowledged, entry_bytes, has_caught_up};
+pub use crate::core::{Acknowledged, has_caught_up};
+pub use crate::effects::entry_bytes;
 pub use crate::report::comparison::{COMPARISONS, Fingerprints};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};

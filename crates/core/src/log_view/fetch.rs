@@ -11,8 +11,8 @@ use raft::eraftpb::Entry;
 /// A read of entries that only the log holds, and that a follower lacks or this node has to apply; to be made by a
 /// thread that may wait for a disk.
 ///
-/// [`Core::poll_fetch`](crate::core::Core::poll_fetch) returns it; give it back with the result to
-/// [`Core::handle_fetched`](crate::core::Core::handle_fetched).
+/// [`Core::poll_fetch`](crate::Core::poll_fetch) returns it; give it back with the result to
+/// [`Core::handle_fetched`](crate::Core::handle_fetched).
 #[derive(Debug)]
 pub struct Fetch {
     /// raft-rs's context for the follower that lacks the entries. `None` if this node has to apply them.

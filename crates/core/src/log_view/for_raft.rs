@@ -17,7 +17,7 @@ impl Storage for LogView {
         Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
     }
 
-    /// With a [`Core`](crate::core::Core), raft-rs calls this for three reasons. For entries that a follower lacks, it
+    /// With a [`Core`](crate::Core), raft-rs calls this for three reasons. For entries that a follower lacks, it
     /// can wait. Committed entries are requested while it creates a Ready. In all other cases it searches for conf
     /// changes that are not applied (`Raft::hup`, `Raft::maybe_commit_by_vote`), and the answer is only valid for that,
     /// because the real one would load all entries that are not applied. raft-rs 0.7 searches without a limit, and its

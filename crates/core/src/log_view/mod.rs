@@ -34,7 +34,7 @@ impl SnapshotWish {
 ///
 /// * Appended entries are readable at once, and stay in memory until [`persisted`](Self::persisted) reports that the
 ///   log has them. Apart from these, a budget in bytes limits the memory, however far a follower is behind.
-/// * Entries that are not in memory are read by the caller, or, with a [`Core`](crate::core::Core), by a thread that
+/// * Entries that are not in memory are read by the caller, or, with a [`Core`](crate::Core), by a thread that
 ///   may wait for a disk (O12): see [`Fetch`]. The core does not give committed entries to raft-rs, only their last
 ///   index.
 /// * Whether a range has conf changes is known without reading it, because raft-rs searches all committed entries that

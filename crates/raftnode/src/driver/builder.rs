@@ -24,18 +24,18 @@ use oarlock_wire::{Payload, SnapshotHead};
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 
+use super::apply::handoff::ApplyQueue;
+use super::disk::reader::Reader;
+use super::disk::writer::{Writer, WriterHandle};
 use super::handle::{NodeHandle, Running};
-use super::handoff::ApplyQueue;
-use super::moves::Moves;
 use super::node::{Node, Threads};
-use super::peers::{PeerHandler, Queries};
-use super::reader::Reader;
-use super::shared::Shared;
-use super::shared::answers::{Answerer, Question};
-use super::timing::Timing;
-use super::waiters::Waiters;
-use super::welcome::Welcome;
-use super::writer::{Writer, WriterHandle};
+use super::peers::handler::{PeerHandler, Queries};
+use super::peers::membership_check::Welcome;
+use super::requests::timing::Timing;
+use super::requests::waiters::Waiters;
+use super::state::Shared;
+use super::state::answers::{Answerer, Question};
+use super::state::url_overrides::Moves;
 use super::{apply, panicked, snapshots};
 
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
@@ -248,7 +248,7 @@ impl NodeBuilder {
         let Launched { handle, queue, finished } = start.launch(connect)?;
         let thread = thread::Builder::new()
             .name("oarlock-apply".into())
-            .spawn(move || apply::serve(finished, queue, machine));
+            .spawn(move || apply::thread::serve(finished, queue, machine));
         match thread {
             Ok(thread) => {
                 handle.adopt(thread);

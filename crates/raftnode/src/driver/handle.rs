@@ -19,11 +19,11 @@ use oarlock_transport::Transport;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 
-use super::events::{Control, Data, ReadKind};
-use super::framer::Proposal;
 use super::inbox::NotTaken;
-use super::shared::Shared;
-use super::waiters::{Waiter, WaiterTable, Waiters};
+use super::inbox::input::{Control, Data, ReadKind};
+use super::requests::framer::Proposal;
+use super::requests::waiters::{Waiter, WaiterTable, Waiters};
+use super::state::Shared;
 use crate::waiter::{Pending, pending};
 
 mod leader;

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use super::events::{Control, Data};
+use super::inbox::input::{Control, Data};
 
-mod guest;
-pub(crate) use guest::Passes;
+mod caller_runs;
+pub(super) mod input;
+pub(crate) use caller_runs::Passes;
 
 /// The limit of waiting messages from peers. Further ones are dropped, as in a network.
 const MAX_MESSAGES: usize = 4096;
@@ -303,7 +304,7 @@ mod tests {
     use raft::eraftpb::{Entry, Message};
 
     use super::*;
-    use crate::driver::events::ReadKind;
+    use crate::driver::inbox::input::ReadKind;
     use crate::waiter::pending;
 
     fn read() -> Data {

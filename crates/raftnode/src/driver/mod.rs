@@ -21,12 +21,12 @@
 //! With [`Config::shared_passes`](crate::Config::shared_passes), another thread may make a pass of the node while the
 //! node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of this pass.
 //!
-//! The modules form layers, and each imports only from earlier ones:
+//! Each folder imports only from earlier ones:
 //!
-//! 1. values without threads, such as `events`, `inbox`, `waiters` and `watch`;
-//! 2. `shared`: the state that all threads use;
-//! 3. `snapshots`, `peers`, `outbox`, `writer`, `reader`, `handoff`, `compare`, `apply` and `welcome`;
-//! 4. `node`, the node thread, and `handle`, the callers' side;
+//! 1. `requests` and `inbox`: values without threads;
+//! 2. `state`: what all threads share;
+//! 3. `snapshots`, `peers`, `disk` and `apply`: the threads around the node thread;
+//! 4. `node`: the ready loop; `handle`: the callers' side;
 //! 5. `builder`, which starts all of them.
 
 use std::any::Any;
@@ -35,45 +35,30 @@ use std::sync::Arc;
 use oarlock_core::NodeError;
 
 mod apply;
-mod compare;
-mod conditions;
-mod desired;
-mod events;
-mod framer;
-mod gather;
-mod handoff;
-mod heartbeats;
-mod inbox;
-mod many;
-mod moves;
-mod node;
-mod outbox;
-mod padded;
-mod peers;
-mod reader;
-mod readiness;
-mod requests;
-mod shared;
-mod snapshots;
-mod spin;
-mod timing;
-mod waiters;
-mod watch;
-mod welcome;
-mod writer;
-
-mod backup;
-pub use backup::Backup;
+pub use apply::handoff::{Apply, ApplyQueue};
 
 mod builder;
 pub use builder::NodeBuilder;
 
-pub use handoff::{Apply, ApplyQueue};
-pub use many::Results;
-pub use shared::answers::{Question, Reply};
+mod disk;
 
 mod handle;
 pub use handle::NodeHandle;
+
+mod inbox;
+mod node;
+mod padded;
+mod peers;
+
+mod requests;
+pub use requests::backup::Backup;
+pub use requests::results::Results;
+
+mod snapshots;
+mod spin;
+
+mod state;
+pub use state::answers::{Question, Reply};
 
 /// The error for a panic.
 fn panicked(thread: &'static str, panic: &(dyn Any + Send)) -> Arc<NodeError> {

@@ -1,6 +1,6 @@
 //! The node thread: passes everything that arrives to the core, and carries out the effects.
 //!
-//! The stages of a Ready are in `ready_loop`, and the loop around them in `passes`. `control`, `data` and `events` handle the three kinds
+//! The stages of a Ready are in `ready_loop`, and the loop around them in `event_loop`. `control`, `data` and `events` handle the three kinds
 //! of input.
 
 use std::collections::VecDeque;
@@ -22,38 +22,38 @@ use oarlock_transport::Transport;
 use oarlock_wire::Forward;
 use oarlock_wire::levels::Rises;
 
-use super::backup::BackupRequest;
-use super::conditions::Conditions;
-use super::framer::Framer;
-use super::handoff;
-use super::outbox::Outbox;
-use super::reader::Reader;
-use super::requests::{Reads, Transfers};
-use super::shared::Shared;
-use super::shared::watch::Watcher;
+use super::apply::handoff;
+use super::disk::reader::Reader;
+use super::disk::writer::{Job, WriterHandle};
+use super::peers::outbox::Outbox;
+use super::requests::backup::BackupRequest;
+use super::requests::conditions::Conditions;
+use super::requests::framer::Framer;
+use super::requests::reads::{Reads, Transfers};
+use super::requests::waiters::WaiterTable;
 use super::snapshots::SnapshotRequests;
-use super::waiters::WaiterTable;
-use super::watch::ApplyWatch;
-use super::writer::{Job, WriterHandle};
+use super::state::Shared;
+use super::state::stalls::ApplyWatch;
+use super::state::watchdog::Watcher;
 
-mod clock;
 mod compaction;
-mod compare;
+mod comparison;
+mod conditions;
 mod control;
 mod data;
+mod event_loop;
 mod events;
-mod goals;
 mod levels;
 mod own_urls;
-mod passes;
 mod publish;
 mod ready_loop;
-mod routine;
 mod search;
+mod stalls;
 mod stop;
-mod watch;
-use clock::EARLY_ELECTION;
+mod timers;
+mod wakeups;
 use publish::Publisher;
+use timers::EARLY_ELECTION;
 
 /// A follower's log may grow by this many times [`Config::max_apply_backlog`](crate::Config::max_apply_backlog) beyond
 /// the applied index, which is a gigabyte by default. A state machine that is further behind is permanently too slow,
@@ -77,7 +77,7 @@ pub(super) struct Node {
     waiters: Arc<dyn WaiterTable>,
     out: Outbox,
     held: Held,
-    repeats: routine::Repeats,
+    repeats: wakeups::Repeats,
     threads: Threads,
     reads: Reads,
     transfers: Transfers,
@@ -160,7 +160,7 @@ impl Node {
             awaiting_level: Vec::new(),
             leadership: (None, 0),
             held: Held::default(),
-            repeats: routine::Repeats::default(),
+            repeats: wakeups::Repeats::default(),
             proposals: Framer::default(),
             writes: VecDeque::new(),
             unsynced: 0,

@@ -12,7 +12,7 @@ use oarlock_core::util::hex::Hex;
 use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
 use oarlock_wire::SnapshotHead;
 
-use super::shared::Shared;
+use super::state::Shared;
 
 mod receive;
 mod send;

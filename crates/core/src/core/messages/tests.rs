@@ -4,13 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use oarlock_logstore::testing::{entries, entry, hard_state, mark};
 use oarlock_logstore::{LogBatch, LogStore, MemStore, SnapshotMark, convert};
-use raft::eraftpb::Snapshot;
-use raft::{Config, RawNode};
+use oarlock_wire::{Refused, View, check_conf_state, validate};
+use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
+use raft::{Config, RawNode, StateRole};
 
 use crate::LogView;
-use oarlock_wire::{Refused, View, check_conf_state, validate};
-use raft::StateRole;
-use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
 mod random;
 

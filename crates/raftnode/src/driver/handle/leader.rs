@@ -7,8 +7,8 @@ use oarlock_core::{Applied, AskError, ProposeError, ReadError};
 
 use super::NodeHandle;
 use crate::Pending;
-use crate::driver::events::ReadKind;
-use crate::driver::framer::Proposal;
+use crate::driver::inbox::input::ReadKind;
+use crate::driver::requests::framer::Proposal;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Confirms that this member leads. Resolves with the term, once a majority has confirmed that in a round of

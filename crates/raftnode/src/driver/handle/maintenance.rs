@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 
 use super::NodeHandle;
 use crate::Pending;
-use crate::driver::backup::{Backup, BackupRequest};
-use crate::driver::conditions::Goal;
-use crate::driver::events::{Control, Data};
+use crate::driver::inbox::input::{Control, Data};
+use crate::driver::requests::backup::{Backup, BackupRequest};
+use crate::driver::requests::conditions::Goal;
 use crate::waiter::pending;
 
 impl<R: Send + 'static> NodeHandle<R> {

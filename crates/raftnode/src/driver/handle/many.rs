@@ -7,11 +7,11 @@ use bytes::Bytes;
 use oarlock_core::{Busy, ProposeError};
 
 use super::{NodeHandle, PROPOSAL_BYTES};
-use crate::driver::events::Data;
-use crate::driver::framer::Proposal;
 use crate::driver::inbox::NotTaken;
-use crate::driver::many::{Numbered, Results, deliver};
-use crate::driver::waiters::Waiter;
+use crate::driver::inbox::input::Data;
+use crate::driver::requests::framer::Proposal;
+use crate::driver::requests::results::{Numbered, Results, deliver};
+use crate::driver::requests::waiters::Waiter;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes

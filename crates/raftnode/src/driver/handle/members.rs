@@ -11,8 +11,8 @@ use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
 use super::NodeHandle;
-use crate::driver::framer::Proposal;
-use crate::driver::waiters::Waiter;
+use crate::driver::requests::framer::Proposal;
+use crate::driver::requests::waiters::Waiter;
 use crate::waiter::{Pending, pending};
 
 impl<R: Send + 'static> NodeHandle<R> {

@@ -6,9 +6,9 @@ use oarlock_core::driver::after;
 use oarlock_core::{Busy, NodeEnd, Status, Subscription, WaitError};
 
 use super::NodeHandle;
-use crate::driver::conditions::{Goal, Waiter};
-use crate::driver::events::{Control, Data};
 use crate::driver::inbox::NotTaken;
+use crate::driver::inbox::input::{Control, Data};
+use crate::driver::requests::conditions::{Goal, Waiter};
 use crate::waiter::{Pending, pending};
 
 impl<R: Send + 'static> NodeHandle<R> {

@@ -7,9 +7,10 @@ use oarlock_core::util::hex::Hex;
 use oarlock_core::{NodeError, WaitError};
 
 use super::Node;
-use crate::driver::conditions::Goal;
-use crate::driver::writer::Job;
-use crate::driver::{handoff, snapshots};
+use crate::driver::apply::handoff;
+use crate::driver::disk::writer::Job;
+use crate::driver::requests::conditions::Goal;
+use crate::driver::snapshots;
 
 impl Node {
     pub(super) fn request_snapshot(&self, index: u64) {

@@ -12,8 +12,8 @@ use oarlock_logstore::SnapshotMark;
 use oarlock_wire::SnapshotHead;
 
 use super::Node;
-use crate::driver::events::Control;
-use crate::driver::handoff;
+use crate::driver::apply::handoff;
+use crate::driver::inbox::input::Control;
 
 impl Node {
     pub(super) fn on_control(&mut self, control: Control) -> Result<(), NodeError> {

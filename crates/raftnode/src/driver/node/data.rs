@@ -8,10 +8,10 @@ use oarlock_core::util::hex::Hex;
 use oarlock_core::{Busy, NodeEnd, ReadError, StepError, TransferError};
 use oarlock_transport::Refusal;
 
-use super::clock::LINGER;
+use super::timers::LINGER;
 use super::{Node, status};
-use crate::driver::events::{Data, ReadKind};
-use crate::driver::framer::Proposal;
+use crate::driver::inbox::input::{Data, ReadKind};
+use crate::driver::requests::framer::Proposal;
 use crate::waiter::Resolver;
 
 impl Node {

@@ -10,10 +10,10 @@ use oarlock_core::{Event, NodeError, ProposeError, Quarantine, ReadError, Role, 
 use oarlock_logstore::LogError;
 
 use super::Node;
-use super::clock::LINGER;
-use crate::driver::handoff;
-use crate::driver::shared::Published;
-use crate::driver::writer::Job;
+use super::timers::LINGER;
+use crate::driver::apply::handoff;
+use crate::driver::disk::writer::Job;
+use crate::driver::state::Published;
 
 impl Node {
     #[deny(clippy::wildcard_enum_match_arm)]

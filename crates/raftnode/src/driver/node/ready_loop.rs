@@ -11,16 +11,16 @@ use oarlock_core::{
 };
 use raft::eraftpb::{Entry, Message};
 
-use super::{Node, routine};
-use crate::driver::handoff;
+use super::{Node, wakeups};
+use crate::driver::apply::handoff;
+use crate::driver::disk::writer::Job;
 use crate::driver::inbox::Urgency;
-use crate::driver::writer::Job;
 
 /// The approximate memory of a persist stage beside its entries, and of each message that waits for it, in bytes.
 const STAGE_BYTES: u64 = 256;
 
 /// How the writer thread treats a persist stage.
-pub(in crate::driver) struct WriteHint {
+pub(crate) struct WriteHint {
     /// Whether another member waits for it.
     awaited: bool,
     urgency: Urgency,
@@ -73,7 +73,7 @@ impl Driver for Node {
         WriteHint {
             // No other member waits for a leader's own write, because the followers already have the entries (O4).
             awaited: self.core.vitals().role != Role::Leader || !held.is_empty(),
-            urgency: routine::urgency_of_write(effects),
+            urgency: wakeups::urgency_of_write(effects),
             overhead: STAGE_BYTES * (1 + held.len() as u64),
         }
     }

@@ -11,7 +11,7 @@ use oarlock_transport::{QUERY_MEMBERS, Transport};
 
 use super::Node;
 use crate::ask::ask_all;
-use crate::driver::events::Control;
+use crate::driver::inbox::input::Control;
 
 /// How long one member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);

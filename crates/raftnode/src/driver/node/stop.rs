@@ -10,7 +10,7 @@ use oarlock_core::util::hex::Hex;
 use oarlock_core::{Event, NodeEnd, ProposeError, ReadError, Role, TransferError};
 
 use super::{Node, status};
-use crate::driver::events::Data;
+use crate::driver::inbox::input::Data;
 
 impl Node {
     pub(super) fn on_stop(&mut self, transfer_until: Option<Instant>) {

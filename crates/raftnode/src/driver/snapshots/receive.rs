@@ -11,8 +11,8 @@ use oarlock_core::util::failpoint::fail_point;
 use oarlock_transport::Refusal;
 use raft::eraftpb::Message;
 
-use crate::driver::events::Control;
-use crate::driver::shared::Shared;
+use crate::driver::inbox::input::Control;
+use crate::driver::state::Shared;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
 use oarlock_core::util::hex::Hex;
@@ -29,7 +29,7 @@ const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 /// Stores a snapshot that `from` sends, and offers it to raft. After it is stored, blocks until raft has accepted it,
 /// for at most [`PATIENCE`]. A snapshot that is stored already, because raft did not accept it in time at the last
 /// attempt, is not received again.
-pub(in crate::driver) fn receive(
+pub(crate) fn receive(
     shared: &Shared,
     from: u64,
     message: Message,

@@ -13,15 +13,15 @@ use oarlock_wire::{self as wire, SnapshotHead};
 use raft::eraftpb::Message;
 
 use super::pause;
-use crate::driver::events::Control;
-use crate::driver::shared::Shared;
+use crate::driver::inbox::input::Control;
+use crate::driver::state::Shared;
 
 /// The largest number of snapshots that are sent at the same time (O10), as in etcd.
 const MAX_IN_FLIGHT: usize = 16;
 
 /// The snapshots that are being sent.
 #[derive(Debug, Default)]
-pub(in crate::driver) struct Sending {
+pub(crate) struct Sending {
     /// How many are being sent, by index.
     indexes: BTreeMap<u64, usize>,
     /// Members whose last snapshots were not delivered.
@@ -39,7 +39,7 @@ struct Failed {
 
 impl Sending {
     /// The index of the oldest snapshot that is being sent. The entries after it must stay in the log (O26).
-    pub(in crate::driver) fn oldest(&self) -> Option<u64> {
+    pub(crate) fn oldest(&self) -> Option<u64> {
         self.indexes.keys().next().copied()
     }
 
@@ -52,7 +52,7 @@ impl Sending {
     /// Sending a snapshot to `to` has ended. Returns whether to report that to raft now. After a reported failure, raft
     /// sends the whole snapshot again. So the first failure is reported at once, and further ones after a growing
     /// pause: see [`due`](Self::due).
-    pub(in crate::driver) fn ended(&mut self, to: u64, index: u64, ok: bool, now: Instant) -> bool {
+    pub(crate) fn ended(&mut self, to: u64, index: u64, ok: bool, now: Instant) -> bool {
         self.forget(index);
         if ok {
             self.failed.remove(&to);
@@ -65,7 +65,7 @@ impl Sending {
     }
 
     /// The members whose failed snapshots have to be reported to raft now.
-    pub(in crate::driver) fn due(&mut self, now: Instant) -> Vec<u64> {
+    pub(crate) fn due(&mut self, now: Instant) -> Vec<u64> {
         let due = self
             .failed
             .iter_mut()
@@ -78,7 +78,7 @@ impl Sending {
     }
 
     /// When the next one is due.
-    pub(in crate::driver) fn next_due(&self) -> Option<Instant> {
+    pub(crate) fn next_due(&self) -> Option<Instant> {
         self.failed.values().filter_map(|failed| failed.report_at).min()
     }
 
@@ -93,7 +93,7 @@ impl Sending {
 
     /// Starts to send the snapshot of a `MsgSnapshot`. Its outcome is always reported as [`Control::SnapshotSent`],
     /// even if it is not sent at all (O10): until then raft-rs does not replicate to the follower.
-    pub(in crate::driver) fn send(
+    pub(crate) fn send(
         &mut self,
         shared: &Arc<Shared>,
         transport: &dyn Transport,

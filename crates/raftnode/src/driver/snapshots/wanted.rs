@@ -8,7 +8,7 @@ use super::pause;
 /// The followers that need a newer snapshot than the present ones. raft-rs asks again each time such a follower
 /// answers, and one snapshot is enough for all of them.
 #[derive(Debug, Default)]
-pub(in crate::driver) struct SnapshotRequests {
+pub(crate) struct SnapshotRequests {
     followers: BTreeSet<u64>,
     /// How often writing one has failed in a row, and until when no other is written for a follower.
     failed: Option<(u32, Instant)>,
@@ -17,18 +17,18 @@ pub(in crate::driver) struct SnapshotRequests {
 impl SnapshotRequests {
     /// raft-rs has no snapshot for `follower`. Returns whether to write one now, which is false if one is already being
     /// written for it.
-    pub(in crate::driver) fn request(&mut self, follower: u64, now: Instant) -> bool {
+    pub(crate) fn request(&mut self, follower: u64, now: Instant) -> bool {
         self.failed.is_none_or(|(_, until)| now >= until) && self.followers.insert(follower)
     }
 
     /// A snapshot is offered to all followers. A member that was added later is not in its configuration, and asks
     /// again.
-    pub(in crate::driver) fn offered(&mut self) {
+    pub(crate) fn offered(&mut self) {
         *self = Self::default();
     }
 
     /// The snapshot that was being written has failed.
-    pub(in crate::driver) fn failed(&mut self, now: Instant) {
+    pub(crate) fn failed(&mut self, now: Instant) {
         let times = self.failed.map_or(0, |(times, _)| times) + 1;
         *self = Self { followers: BTreeSet::new(), failed: Some((times, now + pause(times))) };
     }

@@ -10,15 +10,15 @@ use oarlock_core::util::chain::Chain;
 use oarlock_core::util::hex::Hex;
 use oarlock_wire::SnapshotHead;
 
-use crate::driver::events::Control;
+use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
-use crate::driver::shared::Shared;
+use crate::driver::state::Shared;
 
 /// Writes a snapshot of this node's state on a new thread. Unless the node stops, the outcome is reported, as
 /// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.
 ///
 /// Without a view it writes a head without content, which announces a length of 0.
-pub(in crate::driver) fn write(
+pub(crate) fn write(
     shared: &Arc<Shared>,
     stop: &Arc<AtomicBool>,
     head: SnapshotHead,

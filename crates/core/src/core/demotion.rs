@@ -1,0 +1,96 @@
+//! A leader that is to lose its vote, by a demotion or a removal, hands leadership over first (M6).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use oarlock_logstore::convert;
+use oarlock_membership::{ChangeRequest, Cluster, Configuration};
+use oarlock_wire::{Forward, ForwardKind};
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Core;
+use super::proposals::{Queued, entry_of};
+use crate::effects::Event;
+use crate::{Busy, ProposeError};
+
+impl Core {
+    /// The members after a change, if it were applied now; `None` if every member would refuse it.
+    fn members_after(&self, change: &Forward) -> Option<(Cluster, Configuration)> {
+        let request = ChangeRequest::read(&convert::entry_view(&entry_of(change))).ok()??;
+        let mut cluster = Cluster::clone(&self.cluster);
+        let configuration = cluster.apply_request(&self.configuration, &request).ok()?;
+        Some((cluster, configuration))
+    }
+
+    /// The voters that could lead on, if a change takes this leader's vote. `None` if it does not, or replaces all
+    /// voters: the new ones cannot lead before it.
+    pub(super) fn successors_for(&self, change: &Forward) -> Option<BTreeSet<u64>> {
+        let (_, after) = self.members_after(change)?;
+        let staying = after.voters() & self.configuration.voters();
+        (!after.voters().contains(&self.raw.raft.id) && !staying.is_empty()).then_some(staying)
+    }
+
+    /// Begins a transfer to one of `successors`, and lets the change wait for the next leader. Refuses the change if
+    /// none of them can take over, or if a transfer for it has failed.
+    pub(super) fn hand_over_before(&mut self, change: Queued, successors: &BTreeSet<u64>) {
+        let attempt = Some((change.forward.id, self.raw.raft.term));
+        let stays = |id| successors.contains(&id);
+        let untried = self.successor_among(|id| stays(id) && !self.priorities.was_offered(id));
+        let successor = untried.or_else(|| self.successor_among(stays));
+        match successor.filter(|_| self.proposals.transfer_for != attempt) {
+            Some(to) => {
+                self.proposals.transfer_for = attempt;
+                self.proposals.changes.push_front(change);
+                self.begin_transfer(to);
+            }
+            None => self.refuse(&change, ProposeError::Busy(Busy::NoSuccessor)),
+        }
+    }
+
+    /// Asks the successor again when it answers a heartbeat. raft-rs asks once, and a member ignores that while it has
+    /// a conf change to apply, such as its own promotion just before.
+    pub(in crate::core) fn repeat_transfer(&mut self, message: &Message) {
+        let (raft, from) = (&mut self.raw.raft, message.from);
+        if raft.lead_transferee == Some(from)
+            && message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && self.proposals.transfer_for.is_some_and(|(_, term)| term == raft.term)
+            && raft.prs().get(from).is_some_and(|it| it.matched == raft.raft_log.last_index())
+        {
+            raft.send_timeout_now(from);
+        }
+    }
+
+    /// The members after a change, if it removes this member.
+    fn members_without_self(&self, change: &Forward) -> Option<Cluster> {
+        let (cluster, after) = self.members_after(change)?;
+        (!after.contains(self.raw.raft.id)).then_some(cluster)
+    }
+
+    /// Remembers a proposal of this node if it removes this member.
+    pub(super) fn note_own_removal(&mut self, forward: &Forward) {
+        if forward.kind != ForwardKind::Normal && self.members_without_self(forward).is_some() {
+            self.proposals.own_removal = Some(forward.clone());
+        }
+    }
+
+    /// Another member reports that this one was removed. No entry arrives any more, so the caller that asked for the
+    /// removal is answered now. Returns whether there is one.
+    #[doc(hidden)]
+    pub fn answer_own_removal(&mut self) -> bool {
+        let is_joint_answered = self.answer_joint_change();
+        let Some(removal) = self.proposals.own_removal.take() else { return is_joint_answered };
+        let Some(cluster) = self.members_without_self(&removal) else { return is_joint_answered };
+        self.events.push_back(Event::Members { id: removal.id, result: Ok(Arc::new(cluster)) });
+        true
+    }
+
+    /// A member can be elected while its demotion is in the log and not committed. raft-rs would let it lead on as a
+    /// learner (`Raft::post_conf_change`), and beside a single voter it would confirm reads without asking that voter.
+    pub(in crate::core) fn step_down_if_demoted(&mut self) {
+        let raft = &self.raw.raft;
+        if self.present && raft.state == StateRole::Leader && !raft.promotable() {
+            self.step_down();
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Proposals that other members forward to this one as the leader (O22).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use oarlock_logstore::convert;
+use oarlock_membership::{ChangeEntry, ProposalId};
+use oarlock_wire::{Forward, ForwardRefusal, ForwardReply, Payload};
+use raft::eraftpb::EntryType;
+
+use super::Core;
+use super::proposal_positions::Place;
+use super::proposals::{Queued, entry_of};
+use crate::effects::Event;
+use crate::{Busy, ProposeError, Unknown};
+
+/// The outcome of proposals that other members forwarded to this leader, so that a repeated one gets the same answer
+/// and is not appended again (O29).
+#[derive(Debug)]
+pub(super) struct SeenForwards {
+    max: usize,
+    /// The term for which each was forwarded, and the answer, if there is one.
+    answers: BTreeMap<ProposalId, (u64, Option<ForwardReply>)>,
+    order: VecDeque<ProposalId>,
+}
+
+impl SeenForwards {
+    pub(super) const fn new(max: usize) -> Self {
+        Self { max, answers: BTreeMap::new(), order: VecDeque::new() }
+    }
+
+    fn get(&self, forward: &Forward) -> Option<&Option<ForwardReply>> {
+        let (term, reply) = self.answers.get(&forward.id)?;
+        (*term == forward.term).then_some(reply)
+    }
+
+    /// Remembers a proposal that was forwarded for `term`, and its answer if it has one.
+    pub(super) fn remember(&mut self, id: ProposalId, term: u64, reply: Option<ForwardReply>) {
+        if self.answers.insert(id, (term, reply)).is_none() {
+            self.order.push_back(id);
+        }
+        if self.order.len() > self.max
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.answers.remove(&oldest);
+        }
+    }
+}
+
+impl Core {
+    /// A member forwards a proposal to this one as its leader. The answer is an [`Event::ForwardReply`].
+    pub fn handle_forward(&mut self, from: u64, forward: Forward) {
+        if let Some(reply) = self.proposals.memory(forward.kind).get(&forward) {
+            // The forward was repeated or duplicated. Both copies must get the same answer, now or later, or one answer
+            // would be wrong (O29).
+            if let Some(reply) = reply.clone() {
+                self.events.push_back(Event::ForwardReply { to: from, reply });
+            }
+            return;
+        }
+        let queued = Queued { from, bound: true, forward };
+        let refusal = self.forward_refusal(&queued).err();
+        let refused = match refusal {
+            Some(reason) => Some((queued, reason)),
+            None => {
+                self.proposals.remember(&queued.forward, None);
+                self.proposals.has_bound = true;
+                let full = ProposeError::Busy(Busy::Requests);
+                self.proposals.queue(queued).err().map(|queued| (queued, full))
+            }
+        };
+        if let Some((queued, error)) = refused {
+            self.refuse(&queued, error);
+        }
+    }
+
+    fn forward_refusal(&self, queued: &Queued) -> Result<(), ProposeError> {
+        let Queued { from, forward, .. } = queued;
+        let invalid = || ProposeError::NotMember;
+        self.is_for_this_term(queued)?; // first, because other refusals are remembered for the term
+        self.may_append()?;
+        if forward.id.origin != *from || self.cluster.member(*from).is_none() {
+            return Err(ProposeError::NotMember);
+        }
+        let max = self.max_request_bytes + Payload::MAX_OVERHEAD;
+        if forward.data.len() > max {
+            return Err(ProposeError::TooLarge { bytes: forward.data.len(), max });
+        }
+        let proposed = match forward.kind.entry_type() {
+            EntryType::EntryNormal => Payload::decode(&forward.data).map_err(|_| invalid())?.id(),
+            EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+                let entry = entry_of(forward);
+                let change =
+                    ChangeEntry::read(&convert::entry_view(&entry)).map_err(|_| invalid())?;
+                // A change with a rescue epoch is not checked when applied: only a rescue may write it, into its own
+                // log.
+                change.filter(|change| change.rescue.is_none()).ok_or_else(invalid)?.proposal
+            }
+        };
+        if proposed == Some(forward.id) { Ok(()) } else { Err(invalid()) }
+    }
+
+    /// A proposal that is bound to a term is appended in the term that it names, or never.
+    pub(super) fn is_for_this_term(&self, queued: &Queued) -> Result<(), ProposeError> {
+        let raft = &self.raw.raft;
+        if !queued.bound || queued.forward.term == raft.term {
+            Ok(())
+        } else {
+            Err(ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id })
+        }
+    }
+
+    /// Called for each tick. A forward without an answer for half an election timeout is sent again, like a round of
+    /// reads.
+    pub(in crate::core) fn tick_forwards(&mut self) {
+        let patience = self.raw.raft.election_timeout().div_ceil(2) as u32;
+        self.proposals.forwarded.tick(patience);
+    }
+
+    /// The leader's answer to a forwarded proposal.
+    pub fn handle_forward_reply(&mut self, from: u64, reply: &ForwardReply) {
+        let p = &mut self.proposals;
+        let Some(sent) = p.forwarded.answered(from, reply) else { return };
+        match *reply {
+            ForwardReply::Refused { reason: ForwardRefusal::NotLeader { .. }, .. } => {
+                p.deposed = (from, sent.forward.term);
+                if sent.repeated {
+                    p.forwarded.keep(sent); // an earlier copy may have been appended
+                } else {
+                    p.queue_again([Queued::free(sent.forward)]);
+                }
+            }
+            ForwardReply::Accepted { index, term, .. }
+                if index > self.pipeline.handover.handed() =>
+            {
+                p.places.insert(Place { index, term, bound: false, forward: sent.forward });
+            }
+            ForwardReply::Accepted { .. } => {} // its result comes with the entry, or its deadline ends it
+            ForwardReply::Refused { id, reason, .. } => {
+                let error = if sent.repeated {
+                    ProposeError::OutcomeUnknown(Unknown::Repeated)
+                } else {
+                    error_of(reason, from, sent.forward.data.len())
+                };
+                self.events.push_back(Event::Refused { id, error });
+            }
+        }
+    }
+}
+
+/// The refusal to send to the member that forwarded the proposal.
+pub(super) const fn reason_of(error: &ProposeError) -> ForwardRefusal {
+    match error {
+        ProposeError::NotLeader { leader, .. } | ProposeError::NotLeaderInTerm { leader, .. } => {
+            ForwardRefusal::NotLeader { leader: *leader }
+        }
+        ProposeError::NoLeader => ForwardRefusal::NotLeader { leader: 0 },
+        ProposeError::TooLarge { .. } => ForwardRefusal::TooLarge,
+        ProposeError::Transferring => ForwardRefusal::Transferring,
+        ProposeError::ConfChangePending => ForwardRefusal::ConfChangePending,
+        ProposeError::NotMember => ForwardRefusal::NotMember,
+        ProposeError::Stopped | ProposeError::Quarantined => ForwardRefusal::Stopping,
+        ProposeError::Busy(Busy::LearnerBehind) => ForwardRefusal::LearnerBehind,
+        ProposeError::Busy(_) | ProposeError::OutcomeUnknown(_) => ForwardRefusal::Busy,
+    }
+}
+
+/// The error for a refusal by member `asked`, for a proposal of `bytes` with its header.
+#[deny(clippy::wildcard_enum_match_arm)]
+const fn error_of(reason: ForwardRefusal, asked: u64, bytes: usize) -> ProposeError {
+    match reason {
+        ForwardRefusal::NotLeader { leader } => ProposeError::NotLeader { asked, leader },
+        ForwardRefusal::Busy => ProposeError::Busy(Busy::Leader),
+        ForwardRefusal::LearnerBehind => ProposeError::Busy(Busy::LearnerBehind),
+        ForwardRefusal::TooLarge => ProposeError::TooLarge { bytes, max: 0 },
+        ForwardRefusal::Transferring => ProposeError::Transferring,
+        ForwardRefusal::ConfChangePending => ProposeError::ConfChangePending,
+        ForwardRefusal::Invalid | ForwardRefusal::NotMember => ProposeError::NotMember,
+        ForwardRefusal::Stopping => ProposeError::NotLeader { asked, leader: 0 },
+        _ => ProposeError::Busy(Busy::Leader),
+    }
+}

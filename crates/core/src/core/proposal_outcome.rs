@@ -1,0 +1,104 @@
+//! What the log shows of proposals that were appended or forwarded.
+
+use oarlock_logstore::{SnapshotMark, convert};
+use oarlock_membership::{ChangeEntry, ProposalId};
+use oarlock_wire::{Forward, ForwardKind, Payload, Verdict, Window};
+use raft::eraftpb::{Entry, EntryType};
+
+use super::Core;
+use super::proposals::Queued;
+use crate::effects::Event;
+use crate::{ProposeError, Unknown};
+
+impl Core {
+    /// Compares committed entries with the places at which this node's proposals were appended, and with the terms for
+    /// which they were forwarded. Proposals whose entries another leader has replaced are proposed again, or have
+    /// failed if they are bound to their term.
+    pub(in crate::core) fn resolve_places(&mut self, committed: &[Entry]) {
+        let p = &mut self.proposals;
+        let Some(last) = committed.last() else { return };
+        let later = last.term > std::mem::replace(&mut p.committed_term, last.term);
+        if p.places.is_empty() && p.forwarded.is_empty() {
+            return;
+        }
+        let mut lost: Vec<Queued> = Vec::new();
+        for entry in committed {
+            if !p.forwarded.is_empty()
+                && let Some(id) = proposal_id(entry)
+            {
+                p.forwarded.remove(id); // its acceptance was lost; its result is on its way
+            }
+            while let Some(place) = p.places.remove(entry.index) {
+                if entry.term != place.term {
+                    lost.push(place.into()); // another leader's entry stands where it stood
+                } else if place.forward.kind != ForwardKind::Normal
+                    && entry.get_entry_type() == EntryType::EntryNormal
+                {
+                    // raft-rs replaced the conf change by an empty entry, because another was pending.
+                    let error = ProposeError::ConfChangePending;
+                    self.events.push_back(Event::Refused { id: place.forward.id, error });
+                }
+            }
+        }
+        // What an earlier leader appended may be in a snapshot that is being installed. Then `places_lost` decides.
+        if self.pipeline.installing.is_none() {
+            if later {
+                // No entry of an earlier term can follow one of this term.
+                lost.extend(p.places.remove_before_term(last.term).map(Queued::from));
+            }
+            // Their leaders' terms are over, and the log does not hold them.
+            let over = p.forwarded.extract(|forward| forward.term < last.term);
+            lost.extend(over.into_iter().map(Queued::free));
+        }
+        self.propose_again(lost);
+    }
+
+    /// These proposals are certainly not in the log. They wait for the next leader, in front of later ones, but those
+    /// that are bound to a term have failed (O32).
+    fn propose_again(&mut self, mut lost: Vec<Queued>) {
+        lost.sort_unstable_by_key(|queued| queued.forward.id);
+        let (over, again): (Vec<_>, Vec<_>) = lost.into_iter().partition(|queued| queued.bound);
+        self.proposals.queue_again(again);
+        let (asked, leader) = (self.raw.raft.id, self.raw.raft.leader_id);
+        for queued in over {
+            self.refuse(&queued, ProposeError::NotLeader { asked, leader });
+        }
+    }
+
+    /// A snapshot replaced the log up to `mark`, so the results of proposals in it are unknown. Its window tells which
+    /// proposals those are; conf changes are not in the window, so any of them may be.
+    pub(in crate::core) fn places_lost(&mut self, mark: &SnapshotMark, mut window: Window) {
+        let p = &mut self.proposals;
+        // Entries behind the snapshot may have been handed over while it was being installed.
+        p.committed_term = p.committed_term.max(mark.term);
+        let term = p.committed_term;
+        let in_snapshot: Vec<Queued> =
+            p.places.remove_through(mark.index).map(Queued::from).collect();
+        // No entry of an earlier term can follow.
+        let mut lost: Vec<Queued> = p.places.remove_before_term(term).map(Queued::from).collect();
+        let mut may_be_in_it = |forward: &Forward| {
+            forward.kind != ForwardKind::Normal || window.accept(forward.id) != Verdict::First
+        };
+        let (unknown, not_in_it): (Vec<Queued>, Vec<Queued>) =
+            in_snapshot.into_iter().partition(|queued| may_be_in_it(&queued.forward));
+        lost.extend(not_in_it);
+        let mut unknown: Vec<Forward> = unknown.into_iter().map(|queued| queued.forward).collect();
+        unknown.extend(p.forwarded.extract(&mut may_be_in_it));
+        let over = p.forwarded.extract(|forward| forward.term < term);
+        lost.extend(over.into_iter().map(Queued::free));
+        self.propose_again(lost);
+        let error = ProposeError::OutcomeUnknown(Unknown::Snapshot);
+        let refused = |forward: Forward| Event::Refused { id: forward.id, error: error.clone() };
+        self.events.extend(unknown.into_iter().map(refused));
+    }
+}
+
+/// The id of the proposal in an entry.
+fn proposal_id(entry: &Entry) -> Option<ProposalId> {
+    match entry.get_entry_type() {
+        EntryType::EntryNormal => Payload::of(entry).ok()?.id(),
+        EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+            ChangeEntry::read(&convert::entry_view(entry)).ok()??.proposal
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Detects followers that answer heartbeats but accept no entries.
+//!
+//! Heartbeats are small and do not wait for a disk. If only large packets to a follower are lost (a wrong MTU), or its
+//! disk hangs, the leader stays in office, and without a majority nothing is committed. No other check would report the
+//! reason.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft::{ProgressState, StateRole};
+
+use super::Core;
+use crate::Config;
+use crate::effects::Event;
+
+/// The number of election timeouts without an accepted entry after which a follower counts as stuck. One large entry on
+/// a slow connection may take several.
+const STUCK_AFTER_TIMEOUTS: u32 = 5;
+
+#[derive(Debug)]
+pub(super) struct Stuck {
+    /// The length of a tick.
+    tick: Duration,
+    patience: u32,
+    followers: BTreeMap<u64, Watch>,
+}
+
+#[derive(Debug, Default)]
+struct Watch {
+    /// The highest index known to be durable on the follower.
+    matched: u64,
+    /// The number of ticks for which it has answered heartbeats, lacked entries and accepted none.
+    ticks: u32,
+}
+
+impl Stuck {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            tick: config.heartbeat_interval,
+            patience: config.election_ticks.saturating_mul(STUCK_AFTER_TIMEOUTS),
+            followers: BTreeMap::new(),
+        }
+    }
+
+    /// For how long the follower has accepted no entries, if that is too long.
+    pub(super) fn since(&self, id: u64) -> Option<Duration> {
+        let ticks = self.followers.get(&id)?.ticks;
+        (ticks >= self.patience).then(|| self.tick * ticks)
+    }
+}
+
+impl Core {
+    pub(super) fn tick_stuck(&mut self) {
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader {
+            self.stuck.followers.clear();
+            return;
+        }
+        let mut before = std::mem::take(&mut self.stuck.followers);
+        for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
+            let was_stuck = before.get(id).is_some_and(|watch| watch.ticks >= self.stuck.patience);
+            let Watch { matched, ticks } = before.remove(id).unwrap_or_default();
+            // Sending a snapshot may take any time, and its end is reported.
+            let lacks = progress.matched < raft.raft_log.last_index()
+                && progress.state != ProgressState::Snapshot;
+            let has_no_progress = lacks && progress.matched == matched;
+            let ticks =
+                if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };
+            self.stuck.followers.insert(*id, Watch { matched: progress.matched, ticks });
+            let since = self.stuck.since(*id);
+            if was_stuck != since.is_some() {
+                self.events.push_back(Event::FollowerStuck { id: *id, since });
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The apply loop's part in comparisons of the members' states (O30).
+
+use std::sync::Arc;
+
+use oarlock_core::Difference;
+use oarlock_core::util::hex::{Hex, HexList};
+use oarlock_wire::ComparisonStep;
+
+use super::handoff::{Apply, ApplyQueue};
+use crate::driver::state::Shared;
+
+/// A comparison for which the state machine is to give a fingerprint.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FingerprintRequest {
+    /// The entry that began it.
+    pub(crate) index: u64,
+    /// The machine's level at this entry. It may have risen since, without a step between.
+    pub(crate) machine_level: u32,
+}
+
+impl<R> ApplyQueue<R> {
+    /// The last entry, which the member `by` proposed, is a step of a comparison.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn compare(&mut self, by: u64, step: ComparisonStep) {
+        let (index, term) = (self.applier.index(), self.applier.term());
+        if index <= self.compared {
+            return;
+        }
+        let found = match step {
+            ComparisonStep::Begin => {
+                if index > self.applier.state_applied() {
+                    let machine_level = self.machine_level;
+                    self.fingerprint_request = Some(FingerprintRequest { index, machine_level });
+                }
+                self.fingerprints.begin(index, term, &self.applier.members().cluster)
+            }
+            ComparisonStep::Answer { index, fingerprint } => {
+                self.fingerprints.add(index, by, fingerprint)
+            }
+            _ => None,
+        };
+        self.publish_comparison();
+        if let Some(difference) = found {
+            report(&self.shared, &difference);
+        }
+    }
+
+    /// A snapshot has replaced the state.
+    pub(super) fn forget_comparison(&mut self) {
+        self.fingerprints.forget();
+        self.publish_comparison();
+    }
+
+    fn publish_comparison(&self) {
+        let known = self.fingerprints.known().clone();
+        self.shared.publish(|published| published.comparison = known);
+    }
+}
+
+impl<R> Apply<'_, R> {
+    /// The comparison that was pulled since the last call, if any: the state is that of its entry until the step that
+    /// was pulled with it is carried out.
+    pub(crate) const fn take_fingerprint_request(&mut self) -> Option<FingerprintRequest> {
+        self.queue.fingerprint_request.take()
+    }
+
+    pub(crate) const fn shared(&self) -> &Arc<Shared> {
+        &self.queue.shared
+    }
+}
+
+fn report(shared: &Shared, difference: &Difference) {
+    let (id, Difference { index, members, .. }) = (Hex(shared.id), difference);
+    let ids = HexList(members);
+    if members.is_empty() {
+        log::error!(
+            id:%, index;
+            "members have different states after entry {index}, and no majority of them agrees: a machine is damaged, \
+             or the state machine is not deterministic"
+        );
+    } else {
+        let names: Vec<String> =
+            members.iter().map(|member| shared.member_label(*member)).collect();
+        let names = names.join(", ");
+        log::error!(
+            id:%, index, members:? = ids;
+            "after entry {index}, the state of {names} is not that of the majority: check the memory and the disk of \
+             that machine, remove the member, and add it as a new one with an empty data directory"
+        );
+    }
+    shared.observer.states_differ(difference);
+}

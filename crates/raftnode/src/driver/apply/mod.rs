@@ -1,0 +1,9 @@
+//! The apply handoff: committed entries go from the node thread through an [`ApplyQueue`](handoff::ApplyQueue) to the
+//! apply thread, or to a loop of the user's own.
+
+mod checkpoint;
+mod comparison;
+pub(super) mod fingerprint;
+pub(super) mod handoff;
+mod steps;
+pub(super) mod thread;

@@ -1,0 +1,186 @@
+//! Pulls the steps of one [`Apply`](super::Apply), and reports it to the node thread when it is done.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
+
+use bytes::Bytes;
+use oarlock_core::driver::apply::{Action, MembersEntry, Step};
+use oarlock_core::driver::snapshot::{UntilStop, open_snapshot};
+use oarlock_core::util::failpoint::fail_point;
+#[cfg(feature = "failpoints")]
+use oarlock_core::util::failpoint::injected;
+use oarlock_core::{MembersApplied, NodeError, ProposeError, Restore, Unknown};
+use oarlock_logstore::SnapshotMark;
+use oarlock_wire::SnapshotHead;
+use raft::eraftpb::Entry;
+
+use super::handoff::ApplyQueue;
+use crate::driver::inbox::Urgency;
+use crate::driver::inbox::input::Control;
+use crate::driver::requests::waiters::WaiterTable;
+use crate::driver::state::Shared;
+
+/// How often a thread that waits for the node thread's answer checks whether the node is stopping.
+const STOP_POLL: Duration = Duration::from_millis(50);
+
+/// The content of the present [`Apply`](super::Apply).
+#[derive(Debug)]
+pub(super) enum Work {
+    Nothing,
+    Entries { rest: std::vec::IntoIter<Entry>, bytes: u64, count: u64 },
+    Restore(Restore),
+    Restored { mark: SnapshotMark, head: Box<SnapshotHead>, announcement: Bytes },
+}
+
+/// Why no more steps can be pulled.
+pub(super) enum End {
+    Stopping,
+    Failed(NodeError),
+}
+
+impl From<NodeError> for End {
+    fn from(error: NodeError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl<R: Send + 'static> ApplyQueue<R> {
+    pub(super) fn step(&mut self) -> Result<Option<Step>, End> {
+        self.shared.apply_steps.fetch_add(1, Ordering::Relaxed);
+        loop {
+            if self.stop.load(Ordering::Relaxed) {
+                return Err(End::Stopping);
+            }
+            match self.upcoming.pop_front() {
+                Some(Step::Snapshot { id, content }) => {
+                    let content = Box::new(UntilStop::new(content, &self.stop)); // O46
+                    return Ok(Some(Step::Snapshot { id, content }));
+                }
+                Some(step) => return Ok(Some(step)),
+                None => {}
+            }
+            match &mut self.work {
+                Work::Nothing | Work::Restored { .. } => return Ok(None),
+                Work::Entries { rest, .. } => {
+                    let Some(entry) = rest.next() else { return Ok(None) };
+                    if let Some(step) = self.entry(entry)? {
+                        return Ok(Some(step));
+                    }
+                }
+                Work::Restore(_) => {
+                    if let Work::Restore(restore) = std::mem::replace(&mut self.work, Work::Nothing)
+                    {
+                        self.restore(restore)?;
+                    }
+                }
+            }
+        }
+    }
+
+    fn entry(&mut self, entry: Entry) -> Result<Option<Step>, End> {
+        match self.applier.take(entry, |entry| ask_node(&self.shared, &self.stop, entry))? {
+            Action::Skip | Action::Contained(_) => {}
+            Action::Stale(id) => {
+                self.waiters.refuse(id, ProposeError::OutcomeUnknown(Unknown::Stale))
+            }
+            Action::Command(command) => {
+                fail_point!(
+                    "beforeApplyOneEntryNormal",
+                    self.shared.id,
+                    Err(NodeError::Apply { index: command.index, source: injected().into() }.into())
+                );
+                self.commands += 1;
+                return Ok(Some(Step::Command(command)));
+            }
+            Action::Members { changed } => {
+                let cluster = &self.applier.members().cluster;
+                self.machine_level = cluster.levels().machine;
+                return Ok(changed.then(|| Step::Members(Arc::clone(cluster))));
+            }
+            Action::Comparison { origin, step } => self.compare(origin, step),
+        }
+        Ok(None)
+    }
+
+    fn restore(&mut self, restore: Restore) -> Result<(), NodeError> {
+        let Restore { mark, head: announcement } = restore;
+        let (index, id) = (mark.index, mark.id());
+        let (head, content) = self.applier.begin_restore(index, || {
+            fail_point!(
+                "raftBeforeApplySnap",
+                self.shared.id,
+                Err(NodeError::Restore { index, source: injected().into() })
+            );
+            Ok(open_snapshot(&*self.shared.snapshots, id)?)
+        })?;
+        self.machine_level = head.cluster.levels().machine;
+        self.upcoming.push_back(Step::Snapshot { id, content });
+        self.upcoming.push_back(Step::Members(Arc::new(head.cluster.clone())));
+        self.work = Work::Restored { mark, head: Box::new(head), announcement };
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self) -> Result<(), NodeError> {
+        self.open = false;
+        let work = std::mem::replace(&mut self.work, Work::Nothing);
+        if self.ended {
+            return Ok(());
+        }
+        match work {
+            Work::Entries { rest, bytes, count } if rest.len() == 0 => {
+                self.shared.counters.applied.add(count);
+                self.schedule.applied(bytes);
+                let index = self.applier.index();
+                let report = Control::Applied { index, bytes };
+                if self.commands == count {
+                    // In this order, so that a caller that has seen the index finds it in the status too.
+                    self.shared.inbox.reports([report], Urgency::Routine);
+                    self.shared.publish(|published| published.applied_by_loop = index);
+                } else {
+                    self.shared.inbox.control(report);
+                }
+                Ok(())
+            }
+            Work::Restored { mark, head, announcement } if self.upcoming.is_empty() => {
+                fail_point!("raftAfterApplySnap", self.shared.id);
+                self.applier.restored(&mark, &head);
+                self.schedule.restored(mark.index, &announcement);
+                self.forget_comparison();
+                self.shared.counters.snapshots_installed.add(1);
+                self.shared.inbox.control(Control::Restored { mark, head, announcement });
+                Ok(())
+            }
+            Work::Nothing if self.upcoming.is_empty() => {
+                if self.shared.begins_with_restore.swap(false, Ordering::Release) {
+                    let index = self.applier.index(); // reads wait for it (O24)
+                    self.shared.inbox.control(Control::Applied { index, bytes: 0 });
+                }
+                Ok(())
+            }
+            _ => Err(NodeError::ApplyLoopGone),
+        }
+    }
+}
+
+/// Lets the node thread apply a change of the members. It answers at once, unless it has ended, because it never waits
+/// for the apply loop.
+fn ask_node(
+    shared: &Shared,
+    stop: &AtomicBool,
+    entry: MembersEntry,
+) -> Result<MembersApplied, End> {
+    fail_point!("beforeApplyOneConfChange", shared.id);
+    let (reply, answer) = sync_channel(1);
+    shared.inbox.control(Control::Members { entry, reply });
+    let members = loop {
+        match answer.recv_timeout(STOP_POLL) {
+            Ok(members) => break members,
+            Err(RecvTimeoutError::Timeout) if !stop.load(Ordering::Relaxed) => {}
+            Err(_) => return Err(End::Stopping),
+        }
+    };
+    fail_point!("afterApplyOneConfChange", shared.id);
+    Ok(members)
+}

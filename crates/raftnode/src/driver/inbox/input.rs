@@ -1,0 +1,163 @@
+//! Everything that can wake the node thread, as two closed enums.
+
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+use std::time::Instant;
+
+use bytes::Bytes;
+use oarlock_core::bootstrap::Unwelcome;
+use oarlock_core::driver::apply::MembersEntry;
+use oarlock_core::{
+    Fetch, MembersApplied, NodeError, ReadError, Status, StepError, TransferError, WaitError,
+};
+use oarlock_logstore::{LogError, SnapshotMark};
+use oarlock_membership::Cluster;
+use oarlock_transport::Refusal;
+use oarlock_wire::{Forward, ForwardReply, SnapshotHead};
+use raft::eraftpb::{Entry, Message};
+
+use crate::driver::requests::backup::BackupRequest;
+use crate::driver::requests::conditions::{Goal, Waiter};
+use crate::driver::requests::framer::Proposal;
+use crate::waiter::Resolver;
+
+/// Reports of the node's own threads, and of the transport's callbacks. The inbox never refuses them.
+#[derive(Debug)]
+pub(crate) enum Control {
+    /// Everything up to the Ready with this number is on disk.
+    Persisted { number: u64 },
+    /// The log failed (O13).
+    WriteFailed(LogError),
+    /// Entries were read for a follower or for the apply loop.
+    Fetched { fetch: Fetch, entries: Result<Vec<Entry>, LogError> },
+    /// The mark of a snapshot of this node's own state is durable (O6).
+    Marked { mark: SnapshotMark, announcement: Bytes },
+    /// Entries up to `index` are applied; `bytes` of them.
+    Applied { index: u64, bytes: u64 },
+    /// A snapshot was restored.
+    Restored { mark: SnapshotMark, head: Box<SnapshotHead>, announcement: Bytes },
+    /// The apply loop has reached an entry that the core has to apply.
+    Members { entry: MembersEntry, reply: SyncSender<MembersApplied> },
+    /// The apply thread or the snapshot thread failed, or a thread panicked. Ends the node.
+    Failed(Arc<NodeError>),
+    /// A snapshot of this node's own state is durable.
+    SnapshotTaken { mark: SnapshotMark, announcement: Bytes },
+    /// A snapshot of this node's own state could not be written.
+    SnapshotFailed,
+    /// Sending a snapshot ended (O10, O25).
+    SnapshotSent { to: u64, index: u64, ok: bool },
+    /// A leader's snapshot is on disk, complete and verified.
+    SnapshotArrived { from: u64, message: Box<Message>, reply: SyncSender<Result<(), StepError>> },
+    /// The leader of `term` remembers that this node acknowledged `index`; its commit index is `commit`.
+    Acknowledged { term: u64, index: u64, commit: u64 },
+    /// The clusters that other members know, asked while no leader was known.
+    Answers(Vec<Cluster>),
+    /// The other members object to this one.
+    Unwelcome(Unwelcome),
+    /// The settings have changed.
+    Reconfigured,
+    /// Stop the node. If a time is given, transfer leadership first, until then at the latest.
+    Stop { transfer_until: Option<Instant> },
+}
+
+/// What a caller wants to know of the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadKind {
+    /// An index for a linearizable read.
+    Index,
+    /// The same; a lease is sufficient.
+    Lease,
+    /// The term in which this node leads (O31).
+    Leadership,
+}
+
+/// Messages of peers and requests of callers. The inbox refuses them when it is full.
+#[derive(Debug)]
+pub(crate) enum Data {
+    Message {
+        from: u64,
+        message: Box<Message>,
+    },
+    /// A message to this peer was lost.
+    Unreachable(u64),
+    /// A peer refused this node.
+    Refused {
+        peer: u64,
+        refusal: Refusal,
+    },
+    Forward {
+        from: u64,
+        forward: Forward,
+    },
+    ForwardReply {
+        from: u64,
+        reply: ForwardReply,
+    },
+    Propose {
+        proposal: Proposal,
+        deadline: Instant,
+    },
+    Read {
+        resolver: Resolver<u64, ReadError>,
+        deadline: Instant,
+        kind: ReadKind,
+    },
+    Wait {
+        goal: Goal,
+        waiter: Waiter,
+    },
+    Backup(Arc<BackupRequest>),
+    Transfer {
+        /// `None` for the preferred leader.
+        to: Option<u64>,
+        resolver: Resolver<(), TransferError>,
+        deadline: Instant,
+    },
+    Campaign,
+    AdvanceTicks(u32),
+    Status(Resolver<Status, WaitError>),
+}
+
+impl Data {
+    /// For how many callers, on this member or on others, this is work.
+    pub(crate) fn callers(&self) -> usize {
+        match self {
+            Self::Propose { .. } | Self::Forward { .. } | Self::Read { .. } => 1,
+            Self::Message { message, .. } => message.entries.len(),
+            _ => 0,
+        }
+    }
+
+    /// Whether it is a request of a caller on this node, and not a message of a peer.
+    pub(crate) const fn is_request(&self) -> bool {
+        matches!(
+            self,
+            Self::Propose { .. }
+                | Self::Read { .. }
+                | Self::Transfer { .. }
+                | Self::Wait { .. }
+                | Self::Backup(_)
+                | Self::Campaign
+                | Self::AdvanceTicks(_)
+                | Self::Status(_)
+        )
+    }
+
+    /// The approximate memory that it takes, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        const SMALL: usize = 256;
+        match self {
+            Self::Message { message, .. } => {
+                message
+                    .entries
+                    .iter()
+                    .map(|entry| oarlock_core::driver::entry_bytes(entry) as usize)
+                    .sum::<usize>()
+                    + SMALL
+            }
+            Self::Forward { forward, .. } => forward.data.len() + SMALL,
+            Self::Propose { proposal, .. } => proposal.len() + SMALL,
+            _ => SMALL,
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The loop of the node thread, and the passes that guests make while that thread sleeps (O43).
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use oarlock_core::{NodeEnd, NodeError};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::Node;
+use crate::driver::inbox::input::{Control, Data};
+use crate::driver::inbox::{Bursts, Passes};
+use crate::driver::panicked;
+use crate::driver::spin::Spin;
+
+/// The node with the state of its loop. The thread that holds the lock makes the pass.
+struct Looped {
+    /// `None` once the node thread has taken the node to stop it.
+    node: Option<Node>,
+    arrivals: Arrivals,
+    /// Set by the pass after which the node ends. No other pass follows.
+    end: Option<NodeEnd>,
+}
+
+/// What was taken from the inbox. Both queues are empty between two passes, and are kept for their capacity.
+#[derive(Default)]
+struct Arrivals {
+    control: VecDeque<Control>,
+    data: VecDeque<Data>,
+    bursts: Bursts,
+    /// The number of items in `data` in the last pass.
+    done: usize,
+}
+
+impl Node {
+    /// Runs until the node ends. A panic, here or in raft-rs, ends the node and not the process.
+    pub(crate) fn run(self) {
+        let (shared, waiters) = (Arc::clone(&self.shared), Arc::clone(&self.waiters));
+        let looped = Looped { node: Some(self), arrivals: Arrivals::default(), end: None };
+        let looped = Arc::new(Mutex::new(looped));
+        if shared.config.shared_passes {
+            shared.inbox.admit_guests(Arc::downgrade(&looped) as Weak<dyn Passes>);
+        }
+        let (mut looped, mut spin) = (looped.lock(), Spin::new());
+        let mut wake = looped.guarded(|node, _| node.poll());
+        while let Some(until) = wake {
+            let inbox = &shared.inbox;
+            if looped.node.as_ref().is_some_and(|node| node.threads.writer.is_inline()) {
+                // No guests, because a pass may wait for the disk.
+                let poll = || (!inbox.is_empty()).then_some(());
+                spin.wait(looped.arrivals.done, poll, || inbox.sleep(until));
+            } else {
+                MutexGuard::unlocked(&mut looped, || inbox.lend(until));
+            }
+            inbox.linger(&looped.arrivals.bursts);
+            wake = looped.guarded(Self::pass);
+        }
+        let (Some(node), Some(end)) = (looped.node.take(), looped.end.clone()) else { return };
+        drop(looped);
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| node.finish(end))) {
+            // The transport or the observer panicked. Waiting callers must still be answered (O14, O29).
+            waiters.close();
+            let end = NodeEnd::Failed(panicked("oarlock-node", &*panic));
+            shared.publish(|published| published.end = published.end.take().or(Some(end)));
+        }
+    }
+
+    /// Handles everything in the inbox, and the work that is due.
+    fn pass(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
+        let Arrivals { control, data, bursts, done } = arrivals;
+        let taken = self.shared.inbox.take(bursts, control, data);
+        *done = data.len();
+        self.core.set_time(taken.saturating_duration_since(self.started));
+        for control in control.drain(..) {
+            self.on_control(control)?;
+        }
+        self.on_data(data);
+        self.on_time(Instant::now());
+        self.poll()
+    }
+}
+
+impl Looped {
+    /// Calls `work` unless the node is ending. Returns when the next pass is due; `None` if the node ends.
+    fn guarded(
+        &mut self,
+        work: impl FnOnce(&mut Node, &mut Arrivals) -> Result<(), NodeError>,
+    ) -> Option<Instant> {
+        let node = self.node.as_mut().filter(|_| self.end.is_none())?;
+        let worked = catch_unwind(AssertUnwindSafe(|| {
+            work(node, &mut self.arrivals)?;
+            node.shared.inbox.defer_routine(node.can_defer_routine());
+            Ok::<_, NodeError>(node.next_wake())
+        }));
+        self.end = match worked {
+            Ok(Ok(wake)) if node.ending.is_none() => return Some(wake),
+            Ok(Ok(_)) => node.ending.take(),
+            Ok(Err(error)) => Some(NodeEnd::Failed(Arc::new(error))),
+            Err(panic) => {
+                // raft-rs panics when its storage fails; then the storage error is the reason to report.
+                let storage = node.core.take_storage_error().map(|error| Arc::new(error.into()));
+                Some(NodeEnd::Failed(storage.unwrap_or_else(|| panicked("oarlock-node", &*panic))))
+            }
+        };
+        // Answers the callers of a pass that was cut short. Their wakers may panic too.
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(std::mem::take(&mut self.arrivals))));
+        None
+    }
+}
+
+impl Passes for Mutex<Looped> {
+    fn make(&self) -> Option<Instant> {
+        let wake = self.try_lock()?.guarded(Node::pass);
+        Some(wake.unwrap_or_else(Instant::now)) // only the node thread stops the node
+    }
+}

@@ -1,0 +1,455 @@
+//! The handler for the transport, and the transport's list of peers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use oarlock_core::driver::memory::Memory;
+use oarlock_core::driver::{Acknowledged, admission};
+use oarlock_core::util::hex::Hex;
+use oarlock_membership::{Cluster, Member};
+use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport};
+use oarlock_wire::{self as wire, Abilities, Inbound};
+use parking_lot::Mutex;
+
+use super::readiness;
+use crate::driver::inbox::input::{Control, Data};
+use crate::driver::snapshots;
+use crate::driver::state::Shared;
+use crate::driver::state::url_overrides::Moves;
+
+/// Answers queries of kinds that this crate does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
+pub(crate) type Queries = Arc<dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync>;
+
+/// The transport's [`Handler`]. Called on the transport's threads; only receiving a snapshot blocks.
+pub(crate) struct PeerHandler {
+    shared: Arc<Shared>,
+    queries: Option<Queries>,
+    /// Locked while a snapshot is received, so that only one is received at a time.
+    receiving: Mutex<()>,
+    /// The URLs of peers that connected while the transport was being started, and are no known members.
+    unlisted: Mutex<BTreeMap<u64, Vec<String>>>,
+}
+
+impl PeerHandler {
+    pub(crate) fn new(shared: Arc<Shared>, queries: Option<Queries>) -> Self {
+        Self { shared, queries, receiving: Mutex::new(()), unlisted: Mutex::default() }
+    }
+
+    /// Gives the unlisted peers to the transport, if it is known by now. A member that is behind must be able to answer
+    /// a leader whose addition it has not applied yet.
+    pub(crate) fn add_unlisted(&self) {
+        let Some(transport) = self.shared.transport.get() else { return };
+        let unlisted = std::mem::take(&mut *self.unlisted.lock());
+        for (id, urls) in unlisted {
+            if let Err(error) = transport.add_unlisted_peer(id, &urls) {
+                log::debug!(
+                    "member {} cannot be answered by the URLs that it names: {error}",
+                    Hex(id)
+                );
+            }
+        }
+    }
+
+    /// Whether a peer may connect to this node.
+    fn judge(&self, peer: &PeerInfo) -> Result<Memory, Refusal> {
+        let (cluster, known) = self.shared.read(|published| {
+            let known = admission::Known {
+                gone: published.gone.contains(&peer.id),
+                birth: published.births.get(&peer.id).copied(),
+                acknowledged: published.matched.get(&peer.id).map(|index| Acknowledged {
+                    term: published.matched_term,
+                    index: *index,
+                    commit: published.vitals.commit,
+                }),
+            };
+            (Arc::clone(&published.cluster), known)
+        });
+        let transport = self.shared.transport.get();
+        // If this start of the peer was admitted before, it may have acknowledged more entries since it sent this
+        // hello. The first release does not say which start sent it. For that, a connection in use counts, even if it
+        // may be of an earlier start.
+        let may_have_grown = |memory: &Memory| match memory.life {
+            0 => transport.is_some_and(|transport| transport.active_since(peer.id).is_some()),
+            life => self.shared.is_admitted(peer.id, life),
+        };
+        let (hello, memory) = admission::judge(&peer.hello, known, may_have_grown)?;
+        admission::judge_max_learners(&memory, &cluster)?;
+        if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
+            self.unlisted.lock().insert(peer.id, peer.urls.clone());
+            self.add_unlisted();
+        }
+        let is_member = cluster.member(peer.id).is_some();
+        admission::judge_levels(peer, is_member, &mut self.shared.gate.lock())?;
+        self.shared
+            .links
+            .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
+        self.compare_with_memory(hello.term, memory);
+        Ok(memory)
+    }
+
+    /// Decodes a message for the node thread. Handles other messages itself.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn decode(
+        &self,
+        from: u64,
+        head: Bytes,
+        payloads: Vec<Bytes>,
+    ) -> Result<Option<Data>, FrameFault> {
+        let inbound = wire::decode(head, payloads)
+            .map_err(|error| FrameFault::Undecodable { reason: error.to_string() })?;
+        Ok(Some(match inbound {
+            Inbound::Question(question) => {
+                self.shared.question_arrived(from, question);
+                return Ok(None);
+            }
+            Inbound::Answer(answer) => {
+                self.shared.question_answered(from, answer);
+                return Ok(None);
+            }
+            Inbound::Raft(message) => Data::Message { from, message },
+            Inbound::Forward(forward) => Data::Forward { from, forward },
+            Inbound::ForwardReply(reply) => Data::ForwardReply { from, reply },
+            other => {
+                return Err(FrameFault::Undecodable { reason: format!("unexpected {other:?}") });
+            }
+        }))
+    }
+
+    fn pass_on(&self, messages: impl IntoIterator<Item = Data>) {
+        self.check_handshake();
+        let shed = self.shared.inbox.as_guest(|inbox| inbox.messages(messages));
+        self.shared.counters.messages_shed.add(shed); // as if the network had lost them
+    }
+
+    /// Reports a transport that delivers messages before any handshake (M1). The messages are still taken, because
+    /// programs with such a transport have always run.
+    fn check_handshake(&self) {
+        let shared = &self.shared;
+        if !shared.handshake_seen.load(Ordering::Acquire)
+            && !shared.handshake_skipped.swap(true, Ordering::Relaxed)
+        {
+            log::error!(
+                id:% = Hex(shared.id);
+                "the transport delivers messages without a handshake, so a member that lost its disk would not be \
+                 refused, and acknowledged writes could be lost: give the result of the peer's `Handler::hello` to \
+                 `Handler::admit` first, as the documentation of `Transport` says"
+            );
+        }
+    }
+
+    /// Lets the node check whether its log still has everything that a leader remembers of it. Only the node thread
+    /// knows, because the published values may be older than an acknowledgement that was sent.
+    fn compare_with_memory(&self, term: u64, leader: Memory) {
+        let Memory { acknowledged: index, commit, .. } = leader;
+        if index > self.shared.read(|published| published.durable) {
+            self.shared.inbox.control(Control::Acknowledged { term, index, commit });
+        }
+    }
+}
+
+impl Handler for PeerHandler {
+    fn hello(&self, peer: u64) -> Bytes {
+        let shared = &self.shared;
+        let levels = shared.gate.lock().own();
+        shared.read(|published| {
+            let own = admission::Own {
+                id: shared.id,
+                birth: shared.birth,
+                life: shared.life,
+                vitals: published.vitals,
+                durable: published.durable,
+                cluster: &published.cluster,
+                matched: &published.matched,
+                matched_term: published.matched_term,
+            };
+            own.hello(peer, levels)
+        })
+    }
+
+    fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
+        self.shared.handshake_seen.fetch_or(!peer.hello.is_empty(), Ordering::Release);
+        let judged = self.judge(peer);
+        match &judged {
+            Ok(memory) => self.shared.link_admitted(peer.id, peer.max_frame, memory.life),
+            Err(refusal) => self.shared.link_refused(peer.id, false, refusal),
+        }
+        judged.map(drop)
+    }
+
+    fn receive(
+        &self,
+        from: u64,
+        _lane: Lane,
+        head: Bytes,
+        payloads: Vec<Bytes>,
+    ) -> Result<(), FrameFault> {
+        self.pass_on(self.decode(from, head, payloads)?);
+        Ok(())
+    }
+
+    fn receive_many(
+        &self,
+        from: u64,
+        _lane: Lane,
+        messages: Vec<(Bytes, Vec<Bytes>)>,
+    ) -> Vec<FrameFault> {
+        let (mut decoded, mut faults) = (Vec::with_capacity(messages.len()), Vec::new());
+        for (head, payloads) in messages {
+            match self.decode(from, head, payloads) {
+                Ok(data) => decoded.extend(data),
+                Err(fault) => faults.push(fault),
+            }
+        }
+        self.pass_on(decoded);
+        faults
+    }
+
+    fn receive_snapshot(
+        &self,
+        from: u64,
+        head: Bytes,
+        len: u64,
+        content: &mut dyn Read,
+    ) -> Result<(), Refusal> {
+        let message = wire::decode_snapshot(head)
+            .map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
+        let Some(_one) = self.receiving.try_lock() else { return Err(Refusal::Busy) };
+        snapshots::receive(&self.shared, from, message, len, content)
+    }
+
+    fn unreachable(&self, peer: u64) {
+        let _ = self.shared.inbox.data(Data::Unreachable(peer)); // will be reported again
+    }
+
+    fn refused(&self, peer: u64, refusal: &Refusal) {
+        self.shared.link_refused(peer, true, refusal);
+        let _ = self.shared.inbox.data(Data::Refused { peer, refusal: refusal.clone() }); // will be reported again
+    }
+
+    fn members(&self) -> Option<Bytes> {
+        let (cluster, births) = self
+            .shared
+            .read(|published| (Arc::clone(&published.cluster), published.births.clone()));
+        let has_any = cluster.members().len() > 0;
+        has_any.then(|| Cluster::clone(&cluster).with_births(births).encode().into())
+    }
+
+    fn query(&self, kind: &str, payload: Bytes) -> Option<Bytes> {
+        if kind == oarlock_transport::QUERY_MEMBERS {
+            return self.members();
+        }
+        if kind == readiness::QUERY {
+            return self.shared.read(|published| readiness::answer(published, &payload));
+        }
+        self.queries.as_ref().and_then(|queries| queries(kind, payload))
+    }
+}
+
+/// The peers that were added to the transport, with their URLs.
+#[derive(Debug, Default)]
+pub(crate) struct TransportPeers {
+    peers: BTreeMap<u64, Vec<String>>,
+    /// This member's own URLs, as last applied.
+    own_urls: Vec<String>,
+    moves: Moves,
+}
+
+impl TransportPeers {
+    pub(crate) fn new(moves: Moves) -> Self {
+        Self { moves, ..Self::default() }
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = u64> + '_ {
+        self.peers.keys().copied()
+    }
+
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.peers.contains_key(&id)
+    }
+
+    /// Adds these members to the transport, or updates their URLs. Skips a member that has this member's own URLs: this
+    /// one has replaced it, and the log before the replacement still lists it.
+    pub(crate) fn add(
+        &mut self,
+        own: u64,
+        transport: &dyn Transport,
+        members: impl Iterator<Item = Member> + Clone,
+    ) {
+        if let Some(listed) = members.clone().find(|member| member.id == own) {
+            self.own_urls = listed.peer_urls;
+        }
+        for member in members.filter(|member| member.id != own && !member.peer_urls.is_empty()) {
+            let urls = self.moves.urls_to_dial(&member);
+            let is_replaced = urls.iter().all(|url| self.own_urls.contains(url));
+            if is_replaced || self.peers.get(&member.id) == Some(&urls) {
+                continue;
+            }
+            match transport.add_peer(member.id, &urls) {
+                Ok(()) => {
+                    self.peers.insert(member.id, urls);
+                }
+                Err(error) => {
+                    let peer = Hex(member.id);
+                    log::warn!(
+                        "member {peer} cannot be reached: {error}; correct its peer URLs, or remove it"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Adds the members to the transport, and removes those that are gone.
+    pub(crate) fn follow(
+        &mut self,
+        own: u64,
+        transport: &dyn Transport,
+        cluster: &Cluster,
+        gone: &BTreeSet<u64>,
+    ) {
+        self.add(own, transport, cluster.members().cloned());
+        self.peers.retain(|id, _| {
+            let keep = !gone.contains(id);
+            if !keep {
+                transport.remove_peer(*id);
+            }
+            keep
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oarlock_core::bootstrap::{Boot, boot};
+    use oarlock_core::{Config, NoObserver, Role};
+    use oarlock_logstore::{MemSnapshots, MemStore};
+    use oarlock_membership::{Change, Levels};
+    use oarlock_transport::{Identity, MemNetwork};
+    use oarlock_wire::Hello;
+    use oarlock_wire::levels::{Gate, Rises};
+
+    use super::*;
+
+    /// The handler of a leader of three.
+    fn handler() -> (PeerHandler, u64) {
+        let list = [("a", ["http://h1:1"]), ("b", ["http://h2:1"]), ("c", ["http://h3:1"])];
+        let cluster = Cluster::from_initial("t", &list).expect("valid");
+        let [id, peer] = ["a", "b"].map(|name| cluster.member_by_name(name).expect("listed").id);
+        let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+        let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
+        let (snapshots, observer) = (Arc::new(snapshots), Arc::new(NoObserver));
+        let gate = Gate::new(Levels::ZERO, Rises::default());
+        let shared = Shared::new(Config::new(), &recovered, snapshots, observer, gate, None);
+        (PeerHandler::new(Arc::new(shared), None), peer)
+    }
+
+    #[test]
+    fn a_member_that_was_replaced_at_the_same_url_is_not_dialled() {
+        let list = [("a", ["http://h1:1"]), ("b", ["http://h2:1"]), ("c", ["http://h3:1"])];
+        let mut cluster = Cluster::from_initial("t", &list).expect("valid");
+        let [a, b, c] =
+            ["a", "b", "c"].map(|name| cluster.member_by_name(name).expect("listed").id);
+        let transport = MemNetwork::new(1).endpoint(Identity::new(1, 7));
+        let mut known = TransportPeers::default();
+        let own = Member { id: 7, peer_urls: vec!["http://h2:1".into()], ..Member::default() };
+        known.add(7, &transport, cluster.members().cloned().chain([own]));
+        cluster.apply(&Change::Remove(c)).expect("it is there");
+        known.follow(7, &transport, &cluster, &BTreeSet::from([c]));
+        assert_eq!(known.ids().collect::<Vec<_>>(), [a], "{b:x} was replaced, {c:x} removed");
+    }
+
+    #[test]
+    fn a_member_that_has_moved_is_dialled_at_its_new_urls_first_and_at_those_of_the_log() {
+        let mut cluster = Cluster::from_initial("t", &[("a", ["http://old:1"])]).expect("valid");
+        let a = cluster.member_by_name("a").expect("listed").id;
+        let transport = MemNetwork::new(1).endpoint(Identity::new(1, 7));
+        let mut known = TransportPeers::new(Moves(Arc::new(|_| vec!["http://new:1".into()])));
+        for (listed, dialled) in [
+            ("http://old:1", "http://new:1,http://old:1"),
+            ("http://new:1", "http://new:1"),
+            ("http://later:1", "http://new:1,http://later:1"),
+        ] {
+            cluster.update_peer_urls(a, &[listed.into()]).expect("a member");
+            known.follow(1, &transport, &cluster, &BTreeSet::new());
+            assert_eq!(known.peers[&a].join(","), dialled, "M8");
+        }
+    }
+
+    /// The questions and answers of the first release, byte for byte.
+    #[test]
+    fn a_leader_says_whether_a_learner_has_caught_up() {
+        let (handler, peer) = handler();
+        let ask =
+            |id: u64| handler.query("oarlock.learner-readiness", id.to_le_bytes().to_vec().into());
+        assert_eq!(ask(peer).as_deref(), Some(&[4][..]), "it does not lead");
+        handler.shared.publish(|published| {
+            (published.vitals.role, published.durable) = (Role::Leader, 100);
+            published.matched = [(peer, 89)].into();
+        });
+        assert_eq!(ask(peer).as_deref(), Some(&[2][..]));
+        handler.shared.publish(|published| published.matched = [(peer, 90)].into());
+        assert_eq!(ask(peer).as_deref(), Some(&[1][..]));
+        assert_eq!(ask(7).as_deref(), Some(&[3][..]), "nobody of that id");
+        assert_eq!(handler.query("oarlock.learner-readiness", Bytes::from_static(b"no id")), None);
+    }
+
+    /// Field 20 of a hello, byte for byte.
+    #[test]
+    fn a_hello_with_another_limit_of_learners_is_refused_by_name() {
+        let (handler, peer) = handler();
+        let greet = |hello: &'static [u8]| {
+            let mut info = PeerInfo::new(peer, 1);
+            info.hello = hello.into();
+            handler.admit(&info)
+        };
+        let refused = greet(b"\xa0\x01\x04").expect_err("L12").to_string();
+        assert!(refused.contains("max_learners is 4 on the refused member, and 1"), "{refused}");
+        greet(b"\xa0\x01\x01").expect("the same limit");
+        greet(b"").expect("an earlier release names none");
+        assert_eq!(Memory::of(handler.hello(peer)).expect("a hello").max_learners, Some(1));
+    }
+
+    /// Each of the peer's connections sends the end of its log at the time when it was dialled.
+    #[test]
+    fn a_log_that_has_grown_since_its_hello_is_no_older_copy() {
+        let (handler, peer) = handler();
+        let acknowledged = |index| {
+            handler.shared.publish(|published| published.matched = [(peer, index)].into());
+        };
+        let greet = |life, last_index| {
+            let mut info = PeerInfo::new(peer, 1);
+            let hello = Hello { last_index, ..Hello::default() }.encode();
+            info.hello = Memory { life, ..Memory::default() }.add_to(&hello);
+            handler.admit(&info)
+        };
+        acknowledged(100);
+        greet(1, 100).expect("it holds everything");
+        acknowledged(110);
+        greet(1, 100).expect("the same start, dialled before it acknowledged more");
+        let older = greet(2, 100).expect_err("it started from an older copy");
+        assert!(older.to_string().contains("it had acknowledged 110"), "{older}");
+        greet(2, 100).expect_err("it does not get better by asking again");
+        greet(2, 110).expect("but whoever holds it all is welcome");
+    }
+    /// A leader that was cut off remembers what the member has acknowledged to it, and the leader after it has replaced
+    /// that. If the two members that are left refused each other, neither would ever lead.
+    #[test]
+    fn what_a_later_leader_has_replaced_is_not_missed() {
+        let (handler, peer) = handler();
+        handler.shared.publish(|published| {
+            (published.matched, published.matched_term) = ([(peer, 100)].into(), 4);
+            published.vitals.commit = 90;
+        });
+        let greet = |life, term, last_index| {
+            let mut info = PeerInfo::new(peer, 1);
+            let hello = Hello { term, last_index, ..Hello::default() }.encode();
+            info.hello = Memory { life, ..Memory::default() }.add_to(&hello);
+            handler.admit(&info)
+        };
+        greet(1, 4, 95).expect_err("in the same term no other leader has replaced anything");
+        greet(2, 5, 89).expect_err("what is committed is never replaced");
+        greet(3, 5, 95).expect("it has followed another leader since");
+    }
+}

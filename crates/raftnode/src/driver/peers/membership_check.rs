@@ -1,0 +1,199 @@
+//! Asks the other members, while the node runs, whether this one still belongs to the cluster.
+//!
+//! The transport refuses the same peers anyway. This ends the member with a clear error, instead of letting it wait for
+//! ever (M1).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+
+use bytes::Bytes;
+use oarlock_core::bootstrap::{
+    Place, Recovered, Unwelcome, check_birth, check_max_learners, check_welcome,
+};
+use oarlock_membership::{Cluster, Levels, same_url, same_urls};
+use oarlock_transport::{QUERY_MEMBERS, QueryError, Transport};
+
+use crate::ask::ask_all;
+use crate::driver::inbox::input::Control;
+use crate::driver::state::Shared;
+
+/// How long one member may take to answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two rounds of questions, at first and at most.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+
+/// The levels above 0.0 at which a program founds that has founded at 0.0 before, as the server does.
+const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
+
+/// The questions, and the members to ask.
+#[derive(Debug)]
+pub(crate) struct Welcome {
+    id: u64,
+    cluster_id: u64,
+    /// The commit index at the start.
+    commit: u64,
+    others: Vec<(u64, Vec<String>)>,
+}
+
+impl Welcome {
+    pub(crate) fn of(recovered: &Recovered, shared: &Shared) -> Self {
+        let Shared { claimed, moves, .. } = shared;
+        let is_claimed = |url: &String| claimed.iter().any(|claimed| same_url(url, claimed));
+        let is_own = |urls: &[String]| urls.iter().any(is_claimed);
+        let others = recovered.others().filter(|member| !is_own(&member.peer_urls));
+        let others = others.map(|member| (member.id, moves.urls_to_dial(member))).collect();
+        Self {
+            id: recovered.id,
+            cluster_id: recovered.cluster.id(),
+            commit: recovered.hard_state.commit,
+            others,
+        }
+    }
+
+    /// Asks on a new thread, repeatedly until a member answers or the node has ended.
+    pub(crate) fn ask(self, shared: Arc<Shared>) -> io::Result<()> {
+        if self.others.is_empty() {
+            return Ok(());
+        }
+        let ask = move || {
+            if let Err(reason) = self.wait_for_answer(&shared) {
+                shared.inbox.control(Control::Unwelcome(reason));
+            }
+        };
+        thread::Builder::new().name("oarlock-welcome".into()).spawn(ask).map(drop)
+    }
+
+    fn wait_for_answer(&self, shared: &Shared) -> Result<(), Unwelcome> {
+        let Some(transport) = shared.transport.get() else { return Ok(()) };
+        let (mut pause, longest) = RETRY_PAUSES;
+        loop {
+            let unsupported = AtomicBool::new(false);
+            let mut answers = ask_all(&self.others, |(id, urls)| {
+                let answer = transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT);
+                if matches!(answer, Err(QueryError::Unsupported)) {
+                    unsupported.store(true, Ordering::Relaxed);
+                }
+                answer
+            });
+            if unsupported.into_inner() {
+                return Ok(());
+            }
+            let has_siblings = self.check_siblings(shared, &mut answers)?;
+            if answers.iter().any(Option::is_some) {
+                check_moves(shared, &answers)?;
+                check_birth(shared.id, self.cluster_id, shared.birth, &answers)?;
+                let (cluster_id, id) = (self.cluster_id, shared.id);
+                let place = Place { cluster_id, id, claimed: claimed(shared, &answers) };
+                let is_outdated = match check_welcome(place, &answers) {
+                    Err(Unwelcome::NotItsPlace { .. }) if self.log_lists_claimed(shared) => true,
+                    judged => judged.map(|()| false)?,
+                };
+                check_max_learners(shared.cluster().max_learners(), &answers)?;
+                let is_whole = answers.iter().flatten().any(|known| self.is_whole(known));
+                if is_whole && !is_outdated && !has_siblings {
+                    return Ok(());
+                }
+            }
+            if shared.wait(Some(pause), |published| published.end.clone()).is_some() {
+                return Ok(());
+            }
+            pause = longest.min(2 * pause);
+        }
+    }
+
+    /// Whether this member's own log, once it is applied, gives it the URLs that it claims. A peer that says otherwise
+    /// may not have applied the update yet (M8).
+    fn log_lists_claimed(&self, shared: &Shared) -> bool {
+        let replayed = shared.wait(None, |published| {
+            let is_over = published.vitals.applied >= self.commit || published.end.is_some();
+            is_over.then(|| Arc::clone(&published.cluster))
+        });
+        let own = replayed.as_ref().and_then(|cluster| cluster.member(self.id));
+        own.is_some_and(|own| same_urls(&own.peer_urls, &shared.claimed))
+    }
+
+    /// Whether an answer is final. A member that has just started and still applies its log knows only some members.
+    fn is_whole(&self, known: &Cluster) -> bool {
+        let knows = |id| known.member(id).is_some() || known.is_removed(id);
+        known.id() != self.cluster_id
+            || self.others.iter().all(|(id, _)| knows(*id)) && knows(self.id)
+    }
+
+    /// Judges the answers of the same founders at other levels (L11), and returns whether there are any.
+    ///
+    /// A cluster at 0.0 may be older than this member's, and know it by a directory that is lost. Members at higher
+    /// levels may be such wiped ones, so they do not count against a member at 0.0.
+    fn check_siblings(
+        &self,
+        shared: &Shared,
+        answers: &mut [Option<Cluster>],
+    ) -> Result<bool, Unwelcome> {
+        let is_above = |id: u64, base: u64| {
+            FOUNDING_LEVELS.iter().any(|levels| Cluster::new(base).founded_at(*levels).id() == id)
+        };
+        let mut has_siblings = false;
+        for answer in answers {
+            let Some(theirs) = answer.as_ref().map(Cluster::id) else { continue };
+            if is_above(self.cluster_id, theirs) {
+                has_siblings = true;
+                check_birth(shared.id, theirs, shared.birth, std::slice::from_ref(answer))?;
+            } else if is_above(theirs, self.cluster_id) {
+                (has_siblings, *answer) = (true, None);
+            }
+        }
+        Ok(has_siblings)
+    }
+}
+
+/// Refuses to serve at the URLs to which another member is said to have moved (M8).
+fn check_moves(shared: &Shared, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
+    let is_claimed = |urls: &[String]| {
+        urls.iter().any(|url| shared.claimed.iter().any(|claimed| same_url(url, claimed)))
+    };
+    for known in answers.iter().flatten() {
+        let Some(own) = known.member(shared.id) else { continue };
+        if !is_claimed(&shared.moves.urls_to_dial(own))
+            && let Some(other) = known.members().find(|it| is_claimed(&shared.moves.new_urls(it)))
+        {
+            let (own, other) = (Box::new(own.clone()), Box::new(other.clone()));
+            return Err(Unwelcome::NotItsPlace { own, other });
+        }
+    }
+    Ok(())
+}
+
+/// The URLs that no other member may have: those of the configuration, unless this member is said to have moved to
+/// them. The log may then still list them for a member that has moved as well (M8).
+fn claimed<'a>(shared: &'a Shared, answers: &[Option<Cluster>]) -> &'a [String] {
+    let mut listed = answers.iter().flatten().filter_map(|known| known.member(shared.id));
+    let has_moved = listed.any(|own| same_urls(&shared.moves.new_urls(own), &shared.claimed));
+    if has_moved { &[] } else { &shared.claimed }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_from_the_middle_of_a_replay_is_not_final() {
+        let founders = [("a", ["http://a:1"]), ("b", ["http://b:1"])];
+        let whole = Cluster::from_initial("token", &founders).expect("valid founders");
+        let ids: Vec<_> = whole.members().map(|member| member.id).collect();
+        let welcome = Welcome {
+            id: ids[0],
+            cluster_id: whole.id(),
+            commit: 0,
+            others: vec![(ids[1], Vec::new())],
+        };
+        let mut known = Cluster::new(whole.id());
+        for member in whole.members() {
+            assert!(!welcome.is_whole(&known));
+            known
+                .apply(&oarlock_membership::Change::AddVoter(member.clone()))
+                .expect("a new member");
+        }
+        assert!(welcome.is_whole(&known));
+    }
+}

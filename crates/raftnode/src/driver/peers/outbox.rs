@@ -1,0 +1,140 @@
+//! Sends messages, forwarded proposals and snapshots.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use oarlock_core::prune_messages;
+use oarlock_core::util::hex::Hex;
+use oarlock_transport::{Envelope, Lane, Transport};
+use oarlock_wire::{self as wire, Forward, ForwardReply, WireError};
+use raft::eraftpb::{Message, MessageType};
+
+use super::handler::TransportPeers;
+use super::heartbeats::Heartbeats;
+use crate::driver::snapshots::Sending;
+use crate::driver::state::Shared;
+
+pub(crate) struct Outbox {
+    shared: Arc<Shared>,
+    transport: Arc<dyn Transport>,
+    pub(crate) peers: TransportPeers,
+    pub(crate) sending: Sending,
+    pub(crate) heartbeats: Heartbeats,
+    /// Forwarded proposals and answers to them, until [`send`](Self::send) or [`flush`](Self::flush).
+    forwards: Vec<Envelope>,
+}
+
+impl Outbox {
+    pub(crate) fn new(shared: Arc<Shared>, transport: Arc<dyn Transport>) -> Self {
+        Self {
+            peers: TransportPeers::new(shared.moves.clone()),
+            shared,
+            transport,
+            sending: Sending::default(),
+            heartbeats: Heartbeats::default(),
+            forwards: Vec::new(),
+        }
+    }
+
+    pub(crate) fn transport(&self) -> &Arc<dyn Transport> {
+        &self.transport
+    }
+
+    /// Sends messages in order, except those that must not or need not be sent (O10).
+    pub(crate) fn send(&mut self, messages: Vec<Message>, gone: &BTreeSet<u64>) {
+        let mut envelopes = std::mem::take(&mut self.forwards);
+        envelopes.reserve(messages.len());
+        for message in self.readable(prune_messages(messages, gone)) {
+            match message.get_msg_type() {
+                MessageType::MsgSnapshot => {
+                    self.sending.send(&self.shared, &*self.transport, &message);
+                    continue;
+                }
+                MessageType::MsgHeartbeat => self.observe_heartbeat(message.to),
+                _ => {}
+            }
+            envelopes.extend(self.sendable(wire::encode(&message)));
+        }
+        if !envelopes.is_empty() {
+            self.transport.send(envelopes);
+        }
+    }
+
+    /// Removes entries that the peer cannot read according to its last hello (L2). raft probes that peer until it is
+    /// upgraded.
+    fn readable(&self, mut messages: Vec<Message>) -> Vec<Message> {
+        let gate = self.shared.gate.lock();
+        messages.retain(|message| {
+            message.get_msg_type() == MessageType::MsgSnapshot || gate.may_carry(message)
+        });
+        messages
+    }
+
+    /// Forwards a proposal with the next [`flush`](Self::flush).
+    pub(crate) fn forward(&mut self, to: u64, forward: &Forward) {
+        self.shared.counters.forwards.add(1);
+        let encoded = wire::encode_forward(to, forward);
+        self.forwards.extend(self.sendable(encoded));
+    }
+
+    /// Answers a forwarded proposal with the next [`flush`](Self::flush).
+    ///
+    /// If one of the messages that are sent `next` has the entry, the answer shares its lane, its write and its wake.
+    /// The answer to a repeated forward must not wait behind appends, or the follower would repeat it again.
+    pub(crate) fn forward_reply(&mut self, to: u64, reply: &ForwardReply, next: &[Message]) {
+        let Some(mut envelope) = self.sendable(wire::encode_forward_reply(to, reply)) else {
+            return;
+        };
+        if let ForwardReply::Accepted { index, .. } = reply {
+            self.shared.counters.forwards_accepted.add(1);
+            let has_entry = |it: &Message| {
+                let indexes = it.index + 1..=it.index + it.entries.len() as u64;
+                it.to == to
+                    && it.get_msg_type() == MessageType::MsgAppend
+                    && indexes.contains(index)
+            };
+            if next.iter().any(has_entry) {
+                envelope.lane = Lane::Append;
+            }
+        }
+        self.forwards.push(envelope);
+    }
+
+    /// Sends what was forwarded and answered since the last call, together.
+    pub(crate) fn flush(&mut self) {
+        if !self.forwards.is_empty() {
+            self.transport.send(std::mem::take(&mut self.forwards));
+        }
+    }
+
+    fn sendable(&self, encoded: Result<Envelope, WireError>) -> Option<Envelope> {
+        let id = Hex(self.shared.id);
+        let failed = |error: &WireError| {
+            log::error!(id:%, error:%; "a message to another member cannot be sent: {error}");
+        };
+        encoded.inspect_err(failed).ok()
+    }
+
+    /// Reports a heartbeat that is sent later than twice its interval, because the node thread is overloaded or was
+    /// blocked (O11). Each one counts; the log has one line for each member in [`Heartbeats::LOG_INTERVAL`].
+    fn observe_heartbeat(&mut self, to: u64) {
+        let interval = self.shared.config.heartbeat_interval;
+        if interval.is_zero() {
+            return;
+        }
+        let (now, expected) = (Instant::now(), 2 * interval);
+        if let Some(late) = self.heartbeats.observe(to, now, expected) {
+            self.shared.counters.heartbeats_late.add(1);
+            self.shared.observer.heartbeat_late(to, late);
+            if self.heartbeats.should_log(to, now) {
+                let name = self.shared.member_label(to);
+                log::warn!(
+                    id:% = Hex(self.shared.id), to:% = Hex(to), interval:?, expected:?, late:?;
+                    "a heartbeat to member {name} left {late:?} late: they are due every {interval:?} and expected \
+                     within {expected:?}; this member is overloaded, or its disk is slow"
+                );
+            }
+        }
+    }
+}

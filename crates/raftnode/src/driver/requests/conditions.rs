@@ -1,0 +1,97 @@
+//! Callers that wait for the node to reach a state. Knows nothing about how a state is reached.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use oarlock_core::WaitError;
+
+use crate::waiter::Resolver;
+
+/// The interval at which deadlines are checked. A wait may end this much after its deadline.
+const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
+
+/// What a caller waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Goal {
+    Leader,
+    /// The member with this id is a voter.
+    Voter(u64),
+    /// A member holds the log up to `index`.
+    CaughtUp {
+        id: u64,
+        index: u64,
+    },
+    /// A snapshot covers this index.
+    Snapshot(u64),
+    /// The log begins after this index.
+    Compacted(u64),
+    /// This index is applied. Sorted last, so that a search ends at the first index that is not.
+    Applied(u64),
+}
+
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    pub(crate) resolver: Resolver<u64, WaitError>,
+    pub(crate) deadline: Instant,
+}
+
+/// The waiting callers, by their goal. Dropping this tells them that the node has stopped.
+#[derive(Debug, Default)]
+pub(crate) struct Conditions {
+    waiting: BTreeMap<Goal, Vec<Waiter>>,
+    len: usize,
+    next_check: Option<Instant>,
+}
+
+impl Conditions {
+    pub(crate) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn add(&mut self, goal: Goal, waiter: Waiter) {
+        self.len += 1;
+        self.next_check.get_or_insert_with(|| Instant::now() + DEADLINE_GRAIN);
+        self.waiting.entry(goal).or_default().push(waiter);
+    }
+
+    /// Answers the callers for whose goal there is an `outcome`.
+    pub(crate) fn answer(
+        &mut self,
+        mut outcome: impl FnMut(Goal) -> Option<Result<u64, WaitError>>,
+    ) {
+        let mut decided = Vec::new();
+        for &goal in self.waiting.keys() {
+            match outcome(goal) {
+                Some(result) => decided.push((goal, result)),
+                None if matches!(goal, Goal::Applied(_)) => break,
+                None => {}
+            }
+        }
+        for (goal, result) in decided {
+            for waiter in self.waiting.remove(&goal).unwrap_or_default() {
+                self.len -= 1;
+                waiter.resolver.resolve(result.clone());
+            }
+        }
+    }
+
+    /// Ends the waits whose deadline has passed, or whose caller has gone.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        if self.next_check.is_none_or(|at| now < at) {
+            return;
+        }
+        let is_over = |waiter: &mut Waiter| waiter.deadline <= now || !waiter.resolver.is_awaited();
+        self.waiting.retain(|_, waiters| {
+            for waiter in waiters.extract_if(.., is_over) {
+                self.len -= 1;
+                waiter.resolver.resolve(Err(WaitError::TimedOut));
+            }
+            !waiters.is_empty()
+        });
+        self.next_check = (self.len > 0).then_some(now + DEADLINE_GRAIN);
+    }
+
+    pub(crate) const fn next_check(&self) -> Option<Instant> {
+        self.next_check
+    }
+}

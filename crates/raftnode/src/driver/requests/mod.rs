@@ -1,0 +1,9 @@
+//! Requests whose callers wait for an answer. Values without threads.
+
+pub(super) mod backup;
+pub(super) mod conditions;
+pub(super) mod framer;
+pub(super) mod reads;
+pub(super) mod results;
+pub(super) mod timing;
+pub(super) mod waiters;

@@ -1,0 +1,243 @@
+//! Reads and transfers of leadership for which callers wait.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use oarlock_core::{Busy, ReadError, TransferError};
+
+use crate::waiter::Resolver;
+
+/// The shortest interval at which the deadlines of reads are checked. A read may end this much after its deadline.
+const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
+
+/// Reads, from the request until this node has applied their index (O24), and callers who have this node's leadership
+/// confirmed, which takes the same (O31).
+#[derive(Debug)]
+pub(crate) struct Reads {
+    max: usize,
+    next: u64,
+    waiting: BTreeMap<u64, Waiting>,
+    /// Reads whose round was confirmed, by the index that has to be applied first.
+    confirmed: BTreeMap<u64, Vec<u64>>,
+    /// The term in which this node leads. All calls that wait for a confirmation were made in it.
+    leads_in: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    resolver: Resolver<u64, ReadError>,
+    deadline: Instant,
+    /// The term in which this node led when it was asked to confirm its leadership; `None` for a read.
+    leads_in: Option<u64>,
+}
+
+impl Reads {
+    pub(crate) const fn new(max: usize) -> Self {
+        Self { max, next: 0, waiting: BTreeMap::new(), confirmed: BTreeMap::new(), leads_in: None }
+    }
+
+    /// Adds a read and returns its token, unless too many wait. With `leads_in`, its answer is that term.
+    pub(crate) fn take(
+        &mut self,
+        resolver: Resolver<u64, ReadError>,
+        deadline: Instant,
+        leads_in: Option<u64>,
+    ) -> Option<u64> {
+        if self.waiting.len() >= self.max {
+            resolver.resolve(Err(ReadError::Busy(Busy::Requests)));
+            return None;
+        }
+        self.next += 1;
+        self.waiting.insert(self.next, Waiting { resolver, deadline, leads_in });
+        Some(self.next)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(crate) fn confirm(&mut self, tokens: Vec<u64>, index: u64) {
+        self.confirmed.entry(index).or_default().extend(tokens);
+    }
+
+    /// Answers the reads whose index is applied, and returns their number. Call
+    /// [`note_leadership`](Self::note_leadership) first.
+    pub(crate) fn answer(&mut self, applied: u64) -> u64 {
+        let mut answered = 0;
+        while let Some(first) = self.confirmed.first_entry()
+            && *first.key() <= applied
+        {
+            let (index, tokens) = first.remove_entry();
+            for token in tokens {
+                if let Some(Waiting { resolver, leads_in, .. }) = self.waiting.remove(&token) {
+                    resolver.resolve(Ok(leads_in.unwrap_or(index)));
+                    answered += 1;
+                }
+            }
+        }
+        answered
+    }
+
+    /// Takes note of the term in which this node leads. Fails the calls that were to confirm another one.
+    pub(crate) fn note_leadership(&mut self, leads_in: Option<u64>, leader: u64) {
+        if std::mem::replace(&mut self.leads_in, leads_in) == leads_in {
+            return;
+        }
+        let over = |(token, waiting): (&u64, &Waiting)| {
+            (waiting.leads_in.is_some() && waiting.leads_in != leads_in).then_some(*token)
+        };
+        let over: Vec<u64> = self.waiting.iter().filter_map(over).collect();
+        for Waiting { resolver, .. } in over.iter().filter_map(|token| self.waiting.remove(token)) {
+            resolver.resolve(Err(ReadError::NotLeader { leader }));
+        }
+    }
+
+    /// Ends the reads whose deadline has passed, and returns their tokens in ascending order.
+    pub(crate) fn expire(&mut self, now: Instant, error: &ReadError) -> Vec<u64> {
+        let late = |(token, waiting): (&u64, &Waiting)| (waiting.deadline <= now).then_some(*token);
+        let expired: Vec<u64> = self.waiting.iter().filter_map(late).collect();
+        for token in &expired {
+            if let Some(Waiting { resolver, .. }) = self.waiting.remove(token) {
+                resolver.resolve(Err(error.clone()));
+            }
+        }
+        if expired.is_empty() {
+            return expired;
+        }
+        for tokens in self.confirmed.values_mut() {
+            tokens.retain(|token| expired.binary_search(token).is_err());
+        }
+        expired
+    }
+
+    /// When to check deadlines again.
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let first = self.waiting.values().map(|waiting| waiting.deadline).min()?;
+        Some(first.max(now + DEADLINE_GRAIN))
+    }
+
+    pub(crate) fn refuse_all(&mut self, error: &ReadError) {
+        for Waiting { resolver, .. } in std::mem::take(&mut self.waiting).into_values() {
+            resolver.resolve(Err(error.clone()));
+        }
+    }
+}
+
+/// Transfers of leadership in progress.
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    max: usize,
+    waiting: Vec<(u64, Resolver<(), TransferError>, Instant)>,
+}
+
+impl Transfers {
+    pub(crate) const fn new(max: usize) -> Self {
+        Self { max, waiting: Vec::new() }
+    }
+
+    /// Whether the limit of waiting transfers is reached.
+    pub(crate) fn is_full(&self) -> bool {
+        self.waiting.len() >= self.max
+    }
+
+    pub(crate) fn take(
+        &mut self,
+        to: u64,
+        resolver: Resolver<(), TransferError>,
+        deadline: Instant,
+    ) {
+        self.waiting.push((to, resolver, deadline));
+    }
+
+    /// This node knows a new leader, or none (0). Resolves the transfers to that leader.
+    pub(crate) fn leader(&mut self, leader: u64) {
+        let (done, waiting) =
+            std::mem::take(&mut self.waiting).into_iter().partition(|(to, ..)| *to == leader);
+        self.waiting = waiting;
+        let done: Vec<(u64, Resolver<(), TransferError>, Instant)> = done;
+        for (_, resolver, _) in done {
+            resolver.resolve(Ok(()));
+        }
+    }
+
+    pub(crate) fn expire(&mut self, now: Instant) {
+        let (late, waiting) =
+            std::mem::take(&mut self.waiting).into_iter().partition(|(.., at)| *at <= now);
+        self.waiting = waiting;
+        let late: Vec<(u64, Resolver<(), TransferError>, Instant)> = late;
+        for (_, resolver, _) in late {
+            resolver.resolve(Err(TransferError::TimedOut));
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.waiting.iter().map(|(.., at)| *at).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::waiter::pending;
+
+    #[test]
+    fn a_read_is_answered_when_its_index_is_applied_and_not_before() {
+        let mut reads = Reads::new(10);
+        let (resolver, read) = pending();
+        let token = reads.take(resolver, Instant::now(), None).expect("there is room");
+        assert_eq!(reads.answer(9), 0, "its round is not over");
+        reads.confirm(vec![token], 5);
+        assert_eq!(reads.answer(4), 0, "answered from a state that is too old");
+        assert_eq!(reads.answer(5), 1);
+        assert_eq!(read.wait(), Ok(5));
+    }
+
+    #[test]
+    fn only_the_term_that_was_asked_for_is_confirmed() {
+        let mut reads = Reads::new(10);
+        reads.note_leadership(Some(4), 1);
+        let mut ask = || {
+            let (resolver, answer) = pending();
+            let token = reads.take(resolver, Instant::now(), Some(4)).expect("there is room");
+            reads.confirm(vec![token], 5);
+            answer
+        };
+        let (early, late) = (ask(), ask());
+        assert_eq!(reads.answer(5), 2);
+        assert_eq!((early.wait(), late.wait()), (Ok(4), Ok(4)));
+
+        let (resolver, answer) = pending();
+        let token = reads.take(resolver, Instant::now(), Some(4)).expect("there is room");
+        let (resolver, read) = pending();
+        let of_a_read = reads.take(resolver, Instant::now(), None).expect("there is room");
+        reads.confirm(vec![token, of_a_read], 6);
+        reads.note_leadership(Some(6), 1);
+        assert_eq!(reads.answer(6), 1);
+        assert_eq!(read.wait(), Ok(6), "whoever leads");
+        assert_eq!(answer.wait(), Err(ReadError::NotLeader { leader: 1 }));
+    }
+
+    #[test]
+    fn reads_and_transfers_that_wait_are_bounded() {
+        let mut reads = Reads::new(2);
+        let mut take = || {
+            let (resolver, read) = pending();
+            (reads.take(resolver, Instant::now(), None), read)
+        };
+        let waiting = [take(), take()];
+        assert!(waiting.iter().all(|(token, _)| token.is_some()));
+        let (token, refused) = take();
+        assert_eq!(token, None);
+        assert_eq!(refused.wait(), Err(ReadError::Busy(Busy::Requests)));
+        reads.confirm(waiting.iter().filter_map(|(token, _)| *token).collect(), 5);
+        reads.answer(5);
+        assert!(reads.take(pending().0, Instant::now(), None).is_some(), "there is room again");
+
+        let mut transfers = Transfers::new(1);
+        assert!(!transfers.is_full());
+        transfers.take(2, pending().0, Instant::now());
+        assert!(transfers.is_full());
+        transfers.expire(Instant::now());
+        assert!(!transfers.is_full());
+    }
+}

@@ -1,0 +1,296 @@
+//! The state that the handle, the threads and the transport's callbacks share.
+//!
+//! Every thread's module depends on this one. This module must not know the threads, the handle or the builder.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use oarlock_core::bootstrap::Recovered;
+use oarlock_core::driver::publish::Attributes;
+use oarlock_core::driver::{Counters, Subscribers, after};
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{Comparison, Config, NodeEnd, Observer, Status, Vitals, WaitError};
+use oarlock_logstore::{SnapshotId, SnapshotStore};
+use oarlock_membership::{Cluster, Profile, ProposalId};
+use oarlock_transport::Transport;
+use oarlock_wire::levels::Gate;
+use parking_lot::{Condvar, Mutex};
+
+use super::inbox::Inbox;
+use super::padded::Padded;
+use super::state::attributes::DesiredAttributes;
+use super::state::stalls::InlineWrite;
+use super::state::url_overrides::Moves;
+use crate::waiter::{Pending, Resolver, pending};
+
+pub(super) mod answers;
+mod attributes;
+mod levels;
+mod links;
+pub(super) mod questions;
+pub(super) mod stalls;
+pub(super) mod url_overrides;
+pub(super) mod watchdog;
+use answers::Answers;
+use links::Links;
+use questions::Questions;
+
+pub(crate) struct Shared {
+    pub(crate) id: u64,
+    /// The configuration at the start. Read settings that may change from `settings`, or from a thread's copy of it.
+    pub(crate) config: Config,
+    pub(crate) settings: Mutex<Config>,
+    /// The present limit for proposals of this node's callers.
+    pub(crate) max_request_bytes: AtomicUsize,
+    /// See [`StateMachine::keeps_own_data`](crate::StateMachine::keeps_own_data).
+    pub(crate) keeps_own_data: bool,
+    /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
+    pub(crate) session_level: AtomicU32,
+    pub(crate) subscribers: Subscribers,
+    /// Whether the transport has asked for the admission of a peer that said hello.
+    pub(crate) handshake_seen: AtomicBool,
+    /// See [`Status::handshake_skipped`].
+    pub(crate) handshake_skipped: AtomicBool,
+    pub(crate) incarnation: u64,
+    pub(crate) birth: u64,
+    /// A random number for each start: see [`Memory::life`](super::memory::Memory).
+    pub(crate) life: u64,
+    pub(crate) inbox: Padded<Inbox>,
+    pub(crate) counters: Counters,
+    pub(crate) snapshots: Arc<dyn SnapshotStore>,
+    pub(crate) observer: Arc<dyn Observer>,
+    /// The size of the log in bytes, as the writer last reported it.
+    pub(crate) log_bytes: AtomicU64,
+    /// The number of steps that the apply loop has taken. The node thread uses it to detect a stall.
+    pub(crate) apply_steps: Padded<AtomicU64>,
+    /// Whether the apply loop still has to restore the snapshot from the start.
+    pub(crate) begins_with_restore: AtomicBool,
+    /// A write in progress on the node thread, for the thread that watches it.
+    pub(crate) inline_write: InlineWrite,
+    /// Whether the node thread writes the log itself.
+    pub(crate) writes_inline: AtomicBool,
+    pub(crate) transport: OnceLock<Arc<dyn Transport>>,
+    pub(crate) links: Links,
+    /// The peer URLs in this member's configuration; empty if the owner names none.
+    pub(super) claimed: Vec<String>,
+    pub(super) moves: Moves,
+    /// Decides which peers can read the log. Locked only for moments.
+    pub(crate) gate: Mutex<Gate>,
+    /// Whether a thread computes a fingerprint of the state.
+    pub(crate) takes_fingerprint: AtomicBool,
+    /// A snapshot of a leader that was received and that raft has not accepted yet: its id and its length.
+    pub(super) received: Mutex<Option<(SnapshotId, u64)>>,
+    /// The attributes that this member publishes.
+    pub(crate) attributes: DesiredAttributes,
+    /// The profile that this member publishes; `None` leaves the published one as it is.
+    pub(crate) profile: Mutex<Option<Profile>>,
+    /// Questions of this node's service to the leader's service.
+    pub(super) questions: Questions,
+    /// Questions to this node's service.
+    pub(super) answers: Answers,
+    sequence: Padded<AtomicU64>,
+    published: Mutex<Published>,
+    changed: Condvar,
+    /// Wakes the threads that wait only for the end of the node, so that other changes do not wake them.
+    ended: Condvar,
+    /// Futures that wait for the end of the node. Locked before `published`.
+    end_waiters: Mutex<Vec<Resolver<NodeEnd, WaitError>>>,
+}
+
+/// Values that the node thread publishes, so that others can read them without asking it.
+pub(crate) struct Published {
+    pub(crate) vitals: Vitals,
+    /// The applied index of the last routine report, which the node thread may not have seen yet (O35).
+    pub(crate) applied_by_loop: u64,
+    /// The last index known to be durable on this member.
+    pub(crate) durable: u64,
+    /// Whether this node is the only member, leads, and has applied an entry of its term.
+    pub(crate) leads_alone: bool,
+    /// The highest index known to be durable on each peer of a leader, published once a tick.
+    pub(crate) matched: BTreeMap<u64, u64>,
+    /// The term in which the peers acknowledged `matched`.
+    pub(crate) matched_term: u64,
+    /// Followers that answer this leader but accept no entries, and since when.
+    pub(crate) stuck: BTreeMap<u64, Instant>,
+    /// The birth ids that members have published.
+    pub(crate) births: BTreeMap<u64, u64>,
+    pub(crate) cluster: Arc<Cluster>,
+    /// Removed members, whose connections are refused.
+    pub(crate) gone: BTreeSet<u64>,
+    /// The last comparison of the members' states.
+    pub(crate) comparison: Comparison,
+    /// The last complete status that was requested.
+    pub(crate) status: Status,
+    pub(crate) end: Option<NodeEnd>,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        config: Config,
+        recovered: &Recovered,
+        snapshots: Arc<dyn SnapshotStore>,
+        observer: Arc<dyn Observer>,
+        gate: Gate,
+        attributes: Option<Attributes>,
+    ) -> Self {
+        let mut vitals = Vitals::default();
+        (vitals.term, vitals.commit) = (recovered.hard_state.term, recovered.hard_state.commit);
+        vitals.applied = recovered.applied();
+        Self {
+            id: recovered.id,
+            inbox: Padded(Inbox::new(config.max_waiting_proposals)),
+            settings: Mutex::new(config.clone()),
+            max_request_bytes: AtomicUsize::new(config.max_request_bytes),
+            keeps_own_data: false,
+            session_level: AtomicU32::new(0),
+            subscribers: Subscribers::default(),
+            handshake_seen: AtomicBool::new(false),
+            handshake_skipped: AtomicBool::new(false),
+            config,
+            incarnation: recovered.incarnation,
+            birth: recovered.birth,
+            life: fastrand::u64(1..),
+            log_bytes: AtomicU64::new(0),
+            counters: Counters::default(),
+            snapshots,
+            observer,
+            apply_steps: Padded::default(),
+            begins_with_restore: AtomicBool::new(false),
+            inline_write: InlineWrite::default(),
+            writes_inline: AtomicBool::new(true),
+            transport: OnceLock::new(),
+            links: Links::default(),
+            claimed: Vec::new(),
+            moves: Moves::default(),
+            gate: Mutex::new(gate),
+            takes_fingerprint: AtomicBool::new(false),
+            received: Mutex::default(),
+            attributes: DesiredAttributes::new(attributes),
+            profile: Mutex::default(),
+            questions: Questions::default(),
+            answers: Answers::default(),
+            sequence: Padded::default(),
+            published: Mutex::new(Published {
+                vitals,
+                applied_by_loop: 0,
+                durable: recovered.last_index,
+                leads_alone: false,
+                matched: BTreeMap::new(),
+                matched_term: 0,
+                stuck: BTreeMap::new(),
+                births: recovered.births.clone(),
+                cluster: Arc::new(recovered.cluster.clone()),
+                gone: BTreeSet::new(), // the node thread knows
+                comparison: Comparison::default(),
+                status: Status::default(),
+                end: None,
+            }),
+            changed: Condvar::new(),
+            ended: Condvar::new(),
+            end_waiters: Mutex::default(),
+        }
+    }
+
+    /// An id that no other proposal has ever had (O22): each start has an incarnation of its own.
+    pub(crate) fn next_id(&self) -> ProposalId {
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
+        ProposalId { origin: self.id, incarnation: self.incarnation, sequence }
+    }
+
+    /// Whether the state machine still has to restore the snapshot that the core counts as applied. Until then no read
+    /// may be answered (O24).
+    pub(crate) fn is_to_be_restored(&self) -> bool {
+        self.begins_with_restore.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Published) -> T) -> T {
+        read(&self.published.lock())
+    }
+
+    pub(crate) fn publish(&self, write: impl FnOnce(&mut Published)) {
+        let end = {
+            let mut published = self.published.lock();
+            write(&mut published);
+            published.vitals.applied = published.vitals.applied.max(published.applied_by_loop);
+            published.end.clone()
+        };
+        self.changed.notify_all();
+        if let Some(end) = end {
+            self.ended.notify_all();
+            self.subscribers.close();
+            let waiters = std::mem::take(&mut *self.end_waiters.lock());
+            waiters.into_iter().for_each(|waiter| waiter.resolve(Ok(end.clone())));
+        }
+    }
+
+    /// Resolves when the node has ended.
+    pub(crate) fn pending_end(&self) -> Pending<NodeEnd, WaitError> {
+        let mut waiters = self.end_waiters.lock();
+        if let Some(end) = self.read(|published| published.end.clone()) {
+            return Pending::ready(Ok(end));
+        }
+        if waiters.len() == waiters.capacity() {
+            waiters.retain(Resolver::is_awaited);
+        }
+        let (resolver, pending) = pending();
+        waiters.push(resolver);
+        pending
+    }
+
+    /// Waits until the node has ended.
+    pub(crate) fn wait_end(&self) -> NodeEnd {
+        let mut published = self.published.lock();
+        loop {
+            if let Some(end) = &published.end {
+                return end.clone();
+            }
+            self.ended.wait(&mut published);
+        }
+    }
+
+    /// The name of a member for log lines: its name and id, if they are known.
+    pub(crate) fn member_label(&self, id: u64) -> String {
+        match self.cluster().member(id) {
+            Some(member) if !member.name.is_empty() => format!("{} ({})", member.name, Hex(id)),
+            _ => Hex(id).to_string(),
+        }
+    }
+
+    /// The name of this member for log lines.
+    pub(crate) fn own_label(&self) -> String {
+        self.member_label(self.id)
+    }
+
+    pub(crate) fn vitals(&self) -> Vitals {
+        self.read(|published| published.vitals)
+    }
+
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+        self.read(|published| Arc::clone(&published.cluster))
+    }
+
+    /// Waits until `found` returns a value for the published state, or until the timeout.
+    pub(crate) fn wait<T>(
+        &self,
+        timeout: Option<Duration>,
+        mut found: impl FnMut(&Published) -> Option<T>,
+    ) -> Option<T> {
+        let deadline = timeout.map(after);
+        let mut published = self.published.lock();
+        loop {
+            if let Some(found) = found(&published) {
+                return Some(found);
+            }
+            match deadline {
+                None => self.changed.wait(&mut published),
+                Some(deadline) => {
+                    if self.changed.wait_until(&mut published, deadline).timed_out() {
+                        return found(&published);
+                    }
+                }
+            }
+        }
+    }
+}

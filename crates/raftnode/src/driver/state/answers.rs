@@ -1,0 +1,175 @@
+//! Questions of other members' owners to the owner of this node, which leads (O33).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
+
+use bytes::Bytes;
+use oarlock_core::Role;
+use oarlock_core::util::hex::Hex;
+use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
+use parking_lot::Mutex;
+
+use super::Shared;
+use super::questions::MAX_BYTES;
+
+/// Answers the questions that members ask the leader: see
+/// [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
+pub(crate) type Answerer = Box<dyn Fn(Question) + Send + Sync>;
+
+/// A question of a member's owner to the owner of the leader: see
+/// [`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader).
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Question {
+    /// The member that asks. It may be this one.
+    pub from: u64,
+    /// The question, as it was given to `ask_leader`.
+    pub data: Bytes,
+    /// Takes the answer.
+    pub reply: Reply,
+}
+
+/// Takes the answer to a [`Question`], on any thread and at any time. If it is dropped, the asking member is told that
+/// the question was not answered. Answer or drop each one: the number of questions that wait for the service is
+/// limited.
+#[must_use = "dropped, it says that the question was not answered"]
+pub struct Reply {
+    /// `None` once answered.
+    shared: Option<Weak<Shared>>,
+    to: u64,
+    id: QuestionId,
+}
+
+impl Reply {
+    /// Answers the question. An answer larger than [`Config::max_request_bytes`](crate::Config::max_request_bytes) is
+    /// not sent; the asking member is told so.
+    pub fn answer(mut self, answer: impl Into<Bytes>) {
+        self.send(Ok(answer.into()));
+    }
+
+    fn send(&mut self, answer: Result<Bytes, Unanswered>) {
+        if let Some(shared) = self.shared.take().and_then(|shared| shared.upgrade()) {
+            shared.answers.forget(self.to, self.id);
+            shared.answer(self.to, self.id, answer);
+        }
+    }
+}
+
+impl Drop for Reply {
+    fn drop(&mut self) {
+        self.send(Err(Unanswered::ByOwner));
+    }
+}
+
+impl fmt::Debug for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reply").field("to", &Hex(self.to)).finish_non_exhaustive()
+    }
+}
+
+/// The questions that the owner has not answered yet.
+#[derive(Debug, Default)]
+pub(crate) struct Answers(Mutex<Open>);
+
+#[derive(Debug, Default)]
+struct Open {
+    /// Their sizes, by member and id. If one of them arrives again, the owner does not get it a second time.
+    questions: BTreeMap<(u64, QuestionId), usize>,
+    bytes: usize,
+    /// To the thread that calls the owner; `None` if the owner answers no questions, or the node has ended.
+    owner: Option<Sender<Question>>,
+}
+
+impl Answers {
+    /// Starts the thread that calls the owner.
+    pub(crate) fn start(&self, answerer: Answerer) -> std::io::Result<JoinHandle<()>> {
+        let (sender, questions) = channel();
+        let thread = std::thread::Builder::new()
+            .name("oarlock-answers".into())
+            .spawn(move || serve(&questions, &answerer))?;
+        self.0.lock().owner = Some(sender);
+        Ok(thread)
+    }
+
+    fn forget(&self, from: u64, id: QuestionId) {
+        let mut open = self.0.lock();
+        if let Some(bytes) = open.questions.remove(&(from, id)) {
+            open.bytes -= bytes;
+        }
+    }
+
+    /// The node has ended: the thread ends when the owner has seen the questions that wait.
+    pub(crate) fn close(&self) {
+        self.0.lock().owner = None;
+    }
+}
+
+fn serve(questions: &Receiver<Question>, answerer: &Answerer) {
+    for question in questions {
+        let from = question.from;
+        if catch_unwind(AssertUnwindSafe(|| answerer(question))).is_err() {
+            log::error!(
+                "the service panicked over a question of member {:x}, which has no answer now",
+                from
+            );
+        }
+    }
+}
+
+impl Shared {
+    /// A member asks the leader's owner.
+    pub(crate) fn question_arrived(self: &Arc<Self>, from: u64, question: QuestionFrame) {
+        let QuestionFrame { id, data, .. } = question;
+        let (leads, is_member) = self.read(|published| {
+            (published.vitals.role == Role::Leader, published.cluster.member(from).is_some())
+        });
+        let refused = {
+            let mut open = self.answers.0.lock();
+            let Open { questions, bytes, owner } = &mut *open;
+            let full = questions.len() >= self.config.max_waiting_proposals
+                || !questions.is_empty() && *bytes + data.len() > MAX_BYTES;
+            match owner {
+                _ if questions.contains_key(&(from, id)) => return, // its answer is still to come
+                _ if !leads => Unanswered::NotLeader,
+                Some(owner)
+                    if is_member && !full && data.len() <= self.config.max_request_bytes =>
+                {
+                    questions.insert((from, id), data.len());
+                    *bytes += data.len();
+                    let reply = Reply { shared: Some(Arc::downgrade(self)), to: from, id };
+                    let sent = owner.send(Question { from, data, reply });
+                    drop(open);
+                    drop(sent); // if the thread has gone, this refuses the question, which takes the lock
+                    return;
+                }
+                Some(_) if data.len() > self.config.max_request_bytes => Unanswered::TooLarge,
+                Some(_) if is_member => Unanswered::Busy,
+                _ => Unanswered::ByOwner,
+            }
+        };
+        self.answer(from, id, Err(refused));
+    }
+
+    fn answer(&self, to: u64, id: QuestionId, mut answer: Result<Bytes, Unanswered>) {
+        let max = self.config.max_request_bytes;
+        if let Ok(data) = &answer
+            && data.len() > max
+        {
+            log::error!(
+                "an answer of {} bytes to member {to:x} is not sent: max_request_bytes is {max}",
+                data.len()
+            );
+            answer = Err(Unanswered::TooLarge);
+        }
+        let answer = AnswerFrame::new(id, answer);
+        if to == self.id {
+            self.question_answered(to, answer);
+        } else {
+            self.send_frame(wire::encode_answer(to, &answer));
+        }
+    }
+}

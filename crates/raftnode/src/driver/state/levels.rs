@@ -1,0 +1,40 @@
+//! Which members keep the levels from rising.
+
+use std::collections::BTreeSet;
+
+use oarlock_core::{HeldBack, LevelStatus};
+use oarlock_membership::Levels;
+
+use super::Shared;
+
+impl Shared {
+    /// The levels, and the members that keep them from rising.
+    pub(crate) fn level_status(&self) -> LevelStatus {
+        let mut status = LevelStatus::default();
+        (status.now, status.in_log, status.reads) = {
+            let gate = self.gate.lock();
+            (gate.rises().applied(), gate.rises().in_log(), gate.own())
+        };
+        if !status.now.covers(status.reads) {
+            status.held_back_by = self.held_back_by(status.reads);
+        }
+        status
+    }
+
+    /// The members that do not read these levels, or are not connected.
+    pub(crate) fn held_back_by(&self, needed: Levels) -> Vec<HeldBack> {
+        let cluster = self.cluster();
+        let members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
+        let connected = self.connected(&members);
+        let gate = self.gate.lock();
+        let lacking = gate.lacking(needed, self.id, members, |id| connected.contains(&id));
+        lacking.into_iter().map(|(id, reads)| HeldBack::new(id, reads)).collect()
+    }
+
+    /// The members to which this one is connected. Call it before locking the gate, because a transport may hold locks
+    /// of its own while it asks for admission.
+    pub(crate) fn connected(&self, members: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let Some(transport) = self.transport.get() else { return BTreeSet::new() };
+        members.iter().copied().filter(|id| transport.active_since(*id).is_some()).collect()
+    }
+}

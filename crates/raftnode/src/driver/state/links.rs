@@ -1,0 +1,135 @@
+//! The connections to peers, according to the handshakes of both sides.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{LinkStatus, RefusalStatus};
+use oarlock_transport::{PeerInfo, Refusal, Transport};
+use oarlock_wire::Abilities;
+use parking_lot::Mutex;
+
+use super::Shared;
+
+/// The limit of remembered peers. Known members are few, but any process can dial and claim any id.
+const MAX_LINKS: usize = 256;
+
+/// The results of the last handshakes, by peer.
+#[derive(Debug, Default)]
+pub(crate) struct Links(Mutex<BTreeMap<u64, Link>>);
+
+#[derive(Debug, Default)]
+struct Link {
+    refused: Option<Refused>,
+    /// The largest frame that the peer reads; 0 while that is not known.
+    max_frame: u64,
+    /// Which start of the peer was admitted last: [`Memory::life`](crate::driver::memory::Memory).
+    life: u64,
+    /// The peer's newest incarnation, and whether its hello says that it reads questions.
+    questions: Option<(u64, bool)>,
+}
+
+#[derive(Debug)]
+struct Refused {
+    by_peer: bool,
+    refusal: Refusal,
+    first: Instant,
+    last: Instant,
+}
+
+impl Links {
+    fn with<T>(&self, peer: u64, change: impl FnOnce(&mut Link) -> T) -> Option<T> {
+        let mut links = self.0.lock();
+        let room = links.len() < MAX_LINKS || links.contains_key(&peer);
+        room.then(|| change(links.entry(peer).or_default()))
+    }
+
+    /// Records the abilities in a peer's hello. Handshakes run in parallel, so one of an earlier incarnation may
+    /// come last.
+    pub(crate) fn record_abilities(&self, peer: &PeerInfo, abilities: Abilities) {
+        self.with(peer.id, |link| {
+            if link.questions.is_none_or(|(incarnation, _)| incarnation <= peer.incarnation) {
+                link.questions = Some((peer.incarnation, abilities.questions));
+            }
+        });
+    }
+
+    /// Whether a peer reads questions; `None` if it was never connected.
+    pub(crate) fn reads_questions(&self, peer: u64) -> Option<bool> {
+        self.0.lock().get(&peer)?.questions.map(|(_, reads)| reads)
+    }
+
+    /// Forgets all peers for which `known` returns false.
+    pub(crate) fn keep(&self, known: impl Fn(u64) -> bool) {
+        self.0.lock().retain(|peer, _| known(*peer));
+    }
+
+    /// The status of the connections to these peers.
+    pub(crate) fn status(
+        &self,
+        known: impl Iterator<Item = u64>,
+        transport: &dyn Transport,
+    ) -> Vec<LinkStatus> {
+        let now = Instant::now();
+        let millis = |since: Instant| {
+            let past = now.saturating_duration_since(since);
+            u64::try_from(past.as_millis()).unwrap_or(u64::MAX)
+        };
+        let links = self.0.lock();
+        let known = known.map(|id| {
+            let (active, link) = (transport.active_since(id), links.get(&id));
+            // A later connection has ended the reason for the refusal.
+            let refused = link
+                .and_then(|link| link.refused.as_ref())
+                .filter(|refused| active.is_none_or(|since| since <= refused.last));
+            let refused = refused.map(|Refused { by_peer, refusal, first, last }| {
+                let (kind, reason) = (refusal.label(), refusal.to_string());
+                RefusalStatus::new(*by_peer, kind, reason, millis(*first), millis(*last))
+            });
+            LinkStatus::new(id, active.map(millis), refused, link.map_or(0, |link| link.max_frame))
+        });
+        known.collect()
+    }
+}
+
+impl Shared {
+    /// A peer refused this node, or this node the peer.
+    pub(crate) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
+        let active = self.transport.get().and_then(|transport| transport.active_since(peer));
+        self.links.with(peer, |link| {
+            let last = Instant::now();
+            // The same refusal again, without a connection in between.
+            let same = link.refused.as_ref().filter(|before| {
+                before.by_peer == by_peer
+                    && before.refusal.label() == refusal.label()
+                    && active.is_none_or(|since| since <= before.last)
+            });
+            let first = same.map_or(last, |before| before.first);
+            link.refused = Some(Refused { by_peer, refusal: refusal.clone(), first, last });
+        });
+    }
+
+    /// Whether this start of the peer was admitted before, and so may have acknowledged entries since.
+    pub(crate) fn is_admitted(&self, peer: u64, life: u64) -> bool {
+        life != 0 && self.links.with(peer, |link| link.life == life) == Some(true)
+    }
+
+    /// A peer was admitted. Warns if it cannot read the largest messages of this node: each side uses its own
+    /// configuration, and a member never gets past an entry that is too long for it.
+    pub(crate) fn link_admitted(&self, peer: u64, max_frame: usize, life: u64) {
+        let max_frame = max_frame as u64;
+        let has_changed = self.links.with(peer, |link| {
+            link.life = life;
+            std::mem::replace(&mut link.max_frame, max_frame) != max_frame
+        });
+        let largest = self.config.largest_message();
+        if has_changed == Some(true) && max_frame < largest {
+            let peer = Hex(peer);
+            log::warn!(
+                "member {peer} reads messages of at most {max_frame} bytes, and this one may send {largest}: what is \
+                 larger never arrives there; give all members the same max_request_bytes and max_size_per_msg, and \
+                 frames that hold them"
+            );
+        }
+    }
+}

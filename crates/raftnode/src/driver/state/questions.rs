@@ -1,0 +1,286 @@
+//! Questions of this node's owner to the leader's owner, until they are answered (O33).
+//!
+//! The caller's thread sends a question as soon as a leader is known. The node thread sends it again when another
+//! member leads, or when no answer has come for a while, because a lane may lose it without notice. Whether a lost
+//! question had arrived is never certain, so owners may see a question more than once.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use oarlock_core::{AskError, Busy};
+use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
+use parking_lot::Mutex;
+
+use super::Shared;
+use crate::waiter::{Pending, Resolver, pending};
+
+/// The limit of the questions that wait, in bytes. A single one may be larger.
+pub(crate) const MAX_BYTES: usize = 16 << 20;
+
+/// How often deadlines and missing answers are looked for.
+pub(crate) const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
+
+/// The shortest time without an answer after which a question is sent again.
+const LEAST_PATIENCE: Duration = Duration::from_millis(100);
+
+/// The questions that wait for an answer.
+#[derive(Debug, Default)]
+pub(crate) struct Questions {
+    table: Mutex<Table>,
+    /// Whether there are any, so that the node thread need not take the lock.
+    any: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    last: u64,
+    waiting: BTreeMap<u64, Waiting>,
+    bytes: usize,
+    closed: bool,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    data: Bytes,
+    resolver: Resolver<Bytes, AskError>,
+    deadline: Instant,
+    sent: Option<Sent>,
+}
+
+/// The leader that was asked last, its term, and when.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    leader: u64,
+    term: u64,
+    at: Instant,
+}
+
+impl Table {
+    fn take(&mut self, sequence: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&sequence)?;
+        self.bytes -= waiting.data.len();
+        Some(waiting)
+    }
+
+    /// Removes the questions whose deadline has passed, or whose caller has gone. Returns them with the
+    /// reason.
+    fn expire(&mut self, now: Instant, leader: u64) -> Vec<(Waiting, AskError)> {
+        let over = |(sequence, waiting): (&u64, &Waiting)| {
+            (waiting.deadline <= now || !waiting.resolver.is_awaited()).then_some(*sequence)
+        };
+        let over: Vec<u64> = self.waiting.iter().filter_map(over).collect();
+        let over = over.into_iter().filter_map(|sequence| self.take(sequence));
+        over.map(|waiting| {
+            let asked = waiting.sent.is_some() || leader != 0;
+            (waiting, if asked { AskError::TimedOut } else { AskError::NoLeader })
+        })
+        .collect()
+    }
+
+    /// Marks the questions that have to be sent to this leader now, and returns them.
+    fn due(
+        &mut self,
+        leader: u64,
+        term: u64,
+        now: Instant,
+        patience: Duration,
+    ) -> Vec<(u64, Bytes)> {
+        let mut due = Vec::new();
+        for (sequence, waiting) in &mut self.waiting {
+            let asked = waiting.sent.is_some_and(|sent| {
+                (sent.leader, sent.term) == (leader, term) && now < sent.at + patience
+            });
+            if !asked {
+                waiting.sent = Some(Sent { leader, term, at: now });
+                due.push((*sequence, waiting.data.clone()));
+            }
+        }
+        due
+    }
+}
+
+impl Questions {
+    /// Whether questions wait.
+    pub(crate) fn any(&self) -> bool {
+        self.any.load(Ordering::Relaxed)
+    }
+
+    fn register(
+        &self,
+        data: Bytes,
+        deadline: Instant,
+        max: usize,
+        resolver: Resolver<Bytes, AskError>,
+    ) {
+        let refused = {
+            let mut table = self.table.lock();
+            let full = table.waiting.len() >= max
+                || !table.waiting.is_empty() && table.bytes + data.len() > MAX_BYTES;
+            if table.closed {
+                AskError::Stopped
+            } else if full {
+                AskError::Busy(Busy::Requests)
+            } else {
+                table.last += 1;
+                let sequence = table.last;
+                table.bytes += data.len();
+                let waiting = Waiting { data, resolver, deadline, sent: None };
+                table.waiting.insert(sequence, waiting);
+                self.any.store(true, Ordering::Relaxed);
+                return;
+            }
+        };
+        resolver.resolve(Err(refused));
+    }
+
+    /// Refuses the questions that wait, and all later ones.
+    pub(crate) fn close(&self) {
+        let waiting = {
+            let mut table = self.table.lock();
+            table.closed = true;
+            std::mem::take(&mut table.waiting)
+        };
+        for Waiting { resolver, .. } in waiting.into_values() {
+            resolver.resolve(Err(AskError::Stopped));
+        }
+    }
+
+    /// An answer of member `from`. A refusal counts only if it comes from the leader that was asked last.
+    fn answered(&self, from: u64, sequence: u64, answer: Result<Bytes, Unanswered>) {
+        let waiting = {
+            let mut table = self.table.lock();
+            let Some(waiting) = table.waiting.get(&sequence) else { return };
+            let asked = waiting.sent.is_some_and(|sent| sent.leader == from);
+            if answer.is_err() && !asked || answer == Err(Unanswered::NotLeader) {
+                return; // it is sent again, to the next leader or after a while
+            }
+            table.take(sequence)
+        };
+        let answer = answer.map_err(|reason| match reason {
+            Unanswered::Busy => AskError::Busy(Busy::Leader),
+            Unanswered::TooLarge => AskError::TooLargeForLeader,
+            _ => AskError::Unanswered { leader: from },
+        });
+        if let Some(Waiting { resolver, .. }) = waiting {
+            resolver.resolve(answer);
+        }
+    }
+}
+
+impl Shared {
+    /// Asks the leader's owner.
+    pub(crate) fn ask(
+        self: &std::sync::Arc<Self>,
+        data: Bytes,
+        deadline: Instant,
+    ) -> Pending<Bytes, AskError> {
+        let max = self.config.max_request_bytes;
+        if data.len() > max {
+            return Pending::ready(Err(AskError::TooLarge { bytes: data.len(), max }));
+        }
+        let (resolver, pending) = pending();
+        self.questions.register(data, deadline, self.config.max_waiting_proposals, resolver);
+        self.send_due_questions(Instant::now());
+        pending.by(deadline)
+    }
+
+    /// Sends the questions that this leader has not been asked yet, or has not answered for too long, and ends the
+    /// expired ones.
+    pub(crate) fn send_due_questions(self: &std::sync::Arc<Self>, now: Instant) {
+        let (leader, term) =
+            self.read(|published| (published.vitals.leader, published.vitals.term));
+        let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
+        let patience = (self.config.election_timeout() / 2).max(LEAST_PATIENCE);
+        let (mut over, due) = {
+            let mut table = self.questions.table.lock();
+            let mut over = table.expire(now, leader);
+            let due = match reads {
+                Some(true) => table.due(leader, term, now, patience),
+                Some(false) => {
+                    table.bytes = 0;
+                    let all = std::mem::take(&mut table.waiting).into_values();
+                    over.extend(all.map(|waiting| (waiting, AskError::Unsupported { leader })));
+                    Vec::new()
+                }
+                None => Vec::new(), // there is no leader, or no connection to it
+            };
+            self.questions.any.store(!table.waiting.is_empty(), Ordering::Relaxed);
+            (over, due)
+        };
+        for (Waiting { resolver, .. }, error) in over.drain(..) {
+            resolver.resolve(Err(error));
+        }
+        for (sequence, data) in due {
+            let question = QuestionFrame::new(QuestionId::new(self.life, sequence), data);
+            if leader == self.id {
+                self.question_arrived(self.id, question);
+            } else {
+                self.send_frame(wire::encode_question(leader, &question));
+            }
+        }
+    }
+
+    /// A member has answered a question of this node.
+    pub(crate) fn question_answered(&self, from: u64, AnswerFrame { id, answer, .. }: AnswerFrame) {
+        if id.life == self.life {
+            self.questions.answered(from, id.sequence, answer);
+        }
+    }
+
+    pub(crate) fn send_frame(&self, frame: Result<oarlock_transport::Envelope, wire::WireError>) {
+        match (frame, self.transport.get()) {
+            (Ok(envelope), Some(transport)) => transport.send(vec![envelope]),
+            (Ok(_), None) => {} // the node is still starting: as if the network had lost it
+            (Err(error), _) => log::error!("a question or an answer cannot be sent: {error}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn questions_that_wait_are_bounded() {
+        let questions = Questions::default();
+        let later = Instant::now() + Duration::from_secs(60);
+        let ask = |bytes: usize| {
+            let (resolver, answer) = pending();
+            questions.register(vec![0; bytes].into(), later, 3, resolver);
+            answer
+        };
+        let busy = Err(AskError::Busy(Busy::Requests));
+        let large = ask(MAX_BYTES + 1); // a single one may exceed the limit
+        assert_eq!(ask(1).wait(), busy);
+        questions.table.lock().take(1);
+        assert!(large.is_ready(), "it was dropped");
+        let waiting = [ask(MAX_BYTES - 1), ask(1), ask(0)];
+        assert_eq!(ask(0).wait(), busy, "three wait");
+        assert!(waiting.iter().all(|answer| !answer.is_ready()));
+        questions.close();
+        assert!(waiting.into_iter().all(|answer| answer.wait() == Err(AskError::Stopped)));
+        assert_eq!(ask(0).wait(), Err(AskError::Stopped));
+    }
+
+    /// A question is sent to each leader once, and again when its answer takes long.
+    #[test]
+    fn a_question_is_sent_again_to_a_new_leader_or_after_a_while() {
+        let questions = Questions::default();
+        let (now, patience) = (Instant::now(), Duration::from_secs(1));
+        let (resolver, answer) = pending();
+        questions.register("?".into(), now + 9 * patience, 3, resolver);
+        let due = |leader, term, seconds| {
+            let now = now + Duration::from_secs(seconds);
+            questions.table.lock().due(leader, term, now, patience).len()
+        };
+        assert_eq!([due(2, 5, 0), due(2, 5, 0), due(2, 5, 1), due(2, 5, 1)], [1, 0, 1, 0]);
+        assert_eq!([due(3, 6, 1), due(3, 6, 1)], [1, 0]);
+        questions.answered(2, 1, Err(Unanswered::ByOwner));
+        questions.answered(3, 1, Err(Unanswered::NotLeader));
+        assert!(!answer.is_ready(), "a member that no longer leads, or does not lead yet");
+        questions.answered(2, 1, Ok("!".into()));
+        assert_eq!(answer.wait(), Ok("!".into()), "it led when it was asked");
+    }
+}

@@ -1,0 +1,166 @@
+//! Detects threads that make no progress for longer than an election timeout.
+//!
+//! The node thread watches the writer thread and the apply loop. In a cluster of one, the node thread writes itself,
+//! and another thread, `oarlock-watch`, watches that. It depends on no other thread, because a hanging disk may also
+//! block the state machine. It sleeps while nothing is written, and otherwise wakes once in an election timeout. While
+//! a node starts, another such thread watches the restore of its snapshot.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+/// A write in progress on the node thread.
+#[derive(Debug, Default)]
+pub(crate) struct InlineWrite {
+    state: Mutex<Writing>,
+    wake: Condvar,
+    /// Changed only under the lock, but read without it by every caller.
+    stalled: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Writing {
+    since: Option<Instant>,
+    /// Whether the watching thread sleeps until something is written.
+    asleep: bool,
+    /// Whether the node thread will not write any more.
+    over: bool,
+}
+
+impl InlineWrite {
+    pub(crate) fn begins(&self) {
+        let mut state = self.state.lock();
+        state.since = Some(Instant::now());
+        if std::mem::take(&mut state.asleep) {
+            self.wake.notify_one();
+        }
+    }
+
+    pub(crate) fn ended(&self) {
+        let mut state = self.state.lock();
+        state.since = None;
+        if self.stalled.swap(false, Ordering::Relaxed) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// The node thread will not write any more.
+    pub(crate) fn stop_watching(&self) {
+        self.state.lock().over = true;
+        self.wake.notify_one();
+    }
+
+    /// Whether the node thread has hung in a write for longer than an election timeout.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalled.load(Ordering::Relaxed)
+    }
+
+    /// Waits until a write has taken longer than `timeout` and was not reported. Returns `false` when there will be no
+    /// more writes.
+    pub(crate) fn wait_for_stall(&self, timeout: Duration) -> bool {
+        let mut state = self.state.lock();
+        while !state.over {
+            match state.since {
+                Some(since) if self.is_stalled() || since.elapsed() > timeout => {
+                    if !self.stalled.swap(true, Ordering::Relaxed) {
+                        return true;
+                    }
+                    self.wake.wait(&mut state); // until it ends
+                }
+                // Most likely this write ends before, and another one begins.
+                Some(since) => drop(self.wake.wait_until(&mut state, since + timeout)),
+                None => {
+                    state.asleep = true;
+                    self.wake.wait(&mut state);
+                }
+            }
+        }
+        false
+    }
+}
+
+/// The node thread's last observation of the apply loop.
+#[derive(Debug)]
+pub(crate) struct ApplyWatch {
+    steps: u64,
+    since: Instant,
+    stalled: bool,
+}
+
+impl ApplyWatch {
+    pub(crate) const fn new(now: Instant) -> Self {
+        Self { steps: 0, since: now, stalled: false }
+    }
+
+    pub(crate) const fn is_stalled(&self) -> bool {
+        self.stalled
+    }
+
+    /// Whether the loop has made no step for `timeout` although it has work, and this was not reported.
+    pub(crate) fn stalls(
+        &mut self,
+        now: Instant,
+        busy: bool,
+        steps: u64,
+        timeout: Duration,
+    ) -> bool {
+        if !busy || steps != self.steps {
+            *self = Self { steps, ..Self::new(now) };
+        }
+        let late = now.saturating_duration_since(self.since) > timeout;
+        late && !std::mem::replace(&mut self.stalled, true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{RecvTimeoutError, channel};
+    use std::thread;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(100);
+
+    #[test]
+    fn an_apply_loop_that_makes_no_step_is_reported_once() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut watch = ApplyWatch::new(start);
+        assert!(!watch.stalls(at(500), false, 0, TIMEOUT), "it has nothing to do");
+        assert!(!watch.stalls(at(590), true, 0, TIMEOUT), "it has just been given something");
+        assert!(watch.stalls(at(601), true, 0, TIMEOUT));
+        assert!(!watch.stalls(at(900), true, 0, TIMEOUT), "this is known");
+        assert!(!watch.stalls(at(901), true, 1, TIMEOUT), "it goes on");
+        assert!(watch.stalls(at(1002), true, 1, TIMEOUT), "and stops again");
+    }
+
+    #[test]
+    fn a_write_on_the_node_thread_is_reported_once_and_forgotten_when_it_ends() {
+        let write = InlineWrite::default();
+        thread::scope(|scope| {
+            let (told, stalls) = channel();
+            scope.spawn(|| {
+                let told = told; // gone when it ends
+                while write.wait_for_stall(TIMEOUT) {
+                    told.send(Instant::now()).expect("somebody listens");
+                }
+            });
+            for _ in 0..2 {
+                write.begins();
+                write.ended();
+                assert!(stalls.recv_timeout(2 * TIMEOUT).is_err(), "nothing is written");
+                let began = Instant::now();
+                write.begins();
+                let told = stalls.recv_timeout(100 * TIMEOUT).expect("it takes too long");
+                assert!(told - began > TIMEOUT && write.is_stalled());
+                assert!(stalls.recv_timeout(2 * TIMEOUT).is_err(), "this is known");
+                write.ended();
+                assert!(!write.is_stalled());
+            }
+            write.begins();
+            write.stop_watching();
+            assert_eq!(stalls.recv_timeout(100 * TIMEOUT), Err(RecvTimeoutError::Disconnected));
+        });
+    }
+}

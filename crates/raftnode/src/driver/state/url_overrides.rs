@@ -1,0 +1,38 @@
+//! The URLs at which a member is dialled while the log may have outdated ones (M8).
+
+use std::sync::Arc;
+
+use oarlock_membership::{Member, same_url};
+
+/// What [`NodeBuilder::moved_members`](crate::NodeBuilder::moved_members) was given.
+#[derive(Clone)]
+pub(crate) struct Moves(pub(crate) Arc<NewUrls>);
+
+type NewUrls = dyn Fn(&Member) -> Vec<String> + Send + Sync;
+
+impl Default for Moves {
+    fn default() -> Self {
+        Self(Arc::new(|_| Vec::new()))
+    }
+}
+
+impl std::fmt::Debug for Moves {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Moves").finish_non_exhaustive()
+    }
+}
+
+impl Moves {
+    /// The URLs to which a member has moved; empty if it has not.
+    pub(crate) fn new_urls(&self, member: &Member) -> Vec<String> {
+        self.0(member)
+    }
+
+    /// A member's new URLs, and then its listed ones. These stay, because the owner's list may be older than the log.
+    pub(crate) fn urls_to_dial(&self, member: &Member) -> Vec<String> {
+        let new = self.new_urls(member);
+        let listed =
+            member.peer_urls.iter().filter(|url| !new.iter().any(|new| same_url(new, url)));
+        new.iter().chain(listed).cloned().collect()
+    }
+}

@@ -1,0 +1,81 @@
+//! The thread `oarlock-watch`, and the report of a stall (O12).
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+use std::{io, thread};
+
+use oarlock_core::Stalled;
+use oarlock_core::util::hex::Hex;
+
+use super::Shared;
+use crate::driver::inbox::input::Control;
+use crate::driver::panicked;
+
+/// Ends the watching thread when it is dropped.
+pub(crate) struct Watcher(Arc<Shared>);
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.0.inline_write.stop_watching();
+    }
+}
+
+impl Shared {
+    /// Starts a thread that watches the node thread's writes, unless time passes only by ticks.
+    pub(crate) fn watch_inline_writes(self: &Arc<Self>) -> io::Result<Watcher> {
+        let (shared, timeout) = (Arc::clone(self), self.config.election_timeout());
+        if !timeout.is_zero() {
+            thread::Builder::new().name("oarlock-watch".into()).spawn(move || {
+                while shared.inline_write.wait_for_stall(timeout) {
+                    let told = catch_unwind(AssertUnwindSafe(|| {
+                        shared.report_stall(Stalled::Disk, timeout);
+                    }));
+                    if let Err(panic) = told {
+                        let error = panicked("oarlock-watch", &*panic); // a panic of the observer
+                        shared.inbox.control(Control::Failed(error));
+                    }
+                }
+            })?;
+        }
+        Ok(Watcher(Arc::clone(self)))
+    }
+
+    /// Runs the restore with which a node starts, and watches it.
+    pub(crate) fn watch_first_restore<T>(&self, restore: impl FnOnce() -> T) -> io::Result<T> {
+        let timeout = self.config.election_timeout();
+        if timeout.is_zero() {
+            return Ok(restore());
+        }
+        thread::scope(|scope| {
+            let (done, restored) = channel::<()>();
+            let watch = move || {
+                if restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+                    self.report_stall(Stalled::Apply, timeout);
+                }
+            };
+            let watch =
+                thread::Builder::new().name("oarlock-watch".into()).spawn_scoped(scope, watch)?;
+            let restored = restore();
+            drop(done);
+            let _ = watch.join(); // only the observer can panic there, which does not fail the start
+            Ok(restored)
+        })
+    }
+
+    pub(crate) fn report_stall(&self, what: Stalled, timeout: Duration) {
+        let (stalls, who) = if what == Stalled::Disk {
+            (&self.counters.disk_stalls, "the disk")
+        } else {
+            (&self.counters.apply_stalls, "the state machine")
+        };
+        stalls.add(1);
+        let (id, me) = (Hex(self.id), self.own_label());
+        log::warn!(
+            id:%, what:?, timeout:?;
+            "{who} of member {me} has made no progress for {timeout:?}, an election timeout"
+        );
+        self.observer.stalled(what);
+    }
+}
