@@ -1,54 +1,84 @@
-//! `docs/contracts.md` names, for every contract, the tests and scenarios that try it, and the bugs that break it. This
-//! check keeps the page true: each contract is there once, whatever is named exists, every contract about order has a
-//! bug that a test is shown to catch, and a scenario or a reason why not, and every failpoint is on the page.
+//! `docs/contracts.md` states the contracts, and `tests/contracts.toml` names the tests, scenarios, planted bugs and
+//! failpoints of each. This check keeps both true: they have the same numbers, every name exists, no contract lacks
+//! the evidence that its kind needs, and every failpoint is listed.
 
 use super::Report;
 use super::tidy::read;
 use crate::{planted, sh};
-use std::collections::BTreeSet;
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const PAGE: &str = "docs/contracts.md";
+const LIST: &str = "tests/contracts.toml";
 const SCENARIOS: &str = "tests/scenarios";
 const BUGS: &str = "tests/planted";
-const FAILPOINTS: &str = "crates/raftnode/src";
+
+/// The tables of [`LIST`], by the number of their contract.
+type Contracts = BTreeMap<String, Evidence>;
+
+/// One table of [`LIST`], whose header explains the keys.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Evidence {
+    #[serde(rename = "source")]
+    _source: String,
+    tests: Vec<String>,
+    scenarios: Vec<String>,
+    no_scenario: String,
+    mutations: Vec<String>,
+    failpoints_before: Vec<String>,
+    failpoints_after: Vec<String>,
+}
+
+/// The names that the workspace defines.
+#[derive(Default)]
+struct Defined {
+    functions: BTreeSet<String>,
+    scenarios: BTreeSet<String>,
+    bugs: BTreeSet<String>,
+    failpoints: BTreeSet<String>,
+}
 
 pub(super) fn contracts(root: &Path) -> Report {
     let mut report = Report::default();
     let Some(page) = report.check(read(root, Path::new(PAGE))) else { return report };
+    let list = read(root, Path::new(LIST)).and_then(|text| parse(&text));
+    let Some(contracts) = report.check(list) else { return report };
     let Some(files) = report.check(sh::tracked(root)) else { return report };
-    let mut functions = BTreeSet::new();
-    for file in files.iter().filter(|file| file.extension().is_some_and(|ext| ext == "rs")) {
-        if let Ok(text) = read(root, file) {
-            functions.extend(functions_in(&text));
-        }
-    }
-    let scenarios = files.iter().filter(|file| file.starts_with(SCENARIOS));
-    let scenarios = scenarios.filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned()));
     let bugs = report.check(planted::names(root)).unwrap_or_default();
-    report.faults.extend(reference_faults(&page, &functions, &scenarios.collect()));
-    report.faults.extend(planted_bug_faults(&page, &bugs));
-    report.faults.extend(scenario_faults(&page));
-    let sources = files.iter().filter(|file| file.starts_with(FAILPOINTS));
-    for point in
-        sources.filter_map(|file| read(root, file).ok()).flat_map(|text| failpoints_in(&text))
-    {
-        if !page.contains(&format!("`{point}`")) {
-            report.faults.push(format!("{PAGE}: the failpoint `{point}` is not in its table"));
+    let mut defined = Defined { bugs, ..Defined::default() };
+    for file in &files {
+        if file.starts_with(SCENARIOS) {
+            defined.scenarios.extend(file.file_stem().map(|stem| stem.to_string_lossy().into()));
+        } else if file.extension().is_some_and(|ext| ext == "rs") {
+            let text = read(root, file).unwrap_or_default();
+            defined.functions.extend(functions_in(&text));
+            if is_crate_source(file) {
+                defined.failpoints.extend(failpoints_in(&text));
+            }
         }
     }
+    report.faults.extend(heading_faults(&page, &contracts));
+    report.faults.extend(numbering_faults(&contracts));
+    report.faults.extend(reference_faults(&contracts, &defined));
+    report.faults.extend(planted_bug_faults(&contracts, &defined.bugs));
+    report.faults.extend(scenario_faults(&contracts));
+    report.faults.extend(failpoint_faults(&contracts, &defined.failpoints));
     report
 }
 
-/// All contracts that the page has to hold.
-fn numbers() -> impl Iterator<Item = String> {
-    let up_to = |letter: char, last: u32| (1..=last).map(move |n| format!("{letter}{n}"));
-    let data = [('S', 4), ('K', 8), ('E', 7), ('T', 7), ('D', 4), ('C', 9)];
-    let letters = [('O', 46), ('M', 8), ('B', 2), ('L', 12), ('W', 9)].into_iter().chain(data);
-    letters.flat_map(move |(letter, last)| up_to(letter, last))
+fn parse(list: &str) -> Result<Contracts, String> {
+    toml::from_str(list).map_err(|error| format!("{LIST}: {error}"))
 }
 
-/// Whether a contract needs a bug that breaks it: those about order, levels, data and watches do.
+/// Whether `file` is below `crates/*/src`.
+fn is_crate_source(file: &Path) -> bool {
+    file.starts_with("crates") && file.iter().nth(2).is_some_and(|folder| folder == "src")
+}
+
+/// Whether a contract needs a bug that breaks it: those about order, levels, data, watches, leases, backups and
+/// connections do.
 fn needs_planted_bug(contract: &str) -> bool {
     contract.starts_with(['O', 'L', 'K', 'E', 'T', 'D', 'C'])
 }
@@ -58,54 +88,81 @@ fn needs_scenario(contract: &str) -> bool {
     contract.starts_with(['O', 'L'])
 }
 
-/// Missing, repeated and unknown contracts, and names of tests and scenarios that do not exist.
-fn reference_faults(
-    page: &str,
-    functions: &BTreeSet<String>,
-    scenarios: &BTreeSet<String>,
-) -> Vec<String> {
-    let missing = numbers().filter_map(|contract| {
-        let heading = format!("### {contract}:");
-        let count = page.lines().filter(|line| line.starts_with(&heading)).count();
-        (count != 1)
-            .then(|| format!("{PAGE}: {contract} has {count} headings `{heading}`, not one"))
-    });
+/// Contracts that the page lacks or repeats, and headings that the list lacks.
+fn heading_faults(page: &str, contracts: &Contracts) -> Vec<String> {
     let headings = page.lines().filter_map(|line| line.strip_prefix("### ")?.split_once(':'));
-    let uncounted = headings.filter(|(name, _)| !numbers().any(|number| number == *name));
-    let uncounted = uncounted.map(|(name, _)| {
-        format!(
-            "{PAGE}: `numbers` in xtask/src/lint/contracts.rs does not know {name}: count it there"
-        )
+    let headings: Vec<&str> = headings.map(|(number, _)| number).collect();
+    let miscounted = contracts.keys().filter_map(|contract| {
+        let count = headings.iter().filter(|heading| *heading == contract).count();
+        (count != 1).then(|| format!("{PAGE}: {count} headings `### {contract}:`, not one"))
     });
-    let tests = names_after(page, "- Tests:").filter(|name| !functions.contains(*name));
-    let tests = tests.map(|name| format!("{PAGE}: no function is called `{name}`"));
-    let scripts = names_after(page, "- Scenarios:").filter(|name| !scenarios.contains(*name));
-    let scripts = scripts.map(|name| format!("{PAGE}: there is no {SCENARIOS}/{name}.txt"));
-    missing.chain(uncounted).chain(tests).chain(scripts).collect()
+    let unlisted = headings.iter().filter(|heading| !contracts.contains_key(**heading));
+    let unlisted = unlisted.map(|heading| format!("{LIST}: there is no table [{heading}]"));
+    miscounted.chain(unlisted).collect()
 }
 
-/// Named bugs that are in no list, and contracts that no bug breaks.
-fn planted_bug_faults(page: &str, bugs: &BTreeSet<String>) -> Vec<String> {
-    let unknown = names_after(page, "- Mutations:").filter(|name| !bugs.contains(*name));
-    let unknown = unknown.map(|name| format!("{PAGE}: no list in {BUGS} has `{name}`"));
-    let sections = page.split("\n### ").skip(1).filter_map(|section| section.split_once(':'));
-    let unproved = sections.filter(|(contract, text)| {
-        needs_planted_bug(contract) && names_after(text, "- Mutations:").next().is_none()
-    });
-    let unproved =
-        unproved.map(|(contract, _)| format!("{PAGE}: {contract} names no bug that breaks it"));
-    unknown.chain(unproved).collect()
+/// Malformed numbers, and gaps. Comments in the code name contracts, so a contract must not vanish from both files.
+fn numbering_faults(contracts: &Contracts) -> Vec<String> {
+    let fault = |contract: &String| {
+        let parts = contract.split_at_checked(1);
+        match parts.and_then(|(letter, number)| Some((letter, number.parse::<u32>().ok()?))) {
+            None | Some((_, 0)) => Some(format!("{LIST}: [{contract}] is no number such as O1")),
+            Some((_, 1)) => None,
+            Some((letter, number)) => {
+                let previous = format!("{letter}{}", number - 1);
+                (!contracts.contains_key(&previous))
+                    .then(|| format!("{LIST}: there is {contract}, but no {previous}"))
+            }
+        }
+    };
+    contracts.keys().filter_map(fault).collect()
+}
+
+/// Names of tests and scenarios that do not exist.
+fn reference_faults(contracts: &Contracts, defined: &Defined) -> Vec<String> {
+    let mut faults = Vec::new();
+    for (contract, evidence) in contracts {
+        for name in evidence.tests.iter().filter(|name| !defined.functions.contains(*name)) {
+            faults.push(format!("{LIST}: {contract}: no function is called `{name}`"));
+        }
+        for name in evidence.scenarios.iter().filter(|name| !defined.scenarios.contains(*name)) {
+            faults.push(format!("{LIST}: {contract}: there is no {SCENARIOS}/{name}.txt"));
+        }
+    }
+    faults
+}
+
+/// Named bugs that are not planted, and contracts that no bug breaks.
+fn planted_bug_faults(contracts: &Contracts, bugs: &BTreeSet<String>) -> Vec<String> {
+    let mut faults = Vec::new();
+    for (contract, evidence) in contracts {
+        for name in evidence.mutations.iter().filter(|name| !bugs.contains(*name)) {
+            faults.push(format!("{LIST}: {contract}: no list in {BUGS} has `{name}`"));
+        }
+        if needs_planted_bug(contract) && evidence.mutations.is_empty() {
+            faults.push(format!("{LIST}: {contract} names no bug that breaks it"));
+        }
+    }
+    faults
 }
 
 /// Contracts about order or levels that have neither a scenario nor a reason for having none, or have both.
-fn scenario_faults(page: &str) -> Vec<String> {
-    let sections = page.split("\n### ").skip(1).filter_map(|section| section.split_once(':'));
-    let scenario_faults = sections.filter(|(contract, text)| {
-        let excused = text.lines().any(|line| line.starts_with("- No scenario: "));
-        needs_scenario(contract) && excused == names_after(text, "- Scenarios:").next().is_some()
+fn scenario_faults(contracts: &Contracts) -> Vec<String> {
+    let faulty = contracts.iter().filter(|(contract, evidence)| {
+        needs_scenario(contract) && evidence.scenarios.is_empty() == evidence.no_scenario.is_empty()
     });
-    let text = "has neither scenarios nor `- No scenario: why`, or both";
-    scenario_faults.map(|(contract, _)| format!("{PAGE}: {contract} {text}")).collect()
+    let text = "needs either `scenarios` or a reason in `no_scenario`";
+    faulty.map(|(contract, _)| format!("{LIST}: {contract} {text}")).collect()
+}
+
+/// Failpoints that no contract lists.
+fn failpoint_faults(contracts: &Contracts, failpoints: &BTreeSet<String>) -> Vec<String> {
+    let listed: BTreeSet<&String> = contracts
+        .values()
+        .flat_map(|evidence| evidence.failpoints_before.iter().chain(&evidence.failpoints_after))
+        .collect();
+    let unlisted = failpoints.iter().filter(|point| !listed.contains(point));
+    unlisted.map(|point| format!("{LIST}: no contract lists the failpoint `{point}`")).collect()
 }
 
 /// The names of the failpoints in a source file.
@@ -113,12 +170,6 @@ fn failpoints_in(source: &str) -> Vec<String> {
     let calls = source.split("fail_point!(").skip(1);
     let names = calls.filter_map(|call| call.trim_start().strip_prefix('"')?.split_once('"'));
     names.map(|(name, _)| name.to_owned()).collect()
-}
-
-/// The names in backticks on the lines that begin with `label`.
-fn names_after<'a>(page: &'a str, label: &'a str) -> impl Iterator<Item = &'a str> {
-    let lines = page.lines().filter_map(move |line| line.strip_prefix(label));
-    lines.flat_map(|line| line.split('`').skip(1).step_by(2))
 }
 
 fn functions_in(source: &str) -> impl Iterator<Item = String> {
@@ -130,73 +181,100 @@ fn functions_in(source: &str) -> impl Iterator<Item = String> {
 mod tests {
     use super::*;
 
-    fn page(tests: &str) -> String {
-        numbers().map(|name| format!("### {name}: a promise\n- Tests: {tests}\n")).collect()
+    const NONE: [&str; 0] = [];
+    const TWO_HEADINGS: &str = "### O1: a promise\n### O2: another one\n";
+
+    fn list(text: &str) -> Contracts {
+        parse(text).expect("a well-formed list")
+    }
+
+    fn set(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    fn defined() -> Defined {
+        let functions = functions_in("#[test]\nfn kept() {}").collect();
+        Defined { functions, scenarios: set(&["shown"]), ..Defined::default() }
     }
 
     #[test]
     fn a_true_page_passes() {
-        let functions = functions_in("#[test]\nfn kept() {}").collect();
-        assert_eq!(
-            reference_faults(&page("`kept`"), &functions, &BTreeSet::new()),
-            Vec::<String>::new()
-        );
+        let contracts = list("[O1]\nsource = 'us'\ntests = ['kept']\n[O2]\nscenarios = ['shown']");
+        assert_eq!(heading_faults(TWO_HEADINGS, &contracts), NONE);
+        assert_eq!(numbering_faults(&contracts), NONE);
+        assert_eq!(reference_faults(&contracts, &defined()), NONE);
     }
 
     #[test]
     fn a_test_that_does_not_exist_is_seen() {
-        let functions = functions_in("fn kept() {}").collect();
         assert_eq!(
-            reference_faults(&page("`kept`, `lost`"), &functions, &BTreeSet::new()).len(),
-            numbers().count()
+            reference_faults(&list("[O1]\ntests = ['kept', 'lost']"), &defined()),
+            ["tests/contracts.toml: O1: no function is called `lost`"]
         );
     }
 
     #[test]
     fn a_scenario_that_does_not_exist_is_seen() {
-        let functions = functions_in("fn kept() {}").collect();
-        let scenarios = BTreeSet::from(["shown".to_owned()]);
-        let page = page("`kept`\n- Scenarios: `shown`, `gone`");
-        assert_eq!(reference_faults(&page, &functions, &scenarios).len(), numbers().count());
+        assert_eq!(
+            reference_faults(&list("[O1]\nscenarios = ['shown', 'lost']"), &defined()),
+            ["tests/contracts.toml: O1: there is no tests/scenarios/lost.txt"]
+        );
     }
 
     #[test]
     fn a_contract_that_is_missing_or_there_twice_is_seen() {
-        let functions = functions_in("fn kept() {}").collect();
-        let page = page("`kept`").replace("### O7:", "### O8:");
-        assert_eq!(reference_faults(&page, &functions, &BTreeSet::new()).len(), 2);
+        let page = TWO_HEADINGS.replace("O1", "O2");
+        assert_eq!(heading_faults(&page, &list("[O1]\n[O2]")).len(), 2);
+        assert!(parse("[O1]\n[O1]").is_err());
     }
 
     #[test]
-    fn a_contract_that_nobody_counts_is_seen() {
-        let functions = functions_in("fn kept() {}").collect();
-        let page = page("`kept`") + "### O99: a new promise\n- Tests: `kept`\n";
-        assert_eq!(reference_faults(&page, &functions, &BTreeSet::new()).len(), 1);
+    fn a_contract_that_the_list_lacks_is_seen() {
+        assert_eq!(
+            heading_faults(TWO_HEADINGS, &list("[O1]")),
+            ["tests/contracts.toml: there is no table [O2]"]
+        );
+    }
+
+    #[test]
+    fn a_gap_and_a_malformed_number_are_seen() {
+        assert_eq!(
+            numbering_faults(&list("[O1]\n[O3]\n[W1]")),
+            ["tests/contracts.toml: there is O3, but no O2"]
+        );
+        assert_eq!(numbering_faults(&list("[O0]\n[Order]")).len(), 2);
+    }
+
+    #[test]
+    fn a_misspelt_key_is_refused() {
+        assert!(parse("[O1]\ntest = ['kept']").is_err());
     }
 
     #[test]
     fn a_bug_that_nobody_planted_and_a_contract_without_one_are_seen() {
-        let page = "\n### O1: a\n- Mutations: `late`\n### O2: b\n- Tests: `x`\n### W1: c\n";
-        let bugs = BTreeSet::from(["late".to_owned()]);
+        let contracts = list("[O1]\nmutations = ['late']\n[O2]\n[W1]");
         assert_eq!(
-            planted_bug_faults(page, &bugs),
-            ["docs/contracts.md: O2 names no bug that breaks it"]
+            planted_bug_faults(&contracts, &set(&["late"])),
+            ["tests/contracts.toml: O2 names no bug that breaks it"]
         );
-        assert_eq!(planted_bug_faults(page, &BTreeSet::new()).len(), 2);
+        assert_eq!(planted_bug_faults(&contracts, &set(&[])).len(), 2);
     }
 
     #[test]
     fn a_contract_without_a_scenario_and_without_a_reason_is_seen() {
-        let page =
-            "\n### O1: a\n- Scenarios: `shown`\n### O2: b\n- No scenario: no clock\n### W1: c\n";
-        assert_eq!(scenario_faults(page), Vec::<String>::new());
+        let fine = "[O1]\nscenarios = ['shown']\n[O2]\nno_scenario = 'no clock'\n[W1]";
+        assert_eq!(scenario_faults(&list(fine)), NONE);
+        let faulty =
+            "[O1]\n[O2]\nscenarios = []\n[L1]\nscenarios = ['shown']\nno_scenario = 'both'";
+        assert_eq!(scenario_faults(&list(faulty)).len(), 3);
+    }
+
+    #[test]
+    fn a_failpoint_that_no_contract_lists_is_seen() {
+        let contracts = list("[O1]\nfailpoints_before = ['one']\nfailpoints_after = ['two']");
         assert_eq!(
-            scenario_faults(&page.replace("- No scenario: no clock", "- Tests: `x`")).len(),
-            1
-        );
-        assert_eq!(
-            scenario_faults(&page.replace("- Scenarios: `shown`", "- Scenarios: none")).len(),
-            1
+            failpoint_faults(&contracts, &set(&["one", "two", "three"])),
+            ["tests/contracts.toml: no contract lists the failpoint `three`"]
         );
     }
 
@@ -204,5 +282,7 @@ mod tests {
     fn failpoints_are_found_in_the_source() {
         let source = concat!("fail_point!(", "\"one\", id);\n fail_point!(", "\n  \"two\",\n id)");
         assert_eq!(failpoints_in(source), ["one", "two"]);
+        assert!(is_crate_source(Path::new("crates/core/src/driver/publish.rs")));
+        assert!(!is_crate_source(Path::new("crates/raftnode/tests/failpoints/main.rs")));
     }
 }
