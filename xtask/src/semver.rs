@@ -9,14 +9,11 @@ const BASELINE: &str = RELEASES[RELEASES.len() - 1];
 
 const TOOL: &str = "cargo-semver-checks";
 
-/// The codec of raft-rs that needs a protoc 3.x to build.
-const PROST_CODEC: &str = "prost-codec";
-
 /// The libraries of that release, with the features they had then. Each crate is also compared without optional
-/// features, since an item that moves behind a feature breaks its users. The features are listed because the tool would
-/// otherwise switch on all of them, and raft-rs's two codecs exclude each other.
+/// features, since an item that moves behind a feature breaks its users.
 ///
-/// The tool does not follow re-exports from other crates. `tests/api` does.
+/// The tool takes a re-export from another crate for a removal, so `oarlock-raftnode` and `oarlock-server` are left to
+/// `tests/api`, which names every item of the release.
 const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-wal", &[]),
     ("oarlock-wal", &["testing"]),
@@ -25,10 +22,6 @@ const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-transport", &[]),
     ("oarlock-transport", &["tls"]),
     ("oarlock-transport", &["testing", "tls", "certificates"]),
-    ("oarlock-raftnode", &["protobuf-codec"]),
-    ("oarlock-raftnode", &["protobuf-codec", "wal", "testing", "tls", "failpoints"]),
-    ("oarlock-raftnode", &[PROST_CODEC, "wal"]),
-    ("oarlock-server", &[]),
 ];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
@@ -41,14 +34,8 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let mut failures = Vec::new();
     for (package, features) in COMPARISONS {
-        let name = format!("semver of {package} {features:?}");
-        let outcome = if features.contains(&PROST_CODEC) && !sh::has_protoc() {
-            skip("protoc 3.x", &name)
-        } else {
-            println!("step: {name}");
-            sh::run(&mut comparison(&root, package, features))
-        };
-        failures.extend(outcome.err());
+        println!("step: semver of {package} {features:?}");
+        failures.extend(sh::run(&mut comparison(&root, package, features)).err());
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
 }

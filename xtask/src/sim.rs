@@ -1,5 +1,5 @@
-//! `cargo xtask sim`: simulated clusters under faults. The work itself is in `crates/raftnode/src/testing/sim`, the
-//! state machine in `crates/raftnode/tests/sim/cluster.rs`; the tests run a few seeds of it.
+//! `cargo xtask sim`: simulated clusters under faults. The work itself is in `crates/sim`, the state machine
+//! in `crates/raftnode/tests/sim/cluster.rs`; the tests run a few seeds of it.
 
 use crate::sh;
 

@@ -33,7 +33,7 @@ fn differences(page: &str, bugs: &[Bug]) -> Vec<String> {
 }
 
 impl Row {
-    /// Reads `| number | ... | `bug` | `test` | seconds |`; other lines are none.
+    /// Reads `| number | ... | `bug` | `test` | ... |`; other lines are none.
     fn read(line: &str) -> Option<Self> {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         let [_, number, .., bug, test, _, _] = cells[..] else { return None };
