@@ -45,6 +45,14 @@ impl Fixture {
         self
     }
 
+    /// Adds a crate in `crates/`, with these files in its `src`.
+    pub(crate) fn with_crate(self, name: &str, files: &[(&str, &str)]) -> Self {
+        let manifest = self.with(&format!("crates/{name}/Cargo.toml"), "");
+        files.iter().fold(manifest, |all, (file, text)| {
+            all.with(&format!("crates/{name}/src/{file}"), text)
+        })
+    }
+
     pub(crate) fn root(&self) -> &Path {
         &self.dir
     }

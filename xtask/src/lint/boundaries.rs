@@ -1,113 +1,101 @@
 //! Checks that no crate has a dependency that its layer forbids.
 
-use super::Report;
+use super::{Report, source};
 use crate::sh;
 use std::path::Path;
 
-/// The packages that must not be in the dependency tree of one package.
-struct Boundary {
-    package: &'static str,
-    features: &'static [&'static str],
-    forbidden: &'static [&'static str],
+/// A crate of `crates/`. It may depend on the layers below it, and on what they may depend on.
+struct Layer {
+    name: &'static str,
+    /// The nearest layers below.
+    on: &'static [&'static str],
+    /// Packages that only this layer and those above it may have.
+    brings: &'static [&'static str],
+    /// Further packages that this layer must not have.
+    shuns: &'static [&'static str],
 }
 
-const ASYNC: &[&str] = &["tokio", "tonic", "hyper", "axum", "async-std", "futures-executor"];
-const RAFT: &[&str] =
-    &["raft", "raft-proto", "protobuf", "oarlock-raftnode", "oarlock-server", "slog", "clap"];
+const fn layer(name: &'static str, on: &'static [&'static str]) -> Layer {
+    Layer { name, on, brings: &[], shuns: &[] }
+}
 
-const BOUNDARIES: &[Boundary] = &[
-    // Files and checksums: no consensus, no network, no neighbour.
-    Boundary {
-        package: "oarlock-wal",
-        features: &["testing"],
-        forbidden: &["oarlock-membership", "oarlock-transport", "rustls"],
-    },
-    // Pure values: in addition nothing that maps files, locks or draws numbers.
-    Boundary {
-        package: "oarlock-membership",
-        features: &[],
-        forbidden: &[
-            "oarlock-wal",
-            "oarlock-transport",
-            "memmap2",
-            "parking_lot",
-            "fastrand",
-            "rand",
-            "tempfile",
-        ],
-    },
-    // The data model: no log, no members, no files.
-    Boundary {
-        package: "oarlock-kv",
-        features: &[],
-        forbidden: &[
-            "oarlock-wal",
-            "oarlock-membership",
-            "oarlock-transport",
-            "memmap2",
-            "fastrand",
-            "rand",
-            "tempfile",
-        ],
-    },
-    // Sockets and frames: no log, no members.
-    Boundary {
-        package: "oarlock-transport",
-        features: &["testing"],
-        forbidden: &["oarlock-wal", "oarlock-membership", "memmap2"],
-    },
-    // The only crate below the server that knows raft-rs; it runs on threads.
-    Boundary {
-        package: "oarlock-raftnode",
-        features: &["testing", "failpoints"],
-        forbidden: &["oarlock-server", "clap", "axum"],
-    },
-    // Without the feature `wal` its user brings a log of their own.
-    Boundary {
-        package: "oarlock-raftnode",
-        features: NO_LOG,
-        forbidden: &["oarlock-wal", "memmap2"],
-    },
+const RAFT: &[&str] = &["raft", "raft-proto", "protobuf", "slog"];
+const ASYNC: &[&str] = &["tokio", "tonic", "hyper", "h2", "axum", "async-std", "futures-executor"];
+
+const LAYERS: &[Layer] = &[
+    Layer { brings: &["memmap2"], shuns: &["rustls"], ..layer("wal", &[]) },
+    // Pure values: nothing that locks, draws numbers or makes files.
+    Layer { shuns: &["parking_lot", "fastrand", "rand", "tempfile"], ..layer("membership", &[]) },
+    layer("transport", &[]),
+    Layer { shuns: &["fastrand", "rand", "tempfile"], ..layer("kv", &[]) },
+    layer("linearizability", &[]),
+    Layer { brings: RAFT, ..layer("logstore", &["membership", "wal"]) },
+    layer("wire", &["logstore", "transport"]),
+    layer("core", &["wire"]),
+    layer("sim", &["core", "linearizability"]),
+    layer("raftnode", &["core", "sim"]),
+    Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
+    Layer { brings: ASYNC, ..layer("grpc", &["transport"]) },
+    layer("etcd-api", &["raftnode", "etcd-proto", "grpc"]),
+    Layer { brings: &["clap"], ..layer("etcd-config", &["membership", "transport"]) },
+    layer("server", &["etcd-api", "etcd-config"]),
 ];
 
-/// The features of the one boundary that is checked without default features.
-const NO_LOG: &[&str] = &["protobuf-codec"];
+/// The crates whose users can bring a log of their own, and the arguments that then leave ours out.
+const LOG_IS_OPTIONAL: &[&str] = &["logstore", "wire", "core", "sim", "raftnode"];
+const WITHOUT_LOG: &[&str] = &["--no-default-features", "--features", "protobuf-codec"];
 
 pub(super) fn boundaries(root: &Path) -> Report {
     let mut report = Report::default();
-    for boundary in BOUNDARIES {
-        let without_defaults = boundary.features == NO_LOG;
-        if let Some(tree) =
-            report.check(tree(root, boundary.package, boundary.features, without_defaults))
-        {
-            let raft: &[&str] = if boundary.package == "oarlock-raftnode" { &[] } else { RAFT };
-            let forbidden: Vec<_> = [boundary.forbidden, raft, ASYNC].concat();
-            report.faults.extend(forbidden_dependencies(boundary.package, &tree, &forbidden));
+    for name in report.check(source::crate_names(root)).unwrap_or_default() {
+        if LAYERS.iter().all(|layer| layer.name != name) {
+            report.fault(format!(
+                "crates/{name}: give it a row in `LAYERS` of xtask/src/lint/boundaries.rs"
+            ));
+        }
+    }
+    for layer in LAYERS {
+        let package = format!("oarlock-{}", layer.name);
+        let mut check = |features, forbidden: &[String]| {
+            if let Some(tree) = report.check(tree(root, &package, features)) {
+                report.faults.extend(forbidden_dependencies(&package, &tree, forbidden));
+            }
+        };
+        check(&["--all-features"], &layer.forbidden());
+        if LOG_IS_OPTIONAL.contains(&layer.name) {
+            check(WITHOUT_LOG, &["oarlock-wal".to_owned(), "memmap2".to_owned()]);
         }
     }
     report
 }
 
+impl Layer {
+    /// The layer's own package, and those that it brings.
+    fn packages(&self) -> impl Iterator<Item = String> {
+        self.brings.iter().map(|name| (*name).to_owned()).chain([format!("oarlock-{}", self.name)])
+    }
+
+    fn allows(&self, package: &str) -> bool {
+        let mut below = LAYERS.iter().filter(|layer| self.on.contains(&layer.name));
+        self.packages().any(|own| own == package) || below.any(|layer| layer.allows(package))
+    }
+
+    fn forbidden(&self) -> Vec<String> {
+        let of_others =
+            LAYERS.iter().flat_map(Self::packages).filter(|package| !self.allows(package));
+        of_others.chain(self.shuns.iter().map(|name| (*name).to_owned())).collect()
+    }
+}
+
 /// The normal dependencies of `package`, one a line. An unknown package is an error.
-fn tree(
-    root: &Path,
-    package: &str,
-    features: &[&str],
-    without_defaults: bool,
-) -> Result<String, String> {
+fn tree(root: &Path, package: &str, features: &[&str]) -> Result<String, String> {
     let mut command = sh::cargo(root);
     command.args(["tree", "--package", package, "--edges", "normal", "--prefix", "none"]);
-    if !features.is_empty() {
-        command.args(["--features", &features.join(",")]);
-    }
-    if without_defaults {
-        command.arg("--no-default-features");
-    }
-    sh::capture(&mut command)
+    sh::capture(command.args(features))
 }
 
 /// The lines of `tree` that name a forbidden package.
-fn forbidden_dependencies(package: &str, tree: &str, forbidden: &[&str]) -> Vec<String> {
+fn forbidden_dependencies(package: &str, tree: &str, forbidden: &[String]) -> Vec<String> {
     let mut names: Vec<_> =
         tree.lines().filter_map(|line| line.split_whitespace().next()).collect();
     if names.first() != Some(&package) {
@@ -115,7 +103,7 @@ fn forbidden_dependencies(package: &str, tree: &str, forbidden: &[&str]) -> Vec<
     }
     names.sort_unstable();
     names.dedup();
-    let found = names.into_iter().filter(|name| forbidden.contains(name));
+    let found = names.into_iter().filter(|name| forbidden.iter().any(|other| other == name));
     found
         .map(|name| {
             format!("{package} must not depend on {name}: `cargo tree -p {package} -i {name}`")
@@ -144,11 +132,29 @@ mod tests {
             .with("raft/src/lib.rs", "")
     }
 
+    fn forbidden(name: &str) -> Vec<String> {
+        LAYERS.iter().find(|layer| layer.name == name).expect("a row").forbidden()
+    }
+
+    #[test]
+    fn a_layer_may_have_what_lies_below_it_and_nothing_else() {
+        let forbids = |layer, package: &str| forbidden(layer).contains(&package.to_owned());
+        assert!(!forbids("core", "oarlock-membership") && !forbids("core", "raft"));
+        assert!(forbids("sim", "oarlock-raftnode") && forbids("raftnode", "tokio"));
+        assert!(forbids("grpc", "oarlock-etcd-proto") && forbids("etcd-api", "clap"));
+    }
+
+    #[test]
+    fn a_crate_without_a_row_is_seen() {
+        let faults = boundaries(planted("boundary-row").with_crate("new", &[]).root()).faults;
+        assert!(faults[0].starts_with("crates/new: give it a row"), "{faults:?}");
+    }
+
     #[test]
     fn a_forbidden_dependency_is_seen() {
         let planted = planted("boundary");
-        let tree = tree(planted.root(), "oarlock-wal", &[], false).expect("a tree");
-        let found = forbidden_dependencies("oarlock-wal", &tree, RAFT);
+        let tree = tree(planted.root(), "oarlock-wal", &[]).expect("a tree");
+        let found = forbidden_dependencies("oarlock-wal", &tree, &forbidden("wal"));
         assert_eq!(found.len(), 1, "{tree}");
         assert!(found[0].contains("oarlock-wal must not depend on raft"));
     }
@@ -156,20 +162,24 @@ mod tests {
     #[test]
     fn a_package_that_is_not_there_is_an_error() {
         let planted = planted("boundary-missing");
-        tree(planted.root(), "oarlock-membership", &[], false).expect_err("no such package");
+        tree(planted.root(), "oarlock-membership", &[]).expect_err("no such package");
         assert!(!boundaries(planted.root()).faults.is_empty());
     }
 
     #[test]
     fn an_empty_tree_is_not_a_clean_one() {
-        assert_eq!(forbidden_dependencies("oarlock-wal", "", RAFT).len(), 1);
+        assert_eq!(forbidden_dependencies("oarlock-wal", "", &forbidden("wal")).len(), 1);
     }
 
     #[test]
     fn a_longer_name_is_not_the_forbidden_one() {
         assert!(
-            forbidden_dependencies("oarlock-wal", "oarlock-wal v0.1.0\nraft-engine v0.4.2\n", RAFT)
-                .is_empty()
+            forbidden_dependencies(
+                "oarlock-wal",
+                "oarlock-wal v0.1.0\nraft-engine v0.4.2\n",
+                &forbidden("wal")
+            )
+            .is_empty()
         );
     }
 }

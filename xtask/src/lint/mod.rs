@@ -8,17 +8,23 @@ mod bugs;
 mod build;
 mod contracts;
 mod deny;
+mod imports;
+mod log_targets;
+mod published;
 mod purity;
+mod size;
+mod source;
 mod tidy;
 
 use crate::sh;
 use std::path::Path;
 use std::time::Instant;
 
-/// The result of a check: its faults, and the parts that it skipped because a tool is missing.
+/// The result of a check: its faults, the figures that it took, and the parts that it skipped because a tool is missing.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) faults: Vec<String>,
+    pub(crate) notes: Vec<String>,
     pub(crate) skipped: Vec<String>,
 }
 
@@ -39,7 +45,7 @@ impl Report {
 
 impl FromIterator<String> for Report {
     fn from_iter<I: IntoIterator<Item = String>>(faults: I) -> Self {
-        Self { faults: faults.into_iter().collect(), skipped: Vec::new() }
+        Self { faults: faults.into_iter().collect(), ..Self::default() }
     }
 }
 
@@ -48,7 +54,7 @@ type Check = (&'static str, fn(&Path) -> Report);
 /// Cheapest first; the names can be given to `cargo xtask lint` to run only some.
 const CHECKS: &[Check] = &[
     ("fmt", build::fmt),
-    ("size", tidy::size),
+    ("size", size::size),
     ("width", tidy::width),
     ("leftovers", tidy::leftovers),
     ("paths", tidy::paths),
@@ -57,6 +63,9 @@ const CHECKS: &[Check] = &[
     ("planted", bugs::planted),
     ("contracts", contracts::contracts),
     ("purity", purity::purity),
+    ("imports", imports::imports),
+    ("log-targets", log_targets::log_targets),
+    ("published", published::published),
     ("boundaries", boundaries::boundaries),
     ("deny", deny::deny),
     ("clippy", build::clippy),
@@ -81,8 +90,8 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         let report = check(&root);
         let verdict = if report.faults.is_empty() { "ok" } else { "FAILED" };
         println!("lint {name}: {verdict} ({:.1} s)", begin.elapsed().as_secs_f64());
-        for fault in &report.faults {
-            println!("  {}", fault.trim_end().replace('\n', "\n  "));
+        for line in report.notes.iter().chain(&report.faults) {
+            println!("  {}", line.trim_end().replace('\n', "\n  "));
         }
         if !report.faults.is_empty() {
             failed.push(*name);

@@ -33,7 +33,7 @@ const PRIVATE_PATHS: &[&str] = &[
 const REQUIRED_FILES: &[&str] = &["README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"];
 
 /// No source file has more than [`MAX_LINES`] lines, unless it is generated.
-pub(super) fn size(root: &Path) -> Report {
+pub(super) fn long_files(root: &Path) -> Report {
     each_source(root, |file, text| {
         let lines = text.lines().count();
         (lines > MAX_LINES && !is_generated(text))
@@ -67,7 +67,7 @@ fn columns_without_urls(line: &str) -> usize {
     line.chars().count() - urls.map(|url| url.chars().count()).sum::<usize>()
 }
 
-fn is_generated(text: &str) -> bool {
+pub(super) fn is_generated(text: &str) -> bool {
     text.lines().take(3).any(|line| line.contains("@generated"))
 }
 
@@ -194,7 +194,7 @@ mod tests {
         let planted = Fixture::empty("size")
             .with("a.rs", &long)
             .with("b.rs", &format!("// @generated\n{long}"));
-        let faults = size(planted.root()).faults;
+        let faults = long_files(planted.root()).faults;
         assert_eq!(faults.len(), 1, "{faults:?}");
         assert!(faults[0].starts_with("a.rs: 701 lines"));
     }
