@@ -4,11 +4,14 @@
 use bytes::Bytes;
 use prost::Message;
 
+use self::depth::is_too_deep;
 use crate::{
     Level, Refusal,
-    depth::is_too_deep,
     pb::{Command, Envelope, command::Op},
 };
+
+pub(crate) mod check;
+mod depth;
 
 /// Why an entry is no command that this version knows. The store's owner has to stop: skipping the entry would make
 /// this copy differ from the others.

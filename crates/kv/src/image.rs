@@ -20,13 +20,14 @@
 //!           ascending by member and kind
 //! key       3 u8 | length u32 | key
 //!           ascending by key, followed by its versions
-//! put       4 u8 | value length u32 | created i64 | modified i64 | place u32 | version i64 | lease i64 | value
+//! put       4 u8 | value length u32 | created i64 | modified i64 | sub-revision u32 | version i64 | lease i64 | value
 //!           oldest first
-//! deletion  5 u8 | modified i64 | place u32
+//! deletion  5 u8 | modified i64 | sub-revision u32
 //! footer    0 u8 | digest u64 | CRC-32 u32 of everything before
 //! ```
 //!
-//! A key has the versions made at the first change or later, and the one that was there before, whose place is 0.
+//! A key has the versions made at the first change or later, and the one that was there before, whose sub-revision is
+//! 0.
 //!
 //! At [`Level::ChangedRanges`] the format is 3. It is format 2 with these records before the leases, if the changes of
 //! the compacted revision were given up:

@@ -98,7 +98,7 @@ impl Lessor {
         Self { term, leases, ends }
     }
 
-    /// The only term in which this lessor counts.
+    /// The term of the leader that holds this lessor. Its revocations have no effect in another one.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
@@ -135,7 +135,7 @@ impl Lessor {
         }
     }
 
-    /// Forgets the lease `id`, which the store has no more.
+    /// Forgets the lease `id`, which has ended in the store.
     pub fn end(&mut self, id: i64) {
         if let Some(lease) = self.leases.remove(&id) {
             self.ends.remove(&(lease.end, id));
@@ -163,7 +163,7 @@ impl Lessor {
         command::join(Op::Revoke(Revoke { id }), &envelope)
     }
 
-    /// Lets the lease `id` go on until `until`, since its revocation had no effect: [`next_due`](Self::next_due)
+    /// Extends the lease `id` to `until`, since its revocation had no effect: [`next_due`](Self::next_due)
     /// returns it again then, unless it is renewed. Leases that are not ending stay as they are.
     pub fn put_off(&mut self, id: i64, until: Duration) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.is_ending) {

@@ -24,61 +24,45 @@
 //! time it is: a [`Lessor`] then knows which leases have to end.
 #![warn(missing_debug_implementations)]
 
-mod abbreviations;
-mod alarm;
 pub mod backup;
-mod borrowing;
-mod changed_ranges;
-mod changes;
-mod check;
-pub mod command;
-mod cost;
-mod depth;
-mod digest;
-mod events;
-mod hash;
-mod id;
-mod image;
-mod lease;
-mod lessor;
-mod listing;
-mod name;
-mod older;
-mod order;
-mod pages;
-pub mod pb;
-mod pins;
-mod prefetch;
-mod read;
-mod read_txn;
-mod refusal;
-mod reply;
-mod shared;
-mod span;
-mod store;
-mod table;
-mod txn;
-mod version;
-mod versions;
-pub mod watch;
 
-pub use borrowing::{ImageSource, ValueChanged};
-pub use changes::Change;
-pub use check::{check_delete_range, check_put, check_range, check_txn};
-pub use hash::Fingerprint;
+pub mod command;
+pub use command::check::{check_delete_range, check_put, check_range, check_txn};
+
+mod id;
+
+mod image;
 pub use image::ImageError;
-pub use lease::Lease;
+
+mod lessor;
 pub use lessor::{Lessor, Renewal};
-pub use listing::{Listing, Measuring};
-pub use pages::PAGE_BYTES;
-pub use read::Part;
-pub use read_txn::{Comparing, is_read_only};
+
+pub mod pb;
+
+mod refusal;
 pub use refusal::Refusal;
-pub use reply::{PendingReply, ReplyPin};
-pub use shared::{ReadError, Reading, Shared, SharedImage};
+
+mod shared;
+pub use shared::{
+    ReadError, Reading, Shared, SharedImage,
+    borrowing::{ImageSource, ValueChanged},
+    listing::{Listing, Measuring},
+    read_txn::{Comparing, is_read_only},
+    reply::{PendingReply, ReplyPin},
+};
+
+mod span;
 pub use span::prefix_end;
-pub use store::{Answer, Level, Reply, Store};
-pub use table::Size;
+
+mod store;
+pub use store::{
+    Answer, Level, Reply, Store, changes::Change, hash::Fingerprint, lease::Lease, read::Part,
+};
+
+mod table;
+pub use table::{Size, pages::PAGE_BYTES};
+
+pub mod watch;
 
 #[doc = include_str!("../README.md")]
 #[cfg(doctest)]

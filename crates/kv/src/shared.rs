@@ -5,28 +5,39 @@ use std::{fmt, hash::Hasher, io, sync::Arc};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use twox_hash::XxHash3_64 as Xxh3;
 
+use self::{
+    hub::Hub,
+    pins::{Pin, PinState, Pins},
+};
 use crate::{
     Answer, Fingerprint, Level, Refusal, Reply, Store,
-    hash::{PartialFingerprint, PartialHash},
+    id::Id,
     image::Image,
     pb::{RangeRequest, RangeResponse, command::Op},
-    pins::{Pin, Pins, State},
-    read::Read,
+    store::{
+        hash::{PartialFingerprint, PartialHash},
+        read::{PIECE, Read},
+    },
     table::Table,
-    watch::Hub,
 };
 
-/// Keys or changes that a reader looks at before it lets a writer pass: a fraction of a millisecond.
-pub(crate) const PIECE: usize = 1000;
+pub(crate) mod borrowing;
+mod cost;
+pub(crate) mod hub;
+pub(crate) mod listing;
+pub(crate) mod pins;
+pub(crate) mod read_txn;
+pub(crate) mod reply;
 
 /// A store that one thread changes and others read, also while they read long lists: a read takes the lock for a piece
 /// at a time, and each piece shows the same revision.
 ///
 /// Clones share the store.
 #[derive(Clone)]
-pub struct Shared(pub(crate) Arc<Inner>);
+#[doc(alias = "SharedStore")]
+pub struct Shared(pub(crate) Arc<SharedStore>);
 
-pub(crate) struct Inner {
+pub(crate) struct SharedStore {
     pub(crate) store: RwLock<Store>,
     /// Lock order: `store` first, if both are needed.
     pub(crate) pins: Mutex<Pins>,
@@ -49,7 +60,7 @@ pub enum ReadError {
     /// revision.
     #[error("oarlock: the read took too long, and what it still needed has been freed: read again")]
     TooSlow,
-    /// A snapshot took the place of the store: read again.
+    /// A snapshot has replaced the store: read again.
     #[error("oarlock: a snapshot has replaced the state that was being read: read again")]
     Replaced,
 }
@@ -58,7 +69,7 @@ impl Shared {
     /// Shares `store`. `allowance` is how many bytes of compacted history may be kept for a reader that is not done.
     #[must_use]
     pub fn new(store: Store, allowance: u64) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(SharedStore {
             store: RwLock::new(store),
             pins: Mutex::default(),
             allowance,
@@ -99,7 +110,7 @@ impl Shared {
         is_done
     }
 
-    /// Puts `store` in the place of the present one. Reads that are not done end with [`ReadError::Replaced`].
+    /// Replaces the present store by `store`. Reads that are not done end with [`ReadError::Replaced`].
     pub fn replace(&self, store: Store) {
         let mut present = self.0.store.write();
         self.0.pins.lock().replace();
@@ -142,6 +153,24 @@ impl Shared {
         Ok(Reading { read, pinned })
     }
 
+    /// The keys that are attached to the lease `id`, in pieces and in no order. Each piece takes the store's lock.
+    ///
+    /// A key that is attached or detached meanwhile may be missing, or come twice.
+    pub fn lease_keys(&self, id: i64) -> impl Iterator<Item = Vec<bytes::Bytes>> {
+        let mut next = Some(Id::MIN);
+        std::iter::from_fn(move || {
+            let from = next?;
+            self.with(|store| {
+                let mut ids = store.leases.keys(id, from);
+                let names =
+                    ids.by_ref().take(PIECE).map(|key| store.table.keys[key].name.to_bytes());
+                let names = names.collect();
+                next = ids.next();
+                Some(names)
+            })
+        })
+    }
+
     /// The digest of the keys at `revision`, as [`Store::hash`] gives it, computed in pieces.
     ///
     /// # Errors
@@ -151,7 +180,7 @@ impl Shared {
         let mut hash: PartialHash = store.begin_hash(revision)?;
         let pinned = self.pin(hash.revision() + 1);
         drop(store);
-        while !pinned.look(|table| hash.step(table, PIECE))? {}
+        while !pinned.with_table(|table| hash.step(table, PIECE))? {}
         Ok(hash.sum())
     }
 
@@ -162,7 +191,7 @@ impl Shared {
     /// [`ReadError`]
     pub fn fingerprint(&self, revision: i64) -> Result<Fingerprint, ReadError> {
         let (mut partial, pinned) = self.begin_fingerprint(revision)?;
-        while !pinned.look(|table| partial.step(table, PIECE))? {}
+        while !pinned.with_table(|table| partial.step(table, PIECE))? {}
         Ok(partial.finish())
     }
 
@@ -247,19 +276,19 @@ pub(crate) struct Pinned {
 
 impl Pinned {
     /// Calls `look` with the table, if the pin still holds.
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&Table) -> R) -> Result<R, ReadError> {
+    pub(crate) fn with_table<R>(&self, look: impl FnOnce(&Table) -> R) -> Result<R, ReadError> {
         let store = self.shared.0.store.read();
         match self.shared.0.pins.lock().state(self.pin) {
-            State::Held => {}
-            State::Lost => return Err(ReadError::TooSlow),
-            State::Replaced => return Err(ReadError::Replaced),
+            PinState::Held => {}
+            PinState::Lost => return Err(ReadError::TooSlow),
+            PinState::Replaced => return Err(ReadError::Replaced),
         }
         Ok(look(&store.table))
     }
 
     /// If the pin is lost, but the store has the changes from `revision` up to `last`, pins these.
     pub(crate) fn renew_if_lost(&mut self, revision: i64, last: i64) {
-        if self.shared.0.pins.lock().state(self.pin) == State::Held {
+        if self.shared.0.pins.lock().state(self.pin) == PinState::Held {
             return;
         }
         let has_them = |store: &Store| store.first_change() <= revision && last <= store.revision();
@@ -291,7 +320,7 @@ impl Reading {
     /// [`ReadError::TooSlow`] and [`ReadError::Replaced`]
     pub fn step(&mut self) -> Result<bool, ReadError> {
         let Some(pinned) = &self.pinned else { return Ok(true) };
-        let is_complete = pinned.look(|table| self.read.step(table, PIECE))?;
+        let is_complete = pinned.with_table(|table| self.read.step(table, PIECE))?;
         self.read.trim();
         if is_complete {
             self.pinned = None;
@@ -335,7 +364,7 @@ impl SharedImage {
         let mut piece = Vec::new();
         while self
             .pinned
-            .look(|table| self.image.step(table, &mut piece))
+            .with_table(|table| self.image.step(table, &mut piece))
             .map_err(io::Error::other)??
         {
             self.image.seal(&mut piece);
@@ -399,7 +428,9 @@ mod tests {
                 shared.with(|store| store.fingerprint(revision)).expect("it can be read");
             let (mut partial, pinned) = shared.begin_fingerprint(revision).expect("it can be read");
             let mut pieces = 1;
-            while !pinned.look(|table| partial.step(table, 100)).expect("its allowance has no end")
+            while !pinned
+                .with_table(|table| partial.step(table, 100))
+                .expect("its allowance has no end")
             {
                 (0..20).for_each(|number| put(&shared, number));
                 if revision == 0 {

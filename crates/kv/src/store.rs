@@ -1,14 +1,21 @@
 //! The store: keys with their history, leases and alarms, and the one place where they change.
 
+use self::{alarm::Alarms, changed_ranges::ChangedRanges, lease::Leases, txn::Write};
 use crate::{
     Refusal,
-    alarm::Alarms,
-    changed_ranges::ChangedRanges,
-    lease::Leases,
     pb::{AlarmMember, DeleteRangeResponse, PutResponse, TxnResponse, command::Op},
     table::{Size, Table},
-    txn::Write,
 };
+
+pub(crate) mod alarm;
+pub(crate) mod changed_ranges;
+pub(crate) mod changes;
+pub(crate) mod hash;
+pub(crate) mod lease;
+mod prefetch;
+pub(crate) mod proto_len;
+pub(crate) mod read;
+pub(crate) mod txn;
 
 /// How many compacted events each command frees. It is more than a change adds, so that the backlog shrinks.
 const PURGED_BY_CHANGE: usize = 16;
@@ -23,7 +30,8 @@ const KEPT_BY_COMPACTED: u64 = 64 << 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Level {
-    /// As in the first release of `oarlock`: every revision but the latest counts as compacted.
+    /// The lowest level, without history: every revision but the latest counts as compacted.
+    #[doc(alias = "NoHistory")]
     Latest = 0,
     /// As in etcd: revisions can be read and watched until they are compacted.
     #[default]
@@ -47,15 +55,15 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Reply {
-    /// To a put.
+    /// The response to a put.
     Put(PutResponse),
-    /// To a delete.
+    /// The response to a delete.
     DeleteRange(DeleteRangeResponse),
-    /// To a transaction.
+    /// The response to a transaction.
     Txn(TxnResponse),
-    /// To a compaction, a grant and a revocation: the revision after it.
+    /// The revision after a compaction, a grant or a revocation.
     Done(i64),
-    /// To a change of an alarm: the latest revision, and the alarm that is raised or was cleared.
+    /// The latest revision after a change of an alarm, and the alarm that is raised or was cleared.
     Alarm(i64, Option<AlarmMember>),
 }
 

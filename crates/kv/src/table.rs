@@ -1,17 +1,28 @@
 //! Keys and their versions, in two orders: by key for ranges, and by revision for readers of changes. The table knows
 //! nothing of requests, levels or locks.
 
-use crate::{
-    digest,
+use self::{
     events::Events,
-    id::{Id, Slab},
     name::Name,
-    older::Older,
-    order::{Order, Place},
-    span::{End, Span},
-    version::{Short, Value, Version},
+    older::OlderVersions,
+    order::{KeyIndex, KeyPosition},
+    version::{ShortValues, Value, Version},
     versions::Versions,
 };
+use crate::{
+    id::{Id, Slab},
+    span::{End, Span},
+};
+
+mod abbreviations;
+pub(crate) mod digest;
+mod events;
+pub(crate) mod name;
+mod older;
+pub(crate) mod order;
+pub(crate) mod pages;
+pub(crate) mod version;
+mod versions;
 
 /// Bytes that a live key costs beside its own and its value's, as the first release counts them for its quota.
 const KEY_OVERHEAD: u64 = 128;
@@ -33,7 +44,7 @@ pub(crate) struct Key {
     pub(crate) live: bool,
     /// The hash of its newest version.
     pub(crate) hash: u64,
-    older: Older,
+    older: OlderVersions,
 }
 
 /// How much a store holds.
@@ -55,7 +66,7 @@ pub struct Size {
 pub(crate) struct Table {
     pub(crate) keys: Slab<Key>,
     pub(crate) versions: Versions,
-    pub(crate) order: Order,
+    pub(crate) order: KeyIndex,
     pub(crate) events: Events,
     pub(crate) size: Size,
     /// The sum of the hashes of all live keys.
@@ -67,23 +78,23 @@ pub(crate) struct Table {
 /// Where a key is, or would be. Valid until the next change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyLookup {
-    place: Place,
+    position: KeyPosition,
     pub(crate) key: Option<Id>,
 }
 
 /// A state of the table: that at `revision`, with the first `changes` changes of the next one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct ReadPoint {
     pub(crate) revision: i64,
     pub(crate) changes: u32,
 }
 
-impl Moment {
+impl ReadPoint {
     pub(crate) const fn at(revision: i64) -> Self {
         Self { revision, changes: 0 }
     }
 
-    /// Whether the state shows the change with this revision and place.
+    /// Whether the state shows the change with this revision and sub-revision.
     pub(crate) fn shows(self, made: (i64, u32)) -> bool {
         made < (self.revision.saturating_add(1), self.changes)
     }
@@ -100,33 +111,40 @@ pub(crate) enum Change<'a> {
 impl Table {
     /// How short values are added to an answer that has `bytes` so far. Copying would slow a long list down, and
     /// sharing would let a small answer keep much memory after a compaction.
-    pub(crate) fn short_values(&self, bytes: u64) -> Short {
+    pub(crate) fn short_values(&self, bytes: u64) -> ShortValues {
         let store = self.size.live_bytes + self.size.history_bytes;
-        if bytes > store / STORE_PER_SHARING_ANSWER { Short::Shared } else { Short::Copied }
+        if bytes > store / STORE_PER_SHARING_ANSWER {
+            ShortValues::Shared
+        } else {
+            ShortValues::Copied
+        }
     }
 
     /// Where `name` is.
     pub(crate) fn find(&self, name: &[u8]) -> KeyLookup {
-        let place = self.order.seek(name, &self.keys);
-        KeyLookup { place, key: self.order.get(place).filter(|id| *self.keys[*id].name == *name) }
+        let position = self.order.seek(name, &self.keys);
+        KeyLookup {
+            position,
+            key: self.order.get(position).filter(|id| *self.keys[*id].name == *name),
+        }
     }
 
-    /// The latest version of the key at `spot`, if that is live.
-    pub(crate) fn live(&self, spot: KeyLookup) -> Option<Version<'_>> {
-        let key = spot.key.map(|id| &self.keys[id]).filter(|key| key.live)?;
+    /// The latest version of the key at `lookup`, if that is live.
+    pub(crate) fn live(&self, lookup: KeyLookup) -> Option<Version<'_>> {
+        let key = lookup.key.map(|id| &self.keys[id]).filter(|key| key.live)?;
         Some(self.versions.get(key.newest))
     }
 
     /// The version of the key `id` that was live at `revision`.
     pub(crate) fn at(&self, id: Id, revision: i64) -> Option<Version<'_>> {
-        self.at_moment(id, Moment::at(revision))
+        self.at_moment(id, ReadPoint::at(revision))
     }
 
     /// The version of the key `id` that was live at `moment`.
-    pub(crate) fn at_moment(&self, id: Id, moment: Moment) -> Option<Version<'_>> {
+    pub(crate) fn at_moment(&self, id: Id, moment: ReadPoint) -> Option<Version<'_>> {
         let key = &self.keys[id];
         let mut found = self.versions.get(key.newest);
-        if !moment.shows((found.modified, found.place)) {
+        if !moment.shows((found.modified, found.sub_revision)) {
             let after = key.older.partition_point(|id| moment.shows(self.versions.made(*id)));
             found = self.versions.get(key.older[after.checked_sub(1)?]);
         }
@@ -136,14 +154,14 @@ impl Table {
     /// The version of the same key just before `version`, if the key was live then.
     pub(crate) fn replaced_by(&self, version: &Version<'_>) -> Option<Version<'_>> {
         let older = &self.keys[version.key].older;
-        let made = (version.modified, version.place);
+        let made = (version.modified, version.sub_revision);
         let after = older.partition_point(|id| self.versions.made(*id) < made);
         let before = after.checked_sub(1)?;
         Some(self.versions.get(older[before])).filter(|version| version.is_live())
     }
 
     /// The versions of the key `id` from `revision` on, the oldest first, preceded by the version that was live before,
-    /// if any. Skips the versions up to the revision and place `after`.
+    /// if any. Skips the versions up to the revision and sub-revision `after`.
     pub(crate) fn history(
         &self,
         id: Id,
@@ -152,7 +170,7 @@ impl Table {
     ) -> impl Iterator<Item = Version<'_>> {
         let key = &self.keys[id];
         let (older, len) = (&key.older[..], key.older.len());
-        // Counts the key's versions that were made up to a revision and place.
+        // Counts the key's versions that were made up to a revision and sub-revision.
         let count = |until: (i64, u32)| match self.versions.made(key.newest) <= until {
             true => len + 1,
             false => older.partition_point(|id| self.versions.made(*id) <= until),
@@ -184,12 +202,12 @@ impl Table {
 
     /// An upper bound for the number of keys in `span`, including deleted ones.
     pub(crate) fn width(&self, span: &Span) -> usize {
-        let (from, to) = self.places(span);
+        let (from, to) = self.positions(span);
         self.order.width(from, to)
     }
 
-    /// The places between which the keys of `span` are.
-    pub(crate) fn places(&self, span: &Span) -> (Place, Place) {
+    /// The positions between which the keys of `span` are.
+    pub(crate) fn positions(&self, span: &Span) -> (KeyPosition, KeyPosition) {
         let from = self.order.seek(&span.from, &self.keys);
         let to = match &span.end {
             End::Here => match self.order.get(from) {
@@ -202,17 +220,17 @@ impl Table {
         (from, to)
     }
 
-    /// Changes the key `name`, which is at `spot`, as change number `place` of `revision`. Returns the key's id, or
-    /// `None` for the deletion of a key that does not exist.
+    /// Changes the key `name`, which is at `lookup`, as change number `sub_revision` of `revision`. Returns the key's
+    /// id, or `None` for the deletion of a key that does not exist.
     pub(crate) fn change(
         &mut self,
-        spot: KeyLookup,
+        lookup: KeyLookup,
         name: &[u8],
         revision: i64,
-        place: u32,
+        sub_revision: u32,
         change: Change<'_>,
     ) -> Option<Id> {
-        let held = self.live(spot);
+        let held = self.live(lookup);
         if held.is_none() && matches!(change, Change::Delete) {
             return None;
         }
@@ -225,29 +243,29 @@ impl Table {
                 version: count + 1,
                 lease,
                 key,
-                place,
+                sub_revision,
             },
-            Change::Delete => Version::deletion(key, revision, place),
+            Change::Delete => Version::deletion(key, revision, sub_revision),
         };
-        let id = self.enter(spot, name, version);
+        let id = self.enter(lookup, name, version);
         let Key { newest, hash, .. } = self.keys[id];
-        self.events.push(newest, revision, digest::change_of(name, hash, revision, place));
+        self.events.push(newest, revision, digest::change_of(name, hash, revision, sub_revision));
         Some(id)
     }
 
-    /// Adds a version to the key `name`, which is at `spot`, and returns the key's id. The caller records the event.
+    /// Adds a version to the key `name`, which is at `lookup`, and returns the key's id. The caller records the event.
     pub(crate) fn enter<'v>(
         &mut self,
-        spot: KeyLookup,
+        lookup: KeyLookup,
         name: &[u8],
         version: impl FnOnce(Id) -> Version<'v>,
     ) -> Id {
-        match spot.key {
+        match lookup.key {
             Some(id) => {
-                self.replace(spot.place, id, version(id));
+                self.replace(lookup.position, id, version(id));
                 id
             }
-            None => self.add(spot.place, Name::new(name), version),
+            None => self.add(lookup.position, Name::new(name), version),
         }
     }
 
@@ -255,32 +273,41 @@ impl Table {
     /// of its newest version, which no event may name yet.
     pub(crate) fn detach(&mut self, id: Id) -> (Id, Id) {
         let former = self.keys[id].newest;
-        let Version { value, created, modified, version, key, place, .. } =
+        let Version { value, created, modified, version, key, sub_revision, .. } =
             self.versions.get(former);
         let value = value.share();
         self.subtract_newest(id);
         self.versions.remove(former);
         let value = Value::whole(&value);
-        self.set_newest(id, &Version { value, created, modified, version, lease: 0, key, place });
+        self.set_newest(
+            id,
+            &Version { value, created, modified, version, lease: 0, key, sub_revision },
+        );
         (former, self.keys[id].newest)
     }
 
-    /// Adds a key that was not there, with its first version, at the `place` where it belongs.
+    /// Adds a key that was not there, with its first version, at the `position` where it belongs.
     pub(crate) fn add<'v>(
         &mut self,
-        place: Place,
+        position: KeyPosition,
         name: Name,
         version: impl FnOnce(Id) -> Version<'v>,
     ) -> Id {
-        let id = self.keys.insert(Key { name, newest: 0, live: true, hash: 0, older: Older::NONE });
+        let id = self.keys.insert(Key {
+            name,
+            newest: 0,
+            live: true,
+            hash: 0,
+            older: OlderVersions::NONE,
+        });
         let version = version(id);
         self.set_newest(id, &version);
-        self.order.insert(place, id, version.modified, &self.keys);
+        self.order.insert(position, id, version.modified, &self.keys);
         id
     }
 
-    /// Gives the key `id`, which is at `place`, a new version.
-    pub(crate) fn replace(&mut self, place: Place, id: Id, version: Version<'_>) {
+    /// Gives the key `id`, which is at `position`, a new version.
+    pub(crate) fn replace(&mut self, position: KeyPosition, id: Id, version: Version<'_>) {
         let (was_live, live) = (self.keys[id].live, version.is_live());
         self.size.history_bytes += VERSION_OVERHEAD + self.subtract_newest(id);
         let key = &mut self.keys[id];
@@ -292,9 +319,9 @@ impl Table {
             (false, true) => self.size.history_bytes -= deleted,
             _ => {}
         }
-        self.order.touch(place, version.modified);
+        self.order.touch(position, version.modified);
         if live != was_live {
-            self.order.set_live(place, live);
+            self.order.set_live(position, live);
         }
     }
 
@@ -410,8 +437,8 @@ impl Table {
             }
         }
         if deleted && key.newest == event {
-            let place = self.order.seek(&self.keys[id].name, &self.keys);
-            self.order.remove(place);
+            let position = self.order.seek(&self.keys[id].name, &self.keys);
+            self.order.remove(position);
             self.versions.remove(event);
             let gone = self.keys.remove(id);
             self.size.history_bytes -= KEY_OVERHEAD + gone.name.len() as u64;

@@ -233,7 +233,7 @@ pub(crate) fn raft_change(entry: &EntryView<'_>) -> Result<Option<ConfChangeV2>,
 pub struct UnreadableChange {
     /// The index of the entry.
     pub index: u64,
-    /// The reason.
+    /// Why the entry cannot be read.
     #[source]
     pub fault: ReadFault,
 }

@@ -47,19 +47,19 @@ pub enum ChangeError {
     /// The id was removed for good. To return, the node needs an empty data directory and a new id.
     #[error("member {id:x} was removed from the cluster for good")]
     Removed {
-        /// The id.
+        /// The removed id that the change names.
         id: u64,
     },
     /// A member with this id exists.
     #[error("member {id:x} exists already")]
     Exists {
-        /// The id.
+        /// The id that the change would add.
         id: u64,
     },
     /// The peer URL belongs to another member.
     #[error("peer URL {url} belongs to member {owner:x}")]
     UrlInUse {
-        /// The URL.
+        /// The URL that both members would have.
         url: String,
         /// The member that has the URL.
         owner: u64,
@@ -67,25 +67,25 @@ pub enum ChangeError {
     /// The cluster has its limit of learners. Promote or remove one first.
     #[error("the cluster has its {max} learners already")]
     TooManyLearners {
-        /// The limit.
+        /// How many learners the change allows at a time.
         max: u64,
     },
     /// No member has this id, and none ever had.
     #[error("no member {id:x}")]
     Unknown {
-        /// The id.
+        /// The id that the change names.
         id: u64,
     },
     /// Only a learner can be promoted.
     #[error("member {id:x} is a voter already")]
     NotLearner {
-        /// The id.
+        /// The member that is a voter already.
         id: u64,
     },
     /// No voter would be left.
     #[error("member {id:x} is the last voter")]
     LastVoter {
-        /// The id.
+        /// The only voter.
         id: u64,
     },
     /// Raft's own rules forbid the change.
@@ -94,13 +94,13 @@ pub enum ChangeError {
     /// Only a voter can be demoted.
     #[error("member {id:x} is a learner already")]
     NotVoter {
-        /// The id.
+        /// The member that is a learner already.
         id: u64,
     },
     /// The member was promoted, demoted or removed since it asked for its promotion. Nothing needs to be done.
     #[error("member {id:x} awaits no promotion")]
     PromotionNotAwaited {
-        /// The id.
+        /// The member that the request would promote.
         id: u64,
     },
     /// The members are not those that the request expects. Read the members again, and decide again.
@@ -124,7 +124,7 @@ pub enum Applied {
     /// This member was removed for good. Raft may need it until a joint configuration is left, so send to it as long as
     /// [`Configuration::contains`] is true.
     Removed(Member),
-    /// The order of a rescue was fulfilled already.
+    /// A rescue asked for a change that had been made already.
     Unchanged,
 }
 
@@ -276,6 +276,7 @@ impl Cluster {
     ///
     /// Always `None` in the applied membership, and in reports of the first release.
     #[must_use]
+    #[doc(alias = "data_dir_id")]
     pub fn birth(&self, id: u64) -> Option<u64> {
         self.births.get(&id).copied()
     }

@@ -34,13 +34,13 @@ pub enum ConfigurationError {
     /// A node would be voter and learner at once.
     #[error("{id:x} is both voter and learner")]
     VoterAndLearner {
-        /// The node.
+        /// The node with both roles.
         id: u64,
     },
     /// A node is to become a learner when the joint configuration is left, but is no outgoing voter.
     #[error("{id:x} waits to become a learner but is no outgoing voter")]
     StrayLearnerNext {
-        /// The node.
+        /// The node that is no outgoing voter.
         id: u64,
     },
     /// Auto-leave is set although the configuration is not joint.

@@ -35,7 +35,7 @@ pub struct ChangeContext {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "WireStep", into = "WireStep")]
 pub struct StepContext {
-    /// The member.
+    /// The member after the step.
     pub member: Member,
     /// Whether the step promotes an existing learner.
     pub is_promote: bool,
@@ -86,7 +86,7 @@ pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
 /// The flat form: etcd embeds the member's fields. They are listed here, because serde's `flatten` reads numbers
 /// through a buffer that may lose precision, depending on the features of serde_json in the build.
 #[derive(Serialize, Deserialize)]
-struct WireStep {
+struct StepJson {
     #[serde(default, deserialize_with = "or_default")]
     id: u64,
     #[serde(
@@ -117,7 +117,7 @@ struct WireStep {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Wire {
+struct ContextJson {
     #[serde(default, deserialize_with = "or_default")]
     id: u64,
     #[serde(
@@ -153,14 +153,14 @@ struct Wire {
     proposal: Option<ProposalId>,
 }
 
-impl From<WireStep> for StepContext {
-    fn from(wire: WireStep) -> Self {
-        let WireStep { id, peer_urls, is_learner, name, client_urls, is_promote } = wire;
+impl From<StepJson> for StepContext {
+    fn from(wire: StepJson) -> Self {
+        let StepJson { id, peer_urls, is_learner, name, client_urls, is_promote } = wire;
         Self { member: Member { id, peer_urls, is_learner, name, client_urls }, is_promote }
     }
 }
 
-impl From<StepContext> for WireStep {
+impl From<StepContext> for StepJson {
     fn from(step: StepContext) -> Self {
         let StepContext {
             member: Member { id, peer_urls, is_learner, name, client_urls },
@@ -170,9 +170,9 @@ impl From<StepContext> for WireStep {
     }
 }
 
-impl From<Wire> for ChangeContext {
-    fn from(wire: Wire) -> Self {
-        let Wire {
+impl From<ContextJson> for ChangeContext {
+    fn from(wire: ContextJson) -> Self {
+        let ContextJson {
             id,
             peer_urls,
             is_learner,
@@ -191,7 +191,7 @@ impl From<Wire> for ChangeContext {
     }
 }
 
-impl From<ChangeContext> for Wire {
+impl From<ChangeContext> for ContextJson {
     fn from(context: ChangeContext) -> Self {
         let ChangeContext { first: StepContext { member, is_promote }, also, rescue, proposal } =
             context;

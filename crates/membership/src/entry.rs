@@ -46,7 +46,7 @@ pub struct EntryView<'a> {
     pub term: u64,
     /// The format of `data`.
     pub kind: EntryKind,
-    /// The payload.
+    /// The payload, in the format that `kind` names.
     pub data: &'a [u8],
 }
 
@@ -65,11 +65,11 @@ impl<'a> EntryView<'a> {
 pub struct PlannedEntry {
     /// The index in the log.
     pub index: u64,
-    /// The term.
+    /// The term in which the entry is appended.
     pub term: u64,
     /// The format of `data`.
     pub kind: EntryKind,
-    /// The payload.
+    /// The payload, in the format that `kind` names.
     pub data: Bytes,
 }
 

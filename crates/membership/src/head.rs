@@ -31,13 +31,13 @@ pub enum HeadError {
     /// Two members have the same id.
     #[error("member {id:x} occurs twice in the cluster record")]
     Twice {
-        /// The id.
+        /// The id that occurs twice.
         id: u64,
     },
     /// The id of a member is also in the list of removed ids.
     #[error("member {id:x} of the cluster record is also removed")]
     MemberAndRemoved {
-        /// The id.
+        /// The id that is in both lists.
         id: u64,
     },
     /// The cluster has members, but no voter.

@@ -169,8 +169,8 @@ mod tests {
     #[test]
     fn founders_with_different_backups_found_different_clusters() {
         let ids = [5, backup_id(5, &[0; 32]), backup_id(5, &[1; 32]), backup_id(6, &[0; 32])];
-        for (place, id) in ids.iter().enumerate() {
-            assert!(!ids[..place].contains(id), "{ids:x?}");
+        for (position, id) in ids.iter().enumerate() {
+            assert!(!ids[..position].contains(id), "{ids:x?}");
         }
         // Founders may run different versions, so this id must never change.
         assert_eq!(backup_id(0xcdf818194e3a8c32, &[7; 32]), RESTORED);

@@ -19,19 +19,19 @@ pub enum InitialError {
     /// A part of the list is not `name=url`.
     #[error("{piece:?} in the initial cluster is not of the form name=url")]
     NotAPair {
-        /// The part.
+        /// The malformed text between two commas.
         piece: String,
     },
     /// Two members have the same name.
     #[error("the name {name:?} occurs twice in the initial cluster")]
     DuplicateName {
-        /// The name.
+        /// The name that occurs twice.
         name: String,
     },
     /// A URL is listed twice, for one member or for two.
     #[error("the peer URL {url} occurs twice in the initial cluster")]
     DuplicateUrl {
-        /// The URL.
+        /// The URL that occurs twice.
         url: String,
     },
     /// Two members get the same id.
@@ -39,7 +39,7 @@ pub enum InitialError {
         "the members {first:?} and {second:?} of the initial cluster get the same id {id:x}; change a peer URL"
     )]
     DuplicateId {
-        /// The id.
+        /// The id that is derived for both.
         id: u64,
         /// The name of one member.
         first: String,
@@ -57,9 +57,9 @@ pub enum InitialError {
     BadUrl {
         /// The name of the member.
         name: String,
-        /// The URL.
+        /// The URL as it was given.
         url: String,
-        /// The fault.
+        /// Which part of the URL is malformed.
         fault: UrlFault,
     },
 }

@@ -30,7 +30,7 @@ pub enum JoinError {
     NoSuchPeer {
         /// The name of the listed member.
         name: String,
-        /// Its URLs.
+        /// The peer URLs that the list gives for that member.
         urls: Vec<String>,
     },
     /// The member has run before, but this process has none of its data. An empty start could lose votes and entries

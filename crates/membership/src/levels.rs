@@ -126,8 +126,8 @@ mod tests {
         let at = |library, machine| founders().founded_at(Levels { library, machine });
         assert_eq!(at(0, 0), founders(), "level 0 keeps the id of the first release");
         let ids = [founders().id(), at(1, 0).id(), at(1, 1).id(), at(2, 0).id()];
-        for (place, id) in ids.iter().enumerate() {
-            assert!(!ids[..place].contains(id), "{ids:x?}");
+        for (position, id) in ids.iter().enumerate() {
+            assert!(!ids[..position].contains(id), "{ids:x?}");
         }
         assert_eq!(
             at(1, 0).id(),

@@ -183,7 +183,7 @@ pub enum RecordError {
     /// on, because a change that cannot be read must not be skipped.
     #[error("{field} has the unknown number {number}")]
     UnknownNumber {
-        /// The enum.
+        /// The name of the field with the unknown number.
         field: &'static str,
         /// The number found.
         number: i32,

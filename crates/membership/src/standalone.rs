@@ -212,9 +212,9 @@ pub enum PlanError {
     /// Terms decrease along the log, which raft never writes.
     #[error("entry {index} has term {term}, after term {before}")]
     TermFalls {
-        /// The entry.
+        /// The index of the entry whose term is too low.
         index: u64,
-        /// Its term.
+        /// The term of that entry.
         term: u64,
         /// The term of the one before it.
         before: u64,
@@ -222,9 +222,9 @@ pub enum PlanError {
     /// Committed entries are missing at the end: the log lost synced data. Use another survivor if there is one.
     #[error("the log ends at {last}, but was committed up to {commit}")]
     CommitBeyondLog {
-        /// The commit index.
+        /// The commit index in the hard state.
         commit: u64,
-        /// The last index.
+        /// The index of the log's last entry.
         last: u64,
     },
     /// The snapshot's configuration breaks raft's rules.
@@ -239,7 +239,7 @@ pub enum PlanError {
     /// The highest possible term or index is in the log already, so the log is damaged.
     #[error("no {what} is left above {highest}")]
     Exhausted {
-        /// Term or index.
+        /// Which of the two is exhausted: the term or the index.
         what: &'static str,
         /// The highest number in the log.
         highest: u64,

@@ -47,7 +47,7 @@ pub enum Shed {
 /// A message for one peer. Clones share the bytes.
 #[derive(Clone, Debug)]
 pub struct Envelope {
-    /// The receiver.
+    /// The id of the receiving member.
     pub to: u64,
     /// The stream that carries it.
     pub lane: Lane,
@@ -100,7 +100,7 @@ impl Envelope {
 /// Describes a snapshot; sent before its content.
 #[derive(Clone, Debug)]
 pub struct SnapshotEnvelope {
-    /// The receiver.
+    /// The id of the receiving member.
     pub to: u64,
     /// Opaque to the transport; at most 1 MiB.
     pub head: Bytes,

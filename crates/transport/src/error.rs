@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::Refusal;
+use crate::{FrameError, Refusal, Stranger};
 
 /// What is wrong with a message that arrived intact. It is the sender's fault, found by
 /// [`Handler::receive`](crate::Handler::receive).
@@ -64,7 +64,7 @@ pub enum PeerError {
     /// The peer to be updated is unknown. Add it.
     #[error("member {id:x} is not a known peer")]
     Unknown {
-        /// The id.
+        /// The id that no peer has.
         id: u64,
     },
     /// The peer has no URL, but needs at least one.
@@ -76,9 +76,9 @@ pub enum PeerError {
     /// A URL is not of the form `http://host:port` or `https://host:port`.
     #[error("peer url {url:?}: {reason}")]
     BadUrl {
-        /// The URL.
+        /// The URL as it was given.
         url: String,
-        /// The reason.
+        /// Which part of the URL is malformed.
         reason: &'static str,
     },
     /// The transport has stopped, or is stopping.
@@ -94,7 +94,7 @@ pub enum SnapshotSendError {
     /// The receiver is not a known peer. Nothing was sent.
     #[error("member {id:x} is not a known peer")]
     UnknownPeer {
-        /// The id.
+        /// The id that no peer has.
         id: u64,
     },
     /// A snapshot is being sent to this peer already, or too many are being sent in total. Try again when one has
@@ -153,4 +153,64 @@ pub enum SnapshotSendError {
     /// length. No content was read. Upgrade the receiver, or declare the length.
     #[error("the receiver needs the length of a snapshot in advance: upgrade it")]
     LengthRequired,
+}
+
+/// Why a query was not answered. The error is that of the last URL that was tried.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum QueryError {
+    /// A URL is invalid, or the list is empty.
+    #[error("{0}")]
+    Url(#[source] PeerError),
+    /// The question is longer than 32 KiB.
+    #[error("a question of {len} bytes is too long, {limit} are allowed")]
+    TooLong {
+        /// The length of kind and payload, in bytes.
+        len: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// This transport cannot send queries.
+    #[error("this transport cannot ask questions")]
+    Unsupported,
+    /// No process could be reached.
+    #[error("cannot reach {url}: {source}")]
+    Unreachable {
+        /// The URL that was tried.
+        url: String,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The process at this URL is no Oarlock member. Check the URL.
+    #[error("{url} {stranger}")]
+    Stranger {
+        /// The URL that was tried.
+        url: String,
+        /// The protocol that it speaks.
+        stranger: Stranger,
+    },
+    /// No TLS connection could be made: one side does not accept the other's certificate, or has none.
+    #[error("{url}: no TLS connection: {reason}")]
+    Insecure {
+        /// The URL that was tried.
+        url: String,
+        /// Whose certificate was refused, and why.
+        reason: String,
+    },
+    /// The answer was malformed, or did not arrive in time.
+    #[error("{url}: {source}")]
+    Broken {
+        /// The URL that was tried.
+        url: String,
+        /// Why the answer could not be read.
+        source: FrameError,
+    },
+    /// The member refused to answer.
+    #[error("{url}: {refusal}")]
+    Refused {
+        /// The URL that was tried.
+        url: String,
+        /// The reason that the member gave.
+        refusal: Refusal,
+    },
 }

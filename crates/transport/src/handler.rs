@@ -54,8 +54,8 @@ pub trait Handler: Send + Sync + 'static {
         messages.into_iter().filter_map(receive).collect()
     }
 
-    /// Receives a snapshot. Return `Ok` only when it is stored completely and accepted, because the sender is told so
-    /// (O25).
+    /// Receives a snapshot. Return `Ok` only when it is stored completely and accepted, because the sender reports
+    /// that as success, and Raft then replicates only the entries after the snapshot.
     ///
     /// `content` returns `len` bytes, or any number if `len` is [`UNKNOWN_LEN`](crate::SnapshotEnvelope::UNKNOWN_LEN),
     /// and verifies each chunk before. It returns `Ok(0)` only after the sender has confirmed the end, so read that far

@@ -19,7 +19,7 @@ mod refusal;
 pub use refusal::Refusal;
 
 mod error;
-pub use error::{FrameFault, PeerError, SnapshotSendError};
+pub use error::{FrameFault, PeerError, QueryError, SnapshotSendError};
 
 mod stats;
 pub use stats::{PeerStats, Stats};
@@ -29,8 +29,7 @@ pub use codec::{FrameError, Stranger};
 
 mod tcp;
 pub use tcp::{
-    Accepts, QueryError, TcpError, TcpOptions, TcpTransport, check_peer_urls, query, query_members,
-    query_with,
+    Accepts, TcpError, TcpOptions, TcpTransport, check_peer_urls, query, query_members, query_with,
 };
 
 #[cfg(feature = "tls")]
@@ -45,7 +44,7 @@ pub use mem::{Faults, MemNetwork, MemTransport};
 pub mod testing;
 
 mod bandwidth;
+mod completion;
 mod counters;
-mod outcome;
 mod reporter;
 mod threads;

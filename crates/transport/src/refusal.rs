@@ -25,7 +25,7 @@ pub enum Refusal {
     /// The refusing side does not know this member. Try again, because it may learn of it later.
     #[error("not a known member")]
     UnknownMember,
-    /// This member was removed from the cluster for good, and should stop (O19).
+    /// This member was removed from the cluster for good, and should stop.
     #[error("removed from the cluster")]
     Removed,
     /// The two have no common protocol version. Upgrade the older one.

@@ -63,7 +63,7 @@ pub type SnapshotDone = Box<dyn FnOnce(Result<(), SnapshotSendError>) + Send>;
 ///
 /// ## Optional parts
 /// Methods with a default may be left out, and [`stats`](Self::stats) may return `Stats::default()`. Without
-/// [`query`](Self::query), the owner cannot ask other members whether it is still welcome.
+/// [`query`](Self::query), the owner cannot ask other members whether it is still a member.
 ///
 /// [`Identity`]: crate::Identity
 /// [`Identity::check_dialler`]: crate::Identity::check_dialler
@@ -86,7 +86,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a snapshot with `envelope.len` bytes of `content`, which a thread of the transport reads once, from
     /// front to back. The content may be a slow stream, also of [unknown length](SnapshotEnvelope::UNKNOWN_LEN).
     ///
-    /// `done` is called exactly once in every case (O10, O25), also when the peer is removed, the transport stops or
+    /// `done` is called exactly once in every case, also when the peer is removed, the transport stops or
     /// the reader panics. If sending cannot start, it may be called on the calling thread before this returns. It must
     /// not block. If a `read` of `content` hangs, `done` may be called before `content` is dropped.
     fn send_snapshot(
@@ -97,7 +97,7 @@ pub trait Transport: Send + Sync + 'static {
     );
 
     /// Limits the bytes of content that all snapshots from this member take together; `None` lifts the limit. It also
-    /// applies to snapshots that are being sent. Envelopes are never slowed, and no timeout expires because of it (C6).
+    /// applies to snapshots that are being sent. Envelopes are never slowed, and no timeout expires because of it.
     ///
     /// Returns `false` if the transport cannot limit snapshots, which is the default.
     fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
@@ -177,7 +177,7 @@ pub trait Transport: Send + Sync + 'static {
     fn resume(&self);
 
     /// Stops: closes connections, reports the outcome of snapshots, and joins threads. May be called repeatedly, and
-    /// takes at most two seconds (O14). Afterwards no handler method is called, except by a call that was still running
+    /// takes at most two seconds. Afterwards no handler method is called, except by a call that was still running
     /// after the two seconds.
     fn stop(&self);
 

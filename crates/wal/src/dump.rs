@@ -110,7 +110,7 @@ impl Iterator for SegmentRecords {
 
     fn next(&mut self) -> Option<Self::Item> {
         let Self { segment, bytes, at, footer, missing } = self;
-        let Fault { at: place, damage } = match read_frame(bytes, segment.key, segment.id, *at) {
+        let Fault { at: position, damage } = match read_frame(bytes, segment.key, segment.id, *at) {
             Ok(frame) => {
                 *at = frame.end().offset();
                 return Some(Ok(Record::of_frame(&frame, bytes)));
@@ -131,6 +131,6 @@ impl Iterator for SegmentRecords {
         let headers = HeaderSearch::new(bytes, segment.key, segment.id, at.saturating_add(8));
         let next = headers.map(|header| header.lsn.offset()).find(whole);
         *at = next.unwrap_or(segment.size);
-        Some(Err(Error::corrupt(segment.id, place.offset(), damage)))
+        Some(Err(Error::corrupt(segment.id, position.offset(), damage)))
     }
 }

@@ -18,7 +18,7 @@ pub enum Error {
         index: u64,
         /// The first entry that can be read.
         first: u64,
-        /// The last one.
+        /// The last entry that can be read.
         last: u64,
     },
 
@@ -62,9 +62,9 @@ pub enum Error {
     /// The term is 2^56 or more, and an entry has only 56 bits for it. The caller's fault; nothing was written.
     #[error("entry {index} has term {term}, which does not fit into 56 bits")]
     TermTooLarge {
-        /// The entry.
+        /// The index of the entry with this term.
         index: u64,
-        /// Its term.
+        /// The term that does not fit.
         term: u64,
     },
 
@@ -133,27 +133,27 @@ pub enum Error {
     /// There is no log in this directory.
     #[error("no log in {}", dir.display())]
     NotFound {
-        /// The directory.
+        /// The directory that was searched.
         dir: PathBuf,
     },
 
     /// There is a log in this directory already: open it, or choose another directory.
     #[error("there is a log in {} already", dir.display())]
     AlreadyExists {
-        /// The directory.
+        /// The directory that holds the log.
         dir: PathBuf,
     },
 
     /// A newer version of this crate wrote this. Use that version; nothing was changed.
     #[error("{segment}, offset {offset}: unknown {what} {found}")]
     UnknownVersion {
-        /// The segment.
+        /// The segment that cannot be read.
         segment: SegmentId,
-        /// Where in it.
+        /// Bytes from the beginning of the segment's file.
         offset: u64,
         /// What is unknown: the version of the format, the kind of a frame, or a flag.
         what: &'static str,
-        /// Its value.
+        /// The unknown number.
         found: u32,
     },
 
@@ -165,7 +165,7 @@ pub enum Error {
         first_after.map(|id| format!("; first good entry after: {id}")).unwrap_or_default()
     )]
     Corrupt {
-        /// The segment.
+        /// The damaged segment.
         segment: SegmentId,
         /// Bytes from the beginning of its file.
         offset: u64,
@@ -231,7 +231,7 @@ pub enum Damage {
     /// Neither of the two mark slots reads back. A crash can tear only one.
     #[error("both mark slots are damaged")]
     MarkSlots,
-    /// A mark was written after other bytes than the ones that stand there.
+    /// A mark's checksum is not that of the frame which ends at its position.
     #[error("a mark was taken after a frame with checksum {expected:08x}, not {found:08x}")]
     Mark {
         /// The checksum in the mark.
@@ -304,6 +304,7 @@ impl Error {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "ENOSPC", alias = "SpaceLimit")]
 pub enum NoRoom {
     /// The space of the file system (`ENOSPC`).
     #[error("the disk is full: make room on it")]

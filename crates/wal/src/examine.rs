@@ -91,7 +91,7 @@ pub enum End {
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct SnapshotReport {
-    /// The path.
+    /// The path of the file.
     pub path: PathBuf,
     /// Its length in bytes.
     pub bytes: u64,
@@ -112,12 +112,41 @@ pub enum SnapshotState {
     },
     /// A damaged snapshot file.
     Damaged {
-        /// What is wrong.
+        /// Why the file does not read back.
         #[serde(serialize_with = "displayed")]
         error: snapshot::Error,
     },
     /// An unfinished file, one that was set aside earlier, or no snapshot file. The node ignores it.
     Ignored,
+}
+
+impl Options {
+    /// Reads and checks every byte of the log in `dir`, and of the snapshot files in the given directory. It calls
+    /// `progress` on this thread, at least once a megabyte. Neither locks nor writes.
+    ///
+    /// ```
+    /// # let tmp = tempfile::tempdir()?;
+    /// # let dir = tmp.path().join("wal");
+    /// use oarlock_wal::{Options, examine::End};
+    ///
+    /// # Options::new().create(&dir, b"")?.close()?;
+    /// let found = Options::new().examine(&dir, None, |_| {})?;
+    /// assert!(found.is_whole());
+    /// assert_eq!(found.log?.end, End::Whole);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or [`Error::Io`] if a directory cannot be listed. The examination contains every other
+    /// error.
+    pub fn examine(
+        &self,
+        dir: impl AsRef<Path>,
+        snapshots: Option<&Path>,
+        progress: impl Fn(Progress) + Send + Sync + 'static,
+    ) -> Result<Examination, Error> {
+        Examination::new(self, dir.as_ref(), snapshots, progress)
+    }
 }
 
 impl Examination {
@@ -129,7 +158,7 @@ impl Examination {
         self.log.is_ok() && !self.snapshot_missing && !self.snapshots.iter().any(damaged)
     }
 
-    pub(crate) fn new(
+    fn new(
         options: &Options,
         dir: &Path,
         snapshots: Option<&Path>,

@@ -11,7 +11,7 @@ mod encode;
 pub(crate) use encode::{Encoder, Staging, batch_len, checkpoint_len};
 
 mod footer;
-pub(crate) use footer::{Footer, FooterState, Trailer, len as footer_len};
+pub(crate) use footer::{Footer, FooterCounts, FooterState, Trailer};
 
 mod frame;
 pub(crate) use frame::{
@@ -38,9 +38,9 @@ pub(crate) const BLOCK: u32 = 4096;
 
 /// The key of every checksum in a log, so that bytes of another log never pass for a record (W4).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Key(pub(crate) u64);
+pub(crate) struct ChecksumKey(pub(crate) u64);
 
-impl Key {
+impl ChecksumKey {
     /// The checksum of `bytes` at position `lsn`.
     pub(crate) fn crc(self, lsn: Lsn, bytes: &[u8]) -> u32 {
         self.entry_crc(lsn, 0, bytes)
@@ -58,8 +58,8 @@ impl Key {
     /// Starts a checksum for the position `lsn`. Two different initial values always give different CRCs.
     #[inline]
     fn hasher(self, lsn: Lsn, index: u64) -> crc32fast::Hasher {
-        let place = lsn.bits().wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0 ^ place ^ index.wrapping_mul(0xc2b2_ae3d_27d4_eb4f);
+        let position = lsn.bits().wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut x = self.0 ^ position ^ index.wrapping_mul(0xc2b2_ae3d_27d4_eb4f);
         x = (x ^ x >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
         crc32fast::Hasher::new_with_initial((x ^ x >> 32) as u32)
     }

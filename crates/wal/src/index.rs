@@ -6,9 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::format::Trailer;
+use crate::format::{FooterCounts, Trailer};
 use crate::segment::Segment;
-use crate::writer::FooterCounts;
 use crate::{EntryId, Error, SegmentId};
 
 mod run;
@@ -86,7 +85,7 @@ impl Index {
         FooterCounts { entries: run.stored_len(), terms: 1 + begun, term: self.last_id().term }
     }
 
-    /// Records that the footer of `segment` is on disk, if there was room for it.
+    /// Records that the footer of `segment` is on disk, if there was space for it.
     pub(crate) fn footer_written(&mut self, segment: SegmentId) {
         if let Some(run) = self.runs.iter_mut().find(|run| run.segment.id == segment) {
             run.footer_written();
@@ -235,17 +234,17 @@ impl Index {
         }
     }
 
-    /// The entries of `lo..hi` that are in the same segment as `lo`, at most `places.len() - 1` of them. `places`
-    /// receives their offsets, here or in [`Piece::locate`]. `None` if the log has no entry `lo`.
+    /// The entries of `lo..hi` that are in the same segment as `lo`, at most `entry_offsets.len() - 1` of them.
+    /// `entry_offsets` receives their offsets, here or in [`Piece::locate`]. `None` if the log has no entry `lo`.
     pub(crate) fn piece(
         &self,
         lo: u64,
         hi: u64,
-        places: &mut [u32],
+        entry_offsets: &mut [u32],
     ) -> Result<Option<Piece>, Error> {
         let after = self.runs.partition_point(|run| run.first <= lo);
         let run = after.checked_sub(1).and_then(|at| self.runs.get(at));
-        run.filter(|run| lo < run.next()).map(|run| run.piece(lo, hi, places)).transpose()
+        run.filter(|run| lo < run.next()).map(|run| run.piece(lo, hi, entry_offsets)).transpose()
     }
 
     /// The segments on disk, oldest first.

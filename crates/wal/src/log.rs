@@ -143,14 +143,15 @@ impl Wal {
         Ok(Ticket(end))
     }
 
-    /// Returns once the ticket's batch and everything before it survives power loss (W1).
+    /// Returns once the ticket's batch and everything before it survives power loss.
     ///
     /// Callers that wait at the same time share one fdatasync. Batches appended meanwhile are covered by the next one.
     /// That one is delayed until as many callers wait as for the last one, for at most the duration of a sync or half a
     /// millisecond; the delay shrinks when they do not come. A lone caller is never delayed.
     ///
     /// # Errors
-    /// [`Error::Io`] for the caller whose sync failed, [`Error::Poisoned`] for every later call (O13).
+    /// [`Error::Io`] for the caller whose sync failed, [`Error::Poisoned`] for every later call, because a failed sync
+    /// is never retried.
     pub fn wait(&self, ticket: Ticket) -> Result<(), Error> {
         self.inner.wait(ticket.0)
     }
@@ -202,12 +203,12 @@ impl Wal {
     }
 
     /// One entry, with its checksum verified. Its payload is a slice of the segment's map, and stays valid while it is
-    /// held (W5).
+    /// held, even if the segment is released.
     ///
     /// # Errors
     /// [`Error::OutOfRange`], [`Error::Corrupt`], [`Error::Io`].
     pub fn entry(&self, index: u64) -> Result<Entry, Error> {
-        read::entry(index, |range, places| self.inner.piece(range, places))
+        read::entry(index, |range, entry_offsets| self.inner.piece(range, entry_offsets))
     }
 
     /// The entries of `range`, in order, up to `max_bytes` of payload: at least one, if the range is not empty.
@@ -216,7 +217,9 @@ impl Wal {
     /// [`Error::OutOfRange`] if any of the range is not there, [`Error::Corrupt`], [`Error::Io`].
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<Entry>, Error> {
         self.inner.state.read().check_range(&range)?;
-        read::entries(range, max_bytes, |range, places| self.inner.piece(range, places))
+        read::entries(range, max_bytes, |range, entry_offsets| {
+            self.inner.piece(range, entry_offsets)
+        })
     }
 
     /// Calls `visit` for the entries of `range`, in order and checked as by [`entries`](Self::entries), until it
@@ -247,12 +250,12 @@ impl Wal {
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, Error> {
         self.inner.state.read().check_range(&range)?;
-        read::visit(range, |range, places| self.inner.piece(range, places), visit)
+        read::visit(range, |range, entry_offsets| self.inner.piece(range, entry_offsets), visit)
     }
 
     /// Removes the oldest segments that hold only entries before `before`. It removes whole files, so some entries
     /// before `before` may stay. First it makes durable what replaces them: the newest snapshot mark and the next
-    /// segment's checkpoint (W6, contract O6). A crash in between leaves segments that the next release removes.
+    /// segment's checkpoint. A crash in between leaves segments that the next release removes.
     ///
     /// # Errors
     /// [`Error::NotCovered`] if the newest snapshot mark does not reach `before - 1`; any error of
@@ -321,7 +324,7 @@ impl Wal {
     /// [`prepare`](Self::prepare) fails with [`Error::NoSpace`], a leader should step down.
     #[must_use]
     pub fn space_left(&self) -> u64 {
-        self.inner.writer.lock().room() + self.inner.pool.totals().frame_bytes
+        self.inner.writer.lock().free_bytes() + self.inner.pool.totals().frame_bytes
     }
 
     /// The random identity that the log got when it was created. It is part of every checksum.
@@ -381,9 +384,9 @@ impl Inner {
         })
     }
 
-    fn piece(&self, range: Range<u64>, places: &mut [u32]) -> Result<Piece, Error> {
+    fn piece(&self, range: Range<u64>, entry_offsets: &mut [u32]) -> Result<Piece, Error> {
         let state = self.state.read();
-        let piece = state.index.piece(range.start, range.end, places)?;
+        let piece = state.index.piece(range.start, range.end, entry_offsets)?;
         piece.ok_or_else(|| state.out_of_range(range.start))
     }
 

@@ -4,11 +4,9 @@ use std::hash::{BuildHasher, Hasher};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::examine::{Examination, Progress};
-use crate::format::{BLOCK, Checkpoint, Encoder, Key, Position, Staging, first_frame};
+use crate::format::{BLOCK, Checkpoint, ChecksumKey, Encoder, Position, Staging, first_frame};
 use crate::log::Parts;
 use crate::recover::{Recovery, repair, resync_newest_footer};
-use crate::repair::Plan;
 use crate::scan::{ScanMode, scan};
 use crate::segment::{LOCK, Layout, Listing, Pool, Segment, survey};
 use crate::vfs::{Access, Lock, RealVfs, Vfs};
@@ -174,7 +172,8 @@ impl Options {
 
         let mut frames = Staging::default();
         let start = first_frame(first);
-        let mut encoder = Encoder::new(&mut frames, Key(layout.log_id), start, 0, Lsn::default());
+        let mut encoder =
+            Encoder::new(&mut frames, ChecksumKey(layout.log_id), start, 0, Lsn::default());
         let metadata = bytes::Bytes::copy_from_slice(metadata);
         let checkpoint = Checkpoint::new(metadata, HardState::default(), EntryId::default(), None);
         encoder.checkpoint(&checkpoint);
@@ -294,7 +293,7 @@ impl Options {
     }
 
     /// Opens the log in `dir` for reading, after checking every byte of it. It takes no lock, writes nothing and
-    /// repairs nothing (W7). [`ReadOnly::recovery`] reports a torn tail, or one that is being written.
+    /// repairs nothing. [`ReadOnly::recovery`] reports a torn tail, or one that is being written.
     ///
     /// # Errors
     /// As [`open`](Self::open), but never [`Error::Locked`].
@@ -329,41 +328,6 @@ impl Options {
     /// [`Error::NotFound`], [`Error::Io`].
     pub fn follow(&self, dir: impl AsRef<Path>) -> Result<Follow, Error> {
         Follow::open(self.vfs.clone(), dir.as_ref())
-    }
-
-    /// Finds out what is wrong with the log in `dir`, and how it can be repaired. Neither locks nor writes.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`], [`Error::UnknownVersion`], [`Error::Io`]. Damage is no error; the plan describes it.
-    pub fn plan_repair(&self, dir: impl AsRef<Path>) -> Result<Plan, Error> {
-        Plan::new(self, dir.as_ref())
-    }
-
-    /// Reads and checks every byte of the log in `dir`, and of the snapshot files in the given directory. It calls
-    /// `progress` on this thread, at least once a megabyte. Neither locks nor writes.
-    ///
-    /// ```
-    /// # let tmp = tempfile::tempdir()?;
-    /// # let dir = tmp.path().join("wal");
-    /// use oarlock_wal::{Options, examine::End};
-    ///
-    /// # Options::new().create(&dir, b"")?.close()?;
-    /// let found = Options::new().examine(&dir, None, |_| {})?;
-    /// assert!(found.is_whole());
-    /// assert_eq!(found.log?.end, End::Whole);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// [`Error::NotFound`], or [`Error::Io`] if a directory cannot be listed. The examination contains every other
-    /// error.
-    pub fn examine(
-        &self,
-        dir: impl AsRef<Path>,
-        snapshots: Option<&Path>,
-        progress: impl Fn(Progress) + Send + Sync + 'static,
-    ) -> Result<Examination, Error> {
-        Examination::new(self, dir.as_ref(), snapshots, progress)
     }
 
     pub(crate) fn files(&self) -> &Arc<dyn Vfs> {

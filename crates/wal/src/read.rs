@@ -19,10 +19,10 @@ impl<F: Fn(Range<u64>, &mut [u32]) -> Result<Piece, Error>> Find for F {}
 
 /// Reads one entry.
 pub(crate) fn entry(index: u64, find: impl Find) -> Result<Entry, Error> {
-    let mut places = [0; 2];
-    let piece = find(index..index.saturating_add(1), &mut places)?;
-    piece.locate(&mut places);
-    let (term, kind, payload) = piece.entry(places[0], index)?;
+    let mut entry_offsets = [0; 2];
+    let piece = find(index..index.saturating_add(1), &mut entry_offsets)?;
+    piece.locate(&mut entry_offsets);
+    let (term, kind, payload) = piece.entry(entry_offsets[0], index)?;
     let mut data = piece.bytes;
     data.truncate(payload.end);
     data.advance(payload.start);
@@ -77,13 +77,13 @@ fn for_each_entry<B>(
     find: impl Find,
     mut visit: impl FnMut(&Bytes, Head, Range<usize>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, Error> {
-    let mut places = [0; CHUNK + 1];
+    let mut entry_offsets = [0; CHUNK + 1];
     let mut lo = range.start;
     while lo < range.end {
-        let piece = find(lo..range.end, &mut places)?;
-        piece.locate(&mut places);
-        for (index, place) in (piece.first..).zip(&places[..piece.len]) {
-            let (term, kind, payload) = piece.entry(*place, index)?;
+        let piece = find(lo..range.end, &mut entry_offsets)?;
+        piece.locate(&mut entry_offsets);
+        for (index, offset) in (piece.first..).zip(&entry_offsets[..piece.len]) {
+            let (term, kind, payload) = piece.entry(*offset, index)?;
             let left = usize::try_from(range.end - index).unwrap_or(usize::MAX);
             let flow = visit(&piece.bytes, Head { index, term, kind, left }, payload);
             if flow.is_break() {

@@ -31,7 +31,7 @@ pub struct ReadOnly {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SegmentReport {
-    /// The segment.
+    /// The number of the segment.
     pub segment: crate::SegmentId,
     /// The length of its file.
     pub bytes: u64,
@@ -53,18 +53,18 @@ impl ReadOnly {
                 Err(error) => error,
             };
             // A writer may append, roll or release between two reads, which then contradict each other. Real damage is
-            // found at the same place again.
-            let place = match &error {
+            // found at the same position again.
+            let position = match &error {
                 Error::Corrupt { segment, offset, damage, .. } => {
                     Some((*segment, *offset, Some(*damage)))
                 }
                 Error::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => None,
                 _ => return Err(error),
             };
-            if place.is_some() && place == before {
+            if position.is_some() && position == before {
                 return Err(error);
             }
-            before = place;
+            before = position;
         }
         Self::try_open(vfs, dir)
     }
@@ -116,7 +116,7 @@ impl ReadOnly {
         self.state.index.first()
     }
 
-    /// The last entry.
+    /// The index of the last entry.
     #[must_use]
     pub fn last_index(&self) -> u64 {
         self.state.index.last()
@@ -130,12 +130,12 @@ impl ReadOnly {
         self.state.term(index)
     }
 
-    /// One entry.
+    /// The entry at `index`.
     ///
     /// # Errors
     /// [`Error::OutOfRange`], [`Error::Corrupt`] if it was damaged since, [`Error::Io`].
     pub fn entry(&self, index: u64) -> Result<Entry, Error> {
-        read::entry(index, |range, places| self.piece(range, places))
+        read::entry(index, |range, entry_offsets| self.piece(range, entry_offsets))
     }
 
     /// The entries of `range`, up to `max_bytes` of payload but at least one.
@@ -144,11 +144,11 @@ impl ReadOnly {
     /// As [`entry`](Self::entry).
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<Entry>, Error> {
         self.state.check_range(&range)?;
-        read::entries(range, max_bytes, |range, places| self.piece(range, places))
+        read::entries(range, max_bytes, |range, entry_offsets| self.piece(range, entry_offsets))
     }
 
-    fn piece(&self, range: Range<u64>, places: &mut [u32]) -> Result<Piece, Error> {
-        let piece = self.state.index.piece(range.start, range.end, places)?;
+    fn piece(&self, range: Range<u64>, entry_offsets: &mut [u32]) -> Result<Piece, Error> {
+        let piece = self.state.index.piece(range.start, range.end, entry_offsets)?;
         piece.ok_or_else(|| self.state.out_of_range(range.start))
     }
 

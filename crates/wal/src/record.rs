@@ -19,7 +19,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// An entry of these parts.
+    /// The entry at `index`, proposed in `term`.
     #[must_use]
     pub fn new(index: u64, term: u64, kind: u8, data: impl Into<Bytes>) -> Self {
         Self { index, term, kind, data: data.into() }
@@ -32,21 +32,21 @@ impl Entry {
     }
 }
 
-/// An entry as [`Wal::visit`](crate::Wal::visit) shows it, in place.
+/// An entry as [`Wal::visit`](crate::Wal::visit) shows it, without a copy of its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRef<'a> {
-    /// As in [`Entry`].
+    /// The position in the log, from 1.
     pub index: u64,
-    /// As in [`Entry`].
+    /// The term in which the entry was proposed.
     pub term: u64,
-    /// As in [`Entry`].
+    /// The owner's tag, as [`Entry::kind`].
     pub kind: u8,
     /// The payload, in the segment's map.
     pub data: &'a [u8],
 }
 
 impl<'a> EntryRef<'a> {
-    /// An entry of these parts, with a borrowed payload.
+    /// The entry at `index`, proposed in `term`, with a borrowed payload.
     #[must_use]
     pub const fn new(index: u64, term: u64, kind: u8, data: &'a [u8]) -> Self {
         Self { index, term, kind, data }
@@ -93,7 +93,7 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// A hard state of these parts.
+    /// A hard state. `vote` is 0 if the node has not voted in `term`.
     #[must_use]
     pub const fn new(term: u64, vote: u64, commit: u64) -> Self {
         Self { term, vote, commit }
@@ -121,7 +121,7 @@ pub struct SnapshotMark {
 }
 
 impl SnapshotMark {
-    /// A mark of these parts.
+    /// The mark of a snapshot that ends at the entry with this index and term.
     #[must_use]
     pub fn new(index: u64, term: u64, conf: impl Into<Bytes>) -> Self {
         Self { index, term, conf: conf.into() }
@@ -134,7 +134,7 @@ impl SnapshotMark {
     }
 }
 
-/// An atomic unit: after a crash it is there whole, or not at all (W2).
+/// An atomic unit: after a crash it is there whole, or not at all.
 ///
 /// The log stores the parts in the order of the fields, and reads them back in that order.
 ///
@@ -162,13 +162,13 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Entries alone.
+    /// A batch of these entries alone.
     #[must_use]
     pub fn of(entries: &'a [Entry]) -> Self {
         Self { entries, ..Self::default() }
     }
 
-    /// A hard state alone.
+    /// A batch of this hard state alone.
     #[must_use]
     pub fn hard_state(state: HardState) -> Self {
         Self { hard_state: Some(state), ..Self::default() }
@@ -186,7 +186,7 @@ impl<'a> Batch<'a> {
         Self { install: Some(mark), ..Self::default() }
     }
 
-    /// The owner's metadata alone.
+    /// A batch of the owner's metadata alone.
     #[must_use]
     pub fn metadata(metadata: impl Into<Bytes>) -> Self {
         Self::default().with_metadata(metadata)

@@ -30,7 +30,7 @@ pub struct Recovery {
     /// The last entry of the log.
     pub last: EntryId,
     /// Valid bytes that were not proven to be durable. They were written again and synced, because a killed process
-    /// leaves its unsynced writes readable (contract O20).
+    /// leaves its unsynced writes readable.
     pub rewritten: u64,
     /// Removed temporary files of segments that were being prepared.
     pub temporaries: Vec<OsString>,

@@ -46,7 +46,7 @@ mod display;
 pub struct Plan {
     /// The directory of the log.
     pub dir: PathBuf,
-    /// What is wrong.
+    /// The damage that was found, if any.
     pub finding: Finding,
     /// The repair that is possible.
     pub remedy: Remedy,
@@ -72,7 +72,7 @@ pub enum Finding {
     },
     /// Bytes that were durable do not read back.
     Damaged {
-        /// The segment.
+        /// The damaged segment.
         segment: SegmentId,
         /// Bytes from the beginning of its file.
         offset: u64,
@@ -101,7 +101,7 @@ pub enum Remedy {
     None,
 }
 
-/// See [`Remedy::DropFront`].
+/// The segments that [`Remedy::DropFront`] removes, and what stays.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct DropFront {
@@ -115,7 +115,7 @@ pub struct DropFront {
     pub hard_state: HardState,
 }
 
-/// See [`Remedy::Cut`].
+/// Where [`Remedy::Cut`] ends the log, and what is lost behind that position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Cut {
@@ -171,6 +171,7 @@ pub struct Lost {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
+#[doc(alias = "Severity")]
 pub enum Weight {
     /// Nothing in that part was ever known to be durable, so none of it was acknowledged.
     #[default]
@@ -182,8 +183,18 @@ pub enum Weight {
     Committed,
 }
 
+impl Options {
+    /// Finds out what is wrong with the log in `dir`, and how it can be repaired. Neither locks nor writes.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::UnknownVersion`], [`Error::Io`]. Damage is no error; the plan describes it.
+    pub fn plan_repair(&self, dir: impl AsRef<Path>) -> Result<Plan, Error> {
+        Plan::new(self, dir.as_ref())
+    }
+}
+
 impl Plan {
-    pub(crate) fn new(options: &Options, dir: &Path) -> Result<Self, Error> {
+    fn new(options: &Options, dir: &Path) -> Result<Self, Error> {
         let (finding, remedy) = match options.open_read_only(dir) {
             Ok(log) => match &log.recovery().torn {
                 Some(TornTail { segment, offset, bytes, .. }) => {

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::format::{FRAMES_START, Footer, Key, Position, SegmentHeader, Slot, SlotState, Trailer};
+use crate::format::{
+    ChecksumKey, FRAMES_START, Footer, Position, SegmentHeader, Slot, SlotState, Trailer,
+};
 use crate::vfs::{File, Vfs};
 use crate::{Damage, Error, Lsn, SegmentId};
 
@@ -36,7 +38,7 @@ pub(crate) struct Segment {
     pub(crate) size: u32,
     /// Whether the file was another segment before: the bytes behind the frames are not zero then.
     pub(crate) recycled: bool,
-    pub(crate) key: Key,
+    pub(crate) key: ChecksumKey,
     pub(crate) path: PathBuf,
     file: Box<dyn File>,
     /// The last mark slot written.
@@ -55,7 +57,7 @@ impl Segment {
         slot: Option<Slot>,
     ) -> Self {
         let SegmentHeader { log_id, id, size, recycled } = header;
-        let (key, slot, finished) = (Key(log_id), Mutex::new(slot), AtomicBool::new(false));
+        let (key, slot, finished) = (ChecksumKey(log_id), Mutex::new(slot), AtomicBool::new(false));
         Self { id, size, recycled, key, path, file, slot, finished }
     }
 
@@ -255,7 +257,7 @@ impl Segment {
         Ok(true)
     }
 
-    /// Writes the footer of a sealed segment, if there is room for it, and a slot that names a later segment. One sync
+    /// Writes the footer of a sealed segment, if there is space for it, and a slot that names a later segment. One sync
     /// makes both durable; a crash may lose either. Returns whether there was anything to write.
     ///
     /// All entries in the footer must be durable, and so must the head of the next segment.

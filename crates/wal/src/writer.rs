@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::format::{Encoder, FRAMES_START, Position, Staging};
-use crate::format::{batch_len, checkpoint_len, footer_len};
+use crate::format::{Encoder, FRAMES_START, FooterCounts, Position, Staging};
+use crate::format::{batch_len, checkpoint_len};
 use crate::log::Inner;
 use crate::segment::Segment;
 use crate::{Batch, Error, Lsn};
@@ -28,42 +28,8 @@ pub(crate) struct Writer {
     chain: u32,
     /// Frames to be written at `offset`.
     staging: Staging,
-    /// The entries for which the active segment's footer needs room.
+    /// The entries for which the active segment's footer needs space.
     counts: FooterCounts,
-}
-
-/// The number of entries in a segment, and of runs of terms. Overwritten entries may be included.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FooterCounts {
-    pub(crate) entries: u64,
-    pub(crate) terms: u64,
-    /// The last term.
-    pub(crate) term: u64,
-}
-
-impl FooterCounts {
-    /// Adds the entries of a batch. Terms that go up and down within a batch, which never happens in a Raft log, are
-    /// not all counted. The footer may then not fit, and the segment has none. The same happens if one batch of many
-    /// terms fills a segment.
-    fn with(self, batch: &Batch<'_>) -> Self {
-        let Some((first, last)) = batch.entries.first().zip(batch.entries.last()) else {
-            return self;
-        };
-        let pairs = if first.term == last.term { &[] } else { batch.entries };
-        let changes = pairs.windows(2).filter(|pair| pair[0].term != pair[1].term).count() as u64;
-        let begun = u64::from(self.terms == 0 || self.term != first.term);
-        let entries = self.entries + batch.entries.len() as u64;
-        Self { entries, terms: self.terms + begun + changes, term: last.term }
-    }
-
-    fn footer_len(self) -> u64 {
-        footer_len(self.entries, self.terms)
-    }
-
-    /// The minimal footer that a segment of its own must have room for. A batch is not refused because of many terms.
-    fn least_footer_len(self) -> u64 {
-        footer_len(self.entries, self.terms.min(1))
-    }
 }
 
 impl Writer {
@@ -73,7 +39,7 @@ impl Writer {
     }
 
     /// The space for frames in the active segment, without its footer.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         u64::from(self.active.size - self.offset).saturating_sub(self.counts.footer_len())
     }
 
@@ -113,7 +79,7 @@ impl Writer {
         Ok((bytes, lsn))
     }
 
-    /// Refuses metadata and snapshot marks that would not leave enough room behind a segment's checkpoint.
+    /// Refuses metadata and snapshot marks that would not leave enough space behind a segment's checkpoint.
     fn check_metadata_size(&self, inner: &Inner, batch: &Batch<'_>) -> Result<(), Error> {
         let repeated = [
             batch.metadata.as_ref(),
@@ -127,7 +93,7 @@ impl Writer {
         if bytes > limit { Err(Error::TooLarge { bytes, limit }) } else { Ok(()) }
     }
 
-    /// Goes to the next segment that has room for its checkpoint, for `len` more bytes, and for the footer. Stages the
+    /// Goes to the next segment that has space for its checkpoint, for `len` more bytes, and for the footer. Stages the
     /// checkpoint. Syncs nothing: the segment was synced when it was prepared, and the next wait syncs what is written
     /// to it.
     ///

@@ -20,7 +20,8 @@ use crate::sh;
 use std::path::Path;
 use std::time::Instant;
 
-/// The result of a check: its faults, the figures that it took, and the parts that it skipped because a tool is missing.
+/// The result of a check: its faults, the figures that it took, and the parts that it skipped because a tool is
+/// missing.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) faults: Vec<String>,

@@ -10,9 +10,14 @@ use std::path::Path;
 /// Crates that must stay pure.
 const PURE: &[&str] = &["membership", "kv", "wire", "core"];
 
-/// Exceptions within the pure crates: the wrappers through which threads share a value need locks.
-const LOCKING: &[&str] =
-    &["crates/kv/src/shared.rs", "crates/kv/src/watch", "crates/core/src/subscription.rs"];
+/// Exceptions within the pure crates: the wrappers through which threads share a value need locks, and the index of
+/// watches has a hash map, whose order decides nothing.
+const LOCKING: &[&str] = &[
+    "crates/kv/src/shared.rs",
+    "crates/kv/src/shared/hub.rs",
+    "crates/kv/src/shared/hub/index.rs",
+    "crates/core/src/subscription.rs",
+];
 
 /// Forbidden beginnings of paths.
 const PREFIXES: &[&[&str]] = &[

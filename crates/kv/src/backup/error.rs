@@ -6,7 +6,7 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// The device or file failed: look at it, and read the backup again.
+    /// The device or file failed: check it, and read the backup again.
     #[error("the backup cannot be read")]
     Io(#[from] io::Error),
     /// The file is no backup, or its beginning is damaged: use another backup.
@@ -39,17 +39,17 @@ pub enum BackupError {
     Damaged {
         /// The page of the database.
         page: u64,
-        /// What is wrong.
+        /// The rule that the content breaks.
         what: &'static str,
     },
     /// The pages are intact, but their entries are inconsistent: take another backup.
     #[error("the backup contradicts itself in bucket `{bucket}`, entry {entry}: {what}")]
     Contradiction {
-        /// The bucket.
+        /// The name of etcd's bucket with the entry.
         bucket: &'static str,
         /// The number of the entry in the bucket, from 0 on.
         entry: u64,
-        /// What is wrong.
+        /// The rule that the entry breaks.
         what: &'static str,
     },
     /// The data was protected by users and roles, which the store does not have: everybody could read it. Restore the

@@ -10,7 +10,7 @@
 //! let status = backup::status(&&bytes[..])?;
 //! println!("{} keys at revision {}", status.total_keys, status.revision);
 //! let restored = backup::read(&&bytes[..], Checksum::Required)?;
-//! assert!(restored.left_out.is_empty(), "data that the store has no place for: {:?}", restored.left_out);
+//! assert!(restored.left_out.is_empty(), "data that the store cannot hold: {:?}", restored.left_out);
 //! let store = restored.store;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```

@@ -10,10 +10,13 @@ use super::{
     source::{database_len, verify, without_checksum},
 };
 use crate::{
-    Store, digest,
+    Store,
     id::Id,
     pb::{AlarmChange, AlarmMember, KeyValue},
-    version::{Value, Version},
+    table::{
+        digest,
+        version::{Value, Version},
+    },
 };
 
 use crate::image::{MAX_LEN, MAX_REVISION};
@@ -24,7 +27,7 @@ use crate::image::{MAX_LEN, MAX_REVISION};
 pub struct Restored {
     /// Every key with its history, the leases, the alarms, and what was compacted.
     pub store: Store,
-    /// Buckets with data that the store has no place for, by name, with the number of their entries: tell the operator.
+    /// Buckets with data that the store cannot hold, by name, with the number of their entries: tell the operator.
     pub left_out: Vec<(String, u64)>,
     /// Keys that were attached to a lease that had ended. Like etcd, the store keeps them; here they belong to no
     /// lease.
@@ -74,7 +77,7 @@ pub fn read(from: &dyn Source, checksum: Checksum) -> Result<Restored, BackupErr
 /// A store that is being read.
 struct Loader {
     store: Store,
-    /// The revision and place of the last change.
+    /// The revision and sub-revision of the last change.
     last: (i64, u32),
     /// The versions made after the compacted revision, in order.
     changes: Vec<Id>,
@@ -161,10 +164,10 @@ impl Loader {
         if !is_deletion && mod_revision != revision {
             return Err("a key says that it was changed at another revision");
         }
-        let place = if is_compacted { 0 } else { self.follow(made)? };
+        let sub_revision = if is_compacted { 0 } else { self.follow(made)? };
         let table = &mut self.store.table;
-        let spot = table.find(&key);
-        let before = table.live(spot).map(|before| (before.created, before.version));
+        let lookup = table.find(&key);
+        let before = table.live(lookup).map(|before| (before.created, before.version));
         if is_deletion {
             if before.is_none() {
                 // A compaction may have freed the deleted version already.
@@ -185,9 +188,9 @@ impl Loader {
                 return Err("the versions of a key contradict each other");
             }
         }
-        let id = table.enter(spot, &key, |key| {
+        let id = table.enter(lookup, &key, |key| {
             if is_deletion {
-                return Version::deletion(key, revision, place);
+                return Version::deletion(key, revision, sub_revision);
             }
             Version {
                 value: Value::from(&value[..]),
@@ -196,7 +199,7 @@ impl Loader {
                 version,
                 lease,
                 key,
-                place,
+                sub_revision,
             }
         });
         let newest = table.keys[id].newest;
@@ -209,21 +212,23 @@ impl Loader {
         Ok(())
     }
 
-    /// Checks that `made` directly follows the last change, and returns its place in its revision.
+    /// Checks that `made` directly follows the last change, and returns its sub-revision.
     fn follow(&mut self, made: RevisionKey) -> Result<u32, &'static str> {
         let (revision, next) = self.last;
         let is_next = if made.revision == revision && next > 0 {
-            made.place == next.into()
+            made.sub_revision == next.into()
         } else {
-            made.revision == revision + 1 && made.place == 0
+            made.revision == revision + 1 && made.sub_revision == 0
         };
         if !is_next {
             return Err("a change is missing before it");
         }
-        let place = u32::try_from(made.place).map_err(|_| "a revision has too many changes")?;
-        self.last = (made.revision, place.checked_add(1).ok_or("a revision has too many changes")?);
+        let sub_revision =
+            u32::try_from(made.sub_revision).map_err(|_| "a revision has too many changes")?;
+        self.last =
+            (made.revision, sub_revision.checked_add(1).ok_or("a revision has too many changes")?);
         self.store.revision = made.revision;
-        Ok(place)
+        Ok(sub_revision)
     }
 
     /// The store, and how many keys were detached from a lease that is not there.

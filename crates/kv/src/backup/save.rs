@@ -12,13 +12,13 @@ use super::{
     schema::{self, RevisionKey},
     versions::{Piece, Versions},
 };
-use crate::{ReadError, Shared, Store, alarm::Alarms, shared::Pinned, table::Table};
+use crate::{ReadError, Shared, Store, shared::Pinned, store::alarm::Alarms, table::Table};
 
 /// Why a backup was not written. Discard the partial file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SaveError {
-    /// The file could not be written or read: make room, or take another place.
+    /// The file could not be written or read: free some space, or choose another file.
     #[error("the backup cannot be written")]
     Io(#[from] io::Error),
     /// Writing took so long that the store freed versions which the backup needed, or a snapshot replaced the store:
@@ -83,7 +83,10 @@ impl Contents {
         if last < revision && revision == compacted {
             // etcd's tools take the revision from the last entry. `etcdutl snapshot restore --bump-revision` writes the
             // same mark.
-            writer.put(&RevisionKey { revision, place: 0, is_deletion: false }.encode(), &[])?;
+            writer.put(
+                &RevisionKey { revision, sub_revision: 0, is_deletion: false }.encode(),
+                &[],
+            )?;
         }
         writer.end_bucket(schema::KEY)?;
 
@@ -104,7 +107,7 @@ impl Contents {
         writer.put(b"confState", origin.conf_state().as_bytes())?;
         writer.put(b"consistent_index", &origin.index.to_be_bytes())?;
         if compacted >= 0 {
-            let at = RevisionKey { revision: compacted, place: 0, is_deletion: false };
+            let at = RevisionKey { revision: compacted, sub_revision: 0, is_deletion: false };
             for name in schema::COMPACTIONS {
                 writer.put(name, &at.encode())?;
             }
@@ -175,7 +178,7 @@ impl SharedBackup {
     /// The errors of `to`; and a [`ReadError`] if writing took too long or the store was replaced.
     pub fn write_to<F: Read + Write + Seek>(self, to: &mut F) -> Result<u64, SaveError> {
         let Self { contents, pinned } = self;
-        contents.write_to(to, &mut |step| pinned.look(step)?)
+        contents.write_to(to, &mut |step| pinned.with_table(step)?)
     }
 }
 

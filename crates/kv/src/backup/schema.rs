@@ -1,7 +1,7 @@
 //! The names of etcd's buckets, and the encodings of their entries (`server/storage/schema` and
 //! `server/storage/mvcc/revision.go`).
 
-use crate::version::Version;
+use crate::table::version::Version;
 
 /// Every version of every key, by revision.
 pub(super) const KEY: &str = "key";
@@ -29,11 +29,11 @@ pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 /// The end of a deletion's key in [`KEY`].
 const DELETION: u8 = b't';
 
-/// A change: the revision, its place among the changes of the revision, and whether it is a deletion.
+/// A change: the revision, its sub-revision, and whether it is a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RevisionKey {
     pub(super) revision: i64,
-    pub(super) place: i64,
+    pub(super) sub_revision: i64,
     pub(super) is_deletion: bool,
 }
 
@@ -41,17 +41,21 @@ impl RevisionKey {
     /// Reads a key of [`KEY`]: both numbers in big-endian order, with `_` between them.
     pub(super) fn decode(key: &[u8]) -> Option<Self> {
         let (numbers, end) = key.split_at_checked(17)?;
-        let (revision, place) = numbers.split_at(8);
+        let (revision, sub_revision) = numbers.split_at(8);
         let number = |bytes: &[u8]| Some(i64::from_be_bytes(bytes.try_into().ok()?));
         let is_deletion = match end {
             [] => false,
             [DELETION] => true,
             _ => return None,
         };
-        if place[0] != b'_' {
+        if sub_revision[0] != b'_' {
             return None;
         }
-        Some(Self { revision: number(revision)?, place: number(&place[1..])?, is_deletion })
+        Some(Self {
+            revision: number(revision)?,
+            sub_revision: number(&sub_revision[1..])?,
+            is_deletion,
+        })
     }
 
     /// Encodes the change as a key of [`KEY`].
@@ -59,7 +63,7 @@ impl RevisionKey {
         let mut key = Vec::with_capacity(18);
         key.extend(self.revision.to_be_bytes());
         key.push(b'_');
-        key.extend(self.place.to_be_bytes());
+        key.extend(self.sub_revision.to_be_bytes());
         key.extend(self.is_deletion.then_some(DELETION));
         key
     }

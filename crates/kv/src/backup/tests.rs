@@ -46,8 +46,8 @@ fn restored(buckets: &[(&str, Entries)]) -> Result<Restored, BackupError> {
     read(&&database(buckets)[..], Checksum::Ignored)
 }
 
-fn revision(revision: i64, place: i64, is_deletion: bool) -> Vec<u8> {
-    RevisionKey { revision, place, is_deletion }.encode()
+fn revision(revision: i64, sub_revision: i64, is_deletion: bool) -> Vec<u8> {
+    RevisionKey { revision, sub_revision, is_deletion }.encode()
 }
 
 /// The version `version` of `key`, which came into being at `created`.

@@ -1,7 +1,11 @@
 //! The versions of all keys in the order of their revisions, read in pieces while the store changes.
 
 use super::schema::{RevisionKey, encode_key_value};
-use crate::{ReadError, Store, id::Id, table::Table, version::Version};
+use crate::{
+    ReadError, Store,
+    id::Id,
+    table::{Table, version::Version},
+};
 
 /// Bytes after which a piece ends, unless one value alone is longer.
 const PIECE: usize = 128 << 10;
@@ -29,10 +33,10 @@ impl Piece {
         starts.zip(&self.versions).map(|(start, (made, end))| (*made, &self.bytes[start..*end]))
     }
 
-    fn push(&mut self, table: &Table, version: &Version<'_>, (revision, place): (i64, i64)) {
+    fn push(&mut self, table: &Table, version: &Version<'_>, (revision, sub_revision): (i64, i64)) {
         let is_deletion = !version.is_live();
         encode_key_value(&table.keys[version.key].name, version, &mut self.bytes);
-        self.versions.push((RevisionKey { revision, place, is_deletion }, self.bytes.len()));
+        self.versions.push((RevisionKey { revision, sub_revision, is_deletion }, self.bytes.len()));
     }
 }
 
@@ -53,7 +57,7 @@ pub(super) struct Versions {
     sorted: usize,
     /// The last old version that was sorted.
     last_sorted: Option<OldVersion>,
-    /// The revision and place under which the last old version was written.
+    /// The revision and sub-revision under which the last old version was written.
     last: (i64, i64),
     position: Position,
 }
@@ -73,8 +77,8 @@ enum Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct OldVersion {
     revision: i64,
-    /// The place among the changes of the revision; 0 if these changes can no longer be read.
-    place: u32,
+    /// The position among the changes of the revision; 0 if these changes can no longer be read.
+    sub_revision: u32,
     key: Id,
 }
 
@@ -127,8 +131,8 @@ impl Versions {
                 found.extend((next..end).filter_map(|key| {
                     let version = self.old(table, key)?;
                     let is_ordered = version.modified >= self.first_change;
-                    let place = if is_ordered { version.place } else { 0 };
-                    let old = OldVersion { revision: version.modified, place, key };
+                    let sub_revision = if is_ordered { version.sub_revision } else { 0 };
+                    let old = OldVersion { revision: version.modified, sub_revision, key };
                     (Some(old) > self.last_sorted).then_some(old)
                 }));
                 next = end;
@@ -137,11 +141,11 @@ impl Versions {
             Position::Write { mut rest, dropped } => {
                 for old in rest.by_ref().take(VISITS_PER_PIECE) {
                     let version = self.old(table, old.key).ok_or(ReadError::TooSlow)?;
-                    let (revision, place) = self.last;
+                    let (revision, sub_revision) = self.last;
                     self.last = if old.revision >= self.first_change {
-                        (old.revision, old.place.into())
+                        (old.revision, old.sub_revision.into())
                     } else if old.revision == revision {
-                        (revision, place + 1)
+                        (revision, sub_revision + 1)
                     } else {
                         (old.revision, 0)
                     };
@@ -166,7 +170,7 @@ impl Versions {
                     else {
                         return Ok(false);
                     };
-                    piece.push(table, &version, (version.modified, version.place.into()));
+                    piece.push(table, &version, (version.modified, version.sub_revision.into()));
                     next += 1;
                     if piece.bytes.len() >= PIECE {
                         break;
@@ -221,7 +225,8 @@ mod tests {
         store.apply(&Op::Compaction(Compaction { revision }), Answer::Unwanted).expect("a new one");
 
         let expected = all(&store, SORTED_PER_PASS);
-        let order: Vec<_> = expected.iter().map(|(made, _)| (made.revision, made.place)).collect();
+        let order: Vec<_> =
+            expected.iter().map(|(made, _)| (made.revision, made.sub_revision)).collect();
         assert!(order.is_sorted_by(|a, b| a < b), "{order:?}");
         assert_eq!(expected.len(), 1100, "1099 keys, and the deletion that made the revision");
         assert_eq!(expected.last().map(|(made, _)| made.is_deletion), Some(true));

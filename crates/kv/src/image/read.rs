@@ -7,19 +7,21 @@ use bytes::Bytes;
 use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_REVISION, input::Input, tag};
 use crate::{
     Level, Store,
-    changed_ranges::{ChangedRanges, MAX_BOUND, MAX_RANGES},
-    digest,
     id::Id,
-    name::Name,
     pb::{AlarmChange, AlarmMember},
-    version::{Value, Version},
+    store::changed_ranges::{ChangedRanges, MAX_BOUND, MAX_RANGES},
+    table::{
+        digest,
+        name::Name,
+        version::{Value, Version},
+    },
 };
 
 /// Why bytes are not the image of a store. Nothing was taken from them.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImageError {
-    /// The bytes could not be read: mend the cause, and read them again.
+    /// The bytes could not be read: remove the cause, and read them again.
     #[error("the key-value image cannot be read")]
     Io(#[source] io::Error),
     /// The image is truncated: use another image.
@@ -36,7 +38,7 @@ pub enum ImageError {
     Damaged {
         /// How many keys were read before.
         keys: u64,
-        /// What is wrong.
+        /// The rule that the content breaks.
         what: &'static str,
     },
 }
@@ -71,8 +73,13 @@ impl Store {
         let note = input.u64()?;
         let mut store = Self::new(level);
         store.revision = revision;
-        let mut loader =
-            Loader { store, last: Last::None, keys: 0, names_leases: false, events: Vec::new() };
+        let mut loader = Loader {
+            store,
+            last: LastRecord::None,
+            keys: 0,
+            names_leases: false,
+            events: Vec::new(),
+        };
         loader.check((1..=MAX_REVISION).contains(&revision), "its revision is beyond the limit")?;
         if level == Level::Latest {
             loader.latest(&mut input)?;
@@ -94,16 +101,16 @@ impl Store {
 /// A store that is being read.
 struct Loader {
     store: Store,
-    last: Last,
+    last: LastRecord,
     keys: u64,
     /// Whether any version is attached to a lease.
     names_leases: bool,
-    /// The revision, place, id and hash of each version from the store's first change on.
+    /// The revision, sub-revision, id and hash of each version from the store's first change on.
     events: Vec<(i64, u32, Id, u64)>,
 }
 
 /// The last record, which decides the records that may follow.
-enum Last {
+enum LastRecord {
     None,
     Lease(i64),
     Alarm(AlarmMember),
@@ -112,11 +119,11 @@ enum Last {
     Version(Id),
 }
 
-/// The numbers of a put.
-struct Numbers {
+/// The fields of a put, without its value.
+struct PutFields {
     created: i64,
     modified: i64,
-    place: u32,
+    sub_revision: u32,
     version: i64,
     lease: i64,
 }
@@ -131,11 +138,11 @@ impl Loader {
         for _ in 0..input.u64()? {
             let (key, value) = (input.u32()?, input.u32()?);
             let (created, modified, version) = (input.i64()?, input.i64()?, input.i64()?);
-            let numbers = Numbers { created, modified, place: 0, version, lease: 0 };
+            let fields = PutFields { created, modified, sub_revision: 0, version, lease: 0 };
             let key = input.bytes(key)?;
             self.key(key)?;
             let value = input.bytes(value)?;
-            self.put(numbers, value)?;
+            self.put(fields, value)?;
         }
         Ok(())
     }
@@ -156,7 +163,7 @@ impl Loader {
                         input.bytes(len).map(Bytes::copy_from_slice)
                     };
                     let (from, to) = (key()?, key()?);
-                    let is_next = matches!(self.last, Last::None)
+                    let is_next = matches!(self.last, LastRecord::None)
                         && ranges.last().is_none_or(|(_, before)| *before < from);
                     let fits = ranges.len() < MAX_RANGES && from.len().max(to.len()) <= MAX_BOUND;
                     let is_possible = is_next && fits && from <= to && first > compacted;
@@ -166,20 +173,20 @@ impl Loader {
                 tag::LEASE => {
                     let (id, ttl) = (input.i64()?, input.i64()?);
                     let is_next = match self.last {
-                        Last::None => true,
-                        Last::Lease(last) => last < id,
+                        LastRecord::None => true,
+                        LastRecord::Lease(last) => last < id,
                         _ => false,
                     };
                     let is_new = is_next && self.store.leases.grant(id, ttl).is_ok();
                     self.check(is_new, "leases are out of order")?;
-                    self.last = Last::Lease(id);
+                    self.last = LastRecord::Lease(id);
                 }
                 tag::ALARM => {
                     let alarm =
                         AlarmMember { member_id: input.u64()?, alarm: input.u32()?.cast_signed() };
                     let is_next = match self.last {
-                        Last::None | Last::Lease(_) => true,
-                        Last::Alarm(last) => {
+                        LastRecord::None | LastRecord::Lease(_) => true,
+                        LastRecord::Alarm(last) => {
                             (last.member_id, last.alarm) < (alarm.member_id, alarm.alarm)
                         }
                         _ => false,
@@ -187,7 +194,7 @@ impl Loader {
                     let change = AlarmChange { alarm: Some(alarm), raised: true };
                     let is_known = is_next && self.store.alarms.change(&change).is_some();
                     self.check(is_known, "alarms are out of order or unknown")?;
-                    self.last = Last::Alarm(alarm);
+                    self.last = LastRecord::Alarm(alarm);
                 }
                 tag::KEY => {
                     let len = input.u32()?;
@@ -196,20 +203,21 @@ impl Loader {
                 }
                 tag::PUT => {
                     let len = input.u32()?;
-                    let (created, modified, place) = (input.i64()?, input.i64()?, input.u32()?);
-                    let numbers = Numbers {
+                    let (created, modified, sub_revision) =
+                        (input.i64()?, input.i64()?, input.u32()?);
+                    let fields = PutFields {
                         created,
                         modified,
-                        place,
+                        sub_revision,
                         version: input.i64()?,
                         lease: input.i64()?,
                     };
                     let value = input.bytes(len)?;
-                    self.put(numbers, value)?;
+                    self.put(fields, value)?;
                 }
                 tag::DELETION => {
-                    let (modified, place) = (input.i64()?, input.u32()?);
-                    self.delete(modified, place)?;
+                    let (modified, sub_revision) = (input.i64()?, input.u32()?);
+                    self.delete(modified, sub_revision)?;
                 }
                 tag::END => break,
                 _ => return self.check(false, "a record is of an unknown kind"),
@@ -222,19 +230,19 @@ impl Loader {
     /// Begins `key`, whose first version follows.
     fn key(&mut self, key: &[u8]) -> Result<(), ImageError> {
         let is_next = match &self.last {
-            Last::Key(_) => return self.check(false, "a key has no version"),
-            Last::Version(id) => *self.store.table.keys[*id].name < *key,
+            LastRecord::Key(_) => return self.check(false, "a key has no version"),
+            LastRecord::Version(id) => *self.store.table.keys[*id].name < *key,
             _ => true,
         };
         self.check(is_next, "keys are out of order")?;
         self.keys += 1;
-        self.last = Last::Key(Name::new(key));
+        self.last = LastRecord::Key(Name::new(key));
         Ok(())
     }
 
-    fn put(&mut self, numbers: Numbers, value: &[u8]) -> Result<(), ImageError> {
-        let Numbers { created, modified, place, version, lease } = numbers;
-        let before = self.before(modified, place)?;
+    fn put(&mut self, fields: PutFields, value: &[u8]) -> Result<(), ImageError> {
+        let PutFields { created, modified, sub_revision, version, lease } = fields;
+        let before = self.before(modified, sub_revision)?;
         let (first, count) =
             before.map_or((modified, 0), |before| (before.created, before.version));
         let follows = if modified < self.store.first_change {
@@ -245,26 +253,29 @@ impl Loader {
         self.check(follows, "the versions of a key contradict each other")?;
         self.names_leases |= lease != 0;
         let value = Value::from(value);
-        self.add(|key| Version { value, created, modified, version, lease, key, place });
+        self.add(|key| Version { value, created, modified, version, lease, key, sub_revision });
         Ok(())
     }
 
-    fn delete(&mut self, modified: i64, place: u32) -> Result<(), ImageError> {
-        let before = self.before(modified, place)?;
+    fn delete(&mut self, modified: i64, sub_revision: u32) -> Result<(), ImageError> {
+        let before = self.before(modified, sub_revision)?;
         self.check(before.is_some(), "a key that is not there is deleted")?;
-        self.add(|key| Version::deletion(key, modified, place));
+        self.add(|key| Version::deletion(key, modified, sub_revision));
         Ok(())
     }
 
-    /// Checks the order of a new version at `modified` and `place`. Returns the version that it replaces, if the key
-    /// existed.
-    fn before(&self, modified: i64, place: u32) -> Result<Option<Version<'_>>, ImageError> {
+    /// Checks the order of a new version at `modified` and `sub_revision`. Returns the version that it replaces, if the
+    /// key existed.
+    fn before(&self, modified: i64, sub_revision: u32) -> Result<Option<Version<'_>>, ImageError> {
         let is_change = modified >= self.store.first_change;
         let (before, is_next) = match &self.last {
-            Last::Key(_) => (None, is_change || place == 0),
-            Last::Version(id) => {
+            LastRecord::Key(_) => (None, is_change || sub_revision == 0),
+            LastRecord::Version(id) => {
                 let before = self.store.table.versions.get(self.store.table.keys[*id].newest);
-                (Some(before), is_change && (before.modified, before.place) < (modified, place))
+                (
+                    Some(before),
+                    is_change && (before.modified, before.sub_revision) < (modified, sub_revision),
+                )
             }
             _ => (None, false),
         };
@@ -275,33 +286,33 @@ impl Loader {
     /// Adds a version, which belongs to the last key.
     fn add<'v>(&mut self, version: impl FnOnce(Id) -> Version<'v>) {
         let table = &mut self.store.table;
-        let id = match std::mem::replace(&mut self.last, Last::None) {
-            Last::Key(name) => table.add(table.order.end(), name, version),
-            Last::Version(id) => {
+        let id = match std::mem::replace(&mut self.last, LastRecord::None) {
+            LastRecord::Key(name) => table.add(table.order.end(), name, version),
+            LastRecord::Version(id) => {
                 table.replace(table.order.last(), id, version(id));
                 id
             }
             _ => return, // `before` has refused it
         };
-        self.last = Last::Version(id);
+        self.last = LastRecord::Version(id);
         let key = &table.keys[id];
-        let (modified, place) = table.versions.made(key.newest);
+        let (modified, sub_revision) = table.versions.made(key.newest);
         if modified >= self.store.first_change {
-            let hash = digest::change_of(&key.name, key.hash, modified, place);
-            self.events.push((modified, place, key.newest, hash));
+            let hash = digest::change_of(&key.name, key.hash, modified, sub_revision);
+            self.events.push((modified, sub_revision, key.newest, hash));
         }
     }
 
     /// Sorts the changes, and makes the checks that need the whole store.
     fn finish(&mut self, digest: u64) -> Result<(), ImageError> {
-        self.check(!matches!(self.last, Last::Key(_)), "a key has no version")?;
-        self.events.sort_unstable_by_key(|(modified, place, ..)| (*modified, *place));
+        self.check(!matches!(self.last, LastRecord::Key(_)), "a key has no version")?;
+        self.events.sort_unstable_by_key(|(modified, sub_revision, ..)| (*modified, *sub_revision));
         let (mut revision, mut next) = (self.store.first_change.max(2) - 1, 0);
-        for (modified, place, version, hash) in &self.events {
+        for (modified, sub_revision, version, hash) in &self.events {
             if *modified != revision {
                 (revision, next) = (revision + 1, 0);
             }
-            self.check((*modified, *place) == (revision, next), "a change is missing")?;
+            self.check((*modified, *sub_revision) == (revision, next), "a change is missing")?;
             next += 1;
             self.store.table.events.push(*version, revision, *hash);
         }

@@ -7,7 +7,9 @@ use rpds::RedBlackTreeMapSync;
 
 use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_LEN, tag};
 use crate::{
-    Level, Store, alarm::Alarms, changed_ranges::ChangedRanges, table::Table, version::Version,
+    Level, Store,
+    store::{alarm::Alarms, changed_ranges::ChangedRanges},
+    table::{Table, version::Version},
 };
 
 /// Bytes after which a piece ends, unless one value alone is longer.
@@ -40,14 +42,14 @@ pub(crate) struct Image {
 #[derive(Debug)]
 enum Position {
     Header,
-    Keys(Rest),
+    Keys(ResumePoint),
     End,
 }
 
-/// Where writing continues: at `key`, which may have been freed since, behind its version with the revision and place
-/// `after`.
+/// Where writing continues: at `key`, which may have been freed since, behind its version with the revision and
+/// sub-revision `after`.
 #[derive(Debug, Default)]
-struct Rest {
+struct ResumePoint {
     key: Bytes,
     after: Option<(i64, u32)>,
 }
@@ -85,7 +87,7 @@ impl Image {
         match std::mem::replace(&mut self.position, Position::End) {
             Position::Header => {
                 self.header(out);
-                self.position = Position::Keys(Rest::default());
+                self.position = Position::Keys(ResumePoint::default());
             }
             Position::Keys(rest) => {
                 if let Some(rest) = self.keys(table, rest, out)? {
@@ -145,8 +147,13 @@ impl Image {
     }
 
     /// Appends the next keys to `out`. Returns where to continue, or `None` after the last key.
-    fn keys(&self, table: &Table, rest: Rest, out: &mut Vec<u8>) -> io::Result<Option<Rest>> {
-        let Rest { key, mut after } = rest;
+    fn keys(
+        &self,
+        table: &Table,
+        rest: ResumePoint,
+        out: &mut Vec<u8>,
+    ) -> io::Result<Option<ResumePoint>> {
+        let ResumePoint { key, mut after } = rest;
         let from = if self.level == Level::Latest { self.revision + 1 } else { self.first_change };
         let (mut at, mut looks) = (table.order.seek(&key, &table.keys), 0);
         while let Some(id) = table.order.get(at) {
@@ -155,11 +162,11 @@ impl Image {
                 after = None; // the key was deleted after the image, and nothing of it is left
             }
             if looks >= VISITS_PER_PIECE {
-                return Ok(Some(Rest { key: name.to_bytes(), after }));
+                return Ok(Some(ResumePoint { key: name.to_bytes(), after }));
             }
             for version in table.history(id, from, after) {
                 if out.len() >= PIECE || looks > VISITS_PER_PIECE {
-                    return Ok(Some(Rest { key: name.to_bytes(), after }));
+                    return Ok(Some(ResumePoint { key: name.to_bytes(), after }));
                 }
                 looks += 1;
                 if version.modified > self.revision {
@@ -175,7 +182,7 @@ impl Image {
                     }
                     self.version(&version, out)?;
                 }
-                after = Some((version.modified, version.place));
+                after = Some((version.modified, version.sub_revision));
             }
             (at, after, looks) = (table.order.after(at), None, looks + 1);
         }
@@ -184,18 +191,19 @@ impl Image {
 
     fn version(&self, version: &Version<'_>, out: &mut Vec<u8>) -> io::Result<()> {
         // The order within a compacted revision cannot be observed, so it is not written.
-        let place = if version.modified < self.first_change { 0 } else { version.place };
+        let sub_revision =
+            if version.modified < self.first_change { 0 } else { version.sub_revision };
         if !version.is_live() {
             out.push(tag::DELETION);
             out.extend(version.modified.to_le_bytes());
-            out.extend(place.to_le_bytes());
+            out.extend(sub_revision.to_le_bytes());
             return Ok(());
         }
         out.push(tag::PUT);
         out.extend(length(&version.value)?.to_le_bytes());
         out.extend(version.created.to_le_bytes());
         out.extend(version.modified.to_le_bytes());
-        out.extend(place.to_le_bytes());
+        out.extend(sub_revision.to_le_bytes());
         out.extend(version.version.to_le_bytes());
         out.extend(version.lease.to_le_bytes());
         out.extend(&version.value[..]);
@@ -221,7 +229,7 @@ fn length(bytes: &[u8]) -> io::Result<u32> {
 }
 
 impl Store {
-    /// Writes the store to `to`, with `note`, a number of your choice, such as the place in the log that the store has
+    /// Writes the store to `to`, with `note`, a number of your choice, such as the index of the log that the store has
     /// reached. [`Store::read_image`] returns both.
     ///
     /// # Errors

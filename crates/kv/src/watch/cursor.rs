@@ -3,11 +3,10 @@
 use super::walk::Walk;
 use crate::{
     Store,
-    changes::Change,
     pb::{Event, WatchCreateRequest, watch_create_request::FilterType},
     span::Span,
-    table::Table,
-    version::Version,
+    store::changes::Change,
+    table::{Table, version::Version},
 };
 
 /// Changes that a watch looks at before it lets a writer pass: a fraction of a millisecond.
@@ -149,7 +148,7 @@ impl Cursor {
     fn is_cheaper_by_keys(&self, table: &Table) -> bool {
         let backlog = table.count_since(self.next);
         let is_narrow = || {
-            let (from, to) = table.places(&self.span);
+            let (from, to) = table.positions(&self.span);
             table.order.has_few_changed(from, to, self.next, backlog.min(self.misses + PIECE / 10))
         };
         backlog > FEW_CHANGES && is_narrow()

@@ -47,13 +47,9 @@
 //! it.
 
 mod cursor;
-mod hub;
-mod index;
-mod ranges;
 mod requests;
 mod split;
 mod stream;
 mod walk;
 
-pub(crate) use hub::Hub;
 pub use stream::{Next, Settings, Stream};

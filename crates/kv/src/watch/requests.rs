@@ -17,7 +17,7 @@ const MAX_UNSENT_ANSWERS: usize = 128;
 
 /// Why a watch is refused. The client gets the text; that of the first three is etcd's.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-enum Refused {
+enum WatchRejection {
     #[error(transparent)]
     Store(#[from] Refusal),
     #[error("mvcc: watcher range is empty")]
@@ -136,20 +136,20 @@ impl Stream {
         request: &WatchCreateRequest,
         span: &Span,
         key_bytes: usize,
-    ) -> Result<i64, Refused> {
+    ) -> Result<i64, WatchRejection> {
         if request.start_revision < 0 {
             return Err(Refusal::Compacted.into());
         }
         if matches!(&span.end, End::Before(end) if *end <= span.from) {
-            return Err(Refused::EmptyRange);
+            return Err(WatchRejection::EmptyRange);
         }
         if self.watches.len() >= self.settings.watches
             || self.key_bytes + key_bytes > self.settings.key_bytes
         {
-            return Err(Refused::TooMany);
+            return Err(WatchRejection::TooMany);
         }
         match request.watch_id {
-            ..0 => Err(Refused::NegativeId),
+            ..0 => Err(WatchRejection::NegativeId),
             0 => {
                 while self.watches.contains_key(&self.next_id) {
                     self.next_id += 1;
@@ -157,7 +157,7 @@ impl Stream {
                 self.next_id += 1;
                 Ok(self.next_id - 1)
             }
-            id if self.watches.contains_key(&id) => Err(Refused::DuplicateId),
+            id if self.watches.contains_key(&id) => Err(WatchRejection::DuplicateId),
             id => Ok(id),
         }
     }

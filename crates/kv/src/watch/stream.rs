@@ -8,13 +8,13 @@ use std::{
 
 use super::{
     cursor::{Cursor, Draft, Piece},
-    hub::{HistoryPin, Mailbox},
     split::split,
 };
 use crate::{
     Shared, Store,
     id::Id,
     pb::{ResponseHeader, WatchResponse},
+    shared::hub::{HistoryPin, Mailbox},
 };
 
 /// Pieces of history that one call of [`Stream::next`] reads at most: a few milliseconds.
@@ -147,7 +147,7 @@ pub(super) struct Watch {
     pub(super) number: Id,
     /// The start that the client asked for; 0 if none.
     pub(super) start: i64,
-    /// Whether the watch is in the stream's queue `behind`, and its place there.
+    /// Whether the watch is in the stream's queue `behind`, and its position there.
     pub(super) is_behind: bool,
     pub(super) ticket: u64,
     pub(super) splits: bool,

@@ -6,9 +6,12 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-use crate::{span::Span, table::Table, version::Version};
+use crate::{
+    span::Span,
+    table::{Table, version::Version},
+};
 
-/// A revision, and the place of a change in it.
+/// The revision and the sub-revision of a change.
 type Position = (i64, u32);
 
 #[derive(Debug)]
@@ -31,7 +34,7 @@ struct ByKeys {
 impl ByKeys {
     fn push(&mut self, version: Option<Version<'_>>) {
         let version = version.filter(|version| version.modified <= self.last);
-        self.heads.extend(version.map(|version| Reverse((version.modified, version.place))));
+        self.heads.extend(version.map(|version| Reverse((version.modified, version.sub_revision))));
     }
 }
 
@@ -56,7 +59,7 @@ impl Walk {
     pub(super) fn prepare(&mut self, table: &Table, most: usize) -> bool {
         let Some(keys) = &mut self.by_keys else { return true };
         let Some(span) = keys.unvisited.take() else { return true };
-        let ((mut at, end), from) = (table.places(&span), self.next.0);
+        let ((mut at, end), from) = (table.positions(&span), self.next.0);
         for visited in 0.. {
             let Some(id) = table.order.get(at).filter(|_| at < end) else { break };
             if visited == most {
@@ -77,7 +80,9 @@ impl Walk {
 
     /// The changes that were not returned yet.
     pub(super) fn changes<'a>(&mut self, table: &'a Table) -> impl Iterator<Item = Version<'a>> {
-        let since = |(revision, place): Position| table.changes_since(revision, place as usize);
+        let since = |(revision, sub_revision): Position| {
+            table.changes_since(revision, sub_revision as usize)
+        };
         let mut history = self.by_keys.is_none().then(|| since(self.next));
         std::iter::from_fn(move || {
             let version = match &mut self.by_keys {
@@ -89,7 +94,7 @@ impl Walk {
                     version
                 }
             };
-            self.next = (version.modified, version.place + 1);
+            self.next = (version.modified, version.sub_revision + 1);
             Some(version)
         })
     }

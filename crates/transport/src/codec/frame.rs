@@ -76,7 +76,7 @@ pub enum FrameError {
     TooManyPayloads {
         /// The number that the header declares.
         count: u64,
-        /// The limit.
+        /// The most payloads that a frame may have.
         limit: u64,
     },
     /// The checksum does not match: the frame is damaged, out of order, or from another connection.
@@ -120,25 +120,25 @@ impl From<io::Error> for FrameError {
 
 /// The limits of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Limits {
+pub(crate) struct FrameLimits {
     /// The size of the body in bytes.
     pub(crate) body: usize,
     pub(crate) payloads: usize,
 }
 
-impl Limits {
+impl FrameLimits {
     /// Enough for greetings, refusals and a query. It limits the memory that a peer can use before it is admitted.
     pub(crate) const HANDSHAKE: Self = Self { body: 64 << 10, payloads: 1 };
 }
 
 /// The key of the checksums, one for each direction of a connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Key {
+pub(crate) struct ChecksumKey {
     key: u32,
     frames: u32,
 }
 
-impl Key {
+impl ChecksumKey {
     /// The key of the frames that are sent before both sides know the other's nonce.
     pub(crate) const fn greeting() -> Self {
         Self { key: 0, frames: 0 }
@@ -176,7 +176,7 @@ pub(crate) fn body_len<P: AsRef<[u8]>>(head: &[u8], payloads: &[P]) -> Option<u3
 ///
 /// Returns `false`, and appends nothing, if the frame's numbers do not fit into 32 bits.
 pub(crate) fn seal<P: AsRef<[u8]>>(
-    key: &mut Key,
+    key: &mut ChecksumKey,
     kind: Kind,
     head: &[u8],
     payloads: &[P],
@@ -214,7 +214,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    fn parse(bytes: [u8; HEADER_LEN], limits: Limits) -> Result<Self, FrameError> {
+    fn parse(bytes: [u8; HEADER_LEN], limits: FrameLimits) -> Result<Self, FrameError> {
         let number = |at: usize| {
             u64::from(u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]))
         };
@@ -248,7 +248,10 @@ impl Header {
 }
 
 /// Reads a header. [`FrameError::Closed`] if the connection ends before its first byte.
-pub(crate) fn read_header(reader: &mut impl BufRead, limits: Limits) -> Result<Header, FrameError> {
+pub(crate) fn read_header(
+    reader: &mut impl BufRead,
+    limits: FrameLimits,
+) -> Result<Header, FrameError> {
     loop {
         match reader.fill_buf() {
             Ok([]) => return Err(FrameError::Closed),
@@ -267,7 +270,7 @@ pub(crate) fn read_header(reader: &mut impl BufRead, limits: Limits) -> Result<H
 pub(crate) fn read_body(
     reader: &mut impl BufRead,
     header: &Header,
-    key: &mut Key,
+    key: &mut ChecksumKey,
 ) -> Result<(Bytes, Vec<Bytes>), FrameError> {
     let mut body = Vec::new();
     while body.len() < header.len {
@@ -314,9 +317,9 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { body: 1 << 16, payloads: 8 };
+    const LIMITS: FrameLimits = FrameLimits { body: 1 << 16, payloads: 8 };
 
-    fn frame(key: &mut Key, kind: Kind, head: &[u8], payloads: &[Vec<u8>]) -> Vec<u8> {
+    fn frame(key: &mut ChecksumKey, kind: Kind, head: &[u8], payloads: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = Vec::new();
         assert!(seal(key, kind, head, payloads, &mut bytes));
         bytes.extend_from_slice(head);
@@ -326,8 +329,8 @@ mod tests {
 
     fn read(
         mut bytes: &[u8],
-        key: &mut Key,
-        limits: Limits,
+        key: &mut ChecksumKey,
+        limits: FrameLimits,
     ) -> Result<(Kind, Bytes, Vec<Bytes>), FrameError> {
         let header = read_header(&mut bytes, limits)?;
         let (head, payloads) = read_body(&mut bytes, &header, key)?;
@@ -354,7 +357,7 @@ mod tests {
             payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..3000), 0..8),
             nonces in any::<(u64, u64)>(),
         ) {
-            let (mut sending, _) = Key::pair(nonces.0, nonces.1);
+            let (mut sending, _) = ChecksumKey::pair(nonces.0, nonces.1);
             let mut receiving = sending.clone();
             for _ in 0..3 {
                 let bytes = frame(&mut sending, Kind::Envelope, &head, &payloads);
@@ -371,7 +374,7 @@ mod tests {
             frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..3000), 1..5),
             cuts in prop::collection::vec(1usize..700, 1..20),
         ) {
-            let (mut sending, _) = Key::pair(1, 2);
+            let (mut sending, _) = ChecksumKey::pair(1, 2);
             let mut receiving = sending.clone();
             let stream: Vec<u8> = frames
                 .iter()
@@ -390,17 +393,17 @@ mod tests {
         fn a_changed_byte_is_noticed(
             payload in prop::collection::vec(any::<u8>(), 0..100), at in any::<prop::sample::Index>(), flip in 1u8..,
         ) {
-            let mut bytes = frame(&mut Key::greeting(), Kind::Envelope, b"head", &[payload]);
+            let mut bytes = frame(&mut ChecksumKey::greeting(), Kind::Envelope, b"head", &[payload]);
             let at = at.index(bytes.len());
             bytes[at] ^= flip;
-            prop_assert!(read(&bytes, &mut Key::greeting(), LIMITS).is_err(), "byte {at} of {}", bytes.len());
+            prop_assert!(read(&bytes, &mut ChecksumKey::greeting(), LIMITS).is_err(), "byte {at} of {}", bytes.len());
         }
 
         #[test]
         fn arbitrary_bytes_neither_panic_nor_allocate_beyond_the_cap(
             bytes in prop::collection::vec(any::<u8>(), 0..400),
         ) {
-            let _ = read(&bytes, &mut Key::greeting(), LIMITS);
+            let _ = read(&bytes, &mut ChecksumKey::greeting(), LIMITS);
         }
 
         /// As above, but with valid checksums, which a faulty peer can produce.
@@ -414,11 +417,11 @@ mod tests {
             bytes[12..16].copy_from_slice(&(head % 256).to_be_bytes());
             bytes[16..20].copy_from_slice(&count.to_be_bytes());
             bytes.extend_from_slice(&body);
-            let mut hasher = Key::greeting().next();
+            let mut hasher = ChecksumKey::greeting().next();
             hasher.update(&bytes[4..]);
             let crc = hasher.finalize().to_be_bytes();
             bytes[..4].copy_from_slice(&crc);
-            if let Ok((_, head, payloads)) = read(&bytes, &mut Key::greeting(), LIMITS) {
+            if let Ok((_, head, payloads)) = read(&bytes, &mut ChecksumKey::greeting(), LIMITS) {
                 let parts = payloads.iter().map(Bytes::len).sum::<usize>() + head.len() + 4 * payloads.len();
                 prop_assert_eq!(parts, body.len());
             }
@@ -430,13 +433,13 @@ mod tests {
         let sealed = |len: usize, payloads: usize| {
             let payloads: Vec<Vec<u8>> = (0..payloads).map(|_| Vec::new()).collect();
             frame(
-                &mut Key::greeting(),
+                &mut ChecksumKey::greeting(),
                 Kind::Envelope,
                 &vec![0; len - 4 * payloads.len()],
                 &payloads,
             )
         };
-        let read = |bytes: &[u8]| read(bytes, &mut Key::greeting(), LIMITS);
+        let read = |bytes: &[u8]| read(bytes, &mut ChecksumKey::greeting(), LIMITS);
         for len in [LIMITS.body - 1, LIMITS.body] {
             assert!(read(&sealed(len, 0)).is_ok(), "{len}");
         }
@@ -455,11 +458,11 @@ mod tests {
 
     #[test]
     fn frames_of_another_connection_or_out_of_turn_fail() {
-        let (mut ours, back) = Key::pair(1, 2);
-        let (other, _) = Key::pair(1, 3);
+        let (mut ours, back) = ChecksumKey::pair(1, 2);
+        let (other, _) = ChecksumKey::pair(1, 3);
         let first = frame(&mut ours.clone(), Kind::Ping, b"", &[]);
         assert!(read(&first, &mut ours.clone(), LIMITS).is_ok());
-        for mut key in [back, other, Key::greeting()] {
+        for mut key in [back, other, ChecksumKey::greeting()] {
             assert!(matches!(read(&first, &mut key, LIMITS), Err(FrameError::Checksum)));
         }
         read(&first, &mut ours, LIMITS).expect("the first time");
@@ -471,10 +474,10 @@ mod tests {
 
     #[test]
     fn an_end_between_frames_is_not_an_end_within_one() {
-        let bytes = frame(&mut Key::greeting(), Kind::Envelope, b"head", &[vec![7; 100]]);
-        assert!(matches!(read(&[], &mut Key::greeting(), LIMITS), Err(FrameError::Closed)));
+        let bytes = frame(&mut ChecksumKey::greeting(), Kind::Envelope, b"head", &[vec![7; 100]]);
+        assert!(matches!(read(&[], &mut ChecksumKey::greeting(), LIMITS), Err(FrameError::Closed)));
         for end in 1..bytes.len() {
-            let result = read(&bytes[..end], &mut Key::greeting(), LIMITS);
+            let result = read(&bytes[..end], &mut ChecksumKey::greeting(), LIMITS);
             assert!(matches!(result, Err(FrameError::Truncated)), "cut at {end}: {result:?}");
         }
     }
@@ -497,12 +500,12 @@ mod tests {
                 self.0.consume(amount);
             }
         }
-        let limits = Limits { body: 16 << 20, payloads: 1 };
-        let bytes = frame(&mut Key::greeting(), Kind::Envelope, &vec![1; 16 << 20], &[]);
+        let limits = FrameLimits { body: 16 << 20, payloads: 1 };
+        let bytes = frame(&mut ChecksumKey::greeting(), Kind::Envelope, &vec![1; 16 << 20], &[]);
         let mut few = Watched(&bytes[..100_000], 0);
         let header = read_header(&mut few, limits).expect("a good header");
         assert!(matches!(
-            read_body(&mut few, &header, &mut Key::greeting()),
+            read_body(&mut few, &header, &mut ChecksumKey::greeting()),
             Err(FrameError::Truncated)
         ));
         assert!(few.1 <= 2 * 100_000, "asked for {} bytes at once when 100,000 had come", few.1);

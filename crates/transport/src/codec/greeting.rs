@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::Limits;
+use super::FrameLimits;
 use crate::{Identity, Lane, PeerInfo, Refusal};
 
 /// The purpose of a connection.
@@ -189,9 +189,9 @@ impl Greeting {
     }
 
     /// The limits of the frames that the sender reads.
-    pub(crate) fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> FrameLimits {
         let limit = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        Limits { body: limit(self.max_frame), payloads: limit(self.max_payloads) }
+        FrameLimits { body: limit(self.max_frame), payloads: limit(self.max_payloads) }
     }
 
     pub(crate) fn into_info(self) -> PeerInfo {

@@ -15,7 +15,7 @@
 mod frame;
 pub use frame::FrameError;
 pub(crate) use frame::{
-    HEADER_LEN, Header, Key, Kind, Limits, body_len, read_body, read_header, seal,
+    ChecksumKey, FrameLimits, HEADER_LEN, Header, Kind, body_len, read_body, read_header, seal,
 };
 
 mod greeting;

@@ -13,6 +13,7 @@ pub(crate) const PREFACE: [u8; PREFACE_LEN] = *b"OARLOCK\x01";
 /// A process that speaks another protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "ForeignProtocol")]
 pub enum Stranger {
     /// HTTP: an etcd member, a browser, or a health check.
     Http,

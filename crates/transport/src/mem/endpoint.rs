@@ -14,8 +14,8 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Net;
 use crate::bandwidth::Bandwidth;
+use crate::completion::{InFlight, SnapshotCompletion};
 use crate::counters::{Counters, increment};
-use crate::outcome::{InFlight, Outcome};
 use crate::reporter::Reporter;
 use crate::threads::Threads;
 use crate::{
@@ -104,7 +104,7 @@ impl Transport for MemTransport {
         content: Box<dyn Read + Send>,
         done: SnapshotDone,
     ) {
-        let outcome = Outcome::new(done);
+        let outcome = SnapshotCompletion::new(done);
         let endpoint = &self.endpoint;
         let to = envelope.to;
         if endpoint.threads.is_stopping() {
@@ -327,7 +327,7 @@ impl Endpoint {
         }
     }
 
-    /// Adds an envelope to the inbox, once for each element of `deliveries`. Returns `false` if there is no room.
+    /// Adds an envelope to the inbox, once for each element of `deliveries`. Returns `false` if there is no space.
     fn enqueue(
         &self,
         from: &Arc<Self>,

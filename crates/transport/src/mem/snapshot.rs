@@ -119,8 +119,8 @@ impl Read for Content<'_> {
         let left = self.declared - self.read;
         let mut probe = [0];
         let at_end = left == 0;
-        let room = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        let target = if at_end { &mut probe[..] } else { &mut buffer[..room] };
+        let max_len = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+        let target = if at_end { &mut probe[..] } else { &mut buffer[..max_len] };
         let wrong = |read| SnapshotSendError::WrongLength { declared: self.declared, read };
         match self.content.read(target) {
             Ok(0) if at_end || self.declared == SnapshotEnvelope::UNKNOWN_LEN => Ok(0),

@@ -18,12 +18,12 @@ use super::net::{
     Reader, ReturnPath, TimedReader, close_gracefully, refuse, write_all, write_frame,
 };
 use super::reverse::Accepted;
-use super::secure::{self, Insecure};
-use super::shared::{ConnectionPermit, Shared};
-use super::wire::Wire;
+use super::secure;
+use super::shared::{ConnectionPermit, TransportState};
+use super::wire::{TlsFailure, Wire};
 use crate::codec::{
-    FrameError, Greeting, Key, Kind, Limits, PREFACE, PREFACE_LEN, PrefaceError, Purpose, Stranger,
-    check_preface, read_body, read_header, seal,
+    ChecksumKey, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN, PrefaceError,
+    Purpose, Stranger, check_preface, read_body, read_header, seal,
 };
 use crate::{Handler, Lane, Refusal};
 
@@ -33,7 +33,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The thread of a listener. Runs until the transport stops.
-pub(super) fn run(shared: &Arc<Shared>, listener: &TcpListener, accepts: Accepts) {
+pub(super) fn run(shared: &Arc<TransportState>, listener: &TcpListener, accepts: Accepts) {
     while !shared.threads.is_stopping() {
         match listener.accept() {
             Ok((stream, from)) => begin(shared, stream, from, accepts),
@@ -64,7 +64,7 @@ pub(super) fn wake(listener: SocketAddr) {
     let _ = TcpStream::connect_timeout(&address, Duration::from_millis(200));
 }
 
-fn begin(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, accepts: Accepts) {
+fn begin(shared: &Arc<TransportState>, stream: TcpStream, from: SocketAddr, accepts: Accepts) {
     if shared.threads.is_stopping() {
         return;
     }
@@ -77,7 +77,7 @@ fn begin(shared: &Arc<Shared>, stream: TcpStream, from: SocketAddr, accepts: Acc
         if accepts != Accepts::Tls && stream.set_nonblocking(true).is_ok() {
             let _ = write_all(&stream, &PREFACE);
             let busy = crate::codec::encode_refusal(&Refusal::Busy);
-            let _ = write_frame(&stream, &mut Key::greeting(), Kind::Refusal, &busy);
+            let _ = write_frame(&stream, &mut ChecksumKey::greeting(), Kind::Refusal, &busy);
         }
         return;
     };
@@ -107,7 +107,7 @@ enum Incoming {
 /// Why a connection is refused before it is admitted.
 enum HelloError {
     Stranger(Stranger),
-    Insecure(Insecure),
+    Insecure(TlsFailure),
     Frame(FrameError),
     Refused(u64, Refusal),
 }
@@ -119,7 +119,7 @@ impl From<FrameError> for HelloError {
 }
 
 fn serve(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     stream: &Arc<Wire>,
     from: SocketAddr,
     accepts: Accepts,
@@ -157,7 +157,7 @@ fn serve(
 
 /// Makes the handshake for TLS (C2), if the listener demands it, or accepts it and the other side begins one.
 fn encrypt(
-    shared: &Shared,
+    shared: &TransportState,
     stream: &Wire,
     accepts: Accepts,
     deadline: Instant,
@@ -177,7 +177,7 @@ fn encrypt(
 
 /// Reads the hello and checks it. For a peer, it also sends `Welcome`.
 fn greet(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     handler: &Arc<dyn Handler>,
     stream: &Arc<Wire>,
     mut reader: Reader,
@@ -188,11 +188,11 @@ fn greet(
         PrefaceError::Stranger(stranger) => HelloError::Stranger(stranger),
         PrefaceError::Refused(refusal) => HelloError::Refused(0, refusal),
     })?;
-    let header = read_header(&mut reader, Limits::HANDSHAKE)?;
+    let header = read_header(&mut reader, FrameLimits::HANDSHAKE)?;
     if header.kind != Kind::Hello {
         return Err(HelloError::Frame(FrameError::Malformed("expected a hello")));
     }
-    let (head, mut payloads) = read_body(&mut reader, &header, &mut Key::greeting())?;
+    let (head, mut payloads) = read_body(&mut reader, &header, &mut ChecksumKey::greeting())?;
     let (purpose, theirs) =
         Greeting::read(&head).map_err(|refusal| HelloError::Refused(0, refusal))?;
     if purpose == Purpose::Query {
@@ -257,7 +257,7 @@ fn greet(
 
 /// Welcomes a peer that wants to receive, if this side has asked for that connection.
 fn accept_reverse(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     handler: &Arc<dyn Handler>,
     stream: &Arc<Wire>,
     reader: Reader,
@@ -282,21 +282,21 @@ fn accept_reverse(
 
 /// Sends `Welcome`. Returns the checksum keys of the dialler's frames and of this side's.
 fn welcome(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     handler: &Arc<dyn Handler>,
     stream: &Wire,
     purpose: Purpose,
     theirs: &Greeting,
-) -> Result<(Key, Key), HelloError> {
+) -> Result<(ChecksumKey, ChecksumKey), HelloError> {
     let ours = shared.greeting(handler, purpose, theirs.from);
     let mut welcome = PREFACE.to_vec();
     let head = ours.encode_to_vec();
-    if !seal::<&[u8]>(&mut Key::greeting(), Kind::Welcome, &head, &[], &mut welcome) {
+    if !seal::<&[u8]>(&mut ChecksumKey::greeting(), Kind::Welcome, &head, &[], &mut welcome) {
         return Err(HelloError::Refused(theirs.from, Refusal::Busy));
     }
     welcome.extend_from_slice(&head);
     write_all(stream, &welcome).map_err(FrameError::Io)?;
-    Ok(Key::pair(theirs.nonce, ours.nonce))
+    Ok(ChecksumKey::pair(theirs.nonce, ours.nonce))
 }
 
 fn read_preface(reader: &mut Reader, preface: &mut [u8; PREFACE_LEN]) -> Result<(), FrameError> {
@@ -313,7 +313,7 @@ fn read_preface(reader: &mut Reader, preface: &mut [u8; PREFACE_LEN]) -> Result<
     Ok(())
 }
 
-fn refuse_hello(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloError) {
+fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error: HelloError) {
     let refusal = match error {
         HelloError::Stranger(stranger) => {
             shared
@@ -338,13 +338,15 @@ fn refuse_hello(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloEr
             Refusal::Protocol { reason: "this port demands TLS: use its https URL".to_owned() }
         }
         // Founders that start together give up their first queries, which wait in the listener's queue until then.
-        HelloError::Insecure(Insecure::Io(error))
+        HelloError::Insecure(TlsFailure::Io(error))
             if error.kind() == io::ErrorKind::UnexpectedEof =>
         {
             return shared.record_fault(0, &FrameError::Closed);
         }
-        HelloError::Insecure(Insecure::Io(error)) => return shared.record_fault(0, &error.into()),
-        HelloError::Insecure(Insecure::Refused { label, reason }) => {
+        HelloError::Insecure(TlsFailure::Io(error)) => {
+            return shared.record_fault(0, &error.into());
+        }
+        HelloError::Insecure(TlsFailure::Refused { label, reason }) => {
             shared.counters.update(|stats| crate::counters::increment(&mut stats.faults, label));
             if shared.may_log(label, 0) {
                 log::warn!("refused a connection from {from}: {reason}");
@@ -364,13 +366,13 @@ fn refuse_hello(shared: &Shared, stream: &Wire, from: SocketAddr, error: HelloEr
         }
     };
     if write_all(stream, &PREFACE).is_ok() {
-        refuse(stream, &mut Key::greeting(), &refusal);
+        refuse(stream, &mut ChecksumKey::greeting(), &refusal);
     }
 }
 
 /// Answers a query. The handler may take long.
 fn answer(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     handler: &Arc<dyn Handler>,
     stream: &Wire,
     kind: &str,
@@ -382,7 +384,7 @@ fn answer(
         Some(_) => handler.query(kind, payload).ok_or(Refusal::NoAnswer),
         None => Err(Refusal::Busy),
     };
-    let mut key = Key::greeting();
+    let mut key = ChecksumKey::greeting();
     if write_all(stream, &PREFACE).is_err() {
         return;
     }

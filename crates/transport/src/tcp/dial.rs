@@ -9,14 +9,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::net::{Reader, ReturnPath, SocketGuard, Sockets, TimedReader, write_all};
-use super::secure::{Insecure, Side};
 use super::shared::ConnectionPermit;
 use super::url::PeerUrl;
-use super::wire::Wire;
+use super::wire::{Side, TlsFailure, Wire};
 use crate::Refusal;
 use crate::codec::{
-    FrameError, Greeting, Key, Kind, Limits, PREFACE, PREFACE_LEN, PrefaceError, Stranger,
-    check_preface, decode_refusal, read_body, read_header, seal,
+    ChecksumKey, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN, PrefaceError,
+    Stranger, check_preface, decode_refusal, read_body, read_header, seal,
 };
 
 /// Why no connection was made.
@@ -29,7 +28,7 @@ pub(super) enum DialError {
     #[error("the handshake failed: {0}")]
     Frame(FrameError),
     #[error("no TLS connection: {0}")]
-    Insecure(Insecure),
+    Insecure(TlsFailure),
     #[error("the peer refused this member: {0}")]
     Refused(Refusal),
     #[error("this member refused the peer: {0}")]
@@ -45,8 +44,8 @@ impl DialError {
             Self::Io(_) => "unreachable",
             Self::Stranger(stranger) => stranger.label(),
             Self::Frame(_) => "handshake",
-            Self::Insecure(Insecure::Refused { label, .. }) => label,
-            Self::Insecure(Insecure::Io(_)) => "tls_failed",
+            Self::Insecure(TlsFailure::Refused { label, .. }) => label,
+            Self::Insecure(TlsFailure::Io(_)) => "tls_failed",
             Self::Refused(refusal) | Self::WeRefused(refusal) => refusal.label(),
             Self::Stopping => "stopping",
         }
@@ -66,7 +65,7 @@ impl DialError {
     /// The error as an I/O error.
     pub(super) fn into_io(self) -> io::Error {
         match self {
-            Self::Io(error) | Self::Insecure(Insecure::Io(error)) => error,
+            Self::Io(error) | Self::Insecure(TlsFailure::Io(error)) => error,
             Self::Insecure(error) => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
             Self::Frame(error) => io::Error::new(io::ErrorKind::InvalidData, error),
             Self::Stranger(stranger) => {
@@ -101,10 +100,10 @@ pub(super) struct Dialled {
 pub(super) struct Established {
     pub(super) dialled: Dialled,
     /// The checksum key of the frames that this side sends.
-    pub(super) send: Key,
-    pub(super) receive: Key,
+    pub(super) send: ChecksumKey,
+    pub(super) receive: ChecksumKey,
     /// The limits of the frames that the other side reads.
-    pub(super) limits: Limits,
+    pub(super) limits: FrameLimits,
     /// Whether the other side can resume a snapshot.
     pub(super) resumes_snapshots: bool,
 }
@@ -112,10 +111,10 @@ pub(super) struct Established {
 /// A connection for sending to an admitted peer.
 pub(super) struct Link {
     pub(super) stream: Arc<Wire>,
-    pub(super) key: Key,
+    pub(super) key: ChecksumKey,
     pub(super) replies: ReturnPath,
     /// The limits of the frames that the other side reads.
-    pub(super) limits: Limits,
+    pub(super) limits: FrameLimits,
     /// Whether the other side can resume a snapshot.
     pub(super) resumes_snapshots: bool,
     pub(super) _registered: Option<SocketGuard>,
@@ -131,7 +130,7 @@ pub(super) fn dial(
     hello: &Greeting,
     payload: Option<Bytes>,
     timeouts: DialTimeouts,
-    answer_limits: Limits,
+    answer_limits: FrameLimits,
     sockets: Option<&Arc<Sockets>>,
 ) -> Result<Dialled, DialError> {
     let stream = Arc::new(Wire::new(connect(url, timeouts.connect).map_err(DialError::Io)?));
@@ -148,7 +147,7 @@ pub(super) fn dial(
 
     let mut reader = TimedReader::reader(Arc::clone(&stream), deadline);
     let mut preface = [0; PREFACE_LEN];
-    reader.read_exact(&mut preface).map_err(|error| match Insecure::of_io(&error) {
+    reader.read_exact(&mut preface).map_err(|error| match TlsFailure::of_io(&error) {
         Some(refused) => DialError::Insecure(refused),
         None => DialError::Frame(error.into()),
     })?;
@@ -162,7 +161,7 @@ pub(super) fn dial(
     })?;
     let header = read_header(&mut reader, answer_limits).map_err(DialError::Frame)?;
     let (head, _) =
-        read_body(&mut reader, &header, &mut Key::greeting()).map_err(DialError::Frame)?;
+        read_body(&mut reader, &header, &mut ChecksumKey::greeting()).map_err(DialError::Frame)?;
     match header.kind {
         Kind::Refusal => Err(DialError::Refused(decode_refusal(&head))),
         kind => Ok(Dialled { stream, kind, head, reader, _registered: registered }),
@@ -172,7 +171,7 @@ pub(super) fn dial(
 impl Dialled {
     /// Combines both greetings into the keys and limits of the connection.
     pub(super) fn establish(self, ours: &Greeting, theirs: &Greeting) -> Established {
-        let (send, receive) = Key::pair(ours.nonce, theirs.nonce);
+        let (send, receive) = ChecksumKey::pair(ours.nonce, theirs.nonce);
         Established {
             dialled: self,
             send,
@@ -207,7 +206,7 @@ impl Established {
 fn write_hello(stream: &Wire, hello: &Greeting, payload: Option<Bytes>) -> io::Result<()> {
     let (head, payloads) = (hello.encode_to_vec(), payload.as_slice());
     let mut bytes = PREFACE.to_vec();
-    if !seal(&mut Key::greeting(), Kind::Hello, &head, payloads, &mut bytes) {
+    if !seal(&mut ChecksumKey::greeting(), Kind::Hello, &head, payloads, &mut bytes) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     bytes.extend_from_slice(&head);

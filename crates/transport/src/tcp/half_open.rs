@@ -1,7 +1,7 @@
 //! The accepted connections whose handshake has not ended (C4).
 //!
 //! Their number is limited, and any process that reaches the port can open them and say nothing. So a new connection
-//! takes the place of an idle one, first of those from the address that has the most. A member's handshake takes
+//! takes the slot of an idle one, first of those from the address that has the most. A member's handshake takes
 //! milliseconds, and is not interrupted by connections from elsewhere.
 
 use std::collections::BTreeMap;
@@ -24,19 +24,19 @@ pub(super) struct HalfOpen(Mutex<Table>);
 #[derive(Debug, Default)]
 struct Table {
     next: u64,
-    places: BTreeMap<u64, Place>,
+    slots: BTreeMap<u64, Slot>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct Slot {
     from: IpAddr,
     since: Instant,
     wire: Option<Arc<Wire>>,
 }
 
 impl HalfOpen {
-    /// Takes a place among `max` for a connection from this address, of which one address has at most half. `None` if
-    /// all places are taken, and none may be freed.
+    /// Takes a slot among `max` for a connection from this address, of which one address has at most half. `None` if
+    /// all slots are taken, and none may be freed.
     pub(super) fn enter(
         self: &Arc<Self>,
         from: IpAddr,
@@ -46,48 +46,48 @@ impl HalfOpen {
         let from = address_group(from);
         let mut table = self.0.lock();
         let number = table.choose_eviction(from, max)?;
-        let evicted = number.and_then(|number| table.places.remove(&number));
+        let evicted = number.and_then(|number| table.slots.remove(&number));
         let number = table.next;
         table.next += 1;
-        table.places.insert(number, Place { from, since: Instant::now(), wire });
+        table.slots.insert(number, Slot { from, since: Instant::now(), wire });
         drop(table);
-        if let Some(wire) = evicted.and_then(|place| place.wire) {
+        if let Some(wire) = evicted.and_then(|slot| slot.wire) {
             let _ = wire.shutdown(Shutdown::Both); // an error means that it has ended already
         }
         Some(HalfOpenGuard { half_open: Arc::clone(self), number })
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.lock().places.len()
+        self.0.lock().slots.len()
     }
 }
 
 impl Table {
-    /// The connection whose place a new one from this address gets. `Some(None)` if a place is free, `None` if none may
+    /// The connection whose slot a new one from this address gets. `Some(None)` if a slot is free, `None` if none may
     /// be freed.
     fn choose_eviction(&self, from: IpAddr, max: usize) -> Option<Option<u64>> {
         let mut counts = BTreeMap::new();
-        for place in self.places.values() {
-            *counts.entry(place.from).or_insert(0) += 1;
+        for slot in self.slots.values() {
+            *counts.entry(slot.from).or_insert(0) += 1;
         }
         let (own, share) = (counts.get(&from).copied().unwrap_or(0), max.div_ceil(2));
         let most = match counts.values().max() {
             _ if own >= share => own,
-            Some(most) if self.places.len() >= max => *most,
+            Some(most) if self.slots.len() >= max => *most,
             _ => return Some(None),
         };
-        let is_candidate = |place: &Place| match own >= share {
-            true => place.from == from,
-            false => counts.get(&place.from) == Some(&most),
+        let is_candidate = |slot: &Slot| match own >= share {
+            true => slot.from == from,
+            false => counts.get(&slot.from) == Some(&most),
         };
-        let (&number, oldest) = self.places.iter().find(|(_, place)| is_candidate(place))?;
+        let (&number, oldest) = self.slots.iter().find(|(_, slot)| is_candidate(slot))?;
         // Evict at once if the victim's address has more connections than the new address will have.
         let at_once = own < share && most > own + 1;
         (at_once || oldest.since.elapsed() >= EVICTION_AGE).then_some(Some(number))
     }
 }
 
-/// Holds a connection's place in the table until it is dropped.
+/// Holds a connection's slot in the table until it is dropped.
 #[derive(Debug)]
 pub(super) struct HalfOpenGuard {
     half_open: Arc<HalfOpen>,
@@ -96,7 +96,7 @@ pub(super) struct HalfOpenGuard {
 
 impl Drop for HalfOpenGuard {
     fn drop(&mut self) {
-        self.half_open.0.lock().places.remove(&self.number);
+        self.half_open.0.lock().slots.remove(&self.number);
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
     }
 
     fn is_open(half_open: &HalfOpen, entered: &HalfOpenGuard) -> bool {
-        half_open.0.lock().places.contains_key(&entered.number)
+        half_open.0.lock().slots.contains_key(&entered.number)
     }
 
     #[test]

@@ -9,11 +9,12 @@ use parking_lot::{Condvar, Mutex};
 use prost::Message;
 
 use super::net::{Reader, refuse, write_frame};
-use super::shared::{ConnectionPermit, Shared};
-use super::snapshot;
+use super::shared::{ConnectionPermit, TransportState};
+use super::snapshot_receive;
 use super::wire::Wire;
 use crate::codec::{
-    FrameError, HEADER_LEN, Header, Key, Kind, Limits, Purpose, Requests, read_body, read_header,
+    ChecksumKey, FrameError, FrameLimits, HEADER_LEN, Header, Kind, Purpose, Requests, read_body,
+    read_header,
 };
 use crate::counters::increment;
 use crate::{FrameFault, Handler, Lane, Refusal};
@@ -148,7 +149,7 @@ pub(super) struct Connection {
     pub(super) purpose: Purpose,
     pub(super) stream: Arc<Wire>,
     pub(super) reader: Reader,
-    pub(super) receive: Key,
+    pub(super) receive: ChecksumKey,
     /// Whether the peer opens reverse connections that are requested on this one.
     pub(super) opens_reverse: bool,
     /// Dropped before `guard`, because the next connection waits for that, and then needs a permit.
@@ -160,7 +161,7 @@ impl Connection {
     /// Reads the next frame, which must begin to arrive within `idle`.
     pub(super) fn read(
         &mut self,
-        limits: Limits,
+        limits: FrameLimits,
         idle: Duration,
     ) -> Result<(Header, Bytes, Vec<Bytes>), FrameError> {
         self.reader.get_mut().set_timeouts(idle, idle);
@@ -172,14 +173,14 @@ impl Connection {
     }
 
     /// Whether the next frame has arrived completely, so that reading it takes no time.
-    fn has_next(&self, limits: Limits) -> bool {
+    fn has_next(&self, limits: FrameLimits) -> bool {
         let mut arrived = self.reader.buffer();
         arrived.len() >= HEADER_LEN
             && read_header(&mut arrived, limits).is_ok_and(|header| arrived.len() >= header.len)
     }
 
     /// Counts and logs the error, tells the peer, and closes the connection.
-    pub(super) fn end(&mut self, shared: &Shared, error: &FrameError) {
+    pub(super) fn end(&mut self, shared: &TransportState, error: &FrameError) {
         if !self.guard.is_current() || shared.threads.is_stopping() {
             return; // this side has ended the connection
         }
@@ -190,7 +191,7 @@ impl Connection {
     }
 
     /// Requests the reverse connections that are needed, if any.
-    fn request_reverse(&mut self, shared: &Shared) -> Result<(), FrameError> {
+    fn request_reverse(&mut self, shared: &TransportState) -> Result<(), FrameError> {
         let wanted = shared.peer(self.id).map(|peer| peer.wanted()).unwrap_or_default();
         if wanted.is_empty() {
             return Ok(());
@@ -205,7 +206,11 @@ impl Connection {
     }
 }
 
-pub(super) fn serve(shared: &Arc<Shared>, handler: &Arc<dyn Handler>, mut connection: Connection) {
+pub(super) fn serve(
+    shared: &Arc<TransportState>,
+    handler: &Arc<dyn Handler>,
+    mut connection: Connection,
+) {
     match connection.purpose {
         Purpose::Lane(lane) => match receive(shared, handler, &mut connection, lane) {
             ReceiveEnd::Broken(error) => connection.end(shared, &error),
@@ -219,7 +224,7 @@ pub(super) fn serve(shared: &Arc<Shared>, handler: &Arc<dyn Handler>, mut connec
                 );
             }
         },
-        Purpose::Snapshot => snapshot::receive(shared, handler, connection),
+        Purpose::Snapshot => snapshot_receive::receive(shared, handler, connection),
         // Nothing is received after queries or on these reverse connections.
         Purpose::Query | Purpose::ReverseLane(_) | Purpose::ReverseSnapshot => {}
     }
@@ -239,7 +244,7 @@ impl From<FrameError> for ReceiveEnd {
 }
 
 fn receive(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     handler: &Arc<dyn Handler>,
     connection: &mut Connection,
     lane: Lane,
@@ -299,7 +304,7 @@ fn receive(
 
 /// Passes messages to the handler. Returns the errors of those that are faulty.
 fn deliver(
-    shared: &Shared,
+    shared: &TransportState,
     handler: &Arc<dyn Handler>,
     id: u64,
     lane: Lane,
@@ -318,7 +323,7 @@ fn deliver(
     faults
 }
 
-fn record_faulty_message(shared: &Shared, id: u64, fault: &FrameFault) {
+fn record_faulty_message(shared: &TransportState, id: u64, fault: &FrameFault) {
     shared.counters.update(|stats| increment(&mut stats.faults, fault.label()));
     shared.counters.peer(id, |stats| stats.faults += 1);
     if shared.may_log(fault.label(), id) {

@@ -13,8 +13,8 @@ use super::net::close_gracefully;
 use super::output::Output;
 use super::peer::Peer;
 use super::reverse::{self, ReverseLane};
-use super::shared::Shared;
-use crate::codec::{FrameError, Kind, Limits, Purpose, body_len, decode_refusal};
+use super::shared::TransportState;
+use crate::codec::{FrameError, FrameLimits, Kind, Purpose, body_len, decode_refusal};
 use crate::{Envelope, Lane, Refusal};
 
 /// How often an idle lane checks whether the other side has closed the connection. A restart of the peer is noticed
@@ -50,7 +50,7 @@ impl From<io::Error> for LinkEnd {
 }
 
 /// Runs until the peer is removed or the transport stops.
-pub(super) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane) {
+pub(super) fn run(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane) {
     let mailbox = peer.lane(lane);
     let (first, longest) = shared.options.backoff;
     let mut backoff = Backoff::new(first, longest);
@@ -102,7 +102,7 @@ pub(super) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane) {
 }
 
 /// Sends on a reverse connection until it ends, or until the peer can be dialled again.
-pub(super) fn run_reverse(shared: &Arc<Shared>, reverse: &ReverseLane, link: Link) {
+pub(super) fn run_reverse(shared: &Arc<TransportState>, reverse: &ReverseLane, link: Link) {
     let ReverseLane { peer, lane } = reverse;
     // Registered with the lanes, so that queued envelopes can be sent when the transport stops.
     let Some(_guard) = shared.lanes.enter("oarlock-rev") else { return };
@@ -121,7 +121,7 @@ pub(super) fn run_reverse(shared: &Arc<Shared>, reverse: &ReverseLane, link: Lin
 
 /// Handles a broken connection, whose last envelopes may be lost. First clears the queue of envelopes that the owner
 /// will send again, and then reports the peer as unreachable.
-fn handle_break(shared: &Shared, peer: &Peer, lane: Lane) {
+fn handle_break(shared: &TransportState, peer: &Peer, lane: Lane) {
     if lane == Lane::Append {
         let dropped = peer.lane(lane).drop_appends();
         shared.counters.peer(peer.id, |stats| stats.dropped += dropped);
@@ -129,7 +129,7 @@ fn handle_break(shared: &Shared, peer: &Peer, lane: Lane) {
     shared.reporter.unreachable(peer.id);
 }
 
-fn use_link(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, mut link: Link) -> LinkEnd {
+fn use_link(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane, mut link: Link) -> LinkEnd {
     shared.counters.peer(peer.id, |stats| stats.connects += 1);
     log::debug!("the {} lane to {peer} is connected", lane.label());
     if lane == Lane::Message {
@@ -158,7 +158,7 @@ fn use_link(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, mut link: Link) 
     end
 }
 
-/// Reads the answers that have arrived, up to a limit. Returns the head of the last sign of life.
+/// Reads the answers that have arrived, up to a limit. Returns the head of the last keepalive.
 fn poll_replies(link: &mut Link) -> Result<Option<Bytes>, LinkEnd> {
     let mut alive = None;
     for _ in 0..MAX_REPLIES {
@@ -176,7 +176,12 @@ fn poll_replies(link: &mut Link) -> Result<Option<Bytes>, LinkEnd> {
 }
 
 /// Sends until the connection or the lane ends.
-fn send_queue(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, link: &mut Link) -> LinkEnd {
+fn send_queue(
+    shared: &Arc<TransportState>,
+    peer: &Arc<Peer>,
+    lane: Lane,
+    link: &mut Link,
+) -> LinkEnd {
     let mailbox: &Mailbox = peer.lane(lane);
     let _open = mailbox.open(Output::new(link));
     let (keepalive, idle) = (shared.options.keepalive(), shared.options.idle_timeout);
@@ -211,8 +216,8 @@ fn send_queue(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, link: &mut Lin
     }
 }
 
-/// Writes the next batch, or a sign of life if there is none.
-fn send(shared: &Shared, peer: &Peer, mailbox: &Mailbox) -> io::Result<()> {
+/// Writes the next batch, or a keepalive if there is none.
+fn send(shared: &TransportState, peer: &Peer, mailbox: &Mailbox) -> io::Result<()> {
     // Locked before the batch is taken from the queue: otherwise a caller could overtake it.
     let mut output = mailbox.output();
     let Some(output) = output.as_mut() else { return Ok(()) };
@@ -238,7 +243,7 @@ fn send(shared: &Shared, peer: &Peer, mailbox: &Mailbox) -> io::Result<()> {
     Ok(())
 }
 
-fn count_sent(shared: &Shared, peer: u64, sent: &[Envelope]) {
+fn count_sent(shared: &TransportState, peer: u64, sent: &[Envelope]) {
     let bytes = sent.iter().map(|envelope| envelope.content_len() as u64).sum::<u64>();
     shared.counters.peer(peer, |stats| {
         stats.sent_frames += sent.len() as u64;
@@ -247,7 +252,12 @@ fn count_sent(shared: &Shared, peer: u64, sent: &[Envelope]) {
 }
 
 /// Writes envelopes on the calling thread, if that does not block. Returns whether it has done so.
-pub(super) fn send_now(shared: &Shared, peer: &Peer, lane: Lane, envelopes: &[Envelope]) -> bool {
+pub(super) fn send_now(
+    shared: &TransportState,
+    peer: &Peer,
+    lane: Lane,
+    envelopes: &[Envelope],
+) -> bool {
     let is_sent = peer.lane(lane).send_now(envelopes);
     if is_sent {
         count_sent(shared, peer.id, envelopes);
@@ -256,7 +266,7 @@ pub(super) fn send_now(shared: &Shared, peer: &Peer, lane: Lane, envelopes: &[En
 }
 
 /// Whether an envelope is within the limits.
-pub(super) fn fits(envelope: &Envelope, limits: Limits) -> bool {
+pub(super) fn fits(envelope: &Envelope, limits: FrameLimits) -> bool {
     envelope.payloads.len() <= limits.payloads
         && body_len(&envelope.head, &envelope.payloads)
             .is_some_and(|len| len as usize <= limits.body)
@@ -267,7 +277,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::codec::{Key, seal};
+    use crate::codec::{ChecksumKey, seal};
     use crate::tcp::net::ReturnPath;
     use crate::tcp::wire::Wire;
 
@@ -276,7 +286,7 @@ mod tests {
     fn no_more_than_so_many_answers_are_read_at_once() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("it listens");
-        let (key, back) = Key::pair(1, 2);
+        let (key, back) = ChecksumKey::pair(1, 2);
         let mut flood = Vec::new();
         let mut theirs = back.clone();
         for _ in 0..3 * MAX_REPLIES {
@@ -286,13 +296,13 @@ mod tests {
             stream: Arc::new(Wire::new(stream)),
             key,
             replies: ReturnPath::new(flood, back),
-            limits: Limits::HANDSHAKE,
+            limits: FrameLimits::HANDSHAKE,
             resumes_snapshots: false,
             _registered: None,
             _permit: None,
         };
-        for turn in 0..3 {
-            assert!(matches!(poll_replies(&mut link), Ok(Some(_))), "they end in turn {turn}");
+        for round in 0..3 {
+            assert!(matches!(poll_replies(&mut link), Ok(Some(_))), "they end in turn {round}");
         }
         assert!(matches!(poll_replies(&mut link), Ok(None)), "all are read");
     }

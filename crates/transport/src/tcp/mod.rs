@@ -2,8 +2,8 @@
 //!
 //! Each side dials the connections on which it sends, one for each lane, so two members have four connections. `dial`
 //! and `accept` make the handshake; `lane` sends, and `inbound` receives; `peer` and `queue` hold the queued envelopes;
-//! `snapshot` sends and receives snapshots; `net` has deadlines, and the register of sockets with which `stop` wakes
-//! waiting threads.
+//! `snapshot_send` and `snapshot_receive` carry the transfers of `snapshot`; `wire` is a socket with or without TLS;
+//! `net` has deadlines, and the register of sockets with which `stop` wakes waiting threads.
 
 mod accept;
 mod backoff;
@@ -21,6 +21,9 @@ mod reverse;
 mod secure;
 mod shared;
 mod snapshot;
+mod snapshot_connect;
+mod snapshot_receive;
+mod snapshot_send;
 mod wire;
 
 mod url;
@@ -33,7 +36,7 @@ mod options;
 pub use options::TcpOptions;
 
 mod query;
-pub use query::{QueryError, query, query_members, query_with};
+pub use query::{query, query_members, query_with};
 
 use std::fmt;
 use std::io::{self, Read};
@@ -46,13 +49,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::outcome::Outcome;
+use crate::completion::SnapshotCompletion;
 use crate::{
     Envelope, Handler, Identity, Lane, PeerError, SnapshotDone, SnapshotEnvelope,
     SnapshotSendError, Stats, Transport,
 };
 use peer::Peer;
-use shared::Shared;
+use shared::TransportState;
 use url::PeerUrl;
 
 /// How long the envelopes queued for a removed peer may take to be sent.
@@ -69,7 +72,7 @@ pub enum TcpError {
     /// The transport cannot listen on an address: it is in use, or does not belong to this machine.
     #[error("cannot listen on {address}")]
     Listen {
-        /// The address.
+        /// The address as it was given.
         address: String,
         /// The operating system's error.
         source: io::Error,
@@ -77,13 +80,13 @@ pub enum TcpError {
     /// The identity of this member is invalid: it has id 0, or more than 16 URLs.
     #[error("unusable identity: {reason}")]
     Identity {
-        /// The reason.
+        /// The rule that the identity breaks.
         reason: &'static str,
     },
     /// The certificates do not fit the listeners, or do not say whom to trust.
     #[error("unusable certificates: {reason}")]
     Certificates {
-        /// The reason.
+        /// What is missing from the options.
         reason: &'static str,
     },
     /// The operating system cannot start another thread.
@@ -140,7 +143,7 @@ pub enum TcpError {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct TcpTransport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     addresses: Vec<SocketAddr>,
     /// The listeners, until the transport is started.
     listeners: Mutex<Vec<(TcpListener, Accepts)>>,
@@ -228,7 +231,7 @@ impl TcpTransport {
                 .map_err(|source| TcpError::Listen { address: "a given listener".into(), source })
         };
         let addresses = listeners.iter().map(address).collect::<Result<_, _>>()?;
-        let shared = Arc::new(Shared::new(identity, options));
+        let shared = Arc::new(TransportState::new(identity, options));
         Ok(Self { shared, addresses, listeners: Mutex::new(listeners) })
     }
 
@@ -372,7 +375,7 @@ fn by_lane(envelopes: Vec<Envelope>) -> Vec<((u64, Lane), Vec<Envelope>)> {
 }
 
 /// Starts a peer's threads.
-fn run_lanes(shared: &Arc<Shared>, peer: &Arc<Peer>) -> io::Result<()> {
+fn run_lanes(shared: &Arc<TransportState>, peer: &Arc<Peer>) -> io::Result<()> {
     Lane::ALL.into_iter().try_for_each(|lane| {
         let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
         let name = format!("oarlock-{}-{:x}", &lane.label()[..3], peer.id);
@@ -414,7 +417,7 @@ impl Transport for TcpTransport {
         content: Box<dyn Read + Send>,
         done: SnapshotDone,
     ) {
-        let outcome = Outcome::new(done);
+        let outcome = SnapshotCompletion::new(done);
         let peer = match self.begin_snapshot(&envelope) {
             Ok(peer) => peer,
             Err(error) => return outcome.report(Err(error)),
@@ -425,7 +428,8 @@ impl Transport for TcpTransport {
         let shared = Arc::clone(&self.shared);
         // If no thread can be started, the closure is dropped, and dropping `outcome` reports the failure.
         let _ = self.shared.threads.spawn(format!("oarlock-snap-{:x}", peer.id), move || {
-            let result = snapshot::send(&shared, &peer, &envelope, content, Arc::clone(&permit));
+            let result =
+                snapshot_send::send(&shared, &peer, &envelope, content, Arc::clone(&permit));
             shared.counters.peer(peer.id, |stats| match &result {
                 Ok(()) => stats.snapshots_sent += 1,
                 Err(_) => stats.snapshots_failed += 1,

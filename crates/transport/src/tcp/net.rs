@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use super::wire::{Sent, Wire};
 use crate::Refusal;
 use crate::codec::{
-    FrameError, HEADER_LEN, Key, Kind, Limits, encode_refusal, read_body, read_header, seal,
+    ChecksumKey, FrameError, FrameLimits, HEADER_LEN, Kind, encode_refusal, read_body, read_header,
+    seal,
 };
 
 /// The most slices that one `writev` takes (`IOV_MAX` on Linux).
@@ -20,7 +21,7 @@ const MAX_SLICES: usize = 1024;
 /// connection, and the other side might lose that frame.
 const LINGER_TIME: Duration = Duration::from_secs(1);
 
-/// A socket that is read until a deadline, and that sends signs of life while bytes arrive.
+/// A socket that is read until a deadline, and that sends keepalives while bytes arrive.
 #[derive(Debug)]
 pub(super) struct TimedReader {
     stream: Arc<Wire>,
@@ -30,10 +31,10 @@ pub(super) struct TimedReader {
     alive: AliveSignal,
 }
 
-/// Sends signs of life on a connection that the other side dialled.
+/// Sends keepalives on a connection that the other side dialled.
 #[derive(Debug)]
 pub(super) struct AliveSignal {
-    pub(super) key: Key,
+    pub(super) key: ChecksumKey,
     /// How often to send one while bytes arrive; `None` for never.
     pub(super) every: Option<Duration>,
     pub(super) last_sent: Instant,
@@ -44,7 +45,8 @@ pub(super) type Reader = BufReader<TimedReader>;
 
 impl TimedReader {
     pub(super) fn reader(stream: Arc<Wire>, deadline: Instant) -> Reader {
-        let alive = AliveSignal { key: Key::greeting(), every: None, last_sent: Instant::now() };
+        let alive =
+            AliveSignal { key: ChecksumKey::greeting(), every: None, last_sent: Instant::now() };
         let idle_timeout = Duration::MAX;
         BufReader::with_capacity(32 << 10, Self { stream, deadline, idle_timeout, alive })
     }
@@ -66,7 +68,7 @@ impl TimedReader {
 impl Read for TimedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.stream.read_until(self.deadline, self.idle_timeout, buffer)?;
-        // Also within a large frame: on a slow link, one can take longer than the other side waits for a sign of life.
+        // Also within a large frame: on a slow link, one can take longer than the other side waits for a keepalive.
         if self
             .alive
             .every
@@ -115,7 +117,12 @@ pub(super) fn write_with_stall_check(
 }
 
 /// Writes one small frame.
-pub(super) fn write_frame(stream: &Wire, key: &mut Key, kind: Kind, head: &[u8]) -> io::Result<()> {
+pub(super) fn write_frame(
+    stream: &Wire,
+    key: &mut ChecksumKey,
+    kind: Kind,
+    head: &[u8],
+) -> io::Result<()> {
     let mut frame = Vec::with_capacity(HEADER_LEN + head.len());
     if !seal::<&[u8]>(key, kind, head, &[], &mut frame) {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -125,7 +132,7 @@ pub(super) fn write_frame(stream: &Wire, key: &mut Key, kind: Kind, head: &[u8])
 }
 
 /// Sends a refusal, and closes the connection so that the other side can read it.
-pub(super) fn refuse(stream: &Wire, key: &mut Key, refusal: &Refusal) {
+pub(super) fn refuse(stream: &Wire, key: &mut ChecksumKey, refusal: &Refusal) {
     let _ = stream.set_write_timeout(LINGER_TIME);
     if write_frame(stream, key, Kind::Refusal, &encode_refusal(refusal)).is_ok() {
         close_gracefully(stream);
@@ -155,13 +162,13 @@ pub(super) fn close_gracefully(stream: &Wire) {
 #[derive(Debug)]
 pub(super) struct ReturnPath {
     arrived: Vec<u8>,
-    key: Key,
+    key: ChecksumKey,
     ended: bool,
 }
 
 impl ReturnPath {
     /// `arrived` are the bytes that were read ahead during the handshake.
-    pub(super) const fn new(arrived: Vec<u8>, key: Key) -> Self {
+    pub(super) const fn new(arrived: Vec<u8>, key: ChecksumKey) -> Self {
         Self { arrived, key, ended: false }
     }
 
@@ -218,7 +225,7 @@ impl ReturnPath {
     fn next(&mut self) -> Result<Option<(Kind, bytes::Bytes)>, FrameError> {
         let mut bytes = &self.arrived[..];
         if bytes.len() >= HEADER_LEN {
-            let header = read_header(&mut bytes, Limits::HANDSHAKE)?;
+            let header = read_header(&mut bytes, FrameLimits::HANDSHAKE)?;
             if bytes.len() >= header.len {
                 let (head, _) = read_body(&mut bytes, &header, &mut self.key)?;
                 self.arrived.drain(..HEADER_LEN + header.len);

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use crate::codec::Limits;
+use crate::codec::FrameLimits;
 
 /// Limits and deadlines. The defaults suit a cluster in one region.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Default for TcpOptions {
 }
 
 impl TcpOptions {
-    /// The defaults.
+    /// The defaults, which each setter names.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -74,8 +74,8 @@ impl TcpOptions {
         self
     }
 
-    /// The time without a sign of life after which either side closes a connection. Defaults to 5 s, as etcd's
-    /// `ConnReadTimeout`. Signs of life are sent three times as often.
+    /// The time without a keepalive after which either side closes a connection. Defaults to 5 s, as etcd's
+    /// `ConnReadTimeout`. Keepalives are sent three times as often.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.idle_timeout = timeout.max(Duration::from_millis(10));
@@ -92,7 +92,7 @@ impl TcpOptions {
 
     /// How long the receiver of a snapshot may take to store and accept it after its last byte, and how long the
     /// content may pause because the disk of either side is slow. Defaults to 120 s, for large files on slow disks. A
-    /// dead peer is noticed earlier, because its signs of life stop: after [`idle_timeout`] and
+    /// dead peer is noticed earlier, because its keepalives stop: after [`idle_timeout`] and
     /// [`snapshot_grace`](Self::snapshot_grace).
     ///
     /// [`idle_timeout`]: Self::idle_timeout
@@ -102,7 +102,7 @@ impl TcpOptions {
         self
     }
 
-    /// How long the sender of a snapshot dials again after its connection broke, to continue where it stopped (C5). The
+    /// How long the sender of a snapshot dials again after its connection broke, to continue where it stopped. The
     /// receiver waits one [`idle_timeout`](Self::idle_timeout) longer, because the sender may notice the break later.
     ///
     /// Defaults to 10 s, and is at most an hour. A longer time bridges longer outages, but delays the report of a
@@ -195,11 +195,11 @@ impl TcpOptions {
         self
     }
 
-    pub(super) const fn limits(&self) -> Limits {
-        Limits { body: self.max_frame, payloads: self.max_payloads }
+    pub(super) const fn limits(&self) -> FrameLimits {
+        FrameLimits { body: self.max_frame, payloads: self.max_payloads }
     }
 
-    /// How often a sign of life is sent.
+    /// How often a keepalive is sent.
     pub(super) fn keepalive(&self) -> Duration {
         self.idle_timeout / 3
     }

@@ -12,7 +12,7 @@ use super::dial::Link;
 use super::net::{write_all, write_all_vectored, write_frame};
 use super::wire::Wire;
 use crate::Envelope;
-use crate::codec::{Key, Kind, Limits, seal};
+use crate::codec::{ChecksumKey, FrameLimits, Kind, seal};
 
 /// The most bytes that a caller writes itself. Copying more would keep it from its work for longer than a wake takes.
 const MAX_DIRECT_BYTES: usize = 32 << 10;
@@ -49,8 +49,8 @@ impl BurstDetector {
 #[derive(Debug)]
 pub(super) struct Output {
     stream: Arc<Wire>,
-    key: Key,
-    limits: Limits,
+    key: ChecksumKey,
+    limits: FrameLimits,
     /// The last bytes of a caller's write, which the system did not take.
     unsent: Vec<u8>,
     scratch: Vec<u8>,
@@ -65,7 +65,7 @@ impl Output {
     }
 
     /// The limits of the frames that the other side reads.
-    pub(super) const fn limits(&self) -> Limits {
+    pub(super) const fn limits(&self) -> FrameLimits {
         self.limits
     }
 

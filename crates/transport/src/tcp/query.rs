@@ -9,73 +9,13 @@ use super::dial::{DialError, DialTimeouts, dial};
 use super::options::TcpOptions;
 use super::secure;
 use super::url::PeerUrl;
-use crate::codec::{FrameError, Greeting, Kind, Limits, Stranger};
-use crate::{PeerError, QUERY_MEMBERS, Refusal};
+use crate::codec::{FrameError, FrameLimits, Greeting, Kind};
+use crate::{PeerError, QUERY_MEMBERS, QueryError};
 
 /// The limit for an answer, in bytes.
 const MAX_ANSWER: usize = 1 << 20;
 /// The limit for a question, in bytes.
 const MAX_QUESTION: usize = 32 << 10;
-
-/// Why a query was not answered. The error is that of the last URL that was tried.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum QueryError {
-    /// A URL is invalid, or the list is empty.
-    #[error("{0}")]
-    Url(#[source] PeerError),
-    /// The question is longer than 32 KiB.
-    #[error("a question of {len} bytes is too long, {limit} are allowed")]
-    TooLong {
-        /// The length of kind and payload, in bytes.
-        len: usize,
-        /// The limit in bytes.
-        limit: usize,
-    },
-    /// This transport cannot send queries.
-    #[error("this transport cannot ask questions")]
-    Unsupported,
-    /// No process could be reached.
-    #[error("cannot reach {url}: {source}")]
-    Unreachable {
-        /// The URL that was tried.
-        url: String,
-        /// The operating system's error.
-        source: io::Error,
-    },
-    /// The process at this URL is no Oarlock member. Check the URL.
-    #[error("{url} {stranger}")]
-    Stranger {
-        /// The URL that was tried.
-        url: String,
-        /// The protocol that it speaks.
-        stranger: Stranger,
-    },
-    /// No TLS connection could be made: one side does not accept the other's certificate, or has none.
-    #[error("{url}: no TLS connection: {reason}")]
-    Insecure {
-        /// The URL that was tried.
-        url: String,
-        /// Whose certificate was refused, and why.
-        reason: String,
-    },
-    /// The answer was malformed, or did not arrive in time.
-    #[error("{url}: {source}")]
-    Broken {
-        /// The URL that was tried.
-        url: String,
-        /// What was wrong.
-        source: FrameError,
-    },
-    /// The member refused to answer.
-    #[error("{url}: {refusal}")]
-    Refused {
-        /// The URL that was tried.
-        url: String,
-        /// The refusal.
-        refusal: Refusal,
-    },
-}
 
 /// Sends a query to one URL after the other, until one answers. `timeout` limits the total time. Blocks the calling
 /// thread.
@@ -145,7 +85,7 @@ fn ask(
     time: Duration,
 ) -> Result<Bytes, QueryError> {
     let timeouts = DialTimeouts { connect: time, handshake: time, write: time };
-    let limits = Limits { body: MAX_ANSWER, payloads: 0 };
+    let limits = FrameLimits { body: MAX_ANSWER, payloads: 0 };
     let name = || url.as_str().to_owned();
     let hello = Greeting::query(kind);
     let dialled = secure::dialling(options, url)

@@ -1,7 +1,7 @@
 //! Reverse connections: the receiver dials, because the sender cannot dial the receiver.
 //!
 //! A member behind NAT, or one whose new URL the others do not know yet, can dial its peers, but they cannot dial it.
-//! Such a peer requests connections in its signs of life, on the message lane that the member has dialled. The member
+//! Such a peer requests connections in its keepalives, on the message lane that the member has dialled. The member
 //! opens them, and the peer sends on them. The peer keeps dialling, and uses ordinary connections again as soon as that
 //! works.
 
@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use super::dial::{DialError, Link};
 use super::inbound::{self, Connection, ConnectionSlot};
 use super::peer::Peer;
-use super::shared::{ConnectionPermit, Shared};
+use super::shared::{ConnectionPermit, TransportState};
 use super::wire::Wire;
 use crate::Lane;
 use crate::codec::{Purpose, Requests};
@@ -42,8 +42,8 @@ impl ReverseDialLimiter {
     }
 }
 
-/// Opens the reverse connections that `peer` requests in its sign of life, each on a new thread.
-pub(super) fn open(shared: &Arc<Shared>, peer: &Arc<Peer>, requests: &Bytes) {
+/// Opens the reverse connections that `peer` requests in its keepalive, each on a new thread.
+pub(super) fn open(shared: &Arc<TransportState>, peer: &Arc<Peer>, requests: &Bytes) {
     let (_, pause) = shared.options.backoff;
     for purpose in Requests::read(requests) {
         if peer.reverse_dials.begin(purpose, pause) {
@@ -57,7 +57,7 @@ pub(super) fn open(shared: &Arc<Shared>, peer: &Arc<Peer>, requests: &Bytes) {
 }
 
 /// Dials the peer, and receives what it sends.
-fn receive(shared: &Arc<Shared>, peer: &Arc<Peer>, purpose: Purpose) {
+fn receive(shared: &Arc<TransportState>, peer: &Arc<Peer>, purpose: Purpose) {
     let Some(handler) = shared.handler.get() else { return };
     let slot = shared.slot(peer.id, purpose.received());
     let before = slot.newest();
@@ -140,7 +140,7 @@ impl ReverseSnapshotSlot {
 /// Gets a connection for a snapshot to a peer that could not be dialled because of `error`. The peer opens it, if it is
 /// connected to this member and supports that.
 pub(super) fn snapshot_link(
-    shared: &Shared,
+    shared: &TransportState,
     peer: &Peer,
     error: DialError,
 ) -> Result<Link, DialError> {
@@ -172,7 +172,7 @@ impl Drop for ReverseLane {
 impl Accepted {
     /// Accepts a connection with this purpose, if it is a reverse one and was requested.
     pub(super) fn take(
-        shared: &Shared,
+        shared: &TransportState,
         id: u64,
         purpose: Purpose,
         stream: &Arc<Wire>,

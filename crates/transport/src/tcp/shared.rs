@@ -13,19 +13,19 @@ use super::log_limiter::LogLimiter;
 use super::net::{Sockets, write_frame};
 use super::options::TcpOptions;
 use super::peer::Peer;
-use super::secure::{self, Insecure, Secure};
+use super::secure;
 use super::snapshot::IncomingSnapshots;
 use super::url::PeerUrl;
-use super::wire::Wire;
+use super::wire::{Secure, TlsFailure, Wire};
 use crate::bandwidth::Bandwidth;
-use crate::codec::{FrameError, Greeting, Kind, Limits, Purpose, encode_refusal};
+use crate::codec::{FrameError, FrameLimits, Greeting, Kind, Purpose, encode_refusal};
+use crate::completion::InFlight;
 use crate::counters::{Counters, increment};
-use crate::outcome::InFlight;
 use crate::reporter::Reporter;
 use crate::threads::Threads;
 use crate::{Envelope, Handler, Identity, Refusal};
 
-pub(super) struct Shared {
+pub(super) struct TransportState {
     pub(super) identity: Identity,
     pub(super) options: TcpOptions,
     pub(super) handler: OnceLock<Arc<dyn Handler>>,
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     log_limiter: LogLimiter,
 }
 
-impl Shared {
+impl TransportState {
     pub(super) fn new(identity: Identity, options: TcpOptions) -> Self {
         Self {
             identity,
@@ -178,10 +178,10 @@ impl Shared {
                 self.counters.update(|stats| increment(&mut stats.faults, stranger.label()));
             }
             DialError::Frame(error) => self.count_fault(error),
-            DialError::Insecure(Insecure::Refused { label, .. }) => {
+            DialError::Insecure(TlsFailure::Refused { label, .. }) => {
                 self.counters.update(|stats| increment(&mut stats.faults, label));
             }
-            DialError::Insecure(Insecure::Io(_)) | DialError::Io(_) | DialError::Stopping => {}
+            DialError::Insecure(TlsFailure::Io(_)) | DialError::Io(_) | DialError::Stopping => {}
         }
         Err(error)
     }
@@ -202,7 +202,7 @@ impl Shared {
         let ours = self.greeting(handler, purpose, peer.id);
         let sockets =
             Some(if purpose == Purpose::Snapshot { &peer.snapshot_sockets } else { &self.sockets });
-        let dialled = dial(url, side, &ours, None, timeouts, Limits::HANDSHAKE, sockets)?;
+        let dialled = dial(url, side, &ours, None, timeouts, FrameLimits::HANDSHAKE, sockets)?;
         if dialled.kind != Kind::Welcome {
             return Err(DialError::Frame(FrameError::Malformed("expected a welcome")));
         }
@@ -314,7 +314,7 @@ impl Shared {
     }
 
     /// Drops an envelope that is larger than a frame may be on either side, and can never be sent.
-    pub(super) fn drop_too_large(&self, id: u64, envelope: &Envelope, limits: Limits) {
+    pub(super) fn drop_too_large(&self, id: u64, envelope: &Envelope, limits: FrameLimits) {
         self.counters.peer(id, |stats| {
             stats.dropped += 1;
             stats.too_large += 1;
@@ -322,7 +322,7 @@ impl Shared {
         self.reporter.unreachable(id);
         if self.log_limiter.may_log("too_large", id) {
             let (bytes, payloads) = (envelope.content_len(), envelope.payloads.len());
-            let Limits { body: max_bytes, payloads: max_payloads } = limits;
+            let FrameLimits { body: max_bytes, payloads: max_payloads } = limits;
             log::error!(
                 "dropped a message of type {} with {bytes} bytes in {payloads} payloads to {}: a frame to it \
                  has at most {max_bytes} bytes and {max_payloads} payloads; give both members frames that hold it",
@@ -335,14 +335,14 @@ impl Shared {
 
 /// Counts a connection against a limit, until it is dropped.
 pub(super) struct ConnectionPermit {
-    shared: Arc<Shared>,
-    counter_of: fn(&Shared) -> &AtomicUsize,
+    shared: Arc<TransportState>,
+    counter_of: fn(&TransportState) -> &AtomicUsize,
 }
 
 impl ConnectionPermit {
     pub(super) fn acquire(
-        shared: &Arc<Shared>,
-        counter_of: fn(&Shared) -> &AtomicUsize,
+        shared: &Arc<TransportState>,
+        counter_of: fn(&TransportState) -> &AtomicUsize,
         limit: usize,
     ) -> Option<Self> {
         let counter = counter_of(shared);
@@ -353,7 +353,7 @@ impl ConnectionPermit {
     }
 
     /// A permit for one of the admitted connections. Their number is limited, because ids are not proven.
-    pub(super) fn admitted(shared: &Arc<Shared>) -> Option<Self> {
+    pub(super) fn admitted(shared: &Arc<TransportState>) -> Option<Self> {
         Self::acquire(shared, |shared| &shared.admitted, shared.options.max_admitted)
     }
 }

@@ -2,7 +2,9 @@
 
 use std::io;
 
-use super::member::{CLUSTER, Member, RECEIVER, SENDER, STRANGER, connected_pair, hello, pair};
+use super::member::{
+    CLUSTER, Member, RECEIVER, SENDER, UNKNOWN_MEMBER, connected_pair, hello, pair,
+};
 use super::{Check, TransportFixture};
 use crate::{PeerError, Refusal};
 
@@ -44,8 +46,11 @@ fn invalid_peers_are_refused<F: TransportFixture>(fixture: &mut F) {
     let (transport, urls) = (&sender.transport, &receiver.urls);
     assert_eq!(transport.add_peer(0, urls), Err(PeerError::ZeroId));
     assert_eq!(transport.add_peer(SENDER, urls), Err(PeerError::OwnId { id: SENDER }));
-    assert_eq!(transport.update_peer(STRANGER, urls), Err(PeerError::Unknown { id: STRANGER }));
-    transport.remove_peer(STRANGER);
+    assert_eq!(
+        transport.update_peer(UNKNOWN_MEMBER, urls),
+        Err(PeerError::Unknown { id: UNKNOWN_MEMBER })
+    );
+    transport.remove_peer(UNKNOWN_MEMBER);
     transport.stop();
     assert_eq!(transport.add_peer(RECEIVER, urls), Err(PeerError::Stopped));
 }

@@ -19,7 +19,7 @@ pub(super) const CLUSTER: u64 = 0xc1;
 pub(super) const SENDER: u64 = 1;
 pub(super) const RECEIVER: u64 = 2;
 /// An id that no transport has.
-pub(super) const STRANGER: u64 = 9;
+pub(super) const UNKNOWN_MEMBER: u64 = 9;
 pub(super) const SNAPSHOT_HEAD: &str = "the head of a snapshot";
 /// How long the suite watches for an event that must not happen.
 pub(super) const WATCH_TIME: Duration = Duration::from_millis(200);
@@ -235,7 +235,7 @@ impl Member {
         to: u64,
         len: u64,
         content: impl Read + Send + 'static,
-    ) -> Outcome {
+    ) -> SnapshotResult {
         let (sender, result) = channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.transport.send_snapshot(
@@ -243,7 +243,7 @@ impl Member {
             Box::new(content),
             done,
         );
-        Outcome { result, timeout: self.timeout }
+        SnapshotResult { result, timeout: self.timeout }
     }
 }
 
@@ -256,12 +256,12 @@ impl Drop for Member {
 }
 
 /// The call of a snapshot's `done`.
-pub(super) struct Outcome {
+pub(super) struct SnapshotResult {
     result: Receiver<Result<(), SnapshotSendError>>,
     timeout: Duration,
 }
 
-impl Outcome {
+impl SnapshotResult {
     #[track_caller]
     pub(super) fn wait(self) -> Result<(), SnapshotSendError> {
         self.result.recv_timeout(self.timeout).expect("`done` was not called")

@@ -4,7 +4,7 @@ use std::io::{self, Cursor, Read};
 use std::thread;
 
 use super::member::{
-    POLL_INTERVAL, RECEIVER, SENDER, SNAPSHOT_HEAD, STRANGER, Snapshot, connected_pair,
+    POLL_INTERVAL, RECEIVER, SENDER, SNAPSHOT_HEAD, Snapshot, UNKNOWN_MEMBER, connected_pair,
 };
 use super::{Check, TransportFixture};
 use crate::{Refusal, SnapshotEnvelope, SnapshotSendError, Transport};
@@ -108,7 +108,7 @@ fn every_snapshot_has_an_outcome<F: TransportFixture>(fixture: &mut F) {
     ];
     for (event, interrupt) in cases {
         let (sender, receiver) = connected_pair(fixture);
-        let to_stranger = sender.send_snapshot(STRANGER, 0, io::empty());
+        let to_stranger = sender.send_snapshot(UNKNOWN_MEMBER, 0, io::empty());
         assert!(to_stranger.wait().is_err(), "a snapshot to an unknown peer succeeded");
         let running = sender.send_snapshot(RECEIVER, SnapshotEnvelope::UNKNOWN_LEN, Endless);
         sender.wait_for("a call of `receive_snapshot`", || receiver.state().snapshots_begun > 0);

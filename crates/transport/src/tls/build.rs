@@ -13,17 +13,17 @@ use rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig, SupportedProto
 use super::algorithms::{KEYS, with_public_half};
 use super::files::{Contents, certificates, private_key};
 use super::options::{TlsOptions, TlsVersion, Trust};
-use super::own::Own;
+use super::own::OwnCertificates;
 use super::rules::{AcceptAnyServer, AllowList, Verifier};
 use super::trust::TrustStore;
 use super::{HandshakeFault, TlsError, suites};
 
 /// The configurations for new connections.
 #[derive(Clone, Debug)]
-pub(super) struct Loaded {
+pub(super) struct TlsConfigs {
     pub(super) acceptor: Arc<ServerConfig>,
     pub(super) dialler: Option<Arc<ClientConfig>>,
-    pub(super) own: Own,
+    pub(super) own: OwnCertificates,
 }
 
 type Chain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -48,7 +48,7 @@ pub(super) fn check(options: &TlsOptions) -> Result<(), TlsError> {
     suites::provider(options).map(drop)
 }
 
-pub(super) fn load(options: &TlsOptions, contents: &Contents) -> Result<Loaded, TlsError> {
+pub(super) fn load(options: &TlsOptions, contents: &Contents) -> Result<TlsConfigs, TlsError> {
     let provider = Arc::new(suites::provider(options)?);
     let own = chain(&provider, &options.cert, &contents.cert, &options.key, &contents.key)?;
     let verifier = verifier(options, contents, &provider)?;
@@ -66,12 +66,12 @@ pub(super) fn load(options: &TlsOptions, contents: &Contents) -> Result<Loaded, 
         (None, _) => None,
     };
     let ((dialler_chain, _), (dialler_path, _)) = &dialler;
-    let shown = Own {
+    let shown = OwnCertificates {
         accepting: (options.cert.clone(), own.0.clone()),
         dialling: (dialler_path.into(), dialler_chain.clone()),
         verifier: verifier.clone(),
     };
-    Ok(Loaded {
+    Ok(TlsConfigs {
         acceptor: acceptor(options, &provider, own, verifier)?,
         dialler: match dialling {
             Some(verifier) => Some(self::dialler(options, &provider, dialler, verifier)?),

@@ -12,7 +12,7 @@ pub enum TlsError {
     /// The operating system refuses to read a file.
     #[error("cannot read {}: {source}", path.display())]
     Read {
-        /// The file.
+        /// The file that cannot be read.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
@@ -20,7 +20,7 @@ pub enum TlsError {
     /// A file lacks the expected certificate, key or list. Perhaps two files were exchanged.
     #[error("{} holds no {wanted}, but {found}", path.display())]
     Lacks {
-        /// The file.
+        /// The file with other content than expected.
         path: PathBuf,
         /// What was expected.
         wanted: &'static str,
@@ -30,9 +30,9 @@ pub enum TlsError {
     /// The content of a file is damaged, or of a kind that is not supported.
     #[error("{}: {reason}", path.display())]
     Unusable {
-        /// The file.
+        /// The file that cannot be used.
         path: PathBuf,
-        /// What is wrong.
+        /// What is damaged or not supported.
         reason: String,
     },
     /// The key does not belong to the certificate.
@@ -46,7 +46,7 @@ pub enum TlsError {
     /// The options exclude each other, or name something unknown.
     #[error("{reason}")]
     Options {
-        /// The reason.
+        /// Which options are wrong, and why.
         reason: String,
     },
     /// This side's own certificate fails the checks that it makes of others. For an

@@ -11,7 +11,7 @@ use x509_cert::der::oid::db::DB;
 use x509_cert::der::{DateTime, Reader, SliceReader};
 
 use super::algorithms::KEYS;
-use super::limits::Unfit;
+use super::constraints::ConstraintViolation;
 
 /// Why a handshake failed. The text is about the other side, and continues a sentence such as "refused 10.0.0.7: ".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,16 +78,16 @@ pub enum HandshakeFault {
     /// The other side has refused this one, with a TLS alert. Its log says more.
     #[error("it refused this side: {reason}; see its log")]
     Refused {
-        /// The reason.
+        /// The alert that the other side sent.
         reason: String,
     },
     /// The two have no TLS version or cipher suite in common.
     #[error("it has no TLS version or cipher suite in common with this side: {reason}")]
     Incompatible {
-        /// The details.
+        /// What the two sides do not have in common.
         reason: String,
     },
-    /// Anything else.
+    /// A failure that no other variant describes.
     #[error("the TLS handshake failed: {reason}")]
     Other {
         /// rustls's message.
@@ -101,7 +101,7 @@ pub enum HandshakeFault {
     UnfitIssuer {
         /// The subject of the issuer's certificate.
         issuer: String,
-        /// The limit.
+        /// The constraint that the issuer breaks.
         reason: String,
     },
     /// The certificate, or one above it, has a form or an algorithm that cannot be checked here.
@@ -230,11 +230,13 @@ pub(super) fn of_path(error: webpki::Error) -> Error {
 }
 
 /// The error that a verifier returns if a pinned certificate is used beyond its own limits.
-pub(super) fn of_pinned(unfit: Unfit, time: UnixTime) -> Error {
+pub(super) fn of_pinned(unfit: ConstraintViolation, time: UnixTime) -> Error {
     let unix = |date: DateTime| UnixTime::since_unix_epoch(date.unix_duration());
     match unfit {
-        Unfit::Expired(at) => CertificateError::ExpiredContext { time, not_after: unix(at) },
-        Unfit::NotYetValid(at) => {
+        ConstraintViolation::Expired(at) => {
+            CertificateError::ExpiredContext { time, not_after: unix(at) }
+        }
+        ConstraintViolation::NotYetValid(at) => {
             CertificateError::NotValidYetContext { time, not_before: unix(at) }
         }
         _ => CertificateError::InvalidPurpose,

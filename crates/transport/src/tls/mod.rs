@@ -44,8 +44,8 @@ pub use own::Role;
 
 mod algorithms;
 mod build;
+mod constraints;
 mod files;
-mod limits;
 mod revocation;
 mod rules;
 mod signed;

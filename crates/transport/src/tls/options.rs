@@ -87,7 +87,7 @@ impl TlsOptions {
 
     /// Demands a certificate from one of the CAs in this file: on accepted and on dialled connections.
     ///
-    /// A certificate in the file is also accepted as itself, whoever has issued it. It issues others only within its
+    /// A certificate in the file is also accepted as itself, whatever its issuer. It issues others only within its
     /// limits: its dates, `CA:TRUE`, its key usages and its path length.
     #[must_use]
     pub fn trusted_ca(mut self, file: impl Into<PathBuf>) -> Self {

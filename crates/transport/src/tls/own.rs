@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::limits::Purpose;
+use super::constraints::Purpose;
 use super::rules::Verifier;
 use super::{Certificate, HandshakeFault, TlsError};
 
@@ -27,13 +27,13 @@ pub(super) type OwnChain = (PathBuf, Vec<CertificateDer<'static>>);
 
 /// This side's certificates, and its checks for those of others.
 #[derive(Clone, Debug)]
-pub(super) struct Own {
+pub(super) struct OwnCertificates {
     pub(super) accepting: OwnChain,
     pub(super) dialling: OwnChain,
     pub(super) verifier: Option<Arc<Verifier>>,
 }
 
-impl Own {
+impl OwnCertificates {
     pub(super) fn certificate(&self) -> Certificate {
         Certificate::new(&self.accepting.1[0])
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use rustls::{ClientConfig, ServerConfig};
 
-use super::build::{self, Loaded};
+use super::build::{self, TlsConfigs};
 use super::files::Contents;
 use super::{Role, TlsError, TlsOptions, own};
 
@@ -20,7 +20,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Certificates in use. Clones share them.
 ///
-/// New connections use the files as they are now (C3): [`refresh`](Self::refresh) reads them again. If they cannot be
+/// New connections use the files as they are now: [`refresh`](Self::refresh) reads them again. If they cannot be
 /// used, for instance because only one of two has been replaced so far, the last good ones stay in use, and the log
 /// says so. Connections that exist are not affected.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ impl std::panic::RefUnwindSafe for Tls {}
 
 struct Inner {
     options: TlsOptions,
-    loaded: RwLock<Loaded>,
+    loaded: RwLock<TlsConfigs>,
     last_read: Mutex<LastRead>,
     /// The role of the first successful `check_own`.
     role: OnceLock<Role>,
@@ -62,7 +62,7 @@ impl Tls {
         Ok(Self(Arc::new(Inner { options, loaded, last_read, role })))
     }
 
-    /// Checks this side's certificates as it checks those of others (C9). Call it at a start, before anything is
+    /// Checks this side's certificates as it checks those of others. Call it at a start, before anything is
     /// written; [`TcpTransport`](crate::TcpTransport) calls it when it is created.
     ///
     /// A member's other faults are logged as warnings, once: its peers may trust other CAs. So are all faults of files

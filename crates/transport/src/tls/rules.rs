@@ -7,7 +7,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::algorithms::KEYS;
-use super::limits::Purpose;
+use super::constraints::Purpose;
 use super::trust::TrustStore;
 use super::{Certificate, HandshakeFault};
 

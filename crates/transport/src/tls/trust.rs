@@ -11,8 +11,8 @@ use rustls::{DistinguishedName, Error};
 use webpki::{EndEntityCert, VerifiedPath};
 
 use super::algorithms::{KEYS, SIGNATURES};
+use super::constraints::{CaConstraints, ConstraintViolation, Purpose};
 use super::files::certificates;
-use super::limits::{Limits, Purpose, Unfit};
 use super::revocation::Revocations;
 use super::signed::Signed;
 use super::{Certificate, HandshakeFault, TlsError, fault};
@@ -34,7 +34,7 @@ pub(super) struct TrustStore {
 struct Entry {
     certificate: Certificate,
     key: SubjectPublicKeyInfoDer<'static>,
-    limits: Option<Limits>,
+    limits: Option<CaConstraints>,
     /// Whether a list of its issuer names it.
     is_listed: bool,
     /// Whether it is listed and no root, or is below such a certificate.
@@ -49,10 +49,10 @@ impl TrustStore {
         ignores_limits: bool,
     ) -> Result<Self, TlsError> {
         let (mut anchors, mut entries) = (Vec::new(), Vec::new());
-        for (place, der) in (1..).zip(certificates(path, bytes)?) {
+        for (number, der) in (1..).zip(certificates(path, bytes)?) {
             let Ok(anchor) = webpki::anchor_from_trusted_cert(&der) else {
                 log::warn!(
-                    "{}: certificate {place} cannot be read, and is skipped",
+                    "{}: certificate {number} cannot be read, and is skipped",
                     path.display()
                 );
                 continue;
@@ -60,7 +60,7 @@ impl TrustStore {
             entries.push(Entry {
                 certificate: Certificate::new(&der),
                 key: webpki::spki_for_anchor(&anchor),
-                limits: Limits::parse(&der).ok(),
+                limits: CaConstraints::parse(&der).ok(),
                 is_listed: false,
                 is_revoked: false,
             });
@@ -210,19 +210,19 @@ impl TrustStore {
             }
             key = certificate.subject_public_key_info();
         }
-        // A pinned certificate comes here only if `Limits` cannot read it. webpki has checked its dates and usage.
+        // A pinned certificate comes here only if `CaConstraints` cannot read it. webpki has checked its dates and
+        // usage.
         let is_itself = trusted.certificate.as_der() == &*path.end_entity().der();
         if self.ignores_limits || is_itself {
             return Ok(());
         }
-        let unfit = |issuer: &Certificate, reason: Unfit| HandshakeFault::UnfitIssuer {
-            issuer: issuer.subject(),
-            reason: reason.to_string(),
+        let unfit = |issuer: &Certificate, reason: ConstraintViolation| {
+            HandshakeFault::UnfitIssuer { issuer: issuer.subject(), reason: reason.to_string() }
         };
         // The only limit of an intermediate certificate that webpki does not check.
         for der in path.intermediate_certificates().map(webpki::Cert::der) {
-            if Limits::parse(&der).is_ok_and(|limits| !limits.signs_certificates) {
-                return Err(unfit(&Certificate::new(&der), Unfit::KeyUsage));
+            if CaConstraints::parse(&der).is_ok_and(|limits| !limits.signs_certificates) {
+                return Err(unfit(&Certificate::new(&der), ConstraintViolation::KeyUsage));
             }
         }
         let below = path.intermediate_certificates().count();
@@ -231,14 +231,21 @@ impl TrustStore {
 }
 
 impl Entry {
-    fn may_issue(&self, below: usize, purpose: Purpose, now: UnixTime) -> Result<(), Unfit> {
-        let limits = self.limits.as_ref().ok_or(Unfit::Unreadable)?;
+    fn may_issue(
+        &self,
+        below: usize,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), ConstraintViolation> {
+        let limits = self.limits.as_ref().ok_or(ConstraintViolation::Unreadable)?;
         limits.check_issuer(below).and(limits.check_use(purpose, now))
     }
 
     /// Whether it is no CA, and so is trusted only as itself.
     fn is_pin(&self) -> bool {
-        self.limits.as_ref().is_some_and(|it| it.check_issuer(0) == Err(Unfit::NoAuthority))
+        self.limits
+            .as_ref()
+            .is_some_and(|it| it.check_issuer(0) == Err(ConstraintViolation::NoAuthority))
     }
 
     fn warn_if_unfit(&self, path: &Path, ignores_limits: bool) {

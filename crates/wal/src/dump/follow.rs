@@ -75,7 +75,7 @@ impl Follow {
     ///
     /// # Errors
     /// [`Error::Corrupt`] where a frame does not read back and later ones do; [`Error::NotFound`] if the log is gone;
-    /// [`Error::UnknownVersion`], [`Error::Io`]. Polling after an error tries the same place again.
+    /// [`Error::UnknownVersion`], [`Error::Io`]. Polling after an error tries the same position again.
     pub fn poll(&mut self) -> Result<News, Error> {
         let surveyed = match self.current.take() {
             Some(surveyed) => surveyed,
@@ -184,8 +184,8 @@ impl Follow {
                     return Ok(Some(found));
                 }
                 // The header is whole, and the body extends beyond the bytes read ahead.
-                Err(Fault { damage: Damage::Bounds { found }, at: place })
-                    if place == at && len < left && found > len / 2 =>
+                Err(Fault { damage: Damage::Bounds { found }, at: position })
+                    if position == at && len < left && found > len / 2 =>
                 {
                     len = left.min(found.saturating_add(READ_AHEAD));
                 }

@@ -24,7 +24,7 @@ pub struct Record {
     pub mark: Lsn,
     /// Whether the batch goes on with the next record.
     pub more: bool,
-    /// The contents.
+    /// What the record holds.
     #[serde(flatten)]
     pub content: Content,
 }
@@ -62,7 +62,7 @@ pub enum Content {
     },
     /// The owner's metadata.
     Metadata {
-        /// The bytes.
+        /// The metadata as the owner gave it.
         #[serde(serialize_with = "hex")]
         metadata: Bytes,
     },
@@ -91,7 +91,7 @@ pub enum Content {
     },
     /// A record whose kind, or one of whose flags, this version does not know.
     Unknown {
-        /// Its kind.
+        /// The number of the kind in the frame's header.
         kind: u8,
     },
 }

@@ -5,7 +5,7 @@ use std::io::IoSlice;
 use prost::Message;
 
 use super::frame::{ENTRY_HEADER, FRAME_HEADER, HARD_STATE_LEN, Kind, MARK_ID_LEN, MORE};
-use super::{Checkpoint, Key, padded};
+use super::{Checkpoint, ChecksumKey, padded};
 use crate::{Batch, Entry, HardState, Lsn, SnapshotMark};
 
 /// Bytes that a batch takes.
@@ -91,7 +91,7 @@ impl Staging {
 /// Encodes consecutive frames, the first for a given position.
 pub(crate) struct Encoder<'a> {
     out: &'a mut Staging,
-    key: Key,
+    key: ChecksumKey,
     /// The position of the first byte.
     base: Lsn,
     /// The checksum of the last frame.
@@ -101,7 +101,13 @@ pub(crate) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    pub(crate) fn new(out: &'a mut Staging, key: Key, base: Lsn, prev: u32, mark: Lsn) -> Self {
+    pub(crate) fn new(
+        out: &'a mut Staging,
+        key: ChecksumKey,
+        base: Lsn,
+        prev: u32,
+        mark: Lsn,
+    ) -> Self {
         Self { out, key, base, prev, mark }
     }
 
@@ -187,11 +193,11 @@ impl<'a> Encoder<'a> {
 
     fn frame(&mut self, kind: Kind, more: bool, first: u64, parts: &[&[u8]]) {
         let (start, at) = self.begin_frame();
-        let (body, place) = (self.out.bytes.len(), self.position());
+        let (body, position) = (self.out.bytes.len(), self.position());
         parts.iter().for_each(|part| self.out.bytes.extend_from_slice(part));
         let n = self.out.bytes.len() - body;
         self.out.bytes.resize(body + padded(n), 0);
-        let digest = self.key.crc(place, &self.out.bytes[body..]);
+        let digest = self.key.crc(position, &self.out.bytes[body..]);
         self.end_frame((start, at), kind, more, n, first, digest);
     }
 
@@ -240,7 +246,7 @@ mod tests {
     const FRAMES: usize = 6;
 
     /// A checkpoint and a batch of every kind, as they stand in a segment.
-    fn sample(key: Key) -> Vec<u8> {
+    fn sample(key: ChecksumKey) -> Vec<u8> {
         let mut frames = Staging::default();
         let mark = Lsn::new(SegmentId(2), 99 * 8);
         let mut encoder = Encoder::new(&mut frames, key, first_frame(SEGMENT), PREVIOUS_CRC, mark);
@@ -265,7 +271,7 @@ mod tests {
     /// Sharing payloads does not change the bytes that are written.
     #[test]
     fn shared_payloads_are_encoded_as_copied_ones() {
-        let key = Key(7);
+        let key = ChecksumKey(7);
         let payload = |len: usize| (0..len).map(|i| i as u8).collect::<Vec<_>>();
         let lens =
             [MIN_SHARED_LEN, 3, MIN_SHARED_LEN + 3, 0, MIN_SHARED_LEN - 1, 3 * MIN_SHARED_LEN + 7];
@@ -289,7 +295,7 @@ mod tests {
         assert_eq!((copied.3, shared.3), (true, false));
     }
 
-    fn frames(bytes: &[u8], key: Key) -> Vec<Frame<'_>> {
+    fn frames(bytes: &[u8], key: ChecksumKey) -> Vec<Frame<'_>> {
         let mut frames: Vec<Frame<'_>> = Vec::new();
         loop {
             let at = frames.last().map_or(FRAMES_START, |frame| frame.end().offset());
@@ -302,7 +308,7 @@ mod tests {
 
     #[test]
     fn what_is_encoded_is_decoded() {
-        let key = Key(7);
+        let key = ChecksumKey(7);
         let bytes = sample(key);
         let frames = frames(&bytes, key);
         let kinds: Vec<_> = frames.iter().filter_map(Frame::known).collect();
@@ -324,7 +330,7 @@ mod tests {
     /// W3: every byte of a frame is under a checksum.
     #[test]
     fn no_flipped_bit_goes_unnoticed() {
-        let key = Key(7);
+        let key = ChecksumKey(7);
         let bytes = sample(key);
         for bit in FRAMES_START as usize * 8..bytes.len() * 8 {
             let mut bad = bytes.clone();
@@ -341,12 +347,12 @@ mod tests {
     /// W4: a frame is valid only at its own position, in its own log.
     #[test]
     fn a_frame_elsewhere_is_no_frame() {
-        let key = Key(7);
+        let key = ChecksumKey(7);
         let bytes = sample(key);
         let found = |bytes: &[u8], key, segment| HeaderSearch::new(bytes, key, segment, 0).count();
         assert_eq!(found(&bytes, key, SEGMENT), FRAMES);
         assert_eq!(found(&bytes, key, SegmentId(4)), 0);
-        assert_eq!(found(&bytes, Key(8), SEGMENT), 0);
+        assert_eq!(found(&bytes, ChecksumKey(8), SEGMENT), 0);
         for shift in (8..200).step_by(8) {
             let mut moved = vec![0; shift];
             moved.extend(&bytes);
@@ -356,7 +362,7 @@ mod tests {
 
     #[test]
     fn a_cut_frame_is_a_fault_and_no_panic() {
-        let key = Key(7);
+        let key = ChecksumKey(7);
         let bytes = sample(key);
         for len in 0..bytes.len() {
             assert!(frames(&bytes[..len], key).len() < FRAMES, "{len} bytes");

@@ -1,7 +1,7 @@
 //! The footer of a sealed segment: the offsets of its entries, so that opening need not read its frames.
 
-use super::{FRAMES_START, Key, padded, u32_at, u64_at};
-use crate::{EntryId, Lsn, SegmentId};
+use super::{ChecksumKey, FRAMES_START, padded, u32_at, u64_at};
+use crate::{Batch, EntryId, Lsn, SegmentId};
 
 const MAGIC: [u8; 4] = *b"OARF";
 
@@ -57,7 +57,12 @@ impl Trailer {
     }
 
     /// Decodes the last bytes of a segment.
-    pub(crate) fn decode(bytes: &[u8], key: Key, segment: SegmentId, size: u32) -> FooterState {
+    pub(crate) fn decode(
+        bytes: &[u8],
+        key: ChecksumKey,
+        segment: SegmentId,
+        size: u32,
+    ) -> FooterState {
         let Some(bytes) = bytes.first_chunk::<{ Self::LEN }>() else { return FooterState::Missing };
         if bytes[8..12] != MAGIC || u32_at(bytes, 12) != segment.0 {
             return FooterState::Missing;
@@ -81,19 +86,19 @@ impl Trailer {
         if known && fits && checked() { FooterState::Valid(trailer) } else { FooterState::Damaged }
     }
 
-    fn encode(&self, key: Key, segment: SegmentId) -> [u8; Self::LEN] {
+    fn encode(&self, key: ChecksumKey, segment: SegmentId) -> [u8; Self::LEN] {
         let base = self.reset.unwrap_or_default();
         let flags = if self.reset.is_some() { RESET } else { 0 };
         let mut out = [0; Self::LEN];
         out[8..12].copy_from_slice(&MAGIC);
         let words = [segment.0, flags, self.n, self.terms, self.end, self.chain];
         // 36..40: reserved.
-        for (place, word) in out[12..36].chunks_exact_mut(4).zip(words) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (field, word) in out[12..36].chunks_exact_mut(4).zip(words) {
+            field.copy_from_slice(&word.to_le_bytes());
         }
-        for (place, word) in out[40..].chunks_exact_mut(8).zip([self.first, base.index, base.term])
+        for (field, word) in out[40..].chunks_exact_mut(8).zip([self.first, base.index, base.term])
         {
-            place.copy_from_slice(&word.to_le_bytes());
+            field.copy_from_slice(&word.to_le_bytes());
         }
         out[4..8].copy_from_slice(&self.crc.to_le_bytes());
         let crc = key.crc(Lsn::new(segment, Self::offset(self.size)), &out[4..]);
@@ -106,7 +111,7 @@ impl Trailer {
     pub(crate) fn terms(
         &self,
         bytes: &[u8],
-        key: Key,
+        key: ChecksumKey,
         segment: SegmentId,
     ) -> Option<Vec<(u64, u64)>> {
         let (table, trailer) = (self.table(), Self::offset(self.size));
@@ -156,7 +161,7 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    /// The offset of the table in a file of `size` bytes. `None` if there is no room for it behind the frames; the
+    /// The offset of the table in a file of `size` bytes. `None` if there is no space for it behind the frames; the
     /// segment then has no footer.
     pub(crate) fn table(&self, size: u32) -> Option<u32> {
         let len = len(self.offsets.len() as u64, self.terms.len() as u64);
@@ -164,8 +169,13 @@ impl Footer {
         (table >= self.end).then_some(table)
     }
 
-    /// The bytes of the footer for a file of `size` bytes, and their offset, if there is room.
-    pub(crate) fn encode(&self, key: Key, segment: SegmentId, size: u32) -> Option<(u32, Vec<u8>)> {
+    /// The bytes of the footer for a file of `size` bytes, and their offset, if there is space.
+    pub(crate) fn encode(
+        &self,
+        key: ChecksumKey,
+        segment: SegmentId,
+        size: u32,
+    ) -> Option<(u32, Vec<u8>)> {
         let table = self.table(size)?;
         let mut out = Vec::with_capacity((size - table) as usize);
         for offset in &self.offsets {
@@ -196,11 +206,45 @@ pub(crate) const fn len(n: u64, terms: u64) -> u64 {
     (4 * n).next_multiple_of(8) + 16 * terms + Trailer::LEN as u64
 }
 
+/// The number of entries in a segment, and of runs of terms. Overwritten entries may be included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FooterCounts {
+    pub(crate) entries: u64,
+    pub(crate) terms: u64,
+    /// The last term.
+    pub(crate) term: u64,
+}
+
+impl FooterCounts {
+    /// Adds the entries of a batch. Terms that go up and down within a batch, which never happens in a Raft log, are
+    /// not all counted. The footer may then not fit, and the segment has none. The same happens if one batch of many
+    /// terms fills a segment.
+    pub(crate) fn with(self, batch: &Batch<'_>) -> Self {
+        let Some((first, last)) = batch.entries.first().zip(batch.entries.last()) else {
+            return self;
+        };
+        let pairs = if first.term == last.term { &[] } else { batch.entries };
+        let changes = pairs.windows(2).filter(|pair| pair[0].term != pair[1].term).count() as u64;
+        let begun = u64::from(self.terms == 0 || self.term != first.term);
+        let entries = self.entries + batch.entries.len() as u64;
+        Self { entries, terms: self.terms + begun + changes, term: last.term }
+    }
+
+    pub(crate) fn footer_len(self) -> u64 {
+        len(self.entries, self.terms)
+    }
+
+    /// The minimal footer that a segment of its own must have space for. A batch is not refused because of many terms.
+    pub(crate) fn least_footer_len(self) -> u64 {
+        len(self.entries, self.terms.min(1))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const KEY: Key = Key(7);
+    const KEY: ChecksumKey = ChecksumKey(7);
     const SEGMENT: SegmentId = SegmentId(3);
     const SIZE: u32 = 16 << 10;
 
@@ -242,7 +286,7 @@ mod tests {
         assert_eq!([0, 4, 8].map(|i| u32_at(&file, table + i)), [12_400, 12_500, 12_700]);
     }
 
-    /// W3, W4: a checksum covers every byte, and is valid only in its own place.
+    /// W3, W4: a checksum covers every byte, and is valid only in its own position.
     #[test]
     fn a_flipped_bit_or_another_segment_invalidates_a_footer() {
         let file = written(&sample());

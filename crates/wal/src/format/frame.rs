@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Checkpoint, FRAMES_START, Key, padded, u32_at, u64_at};
+use super::{Checkpoint, ChecksumKey, FRAMES_START, padded, u32_at, u64_at};
 use crate::{Damage, HardState, Lsn, SegmentId, SnapshotMark};
 
 /// Bytes in front of a frame's body.
@@ -184,7 +184,7 @@ fn head_at(bytes: &[u8], lsn: Lsn) -> Option<EntryHead> {
 /// Decodes the frame at `offset` of a segment whose first bytes are `bytes`, and checks all of it.
 pub(crate) fn read_frame(
     bytes: &[u8],
-    key: Key,
+    key: ChecksumKey,
     segment: SegmentId,
     offset: u32,
 ) -> Result<Frame<'_>, Fault> {
@@ -193,7 +193,7 @@ pub(crate) fn read_frame(
 }
 
 /// Decodes the frame at the beginning of `rest`, whose position is `lsn`, and checks all of it.
-pub(crate) fn read_frame_from(rest: &[u8], key: Key, lsn: Lsn) -> Result<Frame<'_>, Fault> {
+pub(crate) fn read_frame_from(rest: &[u8], key: ChecksumKey, lsn: Lsn) -> Result<Frame<'_>, Fault> {
     let fault = |damage| Fault { at: lsn, damage };
     let Some(header) = rest.first_chunk::<FRAME_HEADER>() else {
         return Err(fault(Damage::Bounds { found: rest.len() as u32 }));
@@ -221,7 +221,7 @@ pub(crate) fn read_frame_from(rest: &[u8], key: Key, lsn: Lsn) -> Result<Frame<'
 }
 
 /// Checks a frame's body against the digest in its header: the checksum of the body, or of the entries' checksums.
-fn check_body(frame: &Frame<'_>, key: Key, digest: u32) -> Result<(), Fault> {
+fn check_body(frame: &Frame<'_>, key: ChecksumKey, digest: u32) -> Result<(), Fault> {
     let at = frame.lsn.plus(FRAME_HEADER);
     let mismatch = |at, expected, found| Fault { at, damage: Damage::Checksum { expected, found } };
     if frame.kind != Kind::Entries as u8 {
@@ -257,7 +257,7 @@ fn check_body(frame: &Frame<'_>, key: Key, digest: u32) -> Result<(), Fault> {
 #[inline]
 pub(crate) fn read_entry(
     bytes: &[u8],
-    key: Key,
+    key: ChecksumKey,
     lsn: Lsn,
     index: u64,
 ) -> Result<(u64, u8, std::ops::Range<usize>), Fault> {

@@ -1,11 +1,11 @@
 //! Searches for frame headers behind the end of the log. The caller decides what they prove.
 
 use super::frame::{FRAME_HEADER, Kind};
-use super::{Key, padded, read_entry, u32_at, u64_at};
+use super::{ChecksumKey, padded, read_entry, u32_at, u64_at};
 use crate::{EntryId, Lsn, SegmentId};
 
-/// The header of a frame behind a place where reading failed. Its own checksum is sufficient: the durable position that
-/// it names was correct when it was written, even if the body is damaged.
+/// The header of a frame behind a position where reading failed. Its own checksum is sufficient: the durable position
+/// that it names was correct when it was written, even if the body is damaged.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FoundHeader {
     pub(crate) lsn: Lsn,
@@ -18,7 +18,7 @@ pub(crate) struct FoundHeader {
 
 impl FoundHeader {
     /// The first entry, if it reads back.
-    pub(crate) fn first_entry(&self, bytes: &[u8], key: Key) -> Option<EntryId> {
+    pub(crate) fn first_entry(&self, bytes: &[u8], key: ChecksumKey) -> Option<EntryId> {
         let lsn = self.lsn.plus(FRAME_HEADER);
         let index = self.entries_from?;
         let (term, ..) = read_entry(bytes.get(lsn.offset() as usize..)?, key, lsn, index).ok()?;
@@ -30,14 +30,14 @@ impl FoundHeader {
 /// they contain (W8).
 pub(crate) struct HeaderSearch<'a> {
     bytes: &'a [u8],
-    key: Key,
+    key: ChecksumKey,
     segment: SegmentId,
     at: usize,
 }
 
 impl<'a> HeaderSearch<'a> {
     /// Searches the segment whose first bytes are `bytes`, from `offset` on.
-    pub(crate) fn new(bytes: &'a [u8], key: Key, segment: SegmentId, offset: u32) -> Self {
+    pub(crate) fn new(bytes: &'a [u8], key: ChecksumKey, segment: SegmentId, offset: u32) -> Self {
         Self { bytes, key, segment, at: padded(offset as usize) }
     }
 

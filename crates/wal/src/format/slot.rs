@@ -1,6 +1,6 @@
 //! Mark slots: an idle log records in them how far it is durable.
 
-use super::{Key, is_zero, u32_at, u64_at};
+use super::{ChecksumKey, is_zero, u32_at, u64_at};
 use crate::{EntryId, Lsn, SegmentId};
 
 /// The offsets of the two slots: each in a block of its own, and in another sector than the header copy there.
@@ -55,7 +55,7 @@ impl Slot {
         SLOT_OFFSETS[(self.counter % 2) as usize]
     }
 
-    pub(crate) fn encode(&self, key: Key, segment: SegmentId) -> [u8; Self::LEN] {
+    pub(crate) fn encode(&self, key: ChecksumKey, segment: SegmentId) -> [u8; Self::LEN] {
         let mut out = [0; Self::LEN];
         out[4..8].copy_from_slice(&self.durable.chain.to_le_bytes());
         out[8..16].copy_from_slice(&self.counter.to_le_bytes());
@@ -69,7 +69,7 @@ impl Slot {
     }
 
     /// Decodes the slot at `at`, whose offset is one of [`SLOT_OFFSETS`].
-    pub(crate) fn decode(bytes: &[u8], key: Key, at: Lsn) -> SlotState {
+    pub(crate) fn decode(bytes: &[u8], key: ChecksumKey, at: Lsn) -> SlotState {
         let Some(bytes) = bytes.first_chunk::<{ Self::LEN }>() else { return SlotState::Damaged };
         if is_zero(bytes) {
             return SlotState::Empty;
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_slot_counts_only_where_it_was_written() {
-        let (key, segment) = (Key(1), SegmentId(4));
+        let (key, segment) = (ChecksumKey(1), SegmentId(4));
         let durable = Position {
             lsn: Lsn::new(segment, 12_400),
             chain: 9,
@@ -113,7 +113,7 @@ mod tests {
         for moved in elsewhere {
             assert_eq!(Slot::decode(&bytes, key, moved), SlotState::Damaged);
         }
-        assert_eq!(Slot::decode(&bytes, Key(2), at), SlotState::Damaged);
+        assert_eq!(Slot::decode(&bytes, ChecksumKey(2), at), SlotState::Damaged);
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes;
             bad[bit / 8] ^= 1 << (bit % 8);

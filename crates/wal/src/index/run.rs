@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::format::{FRAMES_START, Footer, Key, Trailer, read_entry};
+use crate::format::{ChecksumKey, FRAMES_START, Footer, Trailer, read_entry};
 use crate::segment::Segment;
 use crate::{EntryId, Error, Lsn, SegmentId};
 
@@ -54,7 +54,7 @@ pub(crate) struct Piece {
     /// The offset of `bytes` in the file.
     start: u32,
     segment: SegmentId,
-    key: Key,
+    key: ChecksumKey,
     pub(crate) first: u64,
     pub(crate) len: usize,
     /// The part of the footer's table that is still to be read: its position in the file, and the number of offsets.
@@ -146,7 +146,7 @@ impl Run {
         Some(Sealed { segment: self.segment.clone(), footer: Some(footer) })
     }
 
-    /// The footer is on disk, if there was room for it: frees the offsets in memory.
+    /// The footer is on disk, if there was space for it: frees the offsets in memory.
     pub(super) fn footer_written(&mut self) {
         if let Offsets::Sealed(footer) = &self.offsets
             && let Some(at) = footer.table(self.segment.size)
@@ -161,15 +161,22 @@ impl Run {
         (self.len, self.end, self.reset) = (trailer.n.into(), trailer.end, trailer.reset);
     }
 
-    /// The entries of `lo..hi`, at most `places.len() - 1` of them. The run must contain `lo`.
-    pub(super) fn piece(&self, lo: u64, hi: u64, places: &mut [u32]) -> Result<Piece, Error> {
+    /// The entries of `lo..hi`, at most `entry_offsets.len() - 1` of them. The run must contain `lo`.
+    pub(super) fn piece(
+        &self,
+        lo: u64,
+        hi: u64,
+        entry_offsets: &mut [u32],
+    ) -> Result<Piece, Error> {
         let len = hi.min(self.next()).saturating_sub(lo) as usize;
-        let len = len.min(places.len().saturating_sub(1));
+        let len = len.min(entry_offsets.len().saturating_sub(1));
         let from = (self.skip + (lo - self.first)) as usize;
         let (start, end, table) = match &self.offsets {
-            Offsets::Growing(offsets) => self.copy_offsets(offsets, from, &mut places[..=len]),
+            Offsets::Growing(offsets) => {
+                self.copy_offsets(offsets, from, &mut entry_offsets[..=len])
+            }
             Offsets::Sealed(footer) => {
-                self.copy_offsets(&footer.offsets, from, &mut places[..=len])
+                self.copy_offsets(&footer.offsets, from, &mut entry_offsets[..=len])
             }
             Offsets::Table { at } => {
                 // Frames and footer: a sealed segment is never written again.
@@ -181,19 +188,19 @@ impl Run {
         Ok(Piece { bytes, start, segment: id, key, first: lo, len, table })
     }
 
-    /// Fills `places` with the offset of each entry, followed by an upper bound for the end of the last one. Returns
-    /// the first and the last of these values, and `None` because no table remains to be read.
+    /// Fills `entry_offsets` with the offset of each entry, followed by an upper bound for the end of the last one.
+    /// Returns the first and the last of these values, and `None` because no table remains to be read.
     fn copy_offsets(
         &self,
         offsets: &[u32],
         from: usize,
-        places: &mut [u32],
+        entry_offsets: &mut [u32],
     ) -> (u32, u32, Option<(u32, usize)>) {
         let offsets = offsets.get(from..).unwrap_or_default();
-        let available = offsets.len().min(places.len());
-        places[..available].copy_from_slice(&offsets[..available]);
-        places[available..].fill(self.end);
-        (places[0], places[places.len() - 1], None)
+        let available = offsets.len().min(entry_offsets.len());
+        entry_offsets[..available].copy_from_slice(&offsets[..available]);
+        entry_offsets[available..].fill(self.end);
+        (entry_offsets[0], entry_offsets[entry_offsets.len() - 1], None)
     }
 
     /// The length of the footer on disk.
@@ -215,25 +222,25 @@ impl Run {
 }
 
 impl Piece {
-    /// Fills in the rest of `places`, the offset of each entry. It may have to wait for the disk, so the caller holds
-    /// no lock.
-    pub(crate) fn locate(&self, places: &mut [u32]) {
+    /// Fills in the rest of `entry_offsets`, the offset of each entry. It may have to wait for the disk, so the caller
+    /// holds no lock.
+    pub(crate) fn locate(&self, entry_offsets: &mut [u32]) {
         if let Some((at, n)) = self.table {
             let table = self.bytes.get((at - self.start) as usize..).unwrap_or_default();
-            for (place, bytes) in places[..n].iter_mut().zip(table.as_chunks().0) {
-                *place = u32::from_le_bytes(*bytes);
+            for (offset, bytes) in entry_offsets[..n].iter_mut().zip(table.as_chunks().0) {
+                *offset = u32::from_le_bytes(*bytes);
             }
         }
     }
 
-    /// Checks entry `index` at offset `place`. Returns its term, its kind, and the range of its payload in `bytes`.
+    /// Checks entry `index` at offset `offset`. Returns its term, its kind, and the range of its payload in `bytes`.
     #[inline]
-    pub(crate) fn entry(&self, place: u32, index: u64) -> Result<(u64, u8, Range<usize>), Error> {
-        let from = place.wrapping_sub(self.start) as usize; // a damaged table leads outside `bytes`
+    pub(crate) fn entry(&self, offset: u32, index: u64) -> Result<(u64, u8, Range<usize>), Error> {
+        let from = offset.wrapping_sub(self.start) as usize; // a damaged table leads outside `bytes`
         let rest = self.bytes.get(from..).unwrap_or_default();
-        match read_entry(rest, self.key, Lsn::new(self.segment, place), index) {
+        match read_entry(rest, self.key, Lsn::new(self.segment, offset), index) {
             Ok((term, kind, payload)) => Ok((term, kind, from + payload.start..from + payload.end)),
-            Err(fault) => Err(Error::corrupt(self.segment, place, fault.damage)),
+            Err(fault) => Err(Error::corrupt(self.segment, offset, fault.damage)),
         }
     }
 }

@@ -83,15 +83,15 @@ pub enum RepairError {
     /// The directory for the copy exists and is not empty. Nothing was changed.
     #[error("there is something in {} already", dir.display())]
     CopyExists {
-        /// The directory.
+        /// The directory that was chosen for the copy.
         dir: PathBuf,
     },
     /// The copy failed, for lack of space or another reason. Nothing was changed; you can remove the partial copy.
     #[error("cannot make a copy in {}", dir.display())]
     Copy {
-        /// The directory.
+        /// The directory with the partial copy.
         dir: PathBuf,
-        /// The reason.
+        /// The error that ended the copy.
         source: Box<Error>,
     },
     /// The log is in use ([`Error::Locked`]), or the disk failed during the repair. The copy is complete; try again.

@@ -25,7 +25,7 @@ pub(super) struct TailSearch {
     failed: Lsn,
     /// The highest mark in any frame header.
     pub(super) mark: Lsn,
-    /// The first readable entry behind the place where reading failed.
+    /// The first readable entry behind the position where reading failed.
     pub(super) first_after: Option<EntryId>,
     pub(super) torn_bytes: Vec<TornBytes>,
 }

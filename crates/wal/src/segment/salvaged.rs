@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Segment;
-use crate::format::{FRAMES_START, HEADER_COPIES, Key, SLOT_OFFSETS};
+use crate::format::{ChecksumKey, FRAMES_START, HEADER_COPIES, SLOT_OFFSETS};
 use crate::format::{SegmentHeader, Slot, SlotState};
 use crate::vfs::{Access, Vfs};
 use crate::{Error, Lsn, SegmentId};
@@ -37,7 +37,7 @@ impl Salvaged {
         if header.id != id || valid.any(|other| *other != header) {
             return Ok(None);
         }
-        let key = Key(header.log_id);
+        let key = ChecksumKey(header.log_id);
         let slots =
             SLOT_OFFSETS.map(|at| Slot::decode(&head[at as usize..], key, Lsn::new(id, at)));
         let slots_lost = slots.iter().filter(|slot| **slot == SlotState::Damaged).count();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Segment;
-use crate::format::{FRAMES_START, FooterState, HEADER_COPIES, HeaderError, Key};
+use crate::format::{ChecksumKey, FRAMES_START, FooterState, HEADER_COPIES, HeaderError};
 use crate::format::{SLOT_OFFSETS, SegmentHeader, Slot, SlotState, Trailer};
 use crate::vfs::{Access, Vfs};
 use crate::{Damage, Error, Lsn, SegmentId};
@@ -145,7 +145,7 @@ pub(crate) fn open(
     if header.id != id {
         return Err(Error::corrupt(id, 24_u64, Damage::Renamed { found: header.id }));
     }
-    let key = Key(header.log_id);
+    let key = ChecksumKey(header.log_id);
     let slots = SLOT_OFFSETS.map(|at| Slot::decode(&head[at as usize..], key, Lsn::new(id, at)));
     if slots == [SlotState::Damaged; 2] {
         return Err(Error::corrupt(id, SLOT_OFFSETS[0], Damage::MarkSlots));

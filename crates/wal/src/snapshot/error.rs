@@ -35,9 +35,9 @@ pub enum Error {
     /// A newer version wrote this file. This version neither reads it nor sets it aside.
     #[error("{} has format version {version}, this program reads version 1", path.display())]
     UnknownVersion {
-        /// The file.
+        /// The file that cannot be read.
         path: PathBuf,
-        /// Its version.
+        /// The format version in the file's header.
         version: u32,
     },
     /// The received content differs from the announced one. Nothing was kept; request the transfer again.

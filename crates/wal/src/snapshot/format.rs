@@ -13,7 +13,7 @@ const FOOTER_MARK: u32 = u32::MAX;
 
 /// The header's checksum. It is part of the checksums of chunks and footer, and so ties them to their header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Key(u32);
+pub(super) struct ChecksumKey(u32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadHeader {
@@ -22,7 +22,7 @@ pub(super) enum BadHeader {
     Version(u32),
 }
 
-pub(super) fn header(id: SnapshotId) -> ([u8; HEADER], Key) {
+pub(super) fn header(id: SnapshotId) -> ([u8; HEADER], ChecksumKey) {
     let mut bytes = [0; HEADER];
     bytes[..8].copy_from_slice(&MAGIC);
     bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -31,10 +31,10 @@ pub(super) fn header(id: SnapshotId) -> ([u8; HEADER], Key) {
     bytes[24..32].copy_from_slice(&id.term.to_le_bytes());
     let crc = crc32fast::hash(&bytes[..36]);
     bytes[36..].copy_from_slice(&crc.to_le_bytes());
-    (bytes, Key(crc))
+    (bytes, ChecksumKey(crc))
 }
 
-pub(super) fn parse_header(bytes: &[u8; HEADER]) -> Result<(SnapshotId, Key), BadHeader> {
+pub(super) fn parse_header(bytes: &[u8; HEADER]) -> Result<(SnapshotId, ChecksumKey), BadHeader> {
     if bytes[..8] != MAGIC {
         return Err(BadHeader::Magic);
     }
@@ -50,7 +50,7 @@ pub(super) fn parse_header(bytes: &[u8; HEADER]) -> Result<(SnapshotId, Key), Ba
     if expected == *bytes { Ok((id, key)) } else { Err(BadHeader::Checksum) }
 }
 
-impl Key {
+impl ChecksumKey {
     /// The head of the chunk at `offset` in the file, whose data of `len` bytes has the checksum `data`.
     pub(super) fn chunk_head(self, offset: u64, len: usize, data: u32) -> [u8; CHUNK_HEAD] {
         let len = (len as u32).to_le_bytes();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::format::{self, BadHeader, CHUNK, CHUNK_HEAD, FOOTER, HEADER, Key};
+use super::format::{self, BadHeader, CHUNK, CHUNK_HEAD, ChecksumKey, FOOTER, HEADER};
 use super::store::Pin;
 use super::{Damage, Error, SnapshotFile};
 use crate::vfs::{Access, File, Vfs};
@@ -20,7 +20,7 @@ use crate::vfs::{Access, File, Vfs};
 pub struct SnapshotReader {
     file: Box<dyn File>,
     path: PathBuf,
-    key: Key,
+    key: ChecksumKey,
     description: SnapshotFile,
     /// The offset of the next chunk in the file.
     offset: u64,

@@ -72,7 +72,7 @@ impl Options {
         if !read_only {
             vfs.create_dir_all(&dir).map_err(Error::io("create", &dir))?;
         }
-        let mut state = State::default();
+        let mut state = Catalog::default();
         let mut unknown = Vec::new();
         let names = match vfs.list(&dir) {
             Err(error) if read_only && error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -96,12 +96,13 @@ impl Options {
                 }
             }
         }
-        let shared = Shared { vfs, sync, read_only, dir, unknown, state: Mutex::new(state) };
+        let directory =
+            SnapshotDir { vfs, sync, read_only, dir, unknown, state: Mutex::new(state) };
         if !read_only {
             // The last process may have died between renaming a file and syncing the directory.
-            shared.sync_dir()?;
+            directory.sync_dir()?;
         }
-        Ok(SnapshotStore { shared: Arc::new(shared) })
+        Ok(SnapshotStore { directory: Arc::new(directory) })
     }
 }
 
@@ -115,22 +116,23 @@ impl Options {
 /// 4. Record the snapshot durably in your log, if you have one. Then [`purge`](Self::purge) the older ones.
 #[derive(Clone, Debug)]
 pub struct SnapshotStore {
-    shared: Arc<Shared>,
+    directory: Arc<SnapshotDir>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SnapshotDir {
     vfs: Arc<dyn Vfs>,
     sync: bool,
     read_only: bool,
     dir: PathBuf,
     unknown: Vec<OsString>,
     /// Never locked during disk operations.
-    state: Mutex<State>,
+    state: Mutex<Catalog>,
 }
 
+/// The snapshots that exist, and which of them are in use.
 #[derive(Debug, Default)]
-struct State {
+struct Catalog {
     files: BTreeSet<SnapshotId>,
     /// The number of readers of each file that has any.
     pins: BTreeMap<SnapshotId, usize>,
@@ -148,16 +150,16 @@ impl SnapshotStore {
         Options::new().open(dir)
     }
 
-    /// The directory.
+    /// The directory that holds the snapshot files.
     #[must_use]
     pub fn dir(&self) -> &Path {
-        &self.shared.dir
+        &self.directory.dir
     }
 
     /// Files found at opening that no store wrote.
     #[must_use]
     pub fn unknown(&self) -> &[OsString] {
-        &self.shared.unknown
+        &self.directory.unknown
     }
 
     /// Begins a snapshot that replaces the log up to the entry with this index and term.
@@ -167,9 +169,9 @@ impl SnapshotStore {
     /// [`Error::Poisoned`].
     pub fn create(&self, index: u64, term: u64) -> Result<SnapshotWriter, Error> {
         let id = SnapshotId { index, term };
-        self.shared.check_writable()?;
+        self.directory.check_writable()?;
         {
-            let mut state = self.shared.state.lock();
+            let mut state = self.directory.state.lock();
             if state.poisoned {
                 return Err(Error::Poisoned);
             }
@@ -177,7 +179,7 @@ impl SnapshotStore {
                 return Err(Error::Busy { id });
             }
         }
-        SnapshotWriter::new(Claim { shared: self.shared.clone(), id })
+        SnapshotWriter::new(Claim { directory: self.directory.clone(), id })
     }
 
     /// Opens a snapshot for reading, and keeps it from being purged until the reader is dropped.
@@ -187,20 +189,20 @@ impl SnapshotStore {
     pub fn open_file(&self, index: u64, term: u64) -> Result<SnapshotReader, Error> {
         let id = SnapshotId { index, term };
         let pin = {
-            let mut state = self.shared.state.lock();
+            let mut state = self.directory.state.lock();
             if !state.files.contains(&id) {
                 return Err(Error::NotFound { id });
             }
             *state.pins.entry(id).or_default() += 1;
-            Pin { shared: self.shared.clone(), id }
+            Pin { directory: self.directory.clone(), id }
         };
-        SnapshotReader::pinned(&*self.shared.vfs, &self.shared.path(id, Kind::Whole), pin)
+        SnapshotReader::pinned(&*self.directory.vfs, &self.directory.path(id, Kind::Whole), pin)
     }
 
     /// The existing snapshots, newest first. Only reading tells whether they are intact.
     #[must_use]
     pub fn list(&self) -> Vec<SnapshotId> {
-        self.shared.state.lock().files.iter().rev().copied().collect()
+        self.directory.state.lock().files.iter().rev().copied().collect()
     }
 
     /// The newest snapshot that is intact to its last byte and has a mark in the log. `has_mark` is called with index
@@ -221,7 +223,7 @@ impl SnapshotStore {
             match self.open_file(id.index, id.term).and_then(SnapshotReader::verify) {
                 Ok(SnapshotFile { id, .. }) => return Ok(Some(id)),
                 Err(Error::NotFound { .. }) => {} // purged meanwhile
-                Err(damage @ Error::Corrupt { .. }) if self.shared.read_only => {
+                Err(damage @ Error::Corrupt { .. }) if self.directory.read_only => {
                     log::error!("skipped a damaged snapshot: {damage}; check the disk");
                 }
                 Err(damage @ Error::Corrupt { .. }) => {
@@ -240,9 +242,9 @@ impl SnapshotStore {
     /// # Errors
     /// [`Error::Io`]; files that could not be removed stay listed.
     pub fn purge(&self, keep_from: u64) -> Result<usize, Error> {
-        self.shared.check_writable()?;
+        self.directory.check_writable()?;
         let old: Vec<SnapshotId> = {
-            let State { files, pins, busy, .. } = &mut *self.shared.state.lock();
+            let Catalog { files, pins, busy, .. } = &mut *self.directory.state.lock();
             let newest = files.last().copied();
             let old = files.iter().filter(|id| id.index < keep_from && Some(**id) != newest);
             let old: Vec<_> =
@@ -255,12 +257,12 @@ impl SnapshotStore {
         let mut result = Ok(());
         let mut removed = 0;
         for &id in &old {
-            let path = self.shared.path(id, Kind::Whole);
-            let gone = match self.shared.vfs.remove_lazily(&path) {
+            let path = self.directory.path(id, Kind::Whole);
+            let gone = match self.directory.vfs.remove_lazily(&path) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
                 done => done.map_err(Error::io("remove", &path)),
             };
-            let mut state = self.shared.state.lock();
+            let mut state = self.directory.state.lock();
             state.busy.remove(&id);
             match gone {
                 Ok(()) => removed += 1,
@@ -271,20 +273,21 @@ impl SnapshotStore {
             }
         }
         if removed > 0 {
-            self.shared.sync_dir()?;
+            self.directory.sync_dir()?;
         }
         result.map(|()| removed)
     }
 
     fn set_aside(&self, id: SnapshotId) -> Result<(), Error> {
-        self.shared.state.lock().files.remove(&id);
-        let (from, to) = (self.shared.path(id, Kind::Whole), self.shared.path(id, Kind::Broken));
-        self.shared.vfs.rename(&from, &to).map_err(Error::io("set aside", &from))?;
-        self.shared.sync_dir()
+        self.directory.state.lock().files.remove(&id);
+        let (from, to) =
+            (self.directory.path(id, Kind::Whole), self.directory.path(id, Kind::Broken));
+        self.directory.vfs.rename(&from, &to).map_err(Error::io("set aside", &from))?;
+        self.directory.sync_dir()
     }
 }
 
-impl Shared {
+impl SnapshotDir {
     fn path(&self, id: SnapshotId, kind: Kind) -> PathBuf {
         self.dir.join(name::format(id, kind))
     }
@@ -309,7 +312,7 @@ impl Shared {
 /// The exclusive right to write one snapshot.
 #[derive(Debug)]
 pub(super) struct Claim {
-    shared: Arc<Shared>,
+    directory: Arc<SnapshotDir>,
     id: SnapshotId,
 }
 
@@ -319,46 +322,46 @@ impl Claim {
     }
 
     pub(super) fn vfs(&self) -> &dyn Vfs {
-        &*self.shared.vfs
+        &*self.directory.vfs
     }
 
     pub(super) fn syncs(&self) -> bool {
-        self.shared.sync
+        self.directory.sync
     }
 
     pub(super) fn temporary_path(&self) -> PathBuf {
-        self.shared.path(self.id, Kind::Temporary)
+        self.directory.path(self.id, Kind::Temporary)
     }
 
     /// Fails if the store was poisoned meanwhile.
     pub(super) fn check(&self) -> Result<(), Error> {
-        if self.shared.state.lock().poisoned { Err(Error::Poisoned) } else { Ok(()) }
+        if self.directory.state.lock().poisoned { Err(Error::Poisoned) } else { Ok(()) }
     }
 
     /// Renames the complete, synced file to its final name.
     pub(super) fn rename(&self, temporary: &Path) -> Result<(), Error> {
-        let path = self.shared.path(self.id, Kind::Whole);
-        self.shared.vfs.rename(temporary, &path).map_err(Error::io("rename", temporary))
+        let path = self.directory.path(self.id, Kind::Whole);
+        self.directory.vfs.rename(temporary, &path).map_err(Error::io("rename", temporary))
     }
 
     /// Makes the name durable, and lists the snapshot.
     pub(super) fn publish(&self) -> Result<(), Error> {
-        self.shared.sync_dir()?;
-        self.shared.state.lock().files.insert(self.id);
+        self.directory.sync_dir()?;
+        self.directory.state.lock().files.insert(self.id);
         Ok(())
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.shared.state.lock().busy.remove(&self.id);
+        self.directory.state.lock().busy.remove(&self.id);
     }
 }
 
 /// Keeps a snapshot from being purged.
 #[derive(Debug)]
 pub(super) struct Pin {
-    shared: Arc<Shared>,
+    directory: Arc<SnapshotDir>,
     id: SnapshotId,
 }
 
@@ -370,7 +373,7 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut state = self.shared.state.lock();
+        let mut state = self.directory.state.lock();
         if let Some(count) = state.pins.get_mut(&self.id) {
             *count -= 1;
             if *count == 0 {

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::format::{self, CHUNK, CHUNK_HEAD, Key};
+use super::format::{self, CHUNK, CHUNK_HEAD, ChecksumKey};
 use super::store::Claim;
 use super::{Error, SnapshotId};
 use crate::vfs::{File, Vfs};
@@ -16,7 +16,7 @@ const SYNC_EVERY: u64 = 256 << 10;
 /// Identifies a snapshot and its content, so that both ends of a transfer can compare it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SnapshotFile {
-    /// The snapshot.
+    /// The last entry that the snapshot replaces.
     pub id: SnapshotId,
     /// The length of the content in bytes. The file is a little longer.
     pub len: u64,
@@ -42,7 +42,7 @@ pub struct SnapshotWriter {
     file: Option<Box<dyn File>>,
     temporary: PathBuf,
     claim: Claim,
-    key: Key,
+    key: ChecksumKey,
     /// The chunk being filled; its first bytes are reserved for the chunk's head.
     chunk: Vec<u8>,
     /// The offset of that chunk in the file, and the length that is synced.
@@ -99,7 +99,7 @@ impl SnapshotWriter {
     }
 
     /// Makes the snapshot durable under its name, and replaces one of the same index and term. After `Ok` it survives
-    /// power loss, and its mark may be appended to the log (O5).
+    /// power loss, and its mark may be appended to the log.
     ///
     /// # Errors
     /// [`Error::Io`] if writing, syncing or renaming failed; there is no new file then. If the last step failed, the

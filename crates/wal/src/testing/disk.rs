@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::fault::{Fault, Planned};
 use super::machine::Machine;
 use super::outcome::{Unsynced, count, count_by_kind, every_combination};
-use super::record::{CrashPoints, Record, Step};
+use super::record::{CrashPoints, Recording, Step};
 use super::rot::Rot;
 use super::state::{Inode, State, digest};
 use super::trace::{Event, Op};
@@ -29,11 +29,11 @@ use super::trace::{Event, Op};
 ///    data on the returned disk.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<MachineMonitor>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Shared {
+pub(super) struct MachineMonitor {
     pub(super) machine: Mutex<Machine>,
     /// Notified when held syncs are released, when a sync begins to wait, and when the machine ends.
     pub(super) changed: Condvar,
@@ -48,14 +48,14 @@ impl SimDisk {
 
     pub(super) fn with(state: State) -> Self {
         let machine = Mutex::new(Machine { state, ..Machine::default() });
-        Self { shared: Arc::new(Shared { machine, changed: Condvar::new() }) }
+        Self { shared: Arc::new(MachineMonitor { machine, changed: Condvar::new() }) }
     }
 
     pub(super) fn machine(&self) -> MutexGuard<'_, Machine> {
         self.shared.machine.lock()
     }
 
-    fn end(&self, why: &'static str) -> (State, Option<Record>) {
+    fn end(&self, why: &'static str) -> (State, Option<Recording>) {
         let mut machine = self.machine();
         machine.off = Some(why);
         self.shared.changed.notify_all();
@@ -179,7 +179,7 @@ impl SimDisk {
     /// Starts a recording with the present disk, and discards an earlier one.
     pub fn record(&self) {
         let mut machine = self.machine();
-        machine.record = Some(Record { base: machine.state.clone(), steps: Vec::new() });
+        machine.record = Some(Recording { base: machine.state.clone(), steps: Vec::new() });
     }
 
     /// Every state of the recording, from before the first change to after the last. Without a recording, only the
@@ -189,7 +189,7 @@ impl SimDisk {
         let machine = self.machine();
         let record = machine.record.clone();
         CrashPoints::new(
-            record.unwrap_or_else(|| Record { base: machine.state.clone(), steps: Vec::new() }),
+            record.unwrap_or_else(|| Recording { base: machine.state.clone(), steps: Vec::new() }),
         )
     }
 

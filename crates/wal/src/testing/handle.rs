@@ -240,9 +240,10 @@ impl File for SimFile {
             }
             let len = machine.state.files.get(&file).map_or(0, |f| f.live.len());
             let grows = end.saturating_sub(len);
-            let room = machine.capacity.map_or(usize::MAX, |c| c.saturating_sub(machine.used()));
-            if grows > room {
-                fits = fits.min((len + room).saturating_sub(offset));
+            let free_bytes =
+                machine.capacity.map_or(usize::MAX, |c| c.saturating_sub(machine.used()));
+            if grows > free_bytes {
+                fits = fits.min((len + free_bytes).saturating_sub(offset));
                 error = error.or(Some(Fault::NoSpace.error()));
             }
             let mut cut = false;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::fault::{Fault, Planned, due};
-use super::record::{Record, Step};
+use super::record::{Recording, Step};
 use super::state::{Change, FileId, State};
 use super::trace::{Event, Op};
 
@@ -22,7 +22,7 @@ pub(super) struct Machine {
     pub(super) faults: Vec<Planned>,
     pub(super) counts: BTreeMap<Op, u64>,
     pub(super) trace: Vec<Event>,
-    pub(super) record: Option<Record>,
+    pub(super) record: Option<Recording>,
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) syncs_held: bool,
     pub(super) syncs_waiting: usize,

@@ -73,9 +73,9 @@ pub(super) fn count_by_kind(state: &State) -> (usize, usize) {
 /// Every combination of outcomes: two for a length or name, `ways` (two or four) for a sector.
 pub(super) fn every_combination(state: &State, ways: u32) -> Vec<Unsynced> {
     let mut all = vec![0_u128];
-    for (place, is_sector) in are_sectors(state).into_iter().enumerate() {
+    for (number, is_sector) in are_sectors(state).into_iter().enumerate() {
         let ways = if is_sector { ways } else { 2 };
-        let more = |way: u32| all.iter().map(move |each| each | u128::from(way) << (2 * place));
+        let more = |way: u32| all.iter().map(move |each| each | u128::from(way) << (2 * number));
         all = (0..ways).flat_map(more).collect();
     }
     all.into_iter().map(Unsynced::Each).collect()

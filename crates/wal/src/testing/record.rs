@@ -5,7 +5,7 @@ use super::state::{Change, State};
 
 /// The changes since [`SimDisk::record`].
 #[derive(Clone, Debug)]
-pub(super) struct Record {
+pub(super) struct Recording {
     pub(super) base: State,
     pub(super) steps: Vec<Step>,
 }
@@ -38,7 +38,7 @@ pub struct CrashPoint {
 }
 
 impl CrashPoints {
-    pub(super) fn new(record: Record) -> Self {
+    pub(super) fn new(record: Recording) -> Self {
         let steps = record.steps.into_iter();
         Self { state: record.base, steps, notes: Vec::new(), changes: 0, started: false }
     }

@@ -10,7 +10,7 @@ use super::state::{FileId, Inode, SECTOR, State};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rot {
-    /// The file.
+    /// The damaged file.
     pub path: PathBuf,
     /// The offset of the changed bytes.
     pub offset: usize,

@@ -39,7 +39,7 @@ pub enum Event {
     /// The operation succeeded. A file has the path it was opened under; `offset` and `len` are in bytes and 0 where
     /// there is none.
     Done {
-        /// The operation.
+        /// The kind of the operation.
         op: Op,
         /// The file or directory.
         path: PathBuf,
@@ -50,7 +50,7 @@ pub enum Event {
     },
     /// The operation failed.
     Failed {
-        /// The operation.
+        /// The kind of the operation.
         op: Op,
         /// The file or directory.
         path: PathBuf,

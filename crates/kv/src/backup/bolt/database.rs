@@ -182,23 +182,23 @@ fn latest_meta(source: &dyn Source, len: u64) -> Result<Meta, BackupError> {
     // The second meta is at the start of the second page. Only the first meta has the page size, so all sizes are
     // tried.
     let sizes = PAGE_BITS.map(|bits| 1_u64 << bits);
-    for place in std::iter::once(0).chain(sizes) {
+    for offset in std::iter::once(0).chain(sizes) {
         let mut bytes = [0; HEADER + META];
-        if place + bytes.len() as u64 > len {
+        if offset + bytes.len() as u64 > len {
             break;
         }
-        source.read_at(place, &mut bytes)?;
+        source.read_at(offset, &mut bytes)?;
         match Meta::decode(&array(&bytes, HEADER)) {
             Ok(meta) => {
                 let is_possible = meta.page_size.is_power_of_two()
                     && PAGE_BITS.contains(&meta.page_size.ilog2())
-                    && (place == 0 || place == meta.page_size.into());
+                    && (offset == 0 || offset == meta.page_size.into());
                 if is_possible && latest.is_none_or(|latest| latest.transaction < meta.transaction)
                 {
                     latest = Some(meta);
                 }
             }
-            Err(MetaError::Format(found)) if place == 0 => format = Some(found),
+            Err(MetaError::Format(found)) if offset == 0 => format = Some(found),
             Err(_) => {}
         }
     }

@@ -15,7 +15,11 @@ impl IncomingSnapshots {
     /// keep a new leader waiting for the former one (C5).
     ///
     /// Returns the unfinished transfers of the same sender, or `None` if `limit` handlers are running.
-    pub(super) fn begin(&self, new: &Arc<Transfer>, limit: usize) -> Option<Vec<Arc<Transfer>>> {
+    pub(in crate::tcp) fn begin(
+        &self,
+        new: &Arc<Transfer>,
+        limit: usize,
+    ) -> Option<Vec<Arc<Transfer>>> {
         let mut transfers = self.0.lock();
         transfers.retain(|transfer| !transfer.is_finished());
         transfers.iter().for_each(|transfer| transfer.supersede());
@@ -28,7 +32,7 @@ impl IncomingSnapshots {
     }
 
     /// The transfer that an admitted peer continues on a new connection.
-    pub(super) fn resume(&self, from: u64, transfer_id: u64) -> Option<Arc<Transfer>> {
+    pub(in crate::tcp) fn resume(&self, from: u64, transfer_id: u64) -> Option<Arc<Transfer>> {
         let newest = self.0.lock().last().cloned()?;
         let is_same = newest.from == from && newest.start.transfer_id == Some(transfer_id);
         (is_same && newest.resume()).then_some(newest)

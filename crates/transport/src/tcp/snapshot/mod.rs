@@ -7,25 +7,24 @@
 //! content ─▶ source ─▶ window ─▶ send ══ connection ══▶ receive ─▶ transfer ─▶ Handler::receive_snapshot
 //! ```
 //!
-//! `connect` makes the sender's connections. `incoming` finds the transfer that a new connection continues.
+//! This folder has the state of transfers, and touches no socket: `snapshot_send` and `snapshot_receive` do.
+//! `incoming` finds the transfer that a new connection continues.
 
 use std::time::Duration;
-
-mod connect;
-mod source;
-mod transfer;
-mod window;
 
 mod incoming;
 pub(super) use incoming::IncomingSnapshots;
 
-mod receive;
-pub(super) use receive::receive;
+mod source;
+pub(super) use source::{Piece, Source};
 
-mod send;
-pub(super) use send::send;
+mod transfer;
+pub(super) use transfer::{Abort, ReceiverFrame, Transfer};
+
+mod window;
+pub(super) use window::Window;
 
 /// The limit for a snapshot's head, in bytes.
 pub(super) const MAX_HEAD: usize = 1 << 20;
 /// How often a thread that waits for one event checks for the others, such as a stop or a newer connection.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::codec::ContentDigest;
-use crate::outcome::SnapshotPermit;
+use crate::completion::SnapshotPermit;
 use crate::threads::Threads;
 use crate::{SnapshotEnvelope, SnapshotSendError};
 
@@ -20,13 +20,13 @@ const MAX_FILL_TIME: Duration = Duration::from_millis(50);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The next part of the content.
-pub(super) enum Piece {
+pub(in crate::tcp) enum Piece {
     Chunk(Bytes),
     End(ContentDigest),
 }
 
 /// The content, as the sending thread sees it.
-pub(super) struct Source {
+pub(in crate::tcp) struct Source {
     pieces: Receiver<Result<Piece, SnapshotSendError>>,
     /// Is disconnected when the content has been dropped.
     closed: Receiver<()>,
@@ -34,7 +34,7 @@ pub(super) struct Source {
 
 impl Source {
     /// Starts to read. The thread keeps `permit`, so that reads that hang cannot pile up.
-    pub(super) fn spawn(
+    pub(in crate::tcp) fn spawn(
         threads: &Arc<Threads>,
         envelope: &SnapshotEnvelope,
         content: Box<dyn Read + Send>,
@@ -51,7 +51,10 @@ impl Source {
     }
 
     /// The next piece, if it is ready within `timeout`.
-    pub(super) fn next(&self, timeout: Duration) -> Result<Option<Piece>, SnapshotSendError> {
+    pub(in crate::tcp) fn next(
+        &self,
+        timeout: Duration,
+    ) -> Result<Option<Piece>, SnapshotSendError> {
         match self.pieces.recv_timeout(timeout) {
             Ok(piece) => piece.map(Some),
             Err(RecvTimeoutError::Timeout) => Ok(None),
@@ -60,7 +63,7 @@ impl Source {
     }
 
     /// Ends the reading, and waits until the content is dropped, for at most [`CLOSE_TIMEOUT`].
-    pub(super) fn close(self) {
+    pub(in crate::tcp) fn close(self) {
         drop(self.pieces);
         let _ = self.closed.recv_timeout(CLOSE_TIMEOUT);
     }
@@ -90,8 +93,8 @@ impl ContentReader {
     fn read_piece(&mut self) -> Result<Piece, SnapshotSendError> {
         let declared = self.declared;
         // At the declared end, one more byte is requested, to notice content that is too long.
-        let room = (declared - self.digest.len()).clamp(1, MAX_CHUNK);
-        let chunk = self.read_chunk(room as usize).map_err(SnapshotSendError::Content)?;
+        let max_len = (declared - self.digest.len()).clamp(1, MAX_CHUNK);
+        let chunk = self.read_chunk(max_len as usize).map_err(SnapshotSendError::Content)?;
         self.digest.update(&chunk);
         let read = self.digest.len();
         let may_end = read == declared || declared == SnapshotEnvelope::UNKNOWN_LEN;
@@ -101,10 +104,11 @@ impl ContentReader {
         Ok(if chunk.is_empty() { Piece::End(self.digest.clone()) } else { Piece::Chunk(chunk) })
     }
 
-    /// Reads up to `room` bytes. Returns none only at the end of the content.
-    fn read_chunk(&mut self, room: usize) -> io::Result<Bytes> {
-        let (mut chunk, mut filled, started) = (vec![0; room], 0, Instant::now());
-        while !self.at_end && filled < room && (filled == 0 || started.elapsed() < MAX_FILL_TIME) {
+    /// Reads up to `max_len` bytes. Returns none only at the end of the content.
+    fn read_chunk(&mut self, max_len: usize) -> io::Result<Bytes> {
+        let (mut chunk, mut filled, started) = (vec![0; max_len], 0, Instant::now());
+        while !self.at_end && filled < max_len && (filled == 0 || started.elapsed() < MAX_FILL_TIME)
+        {
             match self.content.read(&mut chunk[filled..]) {
                 Ok(0) => self.at_end = true,
                 Ok(count) => filled += count,
@@ -113,6 +117,6 @@ impl ContentReader {
             }
         }
         chunk.truncate(filled);
-        Ok(chunk.into_boxed_slice().into()) // frees the unused room, which the window does not count
+        Ok(chunk.into_boxed_slice().into()) // frees the unused capacity, which the window does not count
     }
 }

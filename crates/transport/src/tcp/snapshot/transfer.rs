@@ -14,7 +14,7 @@ use crate::{Refusal, SnapshotEnvelope};
 
 /// Why the rest of the content will not arrive. The handler gets it as the error of `read`.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Abort {
+pub(in crate::tcp) enum Abort {
     #[error("the connection broke, and the sender did not resume the snapshot")]
     NotResumed,
     #[error("a newer snapshot has begun")]
@@ -28,16 +28,16 @@ pub(super) enum Abort {
 }
 
 /// The next frame for the sender.
-pub(super) enum Reply {
+pub(in crate::tcp) enum ReceiverFrame {
     /// So many bytes of the content have arrived.
     Received(u64),
     Alive,
     Answer(Result<(), Refusal>),
 }
 
-pub(super) struct Transfer {
-    pub(super) from: u64,
-    pub(super) start: SnapshotStart,
+pub(in crate::tcp) struct Transfer {
+    pub(in crate::tcp) from: u64,
+    pub(in crate::tcp) start: SnapshotStart,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -70,7 +70,7 @@ impl State {
 
 impl Transfer {
     /// A transfer on its first connection.
-    pub(super) fn new(from: u64, start: SnapshotStart) -> Self {
+    pub(in crate::tcp) fn new(from: u64, start: SnapshotStart) -> Self {
         let state = State {
             chunk: None,
             digest: ContentDigest::default(),
@@ -92,13 +92,13 @@ impl Transfer {
         result
     }
 
-    pub(super) const fn is_resumable(&self) -> bool {
+    pub(in crate::tcp) const fn is_resumable(&self) -> bool {
         self.start.transfer_id.is_some()
     }
 
     /// Waits while the content is complete or a chunk is unread. Returns whether to read another frame: `false` if the
     /// transfer has ended, or if `is_current` says that the connection was replaced.
-    pub(super) fn wait_for_room(&self, is_current: impl Fn() -> bool) -> bool {
+    pub(in crate::tcp) fn wait_for_capacity(&self, is_current: impl Fn() -> bool) -> bool {
         let mut state = self.state.lock();
         while state.is_active() && is_current() {
             if state.chunk.is_none() && !state.is_complete {
@@ -109,13 +109,13 @@ impl Transfer {
         false
     }
 
-    /// Adds a chunk. Call [`wait_for_room`](Self::wait_for_room) first.
-    pub(super) fn push(&self, chunk: Bytes) -> Result<(), FrameError> {
+    /// Adds a chunk. Call [`wait_for_capacity`](Self::wait_for_capacity) first.
+    pub(in crate::tcp) fn push(&self, chunk: Bytes) -> Result<(), FrameError> {
         let mut digest = self.state.lock().digest.clone();
         if chunk.len() as u64 > self.start.len - digest.len() {
             return Err(FrameError::Malformed("the snapshot is longer than declared"));
         }
-        digest.update(&chunk); // without the lock, which signs of life need
+        digest.update(&chunk); // without the lock, which keepalives need
         self.update(|state| {
             state.digest = digest;
             state.chunk = (!state.is_finished).then_some(chunk);
@@ -124,7 +124,7 @@ impl Transfer {
     }
 
     /// Checks the content against the head of `SnapshotEnd`, and lets the handler read the end.
-    pub(super) fn complete(&self, head: &[u8]) -> Result<(), FrameError> {
+    pub(in crate::tcp) fn complete(&self, head: &[u8]) -> Result<(), FrameError> {
         self.update(|state| {
             let any_length = self.is_resumable() && self.start.len == SnapshotEnvelope::UNKNOWN_LEN;
             if !any_length && state.digest.len() != self.start.len {
@@ -139,44 +139,44 @@ impl Transfer {
     }
 
     /// The time since the handler took the last chunk, or since the start.
-    pub(super) fn time_without_content(&self) -> Duration {
+    pub(in crate::tcp) fn time_without_content(&self) -> Duration {
         self.state.lock().last_chunk_at.elapsed()
     }
 
     /// Waits for the next reply, at most for `keepalive`. `acknowledged` is the last offset that this connection has
     /// carried; so an offset is the first reply on each connection. `None` if no reply will follow.
-    pub(super) fn next_reply(
+    pub(in crate::tcp) fn next_reply(
         &self,
         acknowledged: Option<u64>,
         keepalive: Duration,
-    ) -> Option<Reply> {
+    ) -> Option<ReceiverFrame> {
         let deadline = Instant::now() + keepalive;
         let mut state = self.state.lock();
         loop {
             if self.is_resumable() && acknowledged != Some(state.digest.len()) {
-                return Some(Reply::Received(state.digest.len()));
+                return Some(ReceiverFrame::Received(state.digest.len()));
             }
             if !state.is_active() {
-                return state.answer.clone().map(Reply::Answer);
+                return state.answer.clone().map(ReceiverFrame::Answer);
             }
             if self.changed.wait_until(&mut state, deadline).timed_out() {
-                return Some(Reply::Alive);
+                return Some(ReceiverFrame::Alive);
             }
         }
     }
 
     /// Ends the waits of both threads of the present connection.
-    pub(super) fn stop_replying(&self) {
+    pub(in crate::tcp) fn stop_replying(&self) {
         self.update(|state| state.is_replying = false);
     }
 
     /// Records that the connection has ended. The handler waits for another one for at most `grace`.
-    pub(super) fn suspend(&self, grace: Duration) {
+    pub(in crate::tcp) fn suspend(&self, grace: Duration) {
         self.update(|state| state.resume_by = Some(Instant::now() + grace));
     }
 
     /// Records a new connection. Returns `false` if the transfer can neither continue nor be answered.
-    pub(super) fn resume(&self) -> bool {
+    pub(in crate::tcp) fn resume(&self) -> bool {
         self.update(|state| {
             let has_panicked = state.is_finished && state.answer.is_none();
             if state.abort.is_some() || state.is_superseded || has_panicked {
@@ -187,38 +187,38 @@ impl Transfer {
         })
     }
 
-    pub(super) fn supersede(&self) {
+    pub(in crate::tcp) fn supersede(&self) {
         self.update(|state| state.is_superseded = true);
     }
 
-    pub(super) fn abort(&self, reason: Abort) {
+    pub(in crate::tcp) fn abort(&self, reason: Abort) {
         self.update(|state| {
             state.abort.get_or_insert(reason);
         });
     }
 
-    pub(super) fn abort_reason(&self) -> Option<Abort> {
+    pub(in crate::tcp) fn abort_reason(&self) -> Option<Abort> {
         self.state.lock().abort.clone()
     }
 
     /// Records the handler's answer; `None` if it has panicked or was never called.
-    pub(super) fn finish(&self, answer: Option<Result<(), Refusal>>) {
+    pub(in crate::tcp) fn finish(&self, answer: Option<Result<(), Refusal>>) {
         self.update(|state| (state.is_finished, state.answer, state.chunk) = (true, answer, None));
     }
 
-    pub(super) fn is_finished(&self) -> bool {
+    pub(in crate::tcp) fn is_finished(&self) -> bool {
         self.state.lock().is_finished
     }
 
     /// Returns whether the handler has returned by `deadline`.
-    pub(super) fn wait_until_finished(&self, deadline: Instant) -> bool {
+    pub(in crate::tcp) fn wait_until_finished(&self, deadline: Instant) -> bool {
         let mut state = self.state.lock();
         self.changed.wait_while_until(&mut state, |state| !state.is_finished, deadline);
         state.is_finished
     }
 
     /// The content as a reader for the handler.
-    pub(super) fn content(&self) -> impl Read {
+    pub(in crate::tcp) fn content(&self) -> impl Read {
         Content { transfer: self, chunk: Bytes::new() }
     }
 

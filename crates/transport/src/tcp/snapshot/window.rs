@@ -11,7 +11,7 @@ const WINDOW_BYTES: u64 = 8 << 20;
 
 /// The unacknowledged part of the content. Offsets count from the content's first byte.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(in crate::tcp) struct Window {
     /// The bytes from `acknowledged_offset` to `sent_offset`.
     sent: VecDeque<Bytes>,
     /// The bytes after `sent_offset`.
@@ -21,25 +21,25 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) const fn has_room(&self) -> bool {
+    pub(in crate::tcp) const fn has_capacity(&self) -> bool {
         self.sent_offset - self.acknowledged_offset < WINDOW_BYTES
     }
 
-    pub(super) fn push(&mut self, chunk: Bytes) {
+    pub(in crate::tcp) fn push(&mut self, chunk: Bytes) {
         self.unsent.push_back(chunk);
     }
 
     /// The length of the next chunk to send, if there is one.
-    pub(super) fn next_len(&self) -> Option<usize> {
+    pub(in crate::tcp) fn next_len(&self) -> Option<usize> {
         self.unsent.front().map(Bytes::len)
     }
 
-    pub(super) const fn sent_offset(&self) -> u64 {
+    pub(in crate::tcp) const fn sent_offset(&self) -> u64 {
         self.sent_offset
     }
 
     /// Returns up to `limit` bytes of the next chunk, and counts them as sent.
-    pub(super) fn take(&mut self, limit: usize) -> Bytes {
+    pub(in crate::tcp) fn take(&mut self, limit: usize) -> Bytes {
         let mut chunk = self.unsent.pop_front().unwrap_or_default();
         if chunk.len() > limit {
             self.unsent.push_front(chunk.split_off(limit));
@@ -50,7 +50,7 @@ impl Window {
     }
 
     /// Frees the bytes before `offset`. Returns whether there were any.
-    pub(super) fn acknowledge(&mut self, offset: u64) -> Result<bool, FrameError> {
+    pub(in crate::tcp) fn acknowledge(&mut self, offset: u64) -> Result<bool, FrameError> {
         if !(self.acknowledged_offset..=self.sent_offset).contains(&offset) {
             return Err(FrameError::Malformed("an acknowledgement outside the snapshot's window"));
         }
@@ -68,7 +68,7 @@ impl Window {
     }
 
     /// Counts all unacknowledged bytes as unsent, because their connection is lost.
-    pub(super) fn rewind(&mut self) {
+    pub(in crate::tcp) fn rewind(&mut self) {
         self.sent.append(&mut self.unsent);
         self.unsent = std::mem::take(&mut self.sent);
         self.sent_offset = self.acknowledged_offset;

@@ -1,0 +1,424 @@
+//! Reads at one revision, in pieces, so that a change never waits for a whole list. Locks and pins are left to
+//! `shared`.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use crate::{
+    Level, Refusal, Store,
+    pb::{
+        KeyValue, RangeRequest, RangeResponse, ResponseHeader,
+        range_request::{SortOrder, SortTarget},
+    },
+    span::{End, Span},
+    store::proto_len,
+    table::{
+        ReadPoint, Table,
+        name::Name,
+        version::{ShortValues, Value, Version},
+    },
+};
+
+/// Keys or changes that a reader looks at before it lets a writer pass: a fraction of a millisecond.
+pub(crate) const PIECE: usize = 1000;
+
+/// Keys beyond its limit that a sorted read gathers before it sorts and drops some.
+const SORT_SLACK: usize = 1024;
+/// The most keys that a read sorts under the caller's lock. More are left to [`Read::trim`].
+const MAX_SORTED_LOCKED: usize = 4 * SORT_SLACK;
+/// The memory of a key in an answer beside its encoded length, in bytes.
+const KEY_OVERHEAD: usize = size_of::<KeyValue>();
+
+/// A read under way.
+#[derive(Debug)]
+pub(crate) struct Read {
+    request: RangeRequest,
+    /// The whole range. `span` is the part that is not read yet.
+    whole: Span,
+    span: Span,
+    moment: ReadPoint,
+    header: i64,
+    found: Vec<KeyValue>,
+    /// Bytes of the keys and values in `found`.
+    bytes: u64,
+    /// Set if keys are measured and not kept: their encoded length so far.
+    measured: Option<usize>,
+    /// How many keys were measured, and the encoded length of the longest.
+    measured_keys: usize,
+    longest: usize,
+    /// Keys that passed the filters; more than were kept if there is a limit.
+    passed: u64,
+    /// Keys of the whole range, as far as they are counted.
+    count: i64,
+    /// Whether `count` is final.
+    is_counted: bool,
+    /// Keys and changes that were looked at.
+    looked: usize,
+    /// Set while `count` belongs to a later revision: the first event that `count` no longer includes. Earlier events
+    /// are undone one by one, back to the revision of the read.
+    undone: Option<u64>,
+}
+
+impl Read {
+    /// Begins to answer `request` at `moment`, which is between the store's compacted and latest revisions. `header` is
+    /// the revision that the answer names.
+    pub(crate) fn new(
+        table: &Table,
+        request: &RangeRequest,
+        moment: ReadPoint,
+        header: i64,
+    ) -> Self {
+        let span = Span::new(&request.key, &request.range_end);
+        let mut read = Self {
+            request: request.clone(),
+            whole: span.clone(),
+            span,
+            moment,
+            header,
+            found: Vec::new(),
+            bytes: 0,
+            measured: None,
+            measured_keys: 0,
+            longest: 0,
+            passed: 0,
+            count: 0,
+            is_counted: false,
+            looked: 0,
+            undone: None,
+        };
+        let stops_early = request.count_only || read.first_keys().is_some();
+        if stops_early && read.span.end != End::Here {
+            read.count_back(table);
+        }
+        read
+    }
+
+    /// Makes the read measure its keys instead of keeping them.
+    pub(crate) fn measuring(self) -> Self {
+        Self { measured: Some(0), ..self }
+    }
+
+    /// The memory that the measured keys take in the answer, in bytes. For a sorted read with a limit it is an upper
+    /// bound.
+    pub(crate) fn memory(&self) -> usize {
+        let all = self.encoded_len() + self.measured_keys * KEY_OVERHEAD;
+        let kept = |limit: usize| limit.saturating_mul(self.longest + KEY_OVERHEAD);
+        self.limit().map_or(all, |limit| all.min(kept(limit)))
+    }
+
+    /// The encoded length of the keys that were measured, in a read [in key order](is_in_key_order).
+    pub(crate) fn encoded_len(&self) -> usize {
+        self.measured.unwrap_or(0)
+    }
+
+    /// Begins to count the range from its present size, by undoing the changes since the revision of the read. Does
+    /// nothing if visiting each key is cheaper.
+    fn count_back(&mut self, table: &Table) {
+        let (from, to) = table.positions(&self.span);
+        let now = table.order.live(from, to, &table.keys);
+        let next = table.events.next();
+        if table.count_since(self.moment.revision.saturating_add(1)) <= now {
+            (self.count, self.undone) = (now as i64, Some(next));
+        }
+    }
+
+    /// Undoes at most `most` changes in the count. Returns whether the count is final.
+    fn undo(&mut self, table: &Table, most: usize) -> bool {
+        for _ in 0..most {
+            self.looked += 1;
+            let event = self.undone.and_then(|next| next.checked_sub(1));
+            let change =
+                event.and_then(|event| table.events.get(event)).map(|id| table.versions.get(id));
+            let Some(change) =
+                change.filter(|it| !self.moment.shows((it.modified, it.sub_revision)))
+            else {
+                (self.undone, self.is_counted) = (None, true);
+                return true;
+            };
+            // Other changes leave the number of keys as it is.
+            if change.version <= 1 && self.whole.contains(&table.keys[change.key].name) {
+                self.count -= if change.is_live() { 1 } else { -1 };
+            }
+            self.undone = event;
+        }
+        false
+    }
+
+    /// Visits at most `keys` keys or changes. Returns whether the read is complete.
+    pub(crate) fn step(&mut self, table: &Table, keys: usize) -> bool {
+        let is_complete = self.visit(table, keys);
+        // A transaction keeps all its reads until the last one is complete.
+        if is_complete
+            && self.found.len() <= MAX_SORTED_LOCKED
+            && self.limit().is_some_and(|limit| self.found.len() > limit)
+        {
+            self.keep_best();
+            self.found.shrink_to_fit();
+        }
+        is_complete
+    }
+
+    fn visit(&mut self, table: &Table, keys: usize) -> bool {
+        if self.undone.is_some() && !self.undo(table, keys) {
+            return false;
+        }
+        if self.is_counted && self.request.count_only {
+            return true;
+        }
+        let (mut at, end) = table.positions(&self.span);
+        for visited in 0..keys {
+            let enough = self.is_counted && self.has_enough();
+            let Some(id) = table.order.get(at).filter(|_| at < end && !enough) else { return true };
+            table.prefetch_keys(at, end, visited);
+            self.looked += 1;
+            if let Some(version) = table.at_moment(id, self.moment) {
+                self.take(version, &table.keys[id].name, table.short_values(self.bytes));
+            }
+            at = table.order.after(at);
+        }
+        match table.order.get(at).filter(|_| at < end) {
+            Some(id) => self.span.from = table.keys[id].name.to_bytes(),
+            None => return true,
+        }
+        false
+    }
+
+    /// The answer, once [`Read::step`] has said that it is complete.
+    pub(crate) fn finish(mut self) -> RangeResponse {
+        self.sort();
+        let limit = self.limit().unwrap_or(usize::MAX);
+        self.found.truncate(limit);
+        if self.request.keys_only {
+            self.found.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        }
+        RangeResponse {
+            header: Some(ResponseHeader { revision: self.header, ..Default::default() }),
+            kvs: self.found,
+            more: self.passed > limit as u64,
+            count: self.count,
+        }
+    }
+
+    fn take(&mut self, mut version: Version<'_>, key: &Name, short: ShortValues) {
+        self.count += i64::from(!self.is_counted);
+        if self.request.count_only || self.has_enough() || !passes(&self.request, &version) {
+            return;
+        }
+        self.passed += 1;
+        if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
+            version.value = Value::default();
+        }
+        let is_beyond = self.limit().is_some_and(|limit| self.passed > limit as u64);
+        if is_beyond && is_in_key_order(&self.request) {
+            return;
+        }
+        if let Some(len) = &mut self.measured {
+            let more = proto_len::encoded_len(key, &version);
+            *len += more;
+            (self.measured_keys, self.longest) = (self.measured_keys + 1, self.longest.max(more));
+            return;
+        }
+        let kv = version.to_key_value_with(key.to_bytes(), short);
+        self.bytes += size(&kv);
+        self.found.push(kv);
+        if self.found.len() <= MAX_SORTED_LOCKED {
+            self.trim();
+        }
+    }
+
+    /// Drops candidates of a sorted read, if it has twice its limit. Call it after each piece, without the lock.
+    pub(crate) fn trim(&mut self) {
+        if let Some(limit) = self.limit()
+            && self.found.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
+        {
+            self.keep_best();
+        }
+    }
+
+    /// Whether further keys are only counted.
+    fn has_enough(&self) -> bool {
+        self.first_keys().is_some_and(|keys| self.passed >= keys as u64)
+    }
+
+    /// Drops the keys that are beyond the limit in the order of the answer.
+    fn keep_best(&mut self) {
+        self.sort();
+        let kept = self.found.len().min(self.limit().unwrap_or(usize::MAX));
+        self.bytes -= self.found.drain(kept..).map(|kv| size(&kv)).sum::<u64>();
+    }
+
+    /// How many keys [`Read::step`] has looked at.
+    pub(crate) fn looked(&self) -> usize {
+        self.looked
+    }
+
+    /// The revision that is read.
+    pub(crate) fn revision(&self) -> i64 {
+        self.moment.revision
+    }
+
+    /// The whole answer, from a table that nobody else uses.
+    pub(crate) fn run(mut self, table: &Table) -> RangeResponse {
+        while !self.step(table, PIECE) {
+            self.trim();
+        }
+        self.finish()
+    }
+
+    /// Bytes of the keys and values found so far.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn limit(&self) -> Option<usize> {
+        usize::try_from(self.request.limit).ok().filter(|limit| *limit > 0)
+    }
+
+    /// The number of leading keys that suffice for the answer: the limit plus one. As in etcd, a read with a sort
+    /// target but no order sorts only these keys.
+    fn first_keys(&self) -> Option<usize> {
+        let request = &self.request;
+        let filters = [
+            request.min_mod_revision,
+            request.max_mod_revision,
+            request.min_create_revision,
+            request.max_create_revision,
+        ];
+        let in_key_order = match request.sort_order() {
+            SortOrder::None => true,
+            SortOrder::Ascend => request.sort_target() == SortTarget::Key,
+            SortOrder::Descend => false,
+        };
+        let all = !in_key_order || filters.iter().any(|bound| *bound != 0);
+        self.limit().filter(|_| !all).map(|limit| limit.saturating_add(1))
+    }
+
+    /// Sorts by the request's target and order. Equal elements stay in key order.
+    fn sort(&mut self) {
+        let by: fn(&KeyValue, &KeyValue) -> Ordering = match self.request.sort_target() {
+            SortTarget::Key => |a, b| a.key.cmp(&b.key),
+            SortTarget::Version => |a, b| a.version.cmp(&b.version),
+            SortTarget::Create => |a, b| a.create_revision.cmp(&b.create_revision),
+            SortTarget::Mod => |a, b| a.mod_revision.cmp(&b.mod_revision),
+            SortTarget::Value => |a, b| a.value.cmp(&b.value),
+        };
+        match (self.request.sort_order(), self.request.sort_target()) {
+            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => {} // as read
+            (SortOrder::None | SortOrder::Ascend, _) => self.found.sort_by(by),
+            (SortOrder::Descend, _) => self.found.sort_by(|a, b| by(b, a)),
+        }
+    }
+}
+
+/// Whether the answer has its keys in ascending order, as the store has them.
+pub(crate) fn is_in_key_order(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
+}
+
+/// Whether the request's bounds on revisions let a version through.
+pub(crate) fn passes(request: &RangeRequest, version: &Version<'_>) -> bool {
+    let within =
+        |revision, min, max| (min == 0 || revision >= min) && (max == 0 || revision <= max);
+    within(version.modified, request.min_mod_revision, request.max_mod_revision)
+        && within(version.created, request.min_create_revision, request.max_create_revision)
+}
+
+/// The size of a part of an answer: see [`Store::measure`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Part {
+    /// The number of keys.
+    pub keys: usize,
+    /// The bytes of these keys, and of their values if those are asked for.
+    pub bytes: usize,
+    /// Where the next part begins; `None` at the end.
+    pub next: Option<Bytes>,
+}
+
+fn size(kv: &KeyValue) -> u64 {
+    (kv.key.len() + kv.value.len()) as u64
+}
+
+impl Store {
+    /// Answers `request`, from the latest revision or the one that it names. The header holds the revision alone.
+    ///
+    /// # Errors
+    /// [`Refusal::Compacted`] or [`Refusal::FutureRevision`] if the revision that it names cannot be read.
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Refusal> {
+        Ok(self.begin_read(request)?.run(&self.table))
+    }
+
+    /// Begins a read that goes on in pieces.
+    pub(crate) fn begin_read(&self, request: &RangeRequest) -> Result<Read, Refusal> {
+        let revision = self.revision_of(request)?;
+        Ok(Read::new(&self.table, request, ReadPoint::at(revision), self.revision))
+    }
+
+    /// Measures the first part of the answer to `request`, up to its limit, without building the answer or its count.
+    /// Visits at most `keys` keys, including those that are not in the answer.
+    ///
+    /// # Errors
+    /// A revision that cannot be read.
+    pub fn measure(&self, request: &RangeRequest, keys: usize) -> Result<Part, Refusal> {
+        let revision = self.revision_of(request)?;
+        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+        let (mut at, end) = self.table.positions(&Span::new(&request.key, &request.range_end));
+        let mut part = Part::default();
+        for _ in 0..keys {
+            let is_full = limit.is_some_and(|limit| part.keys >= limit);
+            let Some(id) = self.table.order.get(at).filter(|_| at < end && !is_full) else {
+                return Ok(part);
+            };
+            let version = self.table.at(id, revision);
+            if let Some(version) = version.filter(|version| passes(request, version)) {
+                part.keys += 1;
+                let value = if request.keys_only { 0 } else { version.value.len() };
+                part.bytes += self.table.keys[id].name.len() + value;
+            }
+            at = self.table.order.after(at);
+        }
+        let next = self.table.order.get(at).filter(|_| at < end);
+        part.next = next.map(|id| self.table.keys[id].name.to_bytes());
+        Ok(part)
+    }
+
+    /// The revision that `request` reads.
+    fn revision_of(&self, request: &RangeRequest) -> Result<i64, Refusal> {
+        let revision = match request.revision {
+            asked @ 1.. => asked,
+            _ => self.revision,
+        };
+        self.check_revision(revision)?;
+        Ok(revision)
+    }
+
+    /// Whether the state at `revision` can be read.
+    pub(crate) fn check_revision(&self, revision: i64) -> Result<(), Refusal> {
+        self.revisions().check(revision)
+    }
+
+    pub(crate) fn revisions(&self) -> Revisions {
+        Revisions { level: self.level, compacted: self.compacted, latest: self.revision }
+    }
+}
+
+/// The revisions that a store could read at one moment, and its level.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Revisions {
+    pub(crate) level: Level,
+    compacted: i64,
+    pub(crate) latest: i64,
+}
+
+impl Revisions {
+    pub(crate) fn check(self, revision: i64) -> Result<(), Refusal> {
+        if revision > self.latest {
+            Err(Refusal::FutureRevision)
+        } else if revision < self.compacted {
+            Err(Refusal::Compacted)
+        } else {
+            Ok(())
+        }
+    }
+}

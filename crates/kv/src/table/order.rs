@@ -1,0 +1,354 @@
+//! The sorted index of keys. It knows only their names, whether they are live, and when a block last changed.
+
+use crate::{
+    id::{Id, Slab},
+    table::{
+        Key,
+        abbreviations::{Abbreviations, Search},
+        name::Name,
+    },
+};
+
+/// The limit of keys in a block. It bounds the ids that an insertion moves, and the keys that a count visits in a
+/// block.
+const BLOCK: usize = 512;
+
+/// The ids of all keys, ascending by key, in blocks that know how many of their keys are live: a range is counted
+/// without a visit to each key.
+#[derive(Debug, Default)]
+pub(crate) struct KeyIndex {
+    /// No block is empty.
+    blocks: Vec<Block>,
+    /// The abbreviations of the blocks' `first` names.
+    abbreviations: Abbreviations,
+}
+
+#[derive(Debug)]
+struct Block {
+    /// A lower bound for this block's keys that is greater than all keys of the previous block.
+    first: Name,
+    ids: Vec<Id>,
+    abbreviations: Abbreviations,
+    live: usize,
+    /// No key of the block has changed after this revision.
+    modified: i64,
+}
+
+/// Where a key is, or where it would be. Valid until the next change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyPosition {
+    block: usize,
+    at: usize,
+}
+
+impl KeyIndex {
+    /// The position of the first key that is not before `key`.
+    pub(crate) fn seek(&self, key: &[u8], keys: &Slab<Key>) -> KeyPosition {
+        let after = self.abbreviations.seek(key, |block| &self.blocks[block].first);
+        if self.blocks.get(after).is_some_and(|block| *block.first == *key) {
+            return KeyPosition { block: after, at: 0 };
+        }
+        let Some(block) = after.checked_sub(1) else { return KeyPosition { block: 0, at: 0 } };
+        let Block { ids, abbreviations, .. } = &self.blocks[block];
+        self.normalized(KeyPosition {
+            block,
+            at: abbreviations.seek(key, |at| &keys[ids[at]].name),
+        })
+    }
+
+    /// The likely positions of `keys`, found without reading other keys of their blocks. The searches take their rounds
+    /// together, so that their cache misses overlap.
+    pub(crate) fn guess<const N: usize>(
+        &self,
+        keys: [Option<&[u8]>; N],
+    ) -> [Option<KeyPosition>; N] {
+        let mut searches = keys.map(|key| {
+            let after = self.abbreviations.seek(key?, |block| &self.blocks[block].first);
+            let block = after.checked_sub(1)?;
+            Some((block, self.blocks[block].abbreviations.search(key?)))
+        });
+        for _ in 0..Search::rounds(BLOCK) {
+            searches.iter().flatten().for_each(|(_, search)| search.load());
+            searches.iter_mut().flatten().for_each(|(_, search)| search.narrow());
+        }
+        searches.map(|it| it.map(|(block, search)| KeyPosition { block, at: search.finish() }))
+    }
+
+    /// The position after all keys.
+    pub(crate) fn end(&self) -> KeyPosition {
+        KeyPosition { block: self.blocks.len(), at: 0 }
+    }
+
+    /// The position of the last key. There has to be one.
+    pub(crate) fn last(&self) -> KeyPosition {
+        let block = self.blocks.len() - 1;
+        KeyPosition { block, at: self.blocks[block].ids.len() - 1 }
+    }
+
+    /// The key at `position`.
+    pub(crate) fn get(&self, position: KeyPosition) -> Option<Id> {
+        self.blocks.get(position.block)?.ids.get(position.at).copied()
+    }
+
+    /// The position after `position`.
+    pub(crate) fn after(&self, position: KeyPosition) -> KeyPosition {
+        self.normalized(KeyPosition { at: position.at + 1, ..position })
+    }
+
+    fn normalized(&self, position: KeyPosition) -> KeyPosition {
+        match self.blocks.get(position.block) {
+            Some(block) if position.at >= block.ids.len() => {
+                KeyPosition { block: position.block + 1, at: 0 }
+            }
+            _ => position,
+        }
+    }
+
+    /// Adds the key `id` at the position that [`KeyIndex::seek`] finds for it. It was made at `modified`.
+    pub(crate) fn insert(
+        &mut self,
+        position: KeyPosition,
+        id: Id,
+        modified: i64,
+        keys: &Slab<Key>,
+    ) {
+        let name = &keys[id].name;
+        let Some(last) = self.blocks.len().checked_sub(1) else {
+            self.add_block(0, Block { modified, ..Block::new(vec![id], keys) });
+            return;
+        };
+        let mut position = position;
+        if position.at == 0
+            && position.block > 0
+            && self.blocks.get(position.block).is_none_or(|block| **name < *block.first)
+        {
+            // A key between two blocks goes to the end of the earlier block, because it is below the later block's
+            // lower bound.
+            position = KeyPosition {
+                block: position.block - 1,
+                at: self.blocks[position.block - 1].ids.len(),
+            };
+        }
+        if self.blocks[position.block].ids.len() == BLOCK {
+            if position == (KeyPosition { block: last, at: BLOCK }) {
+                // Keys that arrive in order fill their blocks.
+                self.add_block(last + 1, Block { modified, ..Block::new(vec![id], keys) });
+                return;
+            }
+            let mut lower = std::mem::take(&mut self.blocks[position.block].ids);
+            let modified = self.blocks[position.block].modified;
+            let upper = Block { modified, ..Block::new(lower.split_off(BLOCK / 2), keys) };
+            let first = self.blocks[position.block].first.clone();
+            self.blocks[position.block] = Block { first, modified, ..Block::new(lower, keys) };
+            self.add_block(position.block + 1, upper);
+            if position.at > BLOCK / 2 {
+                position = KeyPosition { block: position.block + 1, at: position.at - BLOCK / 2 };
+            }
+        }
+        let block = &mut self.blocks[position.block];
+        block.ids.insert(position.at, id);
+        block.modified = block.modified.max(modified);
+        block.live += usize::from(keys[id].live);
+        if !block.abbreviations.insert(position.at, name) {
+            block.abbreviations = Abbreviations::new(block.ids.iter().map(|id| &*keys[*id].name));
+        }
+        if **name < *block.first {
+            block.first = name.clone();
+            self.abbreviations.remove(position.block);
+            self.abbreviate_block(position.block);
+        }
+    }
+
+    fn add_block(&mut self, at: usize, block: Block) {
+        self.blocks.insert(at, block);
+        self.abbreviate_block(at);
+    }
+
+    /// Adds the new `first` name of the block `at` to the abbreviations.
+    fn abbreviate_block(&mut self, at: usize) {
+        if !self.abbreviations.insert(at, &self.blocks[at].first) {
+            self.abbreviations = Abbreviations::new(self.blocks.iter().map(|block| &*block.first));
+        }
+    }
+
+    /// Removes the key at `position`, which is not live.
+    pub(crate) fn remove(&mut self, position: KeyPosition) {
+        let block = &mut self.blocks[position.block];
+        block.ids.remove(position.at);
+        block.abbreviations.remove(position.at);
+        if block.ids.is_empty() {
+            self.blocks.remove(position.block);
+            self.abbreviations.remove(position.block);
+        }
+    }
+
+    /// Records that the key at `position` has become live, or was deleted.
+    pub(crate) fn set_live(&mut self, position: KeyPosition, live: bool) {
+        let count = &mut self.blocks[position.block].live;
+        *count = if live { *count + 1 } else { *count - 1 };
+    }
+
+    /// Records that the key at `position` has changed at `revision`.
+    pub(crate) fn touch(&mut self, position: KeyPosition, revision: i64) {
+        let modified = &mut self.blocks[position.block].modified;
+        *modified = revision.max(*modified);
+    }
+
+    /// The position of the next block, if no key in the block of `position` has changed from `revision` on.
+    pub(crate) fn skip_unchanged(
+        &self,
+        position: KeyPosition,
+        revision: i64,
+    ) -> Option<KeyPosition> {
+        let is_unchanged = self.blocks.get(position.block)?.modified < revision;
+        is_unchanged.then_some(KeyPosition { block: position.block + 1, at: 0 })
+    }
+
+    /// Whether at most `most` keys and blocks from `from` to before `to` have to be visited, to find the keys that
+    /// changed from `revision` on.
+    pub(crate) fn has_few_changed(
+        &self,
+        from: KeyPosition,
+        to: KeyPosition,
+        revision: i64,
+        most: usize,
+    ) -> bool {
+        let blocks = self.blocks.get(from.block..self.blocks.len().min(to.block + 1));
+        let visits = |block: &Block| if block.modified < revision { 1 } else { block.ids.len() };
+        let mut visits = blocks.unwrap_or_default().iter().map(visits);
+        self.width(from, to) <= most || visits.try_fold(most, usize::checked_sub).is_some()
+    }
+
+    /// An upper bound for the number of keys, live or not.
+    pub(crate) fn capacity(&self) -> usize {
+        self.blocks.len() * BLOCK
+    }
+
+    /// An upper bound for the number of keys from `from` to before `to`, live or not. It visits no block between them.
+    pub(crate) fn width(&self, from: KeyPosition, to: KeyPosition) -> usize {
+        match self.blocks.get(from.block) {
+            Some(first) if from.block < to.block => {
+                first.ids.len() - from.at + (to.block - from.block - 1) * BLOCK + to.at
+            }
+            Some(_) if from < to => to.at - from.at,
+            _ => 0,
+        }
+    }
+
+    /// How many keys are live from `from` to before `to`.
+    pub(crate) fn live(&self, from: KeyPosition, to: KeyPosition, keys: &Slab<Key>) -> usize {
+        let in_part = |block: usize, from: usize, to: usize| {
+            let Some(block) = self.blocks.get(block) else { return 0 };
+            if block.live == block.ids.len() {
+                return to - from; // without a look at each key
+            }
+            block.ids[from..to].iter().filter(|id| keys[**id].live).count()
+        };
+        if from >= to {
+            0
+        } else if from.block == to.block {
+            in_part(from.block, from.at, to.at)
+        } else {
+            let whole = self.blocks[from.block + 1..to.block].iter().map(|block| block.live);
+            in_part(from.block, from.at, self.blocks[from.block].ids.len())
+                + whole.sum::<usize>()
+                + in_part(to.block, 0, to.at)
+        }
+    }
+}
+
+impl Block {
+    fn new(ids: Vec<Id>, keys: &Slab<Key>) -> Self {
+        let live = ids.iter().filter(|id| keys[**id].live).count();
+        let names = ids.iter().map(|id| &*keys[*id].name);
+        Self {
+            first: keys[ids[0]].name.clone(),
+            abbreviations: Abbreviations::new(names),
+            ids,
+            live,
+            modified: 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use fastrand::Rng;
+
+    use crate::{
+        span::Span,
+        table::{Change, Table},
+    };
+
+    /// Keys with and without common prefixes, in several blocks, are found, counted and removed as in a plain map.
+    #[test]
+    fn many_keys_are_found_and_counted_as_in_a_plain_map() {
+        for seed in 0..3 {
+            let mut rng = Rng::with_seed(seed);
+            let (mut table, mut map) = (Table::default(), BTreeMap::new());
+            let prefixes = [
+                "",
+                "a",
+                "/registry/pods/default/",
+                "/registry/pods/",
+                "/registry/",
+                "z\0\0\0\0\0\0\0\0\0",
+            ];
+            let name = |rng: &mut Rng| {
+                let number = rng.u32(..1000);
+                // Some differ only in zeros after a common beginning.
+                let zeros = "\0".repeat(rng.usize(..2) * (number % 3) as usize);
+                format!("{}{number:x}{zeros}", prefixes[rng.usize(..prefixes.len())]).into_bytes()
+            };
+            for revision in 2..12_000 {
+                let name = name(&mut rng);
+                let lookup = table.find(&name);
+                let live = map.contains_key(&name);
+                assert_eq!(
+                    table.live(lookup).is_some(),
+                    live,
+                    "seed {seed}, revision {revision}: {name:?}"
+                );
+                // First mostly puts, then mostly deletes, so that blocks are split and emptied.
+                if rng.i64(0..14_000) > revision {
+                    table.change(lookup, &name, revision, 0, Change::Put(Default::default(), 0));
+                    map.insert(name, revision);
+                } else {
+                    table.change(lookup, &name, revision, 0, Change::Delete);
+                    map.remove(&name);
+                }
+                if rng.u8(..10) == 0 {
+                    table.purge(revision - rng.i64(0..20), usize::MAX);
+                }
+                if rng.u8(..20) == 0 {
+                    let (from, to) = (pick(&mut rng, &map), pick(&mut rng, &map));
+                    let (start, end) =
+                        table.positions(&Span::new(&from.clone().into(), &to.clone().into()));
+                    let expected = if from < to { map.range(from..to).count() } else { 0 };
+                    assert_eq!(
+                        table.order.live(start, end, &table.keys),
+                        expected,
+                        "seed {seed}, {revision}"
+                    );
+                }
+            }
+            let mut at = table.order.seek(b"", &table.keys);
+            let mut names = Vec::new();
+            while let Some(id) = table.order.get(at) {
+                names.extend(table.keys[id].live.then(|| table.keys[id].name.to_vec()));
+                at = table.order.after(at);
+            }
+            assert!(!names.is_empty(), "seed {seed}");
+            assert_eq!(names, map.into_keys().collect::<Vec<_>>(), "seed {seed}");
+        }
+    }
+
+    /// A key that is there, or one after it.
+    fn pick(rng: &mut Rng, map: &BTreeMap<Vec<u8>, i64>) -> Vec<u8> {
+        let key =
+            map.keys().nth(rng.usize(..map.len().max(1))).cloned().unwrap_or_else(|| vec![b'm']);
+        if rng.bool() { key } else { [&key[..], b"x"].concat() }
+    }
+}
