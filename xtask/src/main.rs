@@ -41,7 +41,7 @@ const RELEASES: [&str; 2] = ["33947b4", "cebf256"];
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
-  lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, cargo-deny, tidiness
+  lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, sizes, cargo-deny, tidiness
   test [NAME]        every behaviour: unit, doc, integration, examples, clusters, short forms of what `prove` does;
                      or the tests of one crate or example project, such as `wal` or `sql`
   prove [part ...]   what takes longer: planted features long schedules states crashes upgrade programs requests

@@ -3,7 +3,7 @@
 //! The default target of a line is the path of its module, which begins with the name of its own crate.
 
 use super::Report;
-use super::source::{self, Crate, Support, Token};
+use super::source::{self, Crate, Item, Support, Token};
 use std::path::Path;
 
 /// Each beginning of targets, with the crates that have to use it.
@@ -11,8 +11,6 @@ const PREFIXES: &[(&str, &[&str])] = &[
     ("oarlock_raftnode", &["logstore", "wire", "core", "sim"]),
     ("oarlock_server", &["grpc", "etcd-api", "etcd-config"]),
 ];
-
-const MACROS: &[&str] = &["error", "warn", "info", "debug", "trace", "log", "log_enabled"];
 
 pub(super) fn log_targets(root: &Path) -> Report {
     let mut report = Report::default();
@@ -22,8 +20,12 @@ pub(super) fn log_targets(root: &Path) -> Report {
             continue;
         };
         for module in &krate.modules {
+            // A crate may have a macro of its own that is called `debug`.
+            let paths = module.items.iter().flat_map(Item::paths);
+            let of_log: Vec<_> =
+                paths.filter(|(path, _)| path[0] == "log").map(|(_, name)| name).collect();
             for call in module.all_items().flat_map(|item| item.tokens.windows(3)) {
-                if !MACROS.contains(&&*call[0].text)
+                if !of_log.contains(&call[0].text)
                     || call[1].text != "!"
                     || call[2].content.is_empty()
                 {
@@ -66,7 +68,7 @@ mod tests {
         let source = r#"const GOOD: &str = "oarlock_raftnode::core"; const BAD: &str = "oarlock_core";
             fn a() { log::info!(target: GOOD, "a"); log::warn!(target: "oarlock_raftnode::x", id; "a"); }
             fn b() { log::info!("b"); }
-            fn c() { if true { debug!(target: crate::BAD, "c") } }
+            use log::debug; fn c() { own!("c"); if true { debug!(target: crate::BAD, "c") } }
             fn d() { log::log!(target: "oarlock_server", level, "d"); }
             #[cfg(test)] mod tests { fn e() { log::info!("e"); } }"#;
         let planted = Fixture::empty("log-targets")

@@ -10,13 +10,18 @@ use std::path::Path;
 /// Crates that must stay pure.
 const PURE: &[&str] = &["membership", "kv", "wire", "core"];
 
-/// Exceptions within the pure crates: the wrappers through which threads share a value need locks, and the index of
-/// watches has a hash map, whose order decides nothing.
-const LOCKING: &[&str] = &[
-    "crates/kv/src/shared.rs",
-    "crates/kv/src/shared/hub.rs",
-    "crates/kv/src/shared/hub/index.rs",
-    "crates/core/src/subscription.rs",
+/// Files of the pure crates, each with the one forbidden path that it may name, or `None` for all.
+const EXCEPTIONS: &[(&str, Option<&str>)] = &[
+    // The wrappers through which threads share a value need locks, and one a timeout.
+    ("crates/kv/src/shared.rs", None),
+    ("crates/kv/src/shared/hub.rs", None),
+    ("crates/core/src/report/subscription.rs", None),
+    // The order in which watches are woken decides nothing.
+    ("crates/kv/src/shared/hub/index.rs", None),
+    // The id of a new data directory has to differ from that of every earlier one.
+    ("crates/core/src/bootstrap/start.rs", Some("fastrand::u64")),
+    // Only with the feature `failpoints`.
+    ("crates/core/src/util/failpoint.rs", Some("std::process::abort")),
 ];
 
 /// Forbidden beginnings of paths.
@@ -69,14 +74,15 @@ pub(super) fn purity(root: &Path) -> Report {
             report.fault(format!("crates/{name}: no source found; did it move?"));
             continue;
         };
-        for module in krate
-            .modules
-            .iter()
-            .filter(|module| !LOCKING.iter().any(|path| module.file.starts_with(path)))
-        {
+        for module in &krate.modules {
             let paths =
                 module.items.iter().flat_map(Item::paths).filter(|(path, _)| forbidden(path));
             for path in paths.map(|(path, _)| path.join("::")).collect::<BTreeSet<_>>() {
+                let mut exceptions =
+                    EXCEPTIONS.iter().filter(|(file, _)| module.file == Path::new(file));
+                if exceptions.any(|(_, only)| only.is_none_or(|only| only == path)) {
+                    continue;
+                }
                 let file = module.file.display();
                 report.fault(format!(
                     "{file}: pure code must not name `{path}`: take it as an argument instead"
@@ -169,13 +175,13 @@ mod tests {
     fn only_the_subscription_of_the_core_may_lock() {
         let lock = "use std::sync::Mutex;";
         let files = [
-            ("lib.rs", "mod status; mod subscription;"),
-            ("status.rs", lock),
-            ("subscription.rs", lock),
+            ("lib.rs", "mod report { mod status; mod subscription; }"),
+            ("report/status.rs", lock),
+            ("report/subscription.rs", lock),
         ];
         let faults = purity(workspace("purity-lock", "").with_crate("core", &files).root()).faults;
         assert_eq!(faults.len(), 1, "{faults:?}");
-        assert!(faults[0].starts_with("crates/core/src/status.rs: "));
+        assert!(faults[0].starts_with("crates/core/src/report/status.rs: "));
     }
 
     #[test]

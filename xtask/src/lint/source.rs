@@ -245,7 +245,7 @@ impl Item {
                     name.clone_from(text);
                 }
                 ("as", Some((_, name))) if self.has("use") || !prefix.is_empty() => {
-                    name.clone_from(text)
+                    name.clone_from(text);
                 }
                 _ if text == "self" && !prefix.is_empty() => {
                     found.push((prefix.to_vec(), prefix[prefix.len() - 1].clone()));

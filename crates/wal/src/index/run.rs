@@ -233,7 +233,7 @@ impl Piece {
         }
     }
 
-    /// Checks entry `index` at offset `offset`. Returns its term, its kind, and the range of its payload in `bytes`.
+    /// Checks entry `index` at `offset`. Returns its term, its kind, and the range of its payload in `bytes`.
     #[inline]
     pub(crate) fn entry(&self, offset: u32, index: u64) -> Result<(u64, u8, Range<usize>), Error> {
         let from = offset.wrapping_sub(self.start) as usize; // a damaged table leads outside `bytes`
