@@ -3,11 +3,16 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::context::StepContext;
 use crate::record::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, RecordError,
 };
-use crate::{ChangeContext, ConfigurationError, EntryKind, EntryView, Member, ProposalId};
+use crate::{ConfigurationError, EntryKind, EntryView, Member, ProposalId};
+
+pub(crate) mod context;
+pub use context::{ChangeContext, StepContext};
+
+mod ids;
+pub use ids::ids_from;
 
 /// One step of a membership change.
 ///
@@ -328,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_founding_entry_carries_a_plain_member() {
-        let context = crate::context::json(&member(7, false)).into();
+        let context = crate::change::context::json(&member(7, false)).into();
         let data =
             ConfChange { context, ..ConfChange::new(ConfChangeType::AddNode, 7) }.encode_to_vec();
         let entry = read(EntryKind::ConfChange, &data).expect("readable").expect("a conf change");
@@ -337,7 +342,7 @@ mod tests {
 
     #[test]
     fn the_kind_of_change_decides_who_learns_not_the_context() {
-        let context: Bytes = crate::context::json(&member(7, true)).into();
+        let context: Bytes = crate::change::context::json(&member(7, true)).into();
         for (kind, change) in [
             (ConfChangeType::AddNode, Change::AddVoter(member(7, false))),
             (ConfChangeType::AddLearnerNode, Change::AddLearner(member(7, true))),

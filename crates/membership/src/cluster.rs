@@ -3,13 +3,35 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::initial::{InitialError, founding_members};
 use crate::{
-    Change, ChangeEntry, Configuration, ConfigurationError, Levels, Member, Profile, cluster_id,
+    Change, ChangeEntry, Configuration, ConfigurationError, DEFAULT_MAX_LEARNERS, Member,
+    cluster_id,
 };
 
-/// The default limit of learners in a cluster, as in etcd.
-pub const DEFAULT_MAX_LEARNERS: u64 = 1;
+mod agreement;
+pub use agreement::Disagreement;
+
+mod head;
+pub use head::HeadError;
+
+mod initial;
+use initial::founding_members;
+pub use initial::{InitialError, UrlFault, check_peer_url, parse_initial_cluster};
+
+mod join;
+pub use join::{JoinError, match_peers};
+
+mod levels;
+pub use levels::{Levels, ParseLevelsError};
+
+mod profile;
+pub use profile::Profile;
+
+mod reconfiguration;
+pub use reconfiguration::NotReady;
+
+mod request;
+pub use request::ChangeRequest;
 
 /// The applied membership: the present members, and the removed ids that can never be used again.
 ///

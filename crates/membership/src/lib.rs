@@ -41,57 +41,31 @@ mod id;
 pub use id::{ProposalId, cluster_id, member_id, rescued_cluster_id};
 
 mod member;
-pub use member::Member;
+pub use member::{DEFAULT_MAX_LEARNERS, Member};
 
 mod entry;
 pub use entry::{EntryKind, EntryView, PlannedEntry, UnknownEntryKind};
 
-mod context;
-pub use context::{ChangeContext, StepContext};
-
 mod change;
-pub use change::{Change, ChangeEntry, ReadFault, UnreadableChange};
-
-mod request;
-pub use request::ChangeRequest;
-
-mod profile;
-pub use profile::Profile;
+pub use change::{
+    Change, ChangeContext, ChangeEntry, ReadFault, StepContext, UnreadableChange, ids_from,
+};
 
 mod configuration;
 pub use configuration::{Configuration, ConfigurationError};
 
-mod ids;
-pub use ids::ids_from;
-
 mod cluster;
-pub use cluster::{Applied, AppliedEntry, ChangeError, Cluster, DEFAULT_MAX_LEARNERS};
-
-mod levels;
-pub use levels::{Levels, ParseLevelsError};
-
-mod agreement;
-pub use agreement::Disagreement;
-
-mod head;
-pub use head::HeadError;
-
-mod reconfiguration;
-pub use reconfiguration::NotReady;
-
-mod initial;
-pub use initial::{InitialError, UrlFault, check_peer_url, parse_initial_cluster};
+pub use cluster::{
+    Applied, AppliedEntry, ChangeError, ChangeRequest, Cluster, Disagreement, HeadError,
+    InitialError, JoinError, Levels, NotReady, ParseLevelsError, Profile, UrlFault, check_peer_url,
+    match_peers, parse_initial_cluster,
+};
 
 mod url;
 pub use url::{same_url, same_urls};
 
-mod join;
-pub use join::{JoinError, match_peers};
-
 mod standalone;
 pub use standalone::{HardState, LogSpan, PlanError, StandalonePlan, Survivor, UncommittedTail};
-
-mod report;
 
 /// The examples of the README, compiled and run.
 #[cfg(doctest)]

@@ -4,6 +4,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{member_id, record};
 
+/// The default limit of learners in a cluster, as in etcd.
+pub const DEFAULT_MAX_LEARNERS: u64 = 1;
+
 /// One member of the cluster.
 ///
 /// Its JSON is etcd's `Member`, with the same fields in the same order. Ids are numbers above 2^53, so readers in other

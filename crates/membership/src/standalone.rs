@@ -11,6 +11,8 @@ use crate::{
     EntryKind, EntryView, Member, PlannedEntry, UnreadableChange, rescued_cluster_id,
 };
 
+mod report;
+
 /// Raft's hard state: what a member must store before it answers a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct HardState {

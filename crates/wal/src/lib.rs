@@ -97,10 +97,6 @@ pub mod testing;
 pub mod vfs;
 pub use vfs::{PacedVfs, RealVfs, Vfs};
 
-mod wakeup;
-
-mod writer;
-
 /// The README's example, compiled and run.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -16,9 +16,13 @@ use crate::segment::{Pool, Segment};
 use crate::state::State;
 use crate::stats::Counters;
 use crate::vfs::Lock;
-use crate::wakeup::Wakeup;
-use crate::writer::Writer;
 use crate::{Batch, Entry, EntryRef, Error, HardState, Lsn, Observer, SnapshotMark, Stats, read};
+
+pub(crate) mod wakeup;
+use wakeup::Wakeup;
+
+mod writer;
+use writer::Writer;
 
 /// The bytes that [`Wal::batch_limit`] sets aside for a header of each kind of frame, the hard state and the trailer.
 const BATCH_OVERHEAD: u64 = 512;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::index::Sealed;
 use crate::log::Inner;
-use crate::wakeup::Wakeup;
+use crate::log::wakeup::Wakeup;
 use crate::{Error, Lsn, Wal};
 
 impl Wal {

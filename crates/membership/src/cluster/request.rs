@@ -14,8 +14,8 @@ use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use crate::change::context::json;
 use crate::change::raft_change;
-use crate::context::json;
 use crate::record::ConfChangeTransition;
 use crate::{
     Change, ChangeEntry, ChangeError, Cluster, Configuration, EntryKind, EntryView, Member,

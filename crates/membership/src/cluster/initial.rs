@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::context::json;
+use crate::change::context::json;
 use crate::record::{ConfChange, ConfChangeType};
 use crate::{Cluster, EntryKind, Member, PlannedEntry};
 

@@ -1,7 +1,7 @@
 //! Finds the member of a running cluster as which a new process joins.
 
 use crate::Member;
-use crate::initial::{InitialError, founding_members};
+use crate::cluster::initial::{InitialError, founding_members};
 
 /// Why a process cannot join the cluster of its peers. Nothing was written. Change the flags or the member list before
 /// the next attempt.
