@@ -26,8 +26,7 @@
 //! footer    0 u8 | digest u64 | CRC-32 u32 of everything before
 //! ```
 //!
-//! A key has the versions made at the first change or later, and the one that was there before, whose sub-revision is
-//! 0.
+//! A key has the versions made at the first change or later, and the one before them, with sub-revision 0.
 //!
 //! At [`Level::ChangedRanges`] the format is 3. It is format 2 with these records before the leases, if the changes of
 //! the compacted revision were given up:

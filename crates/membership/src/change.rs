@@ -138,7 +138,7 @@ impl ChangeEntry {
         Self { proposal: Some(proposal), ..self }
     }
 
-    /// Turns the change into an order of the rescue `epoch`.
+    /// Marks the change as ordered by the rescue `epoch`, so that it skips the checks of a request.
     #[must_use]
     pub fn ordered_by_rescue(self, epoch: u64) -> Self {
         Self { rescue: Some(epoch), ..self }

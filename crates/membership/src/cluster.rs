@@ -286,7 +286,8 @@ impl Cluster {
         self.epoch
     }
 
-    /// Adds the [birth](Self::birth) numbers, which a member's report has beside the membership.
+    /// Adds the [random ids of the members' data directories](Self::birth), which a member's report carries beside the
+    /// membership.
     #[must_use]
     pub fn with_births(self, births: BTreeMap<u64, u64>) -> Self {
         Self { births, ..self }

@@ -59,7 +59,7 @@ struct Extension {
 
 impl Cluster {
     /// This cluster as the head of a snapshot stores it: a [`ClusterRecord`]. Equal clusters give equal bytes.
-    /// Profiles and awaited promotions follow the record, and in reports [births](Self::birth).
+    /// Profiles and awaited promotions follow the record, and in reports the [ids of data directories](Self::birth).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = ClusterRecord::from(self).encode_to_vec();
