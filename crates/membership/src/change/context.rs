@@ -86,7 +86,7 @@ pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
 /// The flat form: etcd embeds the member's fields. They are listed here, because serde's `flatten` reads numbers
 /// through a buffer that may lose precision, depending on the features of serde_json in the build.
 #[derive(Serialize, Deserialize)]
-struct StepJson {
+struct WireStep {
     #[serde(default, deserialize_with = "or_default")]
     id: u64,
     #[serde(
@@ -117,7 +117,7 @@ struct StepJson {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ContextJson {
+struct Wire {
     #[serde(default, deserialize_with = "or_default")]
     id: u64,
     #[serde(
@@ -153,14 +153,14 @@ struct ContextJson {
     proposal: Option<ProposalId>,
 }
 
-impl From<StepJson> for StepContext {
-    fn from(wire: StepJson) -> Self {
-        let StepJson { id, peer_urls, is_learner, name, client_urls, is_promote } = wire;
+impl From<WireStep> for StepContext {
+    fn from(wire: WireStep) -> Self {
+        let WireStep { id, peer_urls, is_learner, name, client_urls, is_promote } = wire;
         Self { member: Member { id, peer_urls, is_learner, name, client_urls }, is_promote }
     }
 }
 
-impl From<StepContext> for StepJson {
+impl From<StepContext> for WireStep {
     fn from(step: StepContext) -> Self {
         let StepContext {
             member: Member { id, peer_urls, is_learner, name, client_urls },
@@ -170,9 +170,9 @@ impl From<StepContext> for StepJson {
     }
 }
 
-impl From<ContextJson> for ChangeContext {
-    fn from(wire: ContextJson) -> Self {
-        let ContextJson {
+impl From<Wire> for ChangeContext {
+    fn from(wire: Wire) -> Self {
+        let Wire {
             id,
             peer_urls,
             is_learner,
@@ -191,7 +191,7 @@ impl From<ContextJson> for ChangeContext {
     }
 }
 
-impl From<ChangeContext> for ContextJson {
+impl From<ChangeContext> for Wire {
     fn from(context: ChangeContext) -> Self {
         let ChangeContext { first: StepContext { member, is_promote }, also, rescue, proposal } =
             context;

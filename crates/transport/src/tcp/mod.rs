@@ -51,7 +51,7 @@ use parking_lot::Mutex;
 
 use crate::completion::SnapshotCompletion;
 use crate::{
-    Envelope, Handler, Identity, Lane, PeerError, SnapshotDone, SnapshotEnvelope,
+    Envelope, Handler, Identity, Lane, PeerError, QueryError, SnapshotDone, SnapshotEnvelope,
     SnapshotSendError, Stats, Transport,
 };
 use peer::Peer;

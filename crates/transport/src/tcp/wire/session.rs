@@ -274,7 +274,7 @@ fn is_temporary(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
-fn refused(error: &rustls::Error) -> Insecure {
+fn refused(error: &rustls::Error) -> TlsFailure {
     let fault = HandshakeFault::from(error);
     TlsFailure::Refused { label: fault.label(), reason: fault.to_string() }
 }
