@@ -1,7 +1,7 @@
 //! A store as bytes, written in pieces while the store changes. Files and syncs are left to the caller.
 //!
 //! Equal states give equal bytes, whatever led to them and however much of the past has been freed (K2). Integers are
-//! little-endian. At [`Level::Latest`] the format is that of the first release of `oarlock`:
+//! little-endian. At `Level::Latest` the format is that of the first release of `oarlock`:
 //!
 //! ```text
 //! header    magic "OARLKV" | format u16 = 1 | revision i64 | note u64 | keys u64
@@ -10,7 +10,7 @@
 //! footer    CRC-32 u32 of everything before
 //! ```
 //!
-//! At [`Level::History`]:
+//! At `Level::History`:
 //!
 //! ```text
 //! header    magic "OARLKV" | format u16 = 2 | revision i64 | note u64 | compacted i64 | first change i64
@@ -28,7 +28,7 @@
 //!
 //! A key has the versions made at the first change or later, and the one before them, with sub-revision 0.
 //!
-//! At [`Level::ChangedRanges`] the format is 3. It is format 2 with these records before the leases, if the changes of
+//! At `Level::ChangedRanges` the format is 3. It is format 2 with these records before the leases, if the changes of
 //! the compacted revision were given up:
 //!
 //! ```text

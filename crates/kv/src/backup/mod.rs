@@ -1,7 +1,7 @@
 //! Backups in etcd's own format: what `etcdctl snapshot save` writes, and `etcdctl snapshot restore` reads.
 //!
 //! A backup is a bbolt database file, followed by the SHA-256 of its bytes. [`read`] makes a [`Store`](crate::Store) of
-//! one, and [`status`] tells what it holds. Both take a [`Source`], such as a file, and trust none of its bytes.
+//! one, and [`status()`] tells what it holds. Both take a [`Source`], such as a file, and trust none of its bytes.
 //!
 //! ```no_run
 //! use oarlock_kv::backup::{self, Checksum};

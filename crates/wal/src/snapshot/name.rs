@@ -50,7 +50,7 @@ pub(super) fn format(id: SnapshotId, kind: Kind) -> String {
     format!("{id}{}", kind.ending())
 }
 
-/// The inverse of [`format`]. A name that `format` would write differently does not belong to the store.
+/// The inverse of [`format()`]. A name that `format` would write differently does not belong to the store.
 pub(super) fn parse(name: &OsStr) -> Option<(SnapshotId, Kind)> {
     let name = name.to_str()?;
     let (index, term) = (name.get(..16)?, name.get(17..33)?);
