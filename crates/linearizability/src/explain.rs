@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use crate::misfit::Misfit;
-use crate::search::{End, Part, Search};
+use crate::search::{End, OrderSearch, Part};
 use crate::{Call, Limits, Precedence, SequentialModel};
 
 /// The longest text has this many calls.
@@ -162,7 +162,7 @@ impl<M: SequentialModel> Reduction<'_, M> {
             Some(call)
         };
         let some: Vec<Part> = self.part.iter().copied().filter_map(forget).collect();
-        let end = Search::new(self.model, self.history, &some, Instant::now(), &limits).run();
+        let end = OrderSearch::new(self.model, self.history, &some, Instant::now(), &limits).run();
         self.shortest &= !matches!(end, End::OutOfTime | End::OutOfMemory);
         matches!(end, End::Contradiction { .. })
     }

@@ -92,7 +92,7 @@ pub use map::{MapAnswer, MapModel, MapOperation};
 #[doc(hidden)]
 pub use misfit::follow;
 
-use search::{End, Search};
+use search::{End, OrderSearch};
 
 /// What a state machine does when its operations come one after the other.
 pub trait SequentialModel {
@@ -267,7 +267,7 @@ pub fn check<M: SequentialModel>(
     }
     let begun = Instant::now();
     for part in parts::parts(model, history) {
-        let mut search = Search::new(model, history, &part, begun, limits);
+        let mut search = OrderSearch::new(model, history, &part, begun, limits);
         match search.run() {
             End::Explained => {}
             End::Contradiction { call } => {

@@ -51,7 +51,7 @@ struct Configuration {
 type Lists = (Vec<u32>, Vec<u32>);
 
 /// One search. Calls are known by their place in `calls`.
-pub(super) struct Search<'a, M: SequentialModel> {
+pub(super) struct OrderSearch<'a, M: SequentialModel> {
     model: &'a M,
     history: &'a [Call<M::Operation, M::Answer>],
     begun: Instant,
@@ -80,7 +80,7 @@ pub(super) struct Search<'a, M: SequentialModel> {
     tasks: Vec<Configuration>,
 }
 
-impl<'a, M: SequentialModel> Search<'a, M> {
+impl<'a, M: SequentialModel> OrderSearch<'a, M> {
     pub(super) fn new(
         model: &'a M,
         history: &'a [Call<M::Operation, M::Answer>],
@@ -179,7 +179,7 @@ impl<'a, M: SequentialModel> Search<'a, M> {
         if from.must.binary_search(&next).is_err() {
             // It may have been overwritten at once. Or it takes effect.
             let mut to = from.clone();
-            explained = !self.pass(&mut to) || self.arrive(to);
+            explained = !self.advance(&mut to) || self.arrive(to);
         }
         for call in self.needed(from, next) {
             if explained {
@@ -263,7 +263,7 @@ impl<'a, M: SequentialModel> Search<'a, M> {
             if is_open {
                 break;
             }
-            if !self.pass(&mut to) {
+            if !self.advance(&mut to) {
                 return true;
             }
         }
@@ -283,7 +283,7 @@ impl<'a, M: SequentialModel> Search<'a, M> {
     }
 
     /// Goes on after the next answer; false if that was the last.
-    fn pass(&mut self, to: &mut Configuration) -> bool {
+    fn advance(&mut self, to: &mut Configuration) -> bool {
         let next = self.answers[to.next];
         if let Ok(place) = to.used.binary_search(&next) {
             to.used.remove(place);

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::start::{check_founders, expect_empty, first_metadata, fresh, write};
 use super::{BootError, Recovered};
 use crate::SnapshotView;
-use crate::log_view::Changes;
+use crate::log_view::ConfChangeIndex;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::backup";
 
@@ -100,7 +100,7 @@ pub fn found_from_backup(
     );
     let recovered = Recovered {
         rises: Rises::after(cluster.levels()),
-        changes: Changes::none_through(INDEX),
+        changes: ConfChangeIndex::none_through(INDEX),
         kept_max_learners: head.max_learners(),
         cluster,
         snapshot: Some(mark),

@@ -8,7 +8,7 @@ use oarlock_wire::{Payload, SnapshotHead, levels};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::BootError;
-use crate::log_view::Changes;
+use crate::log_view::ConfChangeIndex;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::checks";
 
@@ -40,7 +40,7 @@ impl Boundaries {
 }
 
 /// The snapshot from which a member starts.
-pub(super) struct Found {
+pub(super) struct FoundSnapshot {
     pub(super) head: SnapshotHead,
     /// The size in bytes, including the head.
     pub(super) len: u64,
@@ -55,7 +55,7 @@ pub(super) fn find_snapshot(
     reader: &dyn LogReader,
     snapshots: &dyn SnapshotStore,
     state: &LogState,
-) -> Result<Option<Found>, BootError> {
+) -> Result<Option<FoundSnapshot>, BootError> {
     let Some(mark) = &state.snapshot else { return Ok(None) };
     let vouched = |id: SnapshotId| {
         id == mark.id()
@@ -89,7 +89,7 @@ pub(super) fn find_snapshot(
     if !agrees {
         return Err(BootError::SnapshotDisagrees(id));
     }
-    Ok(Some(Found { head, len: source.len, has_content }))
+    Ok(Some(FoundSnapshot { head, len: source.len, has_content }))
 }
 
 /// Reads and checks every entry after the snapshot, since raft-rs will apply them without a check. It is the only pass
@@ -98,10 +98,10 @@ pub(super) fn check_log(
     reader: &dyn LogReader,
     bounds: &Boundaries,
     on_entry: &mut dyn FnMut(Entry),
-) -> Result<Changes, BootError> {
+) -> Result<ConfChangeIndex, BootError> {
     let mut index = bounds.snapshot.index;
     let mut term = bounds.snapshot.term;
-    let mut changes = Changes::none_through(index);
+    let mut changes = ConfChangeIndex::none_through(index);
     while index < bounds.last {
         let chunk = reader.entries(index + 1, bounds.last + 1, CHUNK)?;
         if chunk.is_empty() {

@@ -18,7 +18,7 @@ use oarlock_wire::levels::Rises;
 use oarlock_wire::{SnapshotHead, Window};
 use raft::eraftpb::HardState;
 
-use crate::log_view::Changes;
+use crate::log_view::ConfChangeIndex;
 use crate::{Config, LogView, StartError};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap";
@@ -153,7 +153,7 @@ pub struct Recovered {
     pub promised: Duration,
     /// The conf changes after the snapshot. They were collected while the log was checked, so that it need not be read
     /// again.
-    pub(crate) changes: Changes,
+    pub(crate) changes: ConfChangeIndex,
     /// The entries after the snapshot that raise the levels, and the levels at the snapshot.
     pub(crate) rises: Rises,
     /// Whether the snapshot is a head without content.

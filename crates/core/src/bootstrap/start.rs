@@ -9,10 +9,10 @@ use oarlock_wire::levels::{self, Rises};
 use oarlock_wire::{Payload, SnapshotHead, Window};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
-use super::checks::{Boundaries, Found, check_log, find_snapshot};
+use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot};
 use super::metadata::{max_learners, with_max_learners};
 use super::{BootError, Metadata, Recovered};
-use crate::log_view::Changes;
+use crate::log_view::ConfChangeIndex;
 use crate::util::failpoint::fail_point;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::start";
@@ -134,7 +134,7 @@ pub(super) fn recover(
 ) -> Result<Recovered, BootError> {
     let reader = store.reader();
     let found = find_snapshot(reader.as_ref(), snapshots, state)?;
-    if let Some(Found { head, .. }) = &found
+    if let Some(FoundSnapshot { head, .. }) = &found
         && head.cluster.id() != metadata.cluster_id
         && head.cluster.epoch() >= metadata.rescue_epoch
     {
@@ -288,7 +288,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         window: Window::new(),
         rescue_epoch: metadata.rescue_epoch,
         rescued: None,
-        changes: Changes::none_through(0),
+        changes: ConfChangeIndex::none_through(0),
         rises: Rises::default(),
         is_bare: false,
         kept_max_learners: None,

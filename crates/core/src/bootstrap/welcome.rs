@@ -53,7 +53,7 @@ pub fn check_not_bootstrapped(
             return Err(Unwelcome::ListedElsewhere { theirs: known.id() });
         }
     }
-    not_among_strangers(cluster.id(), answers)
+    check_cluster_id(cluster.id(), answers)
 }
 
 /// Checks whether the other members know this one by another data directory. That directory is lost, or somewhere else,
@@ -116,17 +116,17 @@ pub fn check_welcome(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), 
     if answers.iter().flatten().any(|known| known.is_removed(id)) {
         return Err(Unwelcome::Removed { id });
     }
-    check_place(own, answers)?;
-    not_among_strangers(cluster_id, answers)
+    check_peer_urls(own, answers)?;
+    check_cluster_id(cluster_id, answers)
 }
 
 /// Members of this cluster may be among those that did not answer.
-fn not_among_strangers(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
-    let strangers = || answers.iter().flatten().filter(|known| known.id() != ours);
-    for theirs in strangers() {
+fn check_cluster_id(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
+    let other_clusters = || answers.iter().flatten().filter(|known| known.id() != ours);
+    for theirs in other_clusters() {
         log::warn!(target: LOG_TARGET, "this member belongs to cluster {ours:x}, a peer to cluster {:x}", theirs.id());
     }
-    if !answers.is_empty() && strangers().count() == answers.len() {
+    if !answers.is_empty() && other_clusters().count() == answers.len() {
         return Err(Unwelcome::Strangers { ours });
     }
     Ok(())
@@ -136,7 +136,7 @@ fn not_among_strangers(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unw
 ///
 /// If one answer differs, that member may know more: after an update of both members, this one may have taken over the
 /// URLs of the other.
-fn check_place(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
+fn check_peer_urls(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     let ours = answers.iter().flatten().filter(|known| known.id() == own.cluster_id);
     let mut holder = None;
     for known in ours {

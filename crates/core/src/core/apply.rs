@@ -21,7 +21,7 @@ use crate::effects::ApplyStage;
 
 /// How far committed entries have been handed over.
 #[derive(Debug)]
-pub(super) struct Handover {
+pub(super) struct ApplyCursor {
     /// The last index handed over.
     handed: u64,
     /// The last index that raft-rs gave out as committed.
@@ -44,7 +44,7 @@ enum Next {
     Here(Vec<Entry>),
 }
 
-impl Handover {
+impl ApplyCursor {
     pub(super) const fn new(applied: u64) -> Self {
         Self { handed: applied, committed: applied, limit: None, hold: false, next: Next::Unread }
     }
@@ -106,7 +106,7 @@ impl Core {
     /// Whether to hold back committed entries, because enough of them wait to be applied. They stay in the log, and the
     /// core remembers only where they end, so a member that starts with a long log never has all of it in memory.
     pub const fn hold_apply(&mut self, hold: bool) {
-        self.pipeline.handover.hold = hold;
+        self.pipeline.apply_cursor.hold = hold;
     }
 
     /// The next committed entries to apply: up to [`Config::max_apply_bytes`](crate::Config::max_apply_bytes), at least
@@ -123,22 +123,22 @@ impl Core {
             return Vec::new();
         }
         let (view, max_bytes) = (self.raw.store(), self.max_apply_bytes);
-        let entries = self.pipeline.handover.take(|due| view.in_memory(due, max_bytes));
+        let entries = self.pipeline.apply_cursor.take(|due| view.in_memory(due, max_bytes));
         assert!(!must_persist_before_apply(&entries, self.pipeline.durable_index())); // O3
         self.raw.raft.reduce_uncommitted_size(&entries); // raft-rs saw a stand-in without data
-        self.resolve_places(&entries);
+        self.resolve_positions(&entries);
         entries
     }
 
     /// The read for the next piece, if it needs one that is not in flight already.
     pub(super) fn fetch_to_apply(&mut self) -> Option<Fetch> {
-        let handover = &mut self.pipeline.handover;
-        let due = handover.due().filter(|_| matches!(handover.next, Next::Unread))?;
+        let apply_cursor = &mut self.pipeline.apply_cursor;
+        let due = apply_cursor.due().filter(|_| matches!(apply_cursor.next, Next::Unread))?;
         if self.removed {
             return None;
         }
         let fetch = self.raw.store().fetch_to_apply(due, self.max_apply_bytes)?;
-        handover.next = Next::Asked(fetch.range().start);
+        apply_cursor.next = Next::Asked(fetch.range().start);
         Some(fetch)
     }
 
@@ -147,12 +147,15 @@ impl Core {
         fetch: &Fetch,
         entries: Result<Vec<Entry>, LogError>,
     ) -> Result<(), LogError> {
-        if self.removed { Ok(()) } else { self.pipeline.handover.read(fetch, entries) }
+        if self.removed { Ok(()) } else { self.pipeline.apply_cursor.read(fetch, entries) }
     }
 
     /// Everything up to `index` has been applied. It must have been handed over before (O18).
     pub fn handle_applied(&mut self, index: u64) {
-        assert!(index <= self.pipeline.handover.handed(), "applied what was not handed over (O18)");
+        assert!(
+            index <= self.pipeline.apply_cursor.handed(),
+            "applied what was not handed over (O18)"
+        );
         if index <= self.applied {
             return;
         }
@@ -196,9 +199,9 @@ mod tests {
     }
 
     /// Asks for what is due, as the core does.
-    fn ask(handover: &mut Handover) -> Fetch {
-        let due = handover.due().expect("something is due");
-        handover.next = Next::Asked(due.start);
+    fn ask(apply_cursor: &mut ApplyCursor) -> Fetch {
+        let due = apply_cursor.due().expect("something is due");
+        apply_cursor.next = Next::Asked(due.start);
         Fetch::to_apply(due, 1 << 20)
     }
 
@@ -208,48 +211,50 @@ mod tests {
 
     #[test]
     fn what_is_read_comes_in_its_place_and_what_follows_waits_for_it() {
-        let mut handover = Handover::new(4);
-        assert!(handover.due().is_none());
-        handover.commit(Some(9));
-        handover.commit(None);
-        let fetch = ask(&mut handover);
+        let mut apply_cursor = ApplyCursor::new(4);
+        assert!(apply_cursor.due().is_none());
+        apply_cursor.commit(Some(9));
+        apply_cursor.commit(None);
+        let fetch = ask(&mut apply_cursor);
         assert_eq!(*fetch.range(), 5..10);
-        handover.commit(Some(12));
-        assert!(handover.take(entries).is_empty(), "5 is still to come");
-        handover.read(&fetch, Ok(entries(5..8))).expect("in order"); // as much as fits
-        assert_eq!(indexes(&handover.take(not_in_memory)), [5, 6, 7]);
-        assert_eq!(indexes(&handover.take(entries)), [8, 9, 10, 11, 12]);
-        assert!(handover.take(entries).is_empty());
-        assert_eq!(handover.handed(), 12);
+        apply_cursor.commit(Some(12));
+        assert!(apply_cursor.take(entries).is_empty(), "5 is still to come");
+        apply_cursor.read(&fetch, Ok(entries(5..8))).expect("in order"); // as much as fits
+        assert_eq!(indexes(&apply_cursor.take(not_in_memory)), [5, 6, 7]);
+        assert_eq!(indexes(&apply_cursor.take(entries)), [8, 9, 10, 11, 12]);
+        assert!(apply_cursor.take(entries).is_empty());
+        assert_eq!(apply_cursor.handed(), 12);
     }
 
     #[test]
     fn what_is_held_is_neither_handed_over_nor_asked_for() {
-        let mut handover = Handover::new(0);
-        handover.commit(Some(3));
-        let fetch = ask(&mut handover);
-        handover.hold = true;
-        handover.read(&fetch, Ok(entries(1..3))).expect("in order");
-        assert!(handover.due().is_none());
-        assert!(handover.take(entries).is_empty());
-        handover.hold = false;
-        assert_eq!(indexes(&handover.take(not_in_memory)), [1, 2]);
+        let mut apply_cursor = ApplyCursor::new(0);
+        apply_cursor.commit(Some(3));
+        let fetch = ask(&mut apply_cursor);
+        apply_cursor.hold = true;
+        apply_cursor.read(&fetch, Ok(entries(1..3))).expect("in order");
+        assert!(apply_cursor.due().is_none());
+        assert!(apply_cursor.take(entries).is_empty());
+        apply_cursor.hold = false;
+        assert_eq!(indexes(&apply_cursor.take(not_in_memory)), [1, 2]);
     }
 
     #[test]
     fn what_was_asked_for_before_an_install_is_of_no_use() {
         for here in [false, true] {
-            let mut handover = Handover::new(0);
-            handover.commit(Some(3));
-            let fetch = ask(&mut handover);
+            let mut apply_cursor = ApplyCursor::new(0);
+            apply_cursor.commit(Some(3));
+            let fetch = ask(&mut apply_cursor);
             if here {
-                handover.read(&fetch, Ok(entries(1..4))).expect("in order");
+                apply_cursor.read(&fetch, Ok(entries(1..4))).expect("in order");
             }
-            handover.install(7);
-            handover.read(&fetch, Err(LogError::Poisoned { cause: None })).expect("of no interest");
-            handover.read(&fetch, Ok(entries(1..4))).expect("of no interest");
-            handover.commit(Some(9));
-            assert_eq!(indexes(&handover.take(entries)), [8, 9], "stale");
+            apply_cursor.install(7);
+            apply_cursor
+                .read(&fetch, Err(LogError::Poisoned { cause: None }))
+                .expect("of no interest");
+            apply_cursor.read(&fetch, Ok(entries(1..4))).expect("of no interest");
+            apply_cursor.commit(Some(9));
+            assert_eq!(indexes(&apply_cursor.take(entries)), [8, 9], "stale");
         }
     }
 
@@ -257,17 +262,17 @@ mod tests {
     fn a_read_that_fails_or_brings_something_else_is_an_error() {
         for wrong in [vec![], entries(2..4), entries(1..6), [entries(1..2), entries(3..4)].concat()]
         {
-            let mut handover = Handover::new(0);
-            handover.commit(Some(4));
-            let fetch = ask(&mut handover);
-            let read = handover.read(&fetch, Ok(wrong));
+            let mut apply_cursor = ApplyCursor::new(0);
+            apply_cursor.commit(Some(4));
+            let fetch = ask(&mut apply_cursor);
+            let read = apply_cursor.read(&fetch, Ok(wrong));
             assert!(matches!(read, Err(LogError::Corrupt { .. })), "{read:?}");
         }
-        let mut handover = Handover::new(0);
-        handover.commit(Some(4));
-        let fetch = ask(&mut handover);
+        let mut apply_cursor = ApplyCursor::new(0);
+        apply_cursor.commit(Some(4));
+        let fetch = ask(&mut apply_cursor);
         assert!(matches!(
-            handover.read(&fetch, Err(LogError::Poisoned { cause: None })),
+            apply_cursor.read(&fetch, Err(LogError::Poisoned { cause: None })),
             Err(LogError::Poisoned { .. })
         ));
     }

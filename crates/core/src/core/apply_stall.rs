@@ -33,7 +33,7 @@ impl Core {
     /// With the next tick, a leader transfers leadership to a voter that has applied what it has not. Without such a
     /// voter it stays the leader.
     pub fn handle_apply_stall(&mut self, stalled: bool) {
-        let handed = self.apply_stall.handed.unwrap_or(self.pipeline.handover.handed());
+        let handed = self.apply_stall.handed.unwrap_or(self.pipeline.apply_cursor.handed());
         self.apply_stall.handed = stalled.then_some(handed);
     }
 
@@ -62,7 +62,7 @@ impl Core {
         // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
         // it leads on for as long as it takes proposals.
         let unapplied = self.applied + 1..self.raw.raft.raft_log.committed.max(self.applied) + 1;
-        if self.pressure.is_none() && self.raw.store().last_change(unapplied).is_some() {
+        if self.backpressure.is_none() && self.raw.store().last_change(unapplied).is_some() {
             return;
         }
         let needed = (*handed).max(self.applied + 1);

@@ -19,7 +19,7 @@ impl Core {
     /// The highest commit index that may leave this node, while the commit of a conf change is not durable.
     fn commit_limit(&self) -> Option<u64> {
         let unwritten = || self.has_committed_change().then_some(self.pipeline.commit);
-        self.pipeline.handover.limit.or_else(unwritten)
+        self.pipeline.apply_cursor.limit.or_else(unwritten)
     }
 
     /// Keeps the commit of a conf change out of a leader's `early` messages until it is durable. Appends and heartbeats

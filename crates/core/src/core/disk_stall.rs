@@ -8,7 +8,7 @@ use raft::{INVALID_ID, StateRole};
 use super::Core;
 
 #[derive(Debug, Default)]
-pub(super) struct Stall {
+pub(super) struct DiskStall {
     stalled: bool,
     /// Whether this node is the only voter, so that no other could take over.
     alone: bool,
@@ -17,7 +17,7 @@ pub(super) struct Stall {
     active: BTreeSet<u64>,
 }
 
-impl Stall {
+impl DiskStall {
     pub(super) const fn is_stalled(&self) -> bool {
         self.stalled
     }
@@ -92,7 +92,7 @@ impl Core {
         }
         let active = |id: &u64| raft.prs().get(*id).is_some_and(|pr| pr.recent_active);
         let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
-        let fitness = |id: &u64| (self.priorities.is_able(*id), matched(id));
+        let fitness = |id: &u64| (self.priorities.can_lead(*id), matched(id));
         let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
         let voters = self.configuration.voters();
         let others = || voters.iter().copied().filter(|id| *id != raft.id && eligible(*id)).rev();

@@ -8,7 +8,7 @@ use oarlock_wire::{Forward, ForwardRefusal, ForwardReply, Payload};
 use raft::eraftpb::EntryType;
 
 use super::Core;
-use super::proposal_positions::Place;
+use super::proposal_positions::ProposalPosition;
 use super::proposals::{Queued, entry_of};
 use crate::effects::Event;
 use crate::{Busy, ProposeError, Unknown};
@@ -49,7 +49,7 @@ impl SeenForwards {
 impl Core {
     /// A member forwards a proposal to this one as its leader. The answer is an [`Event::ForwardReply`].
     pub fn handle_forward(&mut self, from: u64, forward: Forward) {
-        if let Some(reply) = self.proposals.memory(forward.kind).get(&forward) {
+        if let Some(reply) = self.proposals.seen_of(forward.kind).get(&forward) {
             // The forward was repeated or duplicated. Both copies must get the same answer, now or later, or one answer
             // would be wrong (O29).
             if let Some(reply) = reply.clone() {
@@ -130,9 +130,14 @@ impl Core {
                 }
             }
             ForwardReply::Accepted { index, term, .. }
-                if index > self.pipeline.handover.handed() =>
+                if index > self.pipeline.apply_cursor.handed() =>
             {
-                p.places.insert(Place { index, term, bound: false, forward: sent.forward });
+                p.positions.insert(ProposalPosition {
+                    index,
+                    term,
+                    bound: false,
+                    forward: sent.forward,
+                });
             }
             ForwardReply::Accepted { .. } => {} // its result comes with the entry, or its deadline ends it
             ForwardReply::Refused { id, reason, .. } => {

@@ -17,7 +17,7 @@ const MAX_AWAITED: usize = 512;
 /// The forwards without an answer, kept in case they have to be sent again.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
-    sent: BTreeMap<ProposalId, Sent>,
+    sent: BTreeMap<ProposalId, PendingForward>,
     /// The present leader to which proposals are forwarded, and its term.
     asked: (u64, u64),
     /// When each was sent to that leader, in order. Some may have been answered since.
@@ -32,7 +32,7 @@ pub(super) struct Forwarded {
 
 /// A forward without an answer.
 #[derive(Debug)]
-pub(super) struct Sent {
+pub(super) struct PendingForward {
     leader: u64,
     pub(super) forward: Forward,
     /// Whether it was sent more than once. Then the refusal of one copy does not prove that no other copy was appended.
@@ -52,7 +52,7 @@ impl Forwarded {
 
     /// How many forwards may be sent to this leader of this term now. Those to another leader are no longer awaited,
     /// because the log will show their outcome.
-    pub(super) fn room(&mut self, asked: (u64, u64)) -> usize {
+    pub(super) fn free_slots(&mut self, asked: (u64, u64)) -> usize {
         if self.asked != asked {
             self.asked = asked;
             self.awaited.clear();
@@ -66,7 +66,7 @@ impl Forwarded {
     /// A forward is sent to the leader for the first time.
     pub(super) fn send(&mut self, forward: Forward) {
         let (id, leader) = (forward.id, self.asked.0);
-        self.sent.insert(id, Sent { leader, forward, repeated: false, awaited: true });
+        self.sent.insert(id, PendingForward { leader, forward, repeated: false, awaited: true });
         self.awaited.push_back((self.now, id));
         self.unanswered += 1;
     }
@@ -84,11 +84,11 @@ impl Forwarded {
         None
     }
 
-    /// Called for each tick. A forward without an answer for `patience` ticks is presumed lost.
-    pub(super) fn tick(&mut self, patience: u32) {
+    /// Called for each tick. A forward without an answer for `retry_ticks` ticks is presumed lost.
+    pub(super) fn tick(&mut self, retry_ticks: u32) {
         self.now += 1;
         while let Some((at, id)) = self.awaited.front().copied()
-            && at + u64::from(patience) <= self.now
+            && at + u64::from(retry_ticks) <= self.now
         {
             self.awaited.pop_front();
             if let Some(sent) = self.sent.get_mut(&id).filter(|sent| sent.awaited) {
@@ -101,18 +101,18 @@ impl Forwarded {
 
     /// Removes and returns the forward that this reply answers. `None` if it was answered before, was never sent, or
     /// was sent again in a later term.
-    pub(super) fn answered(&mut self, from: u64, reply: &ForwardReply) -> Option<Sent> {
+    pub(super) fn answered(&mut self, from: u64, reply: &ForwardReply) -> Option<PendingForward> {
         let sent = self.sent.get(&reply.id())?;
         let answers = sent.leader == from && reply.term() == sent.forward.term;
         if answers { self.remove(reply.id()) } else { None }
     }
 
     /// Keeps a forward until the log shows its outcome. It is not sent again in its term.
-    pub(super) fn keep(&mut self, sent: Sent) {
-        self.sent.insert(sent.forward.id, Sent { awaited: false, ..sent });
+    pub(super) fn keep(&mut self, sent: PendingForward) {
+        self.sent.insert(sent.forward.id, PendingForward { awaited: false, ..sent });
     }
 
-    pub(super) fn remove(&mut self, id: ProposalId) -> Option<Sent> {
+    pub(super) fn remove(&mut self, id: ProposalId) -> Option<PendingForward> {
         let sent = self.sent.remove(&id)?;
         self.unanswered -= usize::from(sent.awaited);
         Some(sent)

@@ -41,20 +41,20 @@ pub(super) struct Inflight {
     max_messages: usize,
     max_bytes: u64,
     /// Answered heartbeats after which a question counts as lost, and is asked again: an election timeout's worth.
-    patience: u32,
+    retry_heartbeats: u32,
     /// The term in which the messages counted here were sent; 0 while this node does not lead.
     term: u64,
     /// How many messages at the front of raft-rs's outgoing ones have been counted.
     seen: usize,
-    windows: BTreeMap<u64, Window>,
+    windows: BTreeMap<u64, InflightWindow>,
     pauses: u64,
 }
 
 /// The messages in flight to one follower.
 #[derive(Debug)]
-struct Window {
+struct InflightWindow {
     /// In the order in which they were sent.
-    sent: VecDeque<Sent>,
+    sent: VecDeque<InflightAppend>,
     messages: usize,
     bytes: u64,
     /// raft-rs's own window is open.
@@ -78,7 +78,7 @@ struct Window {
 
 /// An append message that was not answered.
 #[derive(Debug)]
-struct Sent {
+struct InflightAppend {
     /// The index before its first entry.
     prev: u64,
     /// The index of its last entry, `prev` if it has none.
@@ -88,7 +88,7 @@ struct Sent {
     times: u32,
 }
 
-impl Default for Window {
+impl Default for InflightWindow {
     fn default() -> Self {
         Self {
             sent: VecDeque::new(),
@@ -105,13 +105,13 @@ impl Default for Window {
     }
 }
 
-impl Window {
+impl InflightWindow {
     fn push(&mut self, prev: u64, last: u64, bytes: u64) {
         self.messages += usize::from(bytes > 0);
         self.bytes += bytes;
         match self.sent.back_mut() {
             Some(back) if bytes == 0 && (back.prev, back.last) == (prev, prev) => back.times += 1,
-            _ => self.sent.push_back(Sent { prev, last, bytes, times: 1 }),
+            _ => self.sent.push_back(InflightAppend { prev, last, bytes, times: 1 }),
         }
     }
 
@@ -158,16 +158,16 @@ impl Window {
     }
 
     /// Whether it is time to ask whether what was sent has arrived.
-    fn may_ask(&self, patience: u32) -> bool {
+    fn may_ask(&self, retry_heartbeats: u32) -> bool {
         let last = self.sent.back().map(|sent| sent.last);
-        self.heard >= if last.is_some() && self.asked == last { patience } else { 1 }
+        self.heard >= if last.is_some() && self.asked == last { retry_heartbeats } else { 1 }
     }
 
     /// Whether to send another question about a probe in flight. Earlier questions may have been lost with the probe,
     /// but questions must not pile up behind a slow probe.
-    fn may_ask_again(&self, patience: u32) -> bool {
+    fn may_ask_again(&self, retry_heartbeats: u32) -> bool {
         let asked = self.sent.back().filter(|sent| sent.bytes == 0).map_or(0, |sent| sent.times);
-        asked < patience || self.heard >= patience
+        asked < retry_heartbeats || self.heard >= retry_heartbeats
     }
 
     fn forget(&mut self) {
@@ -180,7 +180,7 @@ impl Inflight {
         Self {
             max_messages: config.max_inflight_msgs,
             max_bytes: config.max_inflight_bytes,
-            patience: config.election_ticks,
+            retry_heartbeats: config.election_ticks,
             term: 0,
             seen: 0,
             windows: BTreeMap::new(),
@@ -208,7 +208,7 @@ impl Inflight {
         self.windows.get(&peer).map_or((0, 0), |window| (window.messages, window.bytes))
     }
 
-    fn is_full(&self, window: &Window) -> bool {
+    fn is_full(&self, window: &InflightWindow) -> bool {
         let bytes = window.bytes >= self.max_bytes;
         window.messages > 0 && (bytes || window.messages >= self.max_messages)
     }
@@ -327,11 +327,11 @@ impl Core {
         let full = filled && self.inflight.is_full(window);
         let repeated = filled && !full && window.probed == Some(message.index);
         let question = if full || (repeated && matches) { self.question(to) } else { None };
-        let patience = self.inflight.patience;
+        let retry_heartbeats = self.inflight.retry_heartbeats;
         let Some(window) = self.inflight.windows.get_mut(&to) else { return true };
         window.is_probe_empty = full || (repeated && question.is_some());
-        if (full && question.is_some() && !window.may_ask(patience))
-            || (repeated && !window.may_ask_again(patience))
+        if (full && question.is_some() && !window.may_ask(retry_heartbeats))
+            || (repeated && !window.may_ask_again(retry_heartbeats))
         {
             return false;
         }
@@ -419,7 +419,7 @@ impl Core {
     /// The window is full. If the follower answers heartbeats and nothing else, what was sent may be lost: ask.
     fn ask(&mut self, to: u64) {
         let Some(window) = self.inflight.windows.get_mut(&to) else { return };
-        if !window.may_ask(self.inflight.patience) {
+        if !window.may_ask(self.inflight.retry_heartbeats) {
             return;
         }
         window.heard = 0;

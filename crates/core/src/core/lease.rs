@@ -57,7 +57,7 @@ pub(super) struct Lease {
     /// The newest try of a round of reads, while its answers come in.
     asked: Option<LeaseRound>,
     /// The lease in force, if it has not run out.
-    held: Option<Conditions>,
+    held: Option<LeaseConditions>,
     /// The term in which a transfer of leadership was last started.
     transfer: u64,
     /// The number of ticks for which this node still votes only for its leader.
@@ -73,14 +73,14 @@ pub(super) struct Lease {
 #[derive(Debug)]
 struct LeaseRound {
     context: Vec<u8>,
-    conditions: Conditions,
+    conditions: LeaseConditions,
     /// Voters whose answers promised enough.
     answered: BTreeSet<u64>,
 }
 
 /// The conditions under which a round began; a lease ends when one of them no longer holds.
 #[derive(Clone, Copy, Debug)]
-struct Conditions {
+struct LeaseConditions {
     term: u64,
     /// The index of the newest conf change that was applied when the round began.
     change: u64,
@@ -220,7 +220,7 @@ impl Core {
     }
 
     /// Whether the conditions under which the round began still hold.
-    fn conditions_hold(&self, conditions: &Conditions) -> bool {
+    fn conditions_hold(&self, conditions: &LeaseConditions) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader
             && self.is_driven()
@@ -233,7 +233,7 @@ impl Core {
 
     /// A try of a round of reads is sent.
     pub(super) fn lease_asked(&mut self, context: &[u8]) {
-        let conditions = Conditions {
+        let conditions = LeaseConditions {
             term: self.raw.raft.term,
             change: self.change_applied(),
             from: self.lease.now,

@@ -17,14 +17,14 @@ const LOG_TARGET: &str = "oarlock_raftnode::core::conf";
 
 /// Membership changes by callers on this node that are not answered yet.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct PendingChanges {
     /// Index of the newest conf change that was applied or refused (O7).
     applied: u64,
-    answers: VecDeque<Answer>,
+    answers: VecDeque<PendingAnswer>,
 }
 
 #[derive(Debug)]
-struct Answer {
+struct PendingAnswer {
     index: u64,
     id: ProposalId,
     result: Result<Arc<Cluster>, ChangeMembersError>,
@@ -141,13 +141,13 @@ impl Core {
             }
             Err(error) => self.disagree(mark.index, &error),
         }
-        self.places_lost(mark, head.window);
+        self.positions_lost(mark, head.window);
     }
 
     /// `order` is the epoch of the rescue that wrote the change into the log, if one did.
     fn members_changed(&mut self, index: u64, order: Option<u64>) {
         let id = self.raw.raft.id;
-        self.gone = gone(id, &self.cluster, &self.configuration);
+        self.removed_members = removed_members(id, &self.cluster, &self.configuration);
         self.inflight.follow(id, &self.configuration);
         self.lease.forget_all_but(&self.configuration);
         let record = self.configuration.to_conf_state();
@@ -214,14 +214,14 @@ impl Core {
         may_be_joint: bool,
     ) {
         if let Some(id) = id.filter(|id| id.origin == self.raw.raft.id) {
-            self.changes.answers.push_back(Answer { index, id, result, may_be_joint });
+            self.changes.answers.push_back(PendingAnswer { index, id, result, may_be_joint });
         }
     }
 
     /// Answers the change that waits for the end of a joint configuration, which this removed member will not see.
     /// Returns whether there is one.
     pub(super) fn answer_joint_change(&mut self) -> bool {
-        let Some(Answer { id, result, .. }) = self.changes.answers.pop_front() else {
+        let Some(PendingAnswer { id, result, .. }) = self.changes.answers.pop_front() else {
             return false;
         };
         self.events.push_back(Event::Members { id, result });
@@ -237,7 +237,7 @@ impl Core {
             if first.index > self.applied || halfway {
                 break;
             }
-            if let Some(Answer { id, result, .. }) = self.changes.answers.pop_front() {
+            if let Some(PendingAnswer { id, result, .. }) = self.changes.answers.pop_front() {
                 self.events.push_back(Event::Members { id, result });
             }
         }
@@ -248,7 +248,11 @@ impl Core {
 ///
 /// None, while this node itself is not in the configuration: it has yet to apply its own addition, and a rescue may
 /// since have brought back a member that this log says was removed. That one may be the leader to catch up from.
-pub(super) fn gone(own: u64, cluster: &Cluster, configuration: &Configuration) -> BTreeSet<u64> {
+pub(super) fn removed_members(
+    own: u64,
+    cluster: &Cluster,
+    configuration: &Configuration,
+) -> BTreeSet<u64> {
     if !configuration.contains(own) {
         return BTreeSet::new();
     }

@@ -68,7 +68,7 @@ impl Core {
         }
         if message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
-            && self.pressure.is_some()
+            && self.backpressure.is_some()
         {
             return Err(StepError::Shed);
         }
@@ -103,7 +103,7 @@ impl Core {
     /// that from a list of its own.
     pub(super) fn note_unstable_entries(&mut self) {
         let more = !self.raw.raft.raft_log.unstable.entries.is_empty();
-        self.raw.mut_store().set_more(more);
+        self.raw.mut_store().set_has_unstable(more);
     }
 
     /// A `MsgSnapshot` whose content has been received completely, verified and made durable (O25).
@@ -119,7 +119,7 @@ impl Core {
             self.raw.step(message)?;
             return Err(StepError::Stale);
         }
-        if self.installing() || self.applied < self.pipeline.handover.committed() {
+        if self.installing() || self.applied < self.pipeline.apply_cursor.committed() {
             // raft-rs adopts the snapshot's configuration at once. Conf changes that are committed and not applied yet
             // would then be applied on top of it. The leader sends the snapshot again (O17).
             return Err(Refused::NotNow("entries before the snapshot are being applied").into());
@@ -140,7 +140,7 @@ impl Core {
         }
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
-        let gone = &self.gone;
+        let removed_members = &self.removed_members;
         let view = View {
             id: raft.id,
             term: raft.term,
@@ -151,7 +151,7 @@ impl Core {
             persisted: log.persisted,
             committed: log.committed,
             applied: log.applied,
-            is_removed: &|id| gone.contains(&id),
+            is_removed: &|id| removed_members.contains(&id),
         };
         if let Err(refused) = validate(from, message, &view) {
             if let Refused::LogLost { commit, last } = refused {

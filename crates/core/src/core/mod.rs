@@ -137,7 +137,7 @@ pub struct Core {
     configuration: Configuration,
     /// Members that were removed and are in no half of the configuration. (A joint configuration needs removed members
     /// until it is left.) Nothing is sent to them.
-    gone: BTreeSet<u64>,
+    removed_members: BTreeSet<u64>,
     /// The birth ids that members have published, by member.
     births: BTreeMap<u64, u64>,
     /// Whether this node is in raft's configuration.
@@ -149,13 +149,13 @@ pub struct Core {
     quarantined: Option<Quarantine>,
 
     ticks: ticks::Ticks,
-    stall: disk_stall::Stall,
+    stall: disk_stall::DiskStall,
     apply_stall: apply_stall::ApplyStall,
-    stuck: stuck_followers::Stuck,
+    stuck: stuck_followers::StuckFollowers,
     pipeline: pipeline::Pipeline,
     inflight: inflight::Inflight,
     proposals: proposals::Proposals,
-    changes: members::Changes,
+    changes: members::PendingChanges,
     reads: reads::Reads,
     lease: lease::Lease,
     priorities: priority::Priorities,
@@ -168,7 +168,7 @@ pub struct Core {
     told_commit: u64,
     /// Term, role and leader as last published by an effect.
     last_role: (u64, Role, u64),
-    pressure: Option<Busy>,
+    backpressure: Option<Busy>,
     events: VecDeque<Event>,
 }
 
@@ -229,16 +229,20 @@ impl Core {
             catch_up: config.snapshot_catchup_entries,
             cluster: Arc::new(recovered.cluster.clone()),
             present: configuration.contains(recovered.id),
-            gone: members::gone(recovered.id, &recovered.cluster, &configuration),
+            removed_members: members::removed_members(
+                recovered.id,
+                &recovered.cluster,
+                &configuration,
+            ),
             configuration,
             births: recovered.births.clone(),
             removed: false,
             rescue_epoch: recovered.rescue_epoch,
             quarantined: None,
             ticks: ticks::Ticks::new(seed, config.election_ticks),
-            stall: disk_stall::Stall::default(),
+            stall: disk_stall::DiskStall::default(),
             apply_stall: apply_stall::ApplyStall::default(),
-            stuck: stuck_followers::Stuck::new(config),
+            stuck: stuck_followers::StuckFollowers::new(config),
             pipeline: pipeline::Pipeline::new(
                 raw.raft.raft_log.last_index(),
                 &raw.raft.hard_state(),
@@ -246,7 +250,7 @@ impl Core {
             ),
             inflight,
             proposals: proposals::Proposals::new(config.max_waiting_proposals),
-            changes: members::Changes::default(),
+            changes: members::PendingChanges::default(),
             reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
             lease: lease::Lease::new(config, recovered),
             priorities: priority::Priorities::default(),
@@ -256,7 +260,7 @@ impl Core {
             applied,
             told_commit: 0,
             last_role: (recovered.hard_state.term, Role::Follower, 0),
-            pressure: None,
+            backpressure: None,
             events: VecDeque::new(),
             raw,
         })
@@ -328,8 +332,8 @@ impl Core {
 
     /// Sets or clears back-pressure. While it is set, a leader refuses proposals with this reason, and a follower drops
     /// appends, which its leader sends again.
-    pub const fn set_pressure(&mut self, pressure: Option<Busy>) {
-        self.pressure = pressure;
+    pub const fn set_pressure(&mut self, backpressure: Option<Busy>) {
+        self.backpressure = backpressure;
     }
 
     /// The next [`Event`]; `None` if there is none at the moment.
@@ -380,7 +384,7 @@ impl Core {
     /// Members that were removed and are in no half of the configuration: nothing is sent to them any more.
     #[must_use]
     pub const fn gone(&self) -> &BTreeSet<u64> {
-        &self.gone
+        &self.removed_members
     }
 
     /// raft's configuration as applied.

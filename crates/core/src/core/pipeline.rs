@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::HardState;
 
-use super::apply::Handover;
+use super::apply::ApplyCursor;
 use crate::effects::Persist;
 
 /// The persist stages that were given out and are not reported as durable yet, and what the reports so far add up to.
@@ -21,7 +21,7 @@ pub(super) struct Pipeline {
     pub(super) commit: u64,
     /// The number of the stage that installs a snapshot, until the state machine has restored it.
     pub(super) installing: Option<u64>,
-    pub(super) handover: Handover,
+    pub(super) apply_cursor: ApplyCursor,
 }
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Pipeline {
             durable_term: hard_state.term,
             commit: hard_state.commit,
             installing: None,
-            handover: Handover::new(applied),
+            apply_cursor: ApplyCursor::new(applied),
         }
     }
 
@@ -78,7 +78,7 @@ impl Pipeline {
     pub(super) fn limit_commit(&mut self, before: u64) {
         if let Some(last) = self.in_flight.back_mut() {
             last.commit_before_change = Some(before);
-            self.handover.limit.get_or_insert(before);
+            self.apply_cursor.limit.get_or_insert(before);
         }
     }
 
@@ -89,8 +89,8 @@ impl Pipeline {
         if let Some(mark) = &persist.install {
             self.installing = Some(number);
             // The rest of the log is discarded, and the snapshot is not durable yet. What was applied stays covered.
-            self.durable_index = self.durable_index.min(self.handover.handed());
-            self.handover.install(mark.index);
+            self.durable_index = self.durable_index.min(self.apply_cursor.handed());
+            self.apply_cursor.install(mark.index);
         }
         if let Some(first) = persist.entries.first() {
             // Overwritten entries stop counting at once, not only when their replacements are durable.
@@ -137,7 +137,7 @@ impl Pipeline {
                 self.durable_term = term;
             }
             if first.commit_before_change.is_some() {
-                self.handover.limit =
+                self.apply_cursor.limit =
                     self.in_flight.iter().find_map(|stage| stage.commit_before_change);
             }
         }
@@ -157,8 +157,8 @@ mod tests {
 
     use super::*;
 
-    fn entries(places: &[(u64, u64)]) -> Vec<Entry> {
-        places.iter().map(|&(term, index)| Entry { term, index, ..Entry::default() }).collect()
+    fn entries(positions: &[(u64, u64)]) -> Vec<Entry> {
+        positions.iter().map(|&(term, index)| Entry { term, index, ..Entry::default() }).collect()
     }
 
     /// A pipeline in term 1.
@@ -166,8 +166,8 @@ mod tests {
         Pipeline::new(durable_index, &HardState { term: 1, ..HardState::default() }, applied)
     }
 
-    fn stage(number: u64, places: &[(u64, u64)]) -> Persist {
-        Persist { number, entries: Arc::new(entries(places)), ..Persist::default() }
+    fn stage(number: u64, positions: &[(u64, u64)]) -> Persist {
+        Persist { number, entries: Arc::new(entries(positions)), ..Persist::default() }
     }
 
     #[test]

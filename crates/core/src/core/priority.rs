@@ -28,22 +28,22 @@ pub(super) struct Priorities {
     /// The tick at which this leader last offered leadership to each member.
     offered: BTreeMap<u64, usize>,
     /// The followers whose last answer to a heartbeat said [`CANNOT_LEAD`].
-    unable: BTreeSet<u64>,
+    cannot_lead: BTreeSet<u64>,
 }
 
 impl Priorities {
     pub(super) fn note_answer(&mut self, message: &Message) {
         match (message.get_msg_type(), message.priority) {
             (MessageType::MsgHeartbeatResponse, CANNOT_LEAD) => {
-                self.unable.insert(message.from);
+                self.cannot_lead.insert(message.from);
             }
-            (MessageType::MsgHeartbeatResponse, _) => _ = self.unable.remove(&message.from),
+            (MessageType::MsgHeartbeatResponse, _) => _ = self.cannot_lead.remove(&message.from),
             _ => {}
         }
     }
 
-    pub(super) fn is_able(&self, id: u64) -> bool {
-        !self.unable.contains(&id)
+    pub(super) fn can_lead(&self, id: u64) -> bool {
+        !self.cannot_lead.contains(&id)
     }
 
     /// Whether a log up to `index` lags by no more than an election timeout or two.
@@ -71,7 +71,7 @@ impl Core {
             state.commits = [state.commits[1], raft.raft_log.committed];
         }
         let leads = raft.leader_id == raft.id;
-        state.unable.retain(|id| leads && self.configuration.contains(*id));
+        state.cannot_lead.retain(|id| leads && self.configuration.contains(*id));
         state.offered.retain(|_, at| leads && state.ticks - *at < PREFERRED_TIMEOUTS * timeout);
     }
 
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// Tells the leader if this member would be a bad successor. The leader sees only this member's log.
-    pub(super) fn report_inability(&self, messages: &mut [Message]) {
+    pub(super) fn report_cannot_lead(&self, messages: &mut [Message]) {
         let is_preferred = self.cluster.profile(self.raw.raft.id).priority() > 0;
         if self.apply_stall.is_stalled() || is_preferred && !self.could_lead() {
             let is_answer = |message: &&mut Message| {
@@ -105,7 +105,7 @@ impl Core {
             && !self.installing()
             && !self.stall.is_stalled()
             && !self.apply_stall.is_stalled()
-            && self.pressure.is_none()
+            && self.backpressure.is_none()
             && self.raw.store().last_change(unapplied).is_none()
             && self.priorities.leaderless_ticks < PREFERRED_TIMEOUTS * raft.election_timeout()
     }
@@ -118,7 +118,7 @@ impl Core {
                 && self.priorities.is_recent(progress.matched)
         });
         let could_lead =
-            keeps_up && self.priorities.is_able(id) && !self.priorities.was_offered(id);
+            keeps_up && self.priorities.can_lead(id) && !self.priorities.was_offered(id);
         if could_lead { self.cluster.profile(id).priority() } else { 0 }
     }
 

@@ -39,7 +39,7 @@ impl Core {
             self.leads_in().is_some()
                 && self.configuration.learners().contains(id)
                 && self.is_active(*id)
-                && self.priorities.is_able(*id)
+                && self.priorities.can_lead(*id)
                 && progress.is_some_and(|progress| self.priorities.is_recent(progress.matched))
                 && progress.is_some_and(|progress| progress.state != ProgressState::Snapshot)
         });

@@ -14,11 +14,11 @@ impl Core {
     /// Compares committed entries with the places at which this node's proposals were appended, and with the terms for
     /// which they were forwarded. Proposals whose entries another leader has replaced are proposed again, or have
     /// failed if they are bound to their term.
-    pub(in crate::core) fn resolve_places(&mut self, committed: &[Entry]) {
+    pub(in crate::core) fn resolve_positions(&mut self, committed: &[Entry]) {
         let p = &mut self.proposals;
         let Some(last) = committed.last() else { return };
         let later = last.term > std::mem::replace(&mut p.committed_term, last.term);
-        if p.places.is_empty() && p.forwarded.is_empty() {
+        if p.positions.is_empty() && p.forwarded.is_empty() {
             return;
         }
         let mut lost: Vec<Queued> = Vec::new();
@@ -28,23 +28,23 @@ impl Core {
             {
                 p.forwarded.remove(id); // its acceptance was lost; its result is on its way
             }
-            while let Some(place) = p.places.remove(entry.index) {
-                if entry.term != place.term {
-                    lost.push(place.into()); // another leader's entry stands where it stood
-                } else if place.forward.kind != ForwardKind::Normal
+            while let Some(position) = p.positions.remove(entry.index) {
+                if entry.term != position.term {
+                    lost.push(position.into()); // another leader's entry stands where it stood
+                } else if position.forward.kind != ForwardKind::Normal
                     && entry.get_entry_type() == EntryType::EntryNormal
                 {
                     // raft-rs replaced the conf change by an empty entry, because another was pending.
                     let error = ProposeError::ConfChangePending;
-                    self.events.push_back(Event::Refused { id: place.forward.id, error });
+                    self.events.push_back(Event::Refused { id: position.forward.id, error });
                 }
             }
         }
-        // What an earlier leader appended may be in a snapshot that is being installed. Then `places_lost` decides.
+        // What an earlier leader appended may be in a snapshot that is being installed. Then `positions_lost` decides.
         if self.pipeline.installing.is_none() {
             if later {
                 // No entry of an earlier term can follow one of this term.
-                lost.extend(p.places.remove_before_term(last.term).map(Queued::from));
+                lost.extend(p.positions.remove_before_term(last.term).map(Queued::from));
             }
             // Their leaders' terms are over, and the log does not hold them.
             let over = p.forwarded.extract(|forward| forward.term < last.term);
@@ -67,15 +67,16 @@ impl Core {
 
     /// A snapshot replaced the log up to `mark`, so the results of proposals in it are unknown. Its window tells which
     /// proposals those are; conf changes are not in the window, so any of them may be.
-    pub(in crate::core) fn places_lost(&mut self, mark: &SnapshotMark, mut window: Window) {
+    pub(in crate::core) fn positions_lost(&mut self, mark: &SnapshotMark, mut window: Window) {
         let p = &mut self.proposals;
         // Entries behind the snapshot may have been handed over while it was being installed.
         p.committed_term = p.committed_term.max(mark.term);
         let term = p.committed_term;
         let in_snapshot: Vec<Queued> =
-            p.places.remove_through(mark.index).map(Queued::from).collect();
+            p.positions.remove_through(mark.index).map(Queued::from).collect();
         // No entry of an earlier term can follow.
-        let mut lost: Vec<Queued> = p.places.remove_before_term(term).map(Queued::from).collect();
+        let mut lost: Vec<Queued> =
+            p.positions.remove_before_term(term).map(Queued::from).collect();
         let mut may_be_in_it = |forward: &Forward| {
             forward.kind != ForwardKind::Normal || window.accept(forward.id) != Verdict::First
         };

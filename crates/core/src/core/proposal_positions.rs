@@ -8,7 +8,7 @@ use oarlock_wire::Forward;
 
 /// A proposal that was appended, here or by the leader, and is not committed yet.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ProposalPosition {
     pub(super) index: u64,
     pub(super) term: u64,
     /// Whether it is never to be proposed in another term.
@@ -24,76 +24,83 @@ pub(super) struct Place {
 /// Forgetting a proposal only marks it: after a partition, hundreds of thousands of deadlines may pass at once, and
 /// searching for each would take too long. Marked ones are removed together when they are half of all.
 #[derive(Debug, Default)]
-pub(super) struct Places {
-    places: VecDeque<Place>,
+pub(super) struct ProposalPositions {
+    positions: VecDeque<ProposalPosition>,
     forgotten: BTreeSet<ProposalId>,
 }
 
-impl Places {
+impl ProposalPositions {
     /// The minimal number of marked places before they are removed.
     const MIN_SWEEP: usize = 1024;
 
     pub(super) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.positions.is_empty()
     }
 
     /// Adds the place of a proposal.
-    pub(super) fn insert(&mut self, place: Place) {
-        if self.places.back().is_none_or(|last| last.index <= place.index) {
-            return self.places.push_back(place);
+    pub(super) fn insert(&mut self, position: ProposalPosition) {
+        if self.positions.back().is_none_or(|last| last.index <= position.index) {
+            return self.positions.push_back(position);
         }
-        let at = self.places.partition_point(|other| other.index <= place.index);
-        self.places.insert(at, place);
+        let at = self.positions.partition_point(|other| other.index <= position.index);
+        self.positions.insert(at, position);
     }
 
     /// Removes and returns a place with this index.
-    pub(super) fn remove(&mut self, index: u64) -> Option<Place> {
+    pub(super) fn remove(&mut self, index: u64) -> Option<ProposalPosition> {
         loop {
-            let place = match self.places.front()?.index.cmp(&index) {
+            let position = match self.positions.front()?.index.cmp(&index) {
                 Ordering::Greater => return None,
-                Ordering::Equal => self.places.pop_front()?,
+                Ordering::Equal => self.positions.pop_front()?,
                 Ordering::Less => {
-                    let at = self.places.binary_search_by_key(&index, |place| place.index).ok()?;
-                    self.places.remove(at)?
+                    let at = self
+                        .positions
+                        .binary_search_by_key(&index, |position| position.index)
+                        .ok()?;
+                    self.positions.remove(at)?
                 }
             };
-            if !is_forgotten(&mut self.forgotten, &place) {
-                return Some(place);
+            if !is_forgotten(&mut self.forgotten, &position) {
+                return Some(position);
             }
         }
     }
 
     /// Removes and returns all places of terms before `term`.
-    pub(super) fn remove_before_term(&mut self, term: u64) -> impl Iterator<Item = Place> {
-        let places = std::mem::take(&mut self.places).into_iter();
-        let (over, places): (VecDeque<Place>, _) = places.partition(|place| place.term < term);
-        self.places = places;
+    pub(super) fn remove_before_term(
+        &mut self,
+        term: u64,
+    ) -> impl Iterator<Item = ProposalPosition> {
+        let positions = std::mem::take(&mut self.positions).into_iter();
+        let (over, positions): (VecDeque<ProposalPosition>, _) =
+            positions.partition(|position| position.term < term);
+        self.positions = positions;
         let forgotten = &mut self.forgotten;
-        over.into_iter().filter(|place| !is_forgotten(forgotten, place))
+        over.into_iter().filter(|position| !is_forgotten(forgotten, position))
     }
 
     /// Forgets a proposal, if it has a place.
     pub(super) fn forget(&mut self, id: ProposalId) {
-        if self.places.is_empty() {
+        if self.positions.is_empty() {
             return;
         }
         self.forgotten.insert(id);
-        if self.forgotten.len() >= Self::MIN_SWEEP.max(self.places.len() / 2) {
+        if self.forgotten.len() >= Self::MIN_SWEEP.max(self.positions.len() / 2) {
             let forgotten = std::mem::take(&mut self.forgotten);
-            self.places.retain(|place| !forgotten.contains(&place.forward.id));
+            self.positions.retain(|position| !forgotten.contains(&position.forward.id));
         }
     }
 
     /// Removes and returns all places up to `index`.
-    pub(super) fn remove_through(&mut self, index: u64) -> impl Iterator<Item = Place> {
-        let end = self.places.partition_point(|place| place.index <= index);
+    pub(super) fn remove_through(&mut self, index: u64) -> impl Iterator<Item = ProposalPosition> {
+        let end = self.positions.partition_point(|position| position.index <= index);
         let forgotten = &mut self.forgotten;
-        self.places.drain(..end).filter(|place| !is_forgotten(forgotten, place))
+        self.positions.drain(..end).filter(|position| !is_forgotten(forgotten, position))
     }
 }
 
-fn is_forgotten(forgotten: &mut BTreeSet<ProposalId>, place: &Place) -> bool {
-    !forgotten.is_empty() && forgotten.remove(&place.forward.id)
+fn is_forgotten(forgotten: &mut BTreeSet<ProposalId>, position: &ProposalPosition) -> bool {
+    !forgotten.is_empty() && forgotten.remove(&position.forward.id)
 }
 
 #[cfg(test)]
@@ -108,49 +115,50 @@ mod tests {
         Forward { id, kind: ForwardKind::Normal, data: Bytes::new(), term: 0 }
     }
 
-    fn place(index: u64, sequence: u64) -> Place {
-        Place { index, term: 1, bound: false, forward: forward(sequence) }
+    fn position(index: u64, sequence: u64) -> ProposalPosition {
+        ProposalPosition { index, term: 1, bound: false, forward: forward(sequence) }
     }
 
-    fn sequences(places: impl IntoIterator<Item = Place>) -> Vec<u64> {
-        places.into_iter().map(|place| place.forward.id.sequence).collect()
+    fn sequences(positions: impl IntoIterator<Item = ProposalPosition>) -> Vec<u64> {
+        positions.into_iter().map(|position| position.forward.id.sequence).collect()
     }
 
     #[test]
     fn places_are_found_in_whatever_order_they_came() {
-        let mut places = Places::default();
+        let mut positions = ProposalPositions::default();
         for (index, sequence) in [(5, 1), (9, 2), (7, 3), (6, 4), (9, 5)] {
-            places.insert(place(index, sequence));
+            positions.insert(position(index, sequence));
         }
-        let mut nine = sequences([places.remove(9), places.remove(9)].into_iter().flatten());
+        let mut nine = sequences([positions.remove(9), positions.remove(9)].into_iter().flatten());
         nine.sort_unstable();
         assert_eq!(nine, [2, 5], "both were thought to stand there");
-        assert!(places.remove(8).is_none());
-        assert!(places.remove(9).is_none());
-        places.forget(forward(4).id);
-        assert_eq!(sequences(places.remove_through(6)), [1]);
-        assert_eq!(sequences(places.remove(7)), [3]);
-        assert!(places.is_empty());
-        assert!(places.remove(7).is_none());
+        assert!(positions.remove(8).is_none());
+        assert!(positions.remove(9).is_none());
+        positions.forget(forward(4).id);
+        assert_eq!(sequences(positions.remove_through(6)), [1]);
+        assert_eq!(sequences(positions.remove(7)), [3]);
+        assert!(positions.is_empty());
+        assert!(positions.remove(7).is_none());
     }
 
     #[test]
     fn what_is_forgotten_goes_away_in_time() {
-        let mut places = Places::default();
+        let mut positions = ProposalPositions::default();
         for n in 1..=4000 {
-            places.insert(place(n, n));
+            positions.insert(position(n, n));
         }
-        (1..=3000).for_each(|n| places.forget(forward(n).id));
-        assert!(places.places.len() < 3000, "{} are kept", places.places.len());
-        assert!(places.remove(2999).is_none());
-        assert_eq!(sequences(places.remove_through(3002)), [3001, 3002]);
-        (3003..=4000).for_each(|n| places.forget(forward(n).id));
-        assert!(places.remove_through(4000).next().is_none());
-        assert!(places.is_empty());
+        (1..=3000).for_each(|n| positions.forget(forward(n).id));
+        assert!(positions.positions.len() < 3000, "{} are kept", positions.positions.len());
+        assert!(positions.remove(2999).is_none());
+        assert_eq!(sequences(positions.remove_through(3002)), [3001, 3002]);
+        (3003..=4000).for_each(|n| positions.forget(forward(n).id));
+        assert!(positions.remove_through(4000).next().is_none());
+        assert!(positions.is_empty());
         // Forgetting proposals without a place leaves nothing behind.
-        places.insert(place(5000, 5000));
-        (0..4 * Places::MIN_SWEEP as u64).for_each(|n| places.forget(forward(n + 9000).id));
-        assert!(places.forgotten.len() < Places::MIN_SWEEP);
-        assert_eq!(sequences(places.remove(5000)), [5000]);
+        positions.insert(position(5000, 5000));
+        (0..4 * ProposalPositions::MIN_SWEEP as u64)
+            .for_each(|n| positions.forget(forward(n + 9000).id));
+        assert!(positions.forgotten.len() < ProposalPositions::MIN_SWEEP);
+        assert_eq!(sequences(positions.remove(5000)), [5000]);
     }
 }

@@ -17,7 +17,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::Core;
 use super::forwards_in::{SeenForwards, reason_of};
 use super::forwards_out::Forwarded;
-use super::proposal_positions::{Place, Places};
+use super::proposal_positions::{ProposalPosition, ProposalPositions};
 use crate::effects::Event;
 use crate::{Busy, ProposeError};
 
@@ -47,7 +47,7 @@ pub(super) struct Proposals {
     /// A leader and its term, if it answered *not leader*. Nothing more is forwarded to it in that term.
     pub(super) deposed: (u64, u64),
     /// This node's own proposals that were appended, by this leader or another one, until their indexes are committed.
-    pub(super) places: Places,
+    pub(super) positions: ProposalPositions,
     /// The term of the last entry that is known to be committed.
     pub(super) committed_term: u64,
     /// Proposals that were forwarded to this node.
@@ -78,8 +78,8 @@ impl Queued {
     }
 }
 
-impl From<Place> for Queued {
-    fn from(Place { bound, forward, .. }: Place) -> Self {
+impl From<ProposalPosition> for Queued {
+    fn from(ProposalPosition { bound, forward, .. }: ProposalPosition) -> Self {
         Self { from: 0, bound, forward }
     }
 }
@@ -94,7 +94,7 @@ impl Proposals {
             forwarded: Forwarded::default(),
             has_bound: false,
             deposed: (0, 0),
-            places: Places::default(),
+            positions: ProposalPositions::default(),
             committed_term: 0,
             seen: SeenForwards::new(MAX_SEEN),
             seen_changes: SeenForwards::new(MAX_SEEN_CHANGES),
@@ -104,12 +104,12 @@ impl Proposals {
         }
     }
 
-    pub(super) const fn memory(&mut self, kind: ForwardKind) -> &mut SeenForwards {
+    pub(super) const fn seen_of(&mut self, kind: ForwardKind) -> &mut SeenForwards {
         if kind.is_change() { &mut self.seen_changes } else { &mut self.seen }
     }
 
     pub(super) fn remember(&mut self, forward: &Forward, reply: Option<ForwardReply>) {
-        self.memory(forward.kind).remember(forward.id, forward.term, reply);
+        self.seen_of(forward.kind).remember(forward.id, forward.term, reply);
     }
 
     pub(super) fn queue(&mut self, queued: Queued) -> Result<(), Queued> {
@@ -179,7 +179,7 @@ impl Core {
         let p = &mut self.proposals;
         for id in ids {
             p.forwarded.remove(*id);
-            p.places.forget(*id);
+            p.positions.forget(*id);
         }
         let mut certain = Vec::new();
         if !(ids.is_empty() || p.waiting.is_empty() && p.changes.is_empty()) {
@@ -230,7 +230,7 @@ impl Core {
         if self.stall.refuses() {
             return Err(ProposeError::Busy(Busy::DiskStalled));
         }
-        match self.pressure {
+        match self.backpressure {
             Some(busy) => Err(ProposeError::Busy(busy)),
             None => Ok(()),
         }
@@ -257,15 +257,15 @@ impl Core {
         if leader == 0 || p.deposed == (leader, term) {
             return;
         }
-        let mut room = p.forwarded.room((leader, term));
+        let mut free_slots = p.forwarded.free_slots((leader, term));
         // Uses half of the room, so that proposals that are lost each time do not block the others.
-        for _ in 0..room.div_ceil(2) {
+        for _ in 0..free_slots.div_ceil(2) {
             let Some(forward) = p.forwarded.send_again() else { break };
             self.events.push_back(Event::Forward { to: leader, forward });
-            room -= 1;
+            free_slots -= 1;
         }
-        let room = room.min(p.waiting.len());
-        for queued in p.waiting.drain(..room).chain(p.changes.drain(..)) {
+        let free_slots = free_slots.min(p.waiting.len());
+        for queued in p.waiting.drain(..free_slots).chain(p.changes.drain(..)) {
             let forward = Forward { term, ..queued.forward };
             p.forwarded.send(forward.clone());
             self.events.push_back(Event::Forward { to: leader, forward });
@@ -373,7 +373,7 @@ impl Core {
         self.pace();
         for (index, Queued { from, bound, forward }) in (first..).zip(batch.drain(..)) {
             if from == 0 {
-                self.proposals.places.insert(Place { index, term, bound, forward });
+                self.proposals.positions.insert(ProposalPosition { index, term, bound, forward });
             } else {
                 let reply = ForwardReply::Accepted { id: forward.id, index, term };
                 self.proposals.remember(&forward, Some(reply.clone()));

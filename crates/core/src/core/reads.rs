@@ -19,7 +19,7 @@ pub(super) struct Reads {
     waiting: Vec<u64>,
     round: Option<Round>,
     /// Ticks after which a try is repeated: half an election timeout, as etcd's 500 ms are.
-    patience: u32,
+    retry_ticks: u32,
     retries: u64,
     /// Whether to start a round without a waiting read, to renew the lease.
     renewal: bool,
@@ -38,14 +38,14 @@ struct Round {
 
 impl Reads {
     pub(super) const fn new(id: u64, incarnation: u64, election_ticks: u32) -> Self {
-        let patience = election_ticks.div_ceil(2);
+        let retry_ticks = election_ticks.div_ceil(2);
         Self {
             id,
             incarnation,
             tries: 0,
             waiting: Vec::new(),
             round: None,
-            patience,
+            retry_ticks,
             retries: 0,
             renewal: false,
         }
@@ -152,7 +152,7 @@ impl Core {
     pub(super) fn tick_reads(&mut self) {
         if let Some(round) = &mut self.reads.round {
             round.ticks += 1;
-            round.again |= round.ticks >= self.reads.patience;
+            round.again |= round.ticks >= self.reads.retry_ticks;
         }
     }
 

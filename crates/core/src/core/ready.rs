@@ -53,9 +53,9 @@ impl Core {
     }
 
     fn on_ready(&mut self) -> Result<Effects, LogError> {
-        self.raw.mut_store().set_makes_ready(true);
+        self.raw.mut_store().set_building_ready(true);
         let mut ready = self.raw.ready();
-        self.raw.mut_store().set_makes_ready(false);
+        self.raw.mut_store().set_building_ready(false);
         self.inflight.taken();
         let number = ready.number();
         let mut now = Now { role: self.role_change(), ..Now::default() }; // O1
@@ -85,7 +85,7 @@ impl Core {
         self.withhold_commit(&mut now.messages, &mut persisted_messages); // O44
         self.lease.promise(&mut persisted_messages);
         self.report_applied(&mut persisted_messages); // O45
-        self.report_inability(&mut persisted_messages); // M7
+        self.report_cannot_lead(&mut persisted_messages); // M7
         let leads = self.raw.raft.state == StateRole::Leader;
         assert!(
             leads || now.messages.is_empty(),
@@ -110,9 +110,9 @@ impl Core {
         if commits_change {
             self.pipeline.limit_commit(commit_before); // O44
         }
-        self.pipeline.handover.commit(last_index(&committed));
+        self.pipeline.apply_cursor.commit(last_index(&committed));
         // This includes changes that were committed while this node was the leader.
-        let unapplied = self.applied + 1..self.pipeline.handover.committed() + 1;
+        let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
         let await_change = if leads { None } else { self.raw.store().last_change(unapplied) };
         let apply = ApplyStage { entries: self.next_to_apply() }; // O23
         self.raw.advance_append_async(ready);
@@ -128,7 +128,7 @@ impl Core {
     }
 
     fn may_install(&self) -> bool {
-        self.pipeline.is_empty() && self.applied >= self.pipeline.handover.committed()
+        self.pipeline.is_empty() && self.applied >= self.pipeline.apply_cursor.committed()
     }
 
     /// Whether a snapshot waits to be installed or is being installed.
@@ -140,11 +140,11 @@ impl Core {
 
     fn role_change(&mut self) -> Option<RoleChange> {
         let vitals = self.vitals();
-        let shown = (vitals.term, vitals.role, vitals.leader);
-        if shown == self.last_role {
+        let current = (vitals.term, vitals.role, vitals.leader);
+        if current == self.last_role {
             return None;
         }
-        let (_, _, known) = std::mem::replace(&mut self.last_role, shown);
+        let (_, _, known) = std::mem::replace(&mut self.last_role, current);
         let new_leader = vitals.leader != 0 && vitals.leader != known;
         self.leader_seen(vitals.leader);
         Some(RoleChange { vitals, new_leader })
@@ -233,16 +233,16 @@ fn last_index(entries: &[Entry]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn entries(places: &[(u64, u64)]) -> Vec<Entry> {
-        places.iter().map(|&(term, index)| Entry { term, index, ..Entry::default() }).collect()
+    fn entries(positions: &[(u64, u64)]) -> Vec<Entry> {
+        positions.iter().map(|&(term, index)| Entry { term, index, ..Entry::default() }).collect()
     }
 
     /// The cases of etcd's `TestShouldWaitWALSync`, as (term, index).
     #[test]
     fn a_save_is_waited_for_when_committed_and_unstable_entries_overlap() {
-        type Places = &'static [(u64, u64)];
+        type Positions = &'static [(u64, u64)];
         #[rustfmt::skip]
-        let cases: &[(&str, Places, Places, bool)] = &[
+        let cases: &[(&str, Positions, Positions, bool)] = &[
             ("both empty", &[], &[], false),
             ("nothing unstable", &[], &[(4, 10), (4, 11)], false),
             ("nothing committed", &[(4, 10), (4, 11)], &[], false),

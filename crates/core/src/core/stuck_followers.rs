@@ -18,26 +18,26 @@ use crate::effects::Event;
 const STUCK_AFTER_TIMEOUTS: u32 = 5;
 
 #[derive(Debug)]
-pub(super) struct Stuck {
+pub(super) struct StuckFollowers {
     /// The length of a tick.
     tick: Duration,
-    patience: u32,
-    followers: BTreeMap<u64, Watch>,
+    timeout_ticks: u32,
+    followers: BTreeMap<u64, FollowerProgress>,
 }
 
 #[derive(Debug, Default)]
-struct Watch {
+struct FollowerProgress {
     /// The highest index known to be durable on the follower.
     matched: u64,
     /// The number of ticks for which it has answered heartbeats, lacked entries and accepted none.
     ticks: u32,
 }
 
-impl Stuck {
+impl StuckFollowers {
     pub(super) fn new(config: &Config) -> Self {
         Self {
             tick: config.heartbeat_interval,
-            patience: config.election_ticks.saturating_mul(STUCK_AFTER_TIMEOUTS),
+            timeout_ticks: config.election_ticks.saturating_mul(STUCK_AFTER_TIMEOUTS),
             followers: BTreeMap::new(),
         }
     }
@@ -45,7 +45,7 @@ impl Stuck {
     /// For how long the follower has accepted no entries, if that is too long.
     pub(super) fn since(&self, id: u64) -> Option<Duration> {
         let ticks = self.followers.get(&id)?.ticks;
-        (ticks >= self.patience).then(|| self.tick * ticks)
+        (ticks >= self.timeout_ticks).then(|| self.tick * ticks)
     }
 }
 
@@ -58,15 +58,16 @@ impl Core {
         }
         let mut before = std::mem::take(&mut self.stuck.followers);
         for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
-            let was_stuck = before.get(id).is_some_and(|watch| watch.ticks >= self.stuck.patience);
-            let Watch { matched, ticks } = before.remove(id).unwrap_or_default();
+            let was_stuck =
+                before.get(id).is_some_and(|watch| watch.ticks >= self.stuck.timeout_ticks);
+            let FollowerProgress { matched, ticks } = before.remove(id).unwrap_or_default();
             // Sending a snapshot may take any time, and its end is reported.
             let lacks = progress.matched < raft.raft_log.last_index()
                 && progress.state != ProgressState::Snapshot;
             let has_no_progress = lacks && progress.matched == matched;
             let ticks =
                 if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };
-            self.stuck.followers.insert(*id, Watch { matched: progress.matched, ticks });
+            self.stuck.followers.insert(*id, FollowerProgress { matched: progress.matched, ticks });
             let since = self.stuck.since(*id);
             if was_stuck != since.is_some() {
                 self.events.push_back(Event::FollowerStuck { id: *id, since });

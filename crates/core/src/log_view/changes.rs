@@ -10,12 +10,12 @@ const CHUNK: u64 = 1 << 20;
 
 /// The indexes of the conf changes of a log, up to an index after which the log was not searched.
 #[derive(Clone, Debug)]
-pub(crate) struct Changes {
+pub(crate) struct ConfChangeIndex {
     indexes: BTreeSet<u64>,
     through: u64,
 }
 
-impl Changes {
+impl ConfChangeIndex {
     /// No conf changes up to `index`.
     pub(crate) const fn none_through(index: u64) -> Self {
         Self { indexes: BTreeSet::new(), through: index }

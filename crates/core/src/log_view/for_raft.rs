@@ -37,7 +37,7 @@ impl Storage for LogView {
                 let max_bytes = max_bytes.unwrap_or(u64::MAX);
                 return self.read_at_once(fetches, low, high, max_bytes, context);
             }
-            (_, Some(_)) if self.makes_ready => self.committed_to(low, high),
+            (_, Some(_)) if self.is_building_ready => self.committed_to(low, high),
             (_, Some(_)) | (None, None) => self.changes_alone(low, high),
             (Some(max_bytes), None) => self.read(low, high, max_bytes),
         }
@@ -110,13 +110,13 @@ impl LogView {
 
     /// Sets whether raft-rs holds entries that it has not returned yet. Call it before raft-rs may campaign, or learn a
     /// commit index from a vote.
-    pub(crate) const fn set_more(&mut self, more: bool) {
-        self.more = more;
+    pub(crate) const fn set_has_unstable(&mut self, has_unstable: bool) {
+        self.has_unstable = has_unstable;
     }
 
     /// Sets whether raft-rs is creating a Ready. Call it before and after each call of `RawNode::ready`.
-    pub(crate) const fn set_makes_ready(&mut self, makes_ready: bool) {
-        self.makes_ready = makes_ready;
+    pub(crate) const fn set_building_ready(&mut self, is_building_ready: bool) {
+        self.is_building_ready = is_building_ready;
     }
 
     /// The answer for `[low, high)` when raft-rs searches for conf changes. raft-rs only checks the kinds of the
@@ -135,7 +135,7 @@ impl LogView {
             return Ok(changes);
         }
         let end = high.min(low + Self::MAX_READ as u64);
-        if end < high && self.more {
+        if end < high && self.has_unstable {
             return Ok(vec![change(low)]);
         }
         Ok((low..end).map(bare(EntryType::EntryNormal)).collect())

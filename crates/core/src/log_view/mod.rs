@@ -49,13 +49,13 @@ pub struct LogView {
     reader: Arc<dyn LogReader>,
     tail: Tail,
     /// The conf changes after the snapshot that this view began with.
-    changes: Changes,
+    changes: ConfChangeIndex,
     /// Reads that another thread makes; `None` if the caller reads itself.
     fetches: Option<Fetches>,
     /// Whether raft-rs holds further entries that it has not returned with a Ready yet.
-    more: bool,
+    has_unstable: bool,
     /// Whether raft-rs is creating a Ready, and requests committed entries.
-    makes_ready: bool,
+    is_building_ready: bool,
     dummy: (u64, u64),
     last: (u64, u64),
     /// Entries up to this index can be read through `reader`; those after it are in `tail`.
@@ -95,7 +95,7 @@ impl LogView {
         hard_state: HardState,
         budget: u64,
     ) -> Result<Self, LogError> {
-        let changes = Changes::none_through(start.as_ref().map_or(0, |mark| mark.index));
+        let changes = ConfChangeIndex::none_through(start.as_ref().map_or(0, |mark| mark.index));
         Self::with_changes(reader, start, hard_state, budget, changes)
     }
 
@@ -105,7 +105,7 @@ impl LogView {
         start: Option<SnapshotMark>,
         hard_state: HardState,
         budget: u64,
-        mut changes: Changes,
+        mut changes: ConfChangeIndex,
     ) -> Result<Self, LogError> {
         let start = start.unwrap_or_default();
         let (first, last) = (reader.first_index(), reader.last_index());
@@ -129,8 +129,8 @@ impl LogView {
             tail: Tail::new(budget),
             changes,
             fetches: None,
-            more: false,
-            makes_ready: false,
+            has_unstable: false,
+            is_building_ready: false,
             dummy,
             last,
             durable: last.0,
@@ -184,7 +184,7 @@ impl LogView {
     /// A received snapshot replaces the whole log, including entries after it.
     pub fn install(&mut self, mark: SnapshotMark) {
         self.tail.clear();
-        self.changes = Changes::none_through(mark.index);
+        self.changes = ConfChangeIndex::none_through(mark.index);
         if let Some(fetches) = &mut self.fetches {
             fetches.overwritten_from(0);
         }
@@ -452,7 +452,7 @@ impl std::fmt::Debug for LogView {
 }
 
 mod changes;
-pub(crate) use changes::Changes;
+pub(crate) use changes::ConfChangeIndex;
 
 mod fetch;
 pub use fetch::Fetch;

@@ -349,7 +349,7 @@ fn conf_changes_are_counted_without_reading_the_log() {
         assert_eq!(count_changes(&view, low, high), there, "{low} to {high}");
     }
     // raft-rs searches its unstable entries only if the answer has every requested entry (`RaftLog::slice`).
-    view.set_more(true);
+    view.set_has_unstable(true);
     let whole = view.entries(701, 1001, None, GetEntriesContext::empty(false)).expect("there");
     assert_eq!(whole.len(), 300);
     assert!(whole.iter().all(|entry| entry.data.is_empty() && !is_change(entry)));

@@ -66,7 +66,7 @@ impl Fingerprints {
     /// The entry at `index`, of `term`, begins a comparison among the members of `cluster`. Returns a difference in the
     /// one before that was not decided, because not every voter had answered.
     pub fn begin(&mut self, index: u64, term: u64, cluster: &Cluster) -> Option<Difference> {
-        let undecided = self.judge(true);
+        let undecided = self.find_difference(true);
         self.term = term;
         self.voters = cluster.voters().map(|member| member.id).collect();
         self.members = cluster.members().map(|member| member.id).collect();
@@ -82,7 +82,7 @@ impl Fingerprints {
         }
         self.found.entry(member).or_insert(fingerprint);
         self.known.answered = self.found.keys().copied().collect();
-        self.judge(false)
+        self.find_difference(false)
     }
 
     /// A snapshot has replaced the state, and with it the entries of the present comparison.
@@ -92,7 +92,7 @@ impl Fingerprints {
     }
 
     /// Looks for a difference that is not known yet. `is_last` if no more fingerprints are awaited.
-    fn judge(&mut self, is_last: bool) -> Option<Difference> {
+    fn find_difference(&mut self, is_last: bool) -> Option<Difference> {
         let mut voters = BTreeMap::<u64, usize>::new();
         for (_, fingerprint) in self.found.iter().filter(|(id, _)| self.voters.contains(id)) {
             *voters.entry(*fingerprint).or_default() += 1;

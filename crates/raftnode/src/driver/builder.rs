@@ -30,12 +30,12 @@ use super::disk::writer::{Writer, WriterHandle};
 use super::handle::{NodeHandle, Running};
 use super::node::{Node, Threads};
 use super::peers::handler::{PeerHandler, Queries};
-use super::peers::membership_check::Welcome;
+use super::peers::membership_check::MembershipCheck;
 use super::requests::timing::Timing;
 use super::requests::waiters::Waiters;
-use super::state::Shared;
+use super::state::NodeState;
 use super::state::answers::{Answerer, Question};
-use super::state::url_overrides::Moves;
+use super::state::url_overrides::UrlOverrides;
 use super::{apply, panicked, snapshots};
 
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
@@ -83,8 +83,8 @@ pub struct NodeBuilder {
     profile: Option<Profile>,
     machine_level: u32,
     attributes: Option<Attributes>,
-    claimed: Vec<String>,
-    moves: Moves,
+    configured_urls: Vec<String>,
+    url_overrides: UrlOverrides,
 }
 
 impl std::fmt::Debug for NodeBuilder {
@@ -115,8 +115,8 @@ impl NodeBuilder {
             profile: None,
             machine_level: 0,
             attributes: None,
-            claimed: Vec::new(),
-            moves: Moves::default(),
+            configured_urls: Vec::new(),
+            url_overrides: UrlOverrides::default(),
         }
     }
 
@@ -153,7 +153,7 @@ impl NodeBuilder {
     /// member, [`Observer::peer_urls_differ`] is told. Defaults to none, which uses the URLs that the cluster knows.
     #[must_use]
     pub fn peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.claimed = urls.into_iter().map(Into::into).collect();
+        self.configured_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
@@ -174,7 +174,7 @@ impl NodeBuilder {
         mut self,
         new_urls: impl Fn(&Member) -> Vec<String> + Send + Sync + 'static,
     ) -> Self {
-        self.moves = Moves(Arc::new(new_urls));
+        self.url_overrides = UrlOverrides(Arc::new(new_urls));
         self
     }
 
@@ -291,7 +291,7 @@ impl NodeBuilder {
 
     /// Makes all checks that are possible before the node runs. The state machine contains the commands up to
     /// `applied`.
-    fn prepare(self, applied: u64) -> Result<Start, StartError> {
+    fn prepare(self, applied: u64) -> Result<PreparedNode, StartError> {
         let Self {
             config,
             keeps_own_data,
@@ -304,8 +304,8 @@ impl NodeBuilder {
             answerer,
             machine_level,
             attributes,
-            claimed,
-            moves,
+            configured_urls,
+            url_overrides,
         } = self;
         config.validate()?;
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
@@ -325,28 +325,28 @@ impl NodeBuilder {
         }
         recovered.check_applied(applied)?;
         recovered.check_max_learners()?;
-        let mut shared = Shared::new(config, &recovered, snapshots, observer, gate, attributes);
+        let mut shared = NodeState::new(config, &recovered, snapshots, observer, gate, attributes);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
-        (shared.claimed, shared.moves) = (claimed, moves);
-        let welcome = Welcome::of(&recovered, &shared);
+        (shared.configured_urls, shared.url_overrides) = (configured_urls, url_overrides);
+        let membership_check = MembershipCheck::of(&recovered, &shared);
         let shared = Arc::new(shared);
-        Ok(Start { shared, recovered, store, queries, answerer, applied, welcome })
+        Ok(PreparedNode { shared, recovered, store, queries, answerer, applied, membership_check })
     }
 }
 
 /// A node that was checked and does not run yet.
-struct Start {
-    shared: Arc<Shared>,
+struct PreparedNode {
+    shared: Arc<NodeState>,
     recovered: Recovered,
     store: Box<dyn LogStore>,
     queries: Option<Queries>,
     answerer: Option<Answerer>,
     /// The index up to which the state machine contains every command.
     applied: u64,
-    welcome: Welcome,
+    membership_check: MembershipCheck,
 }
 
-impl Start {
+impl PreparedNode {
     /// The snapshot to restore first, if the state machine is behind it.
     fn to_restore(&self) -> Option<SnapshotId> {
         self.recovered.snapshot_id().filter(|id| self.applied < id.index)
@@ -361,7 +361,8 @@ impl Start {
         self,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Launched<R>, StartError> {
-        let Self { shared, mut recovered, mut store, queries, answerer, applied, welcome } = self;
+        let Self { shared, mut recovered, mut store, queries, answerer, applied, membership_check } =
+            self;
 
         recovered.promise(&mut *store, &shared.config)?;
         recovered.record_max_learners(&mut *store)?;
@@ -427,7 +428,7 @@ impl Start {
             StartError::Thread(error)
         })?;
         let threads = answers.into_iter().chain([thread]).collect();
-        let asked = welcome.ask(Arc::clone(&shared));
+        let asked = membership_check.ask(Arc::clone(&shared));
         let handle = NodeHandle::new(Running { shared, waiters, threads: Mutex::new(threads) });
         asked.map_err(StartError::Thread)?; // which drops the handle, and so stops the node
         Ok(Launched { handle, queue, finished })

@@ -19,11 +19,11 @@ use oarlock_transport::Transport;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 
-use super::inbox::NotTaken;
+use super::inbox::InboxError;
 use super::inbox::input::{Control, Data, ReadKind};
 use super::requests::framer::Proposal;
 use super::requests::waiters::{Waiter, WaiterTable, Waiters};
-use super::state::Shared;
+use super::state::NodeState;
 use crate::waiter::{Pending, pending};
 
 mod leader;
@@ -81,7 +81,7 @@ impl<R> fmt::Debug for NodeHandle<R> {
 }
 
 pub(crate) struct Running<R> {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<NodeState>,
     pub(crate) waiters: Arc<Waiters<R>>,
     pub(crate) threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -96,7 +96,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.node.threads.lock().push(thread);
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
+    pub(super) fn shared(&self) -> &Arc<NodeState> {
         &self.node.shared
     }
 
@@ -162,8 +162,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
         if let Err(reason) = self.shared().inbox.data(Data::Propose { proposal, deadline }) {
             let error = match reason {
-                NotTaken::Full => ProposeError::Busy(Busy::Requests),
-                NotTaken::Closed => ProposeError::Stopped,
+                InboxError::Full => ProposeError::Busy(Busy::Requests),
+                InboxError::Closed => ProposeError::Stopped,
             };
             self.node.waiters.refuse(id, error);
         }
@@ -212,10 +212,10 @@ impl<R: Send + 'static> NodeHandle<R> {
     fn read(&self, deadline: Instant, kind: ReadKind) -> Pending<u64, ReadError> {
         let (resolver, pending) = pending();
         let read = Data::Read { resolver, deadline, kind };
-        match self.shared().inbox.as_guest(|inbox| inbox.data(read)) {
+        match self.shared().inbox.with_caller_runs(|inbox| inbox.data(read)) {
             Ok(()) => pending.by(deadline),
-            Err(NotTaken::Full) => Pending::ready(Err(ReadError::Busy(Busy::Requests))),
-            Err(NotTaken::Closed) => Pending::ready(Err(ReadError::Stopped)),
+            Err(InboxError::Full) => Pending::ready(Err(ReadError::Busy(Busy::Requests))),
+            Err(InboxError::Closed) => Pending::ready(Err(ReadError::Stopped)),
         }
     }
 
@@ -239,8 +239,8 @@ impl<R: Send + 'static> NodeHandle<R> {
             + 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
         match self.shared().inbox.data(Data::Transfer { to, resolver, deadline }) {
             Ok(()) => pending.by(deadline),
-            Err(NotTaken::Full) => Pending::ready(Err(TransferError::Busy(Busy::Requests))),
-            Err(NotTaken::Closed) => Pending::ready(Err(TransferError::Stopped)),
+            Err(InboxError::Full) => Pending::ready(Err(TransferError::Busy(Busy::Requests))),
+            Err(InboxError::Closed) => Pending::ready(Err(TransferError::Stopped)),
         }
     }
 

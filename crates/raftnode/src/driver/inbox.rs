@@ -15,7 +15,7 @@ use super::inbox::input::{Control, Data};
 
 mod caller_runs;
 pub(super) mod input;
-pub(crate) use caller_runs::Passes;
+pub(crate) use caller_runs::EventLoop;
 
 /// The limit of waiting messages from peers. Further ones are dropped, as in a network.
 const MAX_MESSAGES: usize = 4096;
@@ -38,7 +38,7 @@ pub(crate) struct Inbox {
     defers_routine: AtomicBool,
     max_requests: usize,
     /// The node, if guests may make its passes.
-    passes: OnceLock<Weak<dyn Passes>>,
+    event_loop: OnceLock<Weak<dyn EventLoop>>,
 }
 
 #[derive(Debug, Default)]
@@ -51,25 +51,25 @@ struct Queues {
     /// Whether the node is stopping, so that data is refused.
     closed: bool,
     /// Whether the node thread has ended, so that everything is dropped.
-    gone: bool,
+    is_discarding: bool,
     /// Until when the node thread sleeps without holding the node.
-    lent_until: Option<Instant>,
-    has_guest: bool,
+    parked_until: Option<Instant>,
+    is_caller_running: bool,
     /// When the node thread has to wake, by the passes of guests that ended while it was awake.
     due: Option<Instant>,
 }
 
 impl Queues {
     /// Adds something from a peer, if there is room.
-    fn message(&mut self, data: Data) -> Result<(), NotTaken> {
+    fn message(&mut self, data: Data) -> Result<(), InboxError> {
         if self.closed {
-            return Err(NotTaken::Closed);
+            return Err(InboxError::Closed);
         }
         let bytes = data.bytes();
         // A message of any size is accepted when no other waits. Otherwise it would be repeated for ever.
         let large = self.message_bytes + bytes > MAX_MESSAGE_BYTES && self.messages > 0;
         if self.messages >= MAX_MESSAGES || large {
-            return Err(NotTaken::Full);
+            return Err(InboxError::Full);
         }
         self.messages += 1;
         self.message_bytes += bytes;
@@ -113,7 +113,7 @@ pub(crate) enum Urgency {
 
 /// Why the inbox refused an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotTaken {
+pub(crate) enum InboxError {
     Full,
     Closed,
 }
@@ -127,7 +127,7 @@ impl Inbox {
             queued: AtomicUsize::new(0),
             defers_routine: AtomicBool::new(false),
             max_requests,
-            passes: OnceLock::new(),
+            event_loop: OnceLock::new(),
         }
     }
 
@@ -139,7 +139,7 @@ impl Inbox {
     /// Adds reports, with one lock and at most one wake for all.
     pub(crate) fn reports(&self, reports: impl IntoIterator<Item = Control>, urgency: Urgency) {
         let mut queues = self.queues.lock();
-        if !queues.gone {
+        if !queues.is_discarding {
             queues.control.extend(reports);
             if urgency == Urgency::Prompt || !self.defers_routine.load(Ordering::Relaxed) {
                 self.arrived(&queues);
@@ -153,14 +153,14 @@ impl Inbox {
     }
 
     /// Adds something from a peer or a caller, if there is room.
-    pub(crate) fn data(&self, data: Data) -> Result<(), NotTaken> {
+    pub(crate) fn data(&self, data: Data) -> Result<(), InboxError> {
         let mut queues = self.queues.lock();
         if data.is_request() {
             if queues.closed {
-                return Err(NotTaken::Closed);
+                return Err(InboxError::Closed);
             }
             if queues.requests >= self.max_requests {
-                return Err(NotTaken::Full);
+                return Err(InboxError::Full);
             }
             queues.requests += 1;
             queues.data.push_back(data);
@@ -187,18 +187,18 @@ impl Inbox {
     pub(crate) fn requests(
         &self,
         requests: impl IntoIterator<Item = Data>,
-    ) -> (Vec<Data>, NotTaken) {
+    ) -> (Vec<Data>, InboxError) {
         let mut queues = self.queues.lock();
-        let room = if queues.closed { 0 } else { self.max_requests - queues.requests };
+        let free_slots = if queues.closed { 0 } else { self.max_requests - queues.requests };
         let mut requests = requests.into_iter();
         let before = queues.data.len();
-        queues.data.extend(requests.by_ref().take(room));
+        queues.data.extend(requests.by_ref().take(free_slots));
         let taken = queues.data.len() - before;
         queues.requests += taken;
         if taken > 0 {
             self.arrived(&queues);
         }
-        let reason = if queues.closed { NotTaken::Closed } else { NotTaken::Full };
+        let reason = if queues.closed { InboxError::Closed } else { InboxError::Full };
         drop(queues);
         (requests.collect(), reason)
     }
@@ -206,7 +206,7 @@ impl Inbox {
     /// Updates the count, with the lock held, and wakes the node thread unless a guest is there.
     fn arrived(&self, queues: &Queues) {
         self.queued.store(queues.control.len() + queues.data.len(), Ordering::Relaxed);
-        if !queues.has_guest {
+        if !queues.is_caller_running {
             self.arrived.notify_one();
         }
     }
@@ -284,11 +284,11 @@ impl Inbox {
     }
 
     /// Drops everything, now and from now on.
-    pub(crate) fn gone(&self) {
+    pub(crate) fn discard_all(&self) {
         let (control, data) = {
             let mut queues = self.queues.lock();
             queues.closed = true;
-            queues.gone = true;
+            queues.is_discarding = true;
             (std::mem::take(&mut queues.control), std::mem::take(&mut queues.data))
         };
         drop((control, data)); // outside the lock, because dropping resolvers wakes threads that wait
@@ -328,7 +328,7 @@ mod tests {
     fn requests_are_bounded_and_take_no_room_from_messages() {
         let inbox = Inbox::new(2);
         assert_eq!([inbox.data(read()), inbox.data(read())], [Ok(()), Ok(())]);
-        assert_eq!(inbox.data(Data::Campaign), Err(NotTaken::Full));
+        assert_eq!(inbox.data(Data::Campaign), Err(InboxError::Full));
         assert_eq!(inbox.data(message(1)), Ok(()));
         inbox.control(Control::Persisted { number: 1 });
         assert_eq!(empty(&inbox), (1, 3));
@@ -341,11 +341,11 @@ mod tests {
         for _ in 0..MAX_MESSAGES {
             assert_eq!(inbox.data(message(1)), Ok(()));
         }
-        assert_eq!(inbox.data(message(1)), Err(NotTaken::Full));
+        assert_eq!(inbox.data(message(1)), Err(InboxError::Full));
         assert_eq!(inbox.data(read()), Ok(()), "callers are not the peers' business");
         assert_eq!(empty(&inbox), (0, MAX_MESSAGES + 1));
         assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES / 2)), Ok(()));
-        assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES / 2)), Err(NotTaken::Full));
+        assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES / 2)), Err(InboxError::Full));
         assert_eq!(inbox.data(message(1)), Ok(()), "a small one fits");
     }
 
@@ -354,10 +354,10 @@ mod tests {
     fn a_message_of_any_size_is_taken_when_no_other_waits() {
         let inbox = Inbox::new(2);
         assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES + 1)), Ok(()), "not even alone");
-        assert_eq!(inbox.data(message(1)), Err(NotTaken::Full));
+        assert_eq!(inbox.data(message(1)), Err(InboxError::Full));
         assert_eq!(empty(&inbox), (0, 1));
         assert_eq!(inbox.data(message(1)), Ok(()));
-        assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES + 1)), Err(NotTaken::Full));
+        assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES + 1)), Err(InboxError::Full));
     }
 
     #[test]
@@ -365,8 +365,8 @@ mod tests {
         let inbox = Inbox::new(2);
         inbox.data(read()).expect("there is room");
         assert_eq!(inbox.close().len(), 1);
-        assert_eq!(inbox.data(read()), Err(NotTaken::Closed));
-        inbox.gone();
+        assert_eq!(inbox.data(read()), Err(InboxError::Closed));
+        inbox.discard_all();
         inbox.control(Control::Persisted { number: 1 });
         assert_eq!(empty(&inbox), (0, 0));
     }

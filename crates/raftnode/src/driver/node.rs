@@ -22,17 +22,17 @@ use oarlock_transport::Transport;
 use oarlock_wire::Forward;
 use oarlock_wire::levels::Rises;
 
-use super::apply::handoff;
+use super::apply::handoff::ApplyJob;
 use super::disk::reader::Reader;
-use super::disk::writer::{Job, WriterHandle};
+use super::disk::writer::{WriteJob, WriterHandle};
 use super::peers::outbox::Outbox;
 use super::requests::backup::BackupRequest;
-use super::requests::conditions::Conditions;
+use super::requests::conditions::ConditionWaiters;
 use super::requests::framer::Framer;
 use super::requests::reads::{Reads, Transfers};
 use super::requests::waiters::WaiterTable;
 use super::snapshots::SnapshotRequests;
-use super::state::Shared;
+use super::state::NodeState;
 use super::state::stalls::ApplyWatch;
 use super::state::watchdog::Watcher;
 
@@ -64,7 +64,7 @@ const UNAPPLIED_LOG: u64 = 16;
 pub(super) struct Threads {
     pub(super) writer: WriterHandle,
     pub(super) reader: Reader,
-    pub(super) apply: Sender<handoff::Job>,
+    pub(super) apply: Sender<ApplyJob>,
     pub(super) apply_done: Receiver<()>,
     pub(super) stop: Arc<AtomicBool>,
     /// Watches writes of the node thread.
@@ -73,15 +73,15 @@ pub(super) struct Threads {
 
 pub(super) struct Node {
     core: Core,
-    shared: Arc<Shared>,
+    shared: Arc<NodeState>,
     waiters: Arc<dyn WaiterTable>,
     out: Outbox,
     held: Held,
-    repeats: wakeups::Repeats,
+    delayed_ack: wakeups::DelayedAck,
     threads: Threads,
     reads: Reads,
     transfers: Transfers,
-    conditions: Conditions,
+    conditions: ConditionWaiters,
     backups: Vec<Arc<BackupRequest>>,
     /// This thread's copy of the settings that may change.
     settings: Config,
@@ -125,7 +125,7 @@ pub(super) struct Node {
     refused_logged: Option<Instant>,
     ending: Option<NodeEnd>,
     /// The values that were published last.
-    shown: Option<(Vitals, u64, bool)>,
+    last_published: Option<(Vitals, u64, bool)>,
     search: Search,
     /// The published entries that raise the levels.
     rises: Rises,
@@ -136,7 +136,7 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn new(
         core: Core,
-        shared: Arc<Shared>,
+        shared: Arc<NodeState>,
         waiters: Arc<dyn WaiterTable>,
         transport: Arc<dyn Transport>,
         threads: Threads,
@@ -152,7 +152,7 @@ impl Node {
         let mut node = Self {
             reads: Reads::new(shared.config.max_waiting_proposals),
             transfers: Transfers::new(shared.config.max_waiting_proposals),
-            conditions: Conditions::default(),
+            conditions: ConditionWaiters::default(),
             backups: Vec::new(),
             settings: shared.config.clone(),
             compactor: Compactor::new(shared.config.clone(), &core, shared.keeps_own_data),
@@ -160,7 +160,7 @@ impl Node {
             awaiting_level: Vec::new(),
             leadership: (None, 0),
             held: Held::default(),
-            repeats: wakeups::Repeats::default(),
+            delayed_ack: wakeups::DelayedAck::default(),
             proposals: Framer::default(),
             writes: VecDeque::new(),
             unsynced: 0,
@@ -181,7 +181,7 @@ impl Node {
             removed_until: None,
             refused_logged: None,
             ending: None,
-            shown: None,
+            last_published: None,
             search: Search::default(),
             rises: core.rises().clone(),
             counted: (0, 0, 0),
@@ -200,18 +200,18 @@ impl Node {
         self.publish_counters();
         self.raise_levels();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
-        self.compactor.drop_unneeded_content(&mut self.core, self.out.sending.oldest());
+        self.compactor.drop_unneeded_content(&mut self.core, self.out.snapshots.oldest());
         self.is_compaction_due = true;
         let peers = self.shared.connected(&self.out.peers.ids().collect());
         self.shared.subscribers.update(|now| now.peers = peers);
     }
 
     /// Sends a job to the apply loop. If the loop has ended, it has reported why.
-    fn tell_apply(&self, job: handoff::Job) {
+    fn tell_apply(&self, job: ApplyJob) {
         let _ = self.threads.apply.send(job);
     }
 
-    fn submit(&mut self, job: Job) -> Result<(), NodeError> {
+    fn submit(&mut self, job: WriteJob) -> Result<(), NodeError> {
         for report in self.threads.writer.submit(job)? {
             self.on_control(report)?;
         }
@@ -235,7 +235,7 @@ impl Node {
         if self.shared.is_to_be_restored() { 0 } else { self.core.applied() }
     }
 
-    fn pressure(&mut self) -> Option<Busy> {
+    fn backpressure(&mut self) -> Option<Busy> {
         let leads = self.core.vitals().role == Role::Leader;
         if self.is_apply_full() && (leads || self.is_far_behind()) {
             return Some(Busy::ApplyLag);
@@ -270,7 +270,7 @@ impl Node {
 }
 
 /// The core's status, with the values that only the driver has.
-pub(super) fn status(core: &Core, shared: &Shared, out: &Outbox, unapplied: u64) -> Status {
+pub(super) fn status(core: &Core, shared: &NodeState, out: &Outbox, unapplied: u64) -> Status {
     let mut status = core.status();
     if shared.is_to_be_restored() {
         status.applied = 0;

@@ -12,14 +12,14 @@ use oarlock_core::util::hex::Hex;
 use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
 use oarlock_wire::SnapshotHead;
 
-use super::state::Shared;
+use super::state::NodeState;
 
 mod receive;
 mod send;
 mod wanted;
 mod write;
 pub(super) use receive::receive;
-pub(super) use send::Sending;
+pub(super) use send::OutgoingSnapshots;
 pub(super) use wanted::SnapshotRequests;
 pub(super) use write::write;
 
@@ -68,7 +68,7 @@ pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<
 
 /// Removes older snapshots on a new thread, because removing a large file takes time, and the node thread must not wait
 /// for a disk (O12).
-pub(super) fn purge(shared: &Arc<Shared>, keep_from: u64) {
+pub(super) fn purge(shared: &Arc<NodeState>, keep_from: u64) {
     let (id, snapshots) = (shared.id, Arc::clone(&shared.snapshots));
     let purge = move || {
         if let Err(error) = snapshots.purge(keep_from) {

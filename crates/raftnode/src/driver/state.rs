@@ -22,7 +22,7 @@ use super::inbox::Inbox;
 use super::padded::Padded;
 use super::state::attributes::DesiredAttributes;
 use super::state::stalls::InlineWrite;
-use super::state::url_overrides::Moves;
+use super::state::url_overrides::UrlOverrides;
 use crate::waiter::{Pending, Resolver, pending};
 
 pub(super) mod answers;
@@ -33,11 +33,11 @@ pub(super) mod questions;
 pub(super) mod stalls;
 pub(super) mod url_overrides;
 pub(super) mod watchdog;
-use answers::Answers;
+use answers::IncomingQuestions;
 use links::Links;
-use questions::Questions;
+use questions::OutgoingQuestions;
 
-pub(crate) struct Shared {
+pub(crate) struct NodeState {
     pub(crate) id: u64,
     /// The configuration at the start. Read settings that may change from `settings`, or from a thread's copy of it.
     pub(crate) config: Config,
@@ -74,8 +74,8 @@ pub(crate) struct Shared {
     pub(crate) transport: OnceLock<Arc<dyn Transport>>,
     pub(crate) links: Links,
     /// The peer URLs in this member's configuration; empty if the owner names none.
-    pub(super) claimed: Vec<String>,
-    pub(super) moves: Moves,
+    pub(super) configured_urls: Vec<String>,
+    pub(super) url_overrides: UrlOverrides,
     /// Decides which peers can read the log. Locked only for moments.
     pub(crate) gate: Mutex<Gate>,
     /// Whether a thread computes a fingerprint of the state.
@@ -87,9 +87,9 @@ pub(crate) struct Shared {
     /// The profile that this member publishes; `None` leaves the published one as it is.
     pub(crate) profile: Mutex<Option<Profile>>,
     /// Questions of this node's service to the leader's service.
-    pub(super) questions: Questions,
+    pub(super) questions: OutgoingQuestions,
     /// Questions to this node's service.
-    pub(super) answers: Answers,
+    pub(super) answers: IncomingQuestions,
     sequence: Padded<AtomicU64>,
     published: Mutex<Published>,
     changed: Condvar,
@@ -118,7 +118,7 @@ pub(crate) struct Published {
     pub(crate) births: BTreeMap<u64, u64>,
     pub(crate) cluster: Arc<Cluster>,
     /// Removed members, whose connections are refused.
-    pub(crate) gone: BTreeSet<u64>,
+    pub(crate) removed: BTreeSet<u64>,
     /// The last comparison of the members' states.
     pub(crate) comparison: Comparison,
     /// The last complete status that was requested.
@@ -126,7 +126,7 @@ pub(crate) struct Published {
     pub(crate) end: Option<NodeEnd>,
 }
 
-impl Shared {
+impl NodeState {
     pub(crate) fn new(
         config: Config,
         recovered: &Recovered,
@@ -162,15 +162,15 @@ impl Shared {
             writes_inline: AtomicBool::new(true),
             transport: OnceLock::new(),
             links: Links::default(),
-            claimed: Vec::new(),
-            moves: Moves::default(),
+            configured_urls: Vec::new(),
+            url_overrides: UrlOverrides::default(),
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
             received: Mutex::default(),
             attributes: DesiredAttributes::new(attributes),
             profile: Mutex::default(),
-            questions: Questions::default(),
-            answers: Answers::default(),
+            questions: OutgoingQuestions::default(),
+            answers: IncomingQuestions::default(),
             sequence: Padded::default(),
             published: Mutex::new(Published {
                 vitals,
@@ -182,7 +182,7 @@ impl Shared {
                 stuck: BTreeMap::new(),
                 births: recovered.births.clone(),
                 cluster: Arc::new(recovered.cluster.clone()),
-                gone: BTreeSet::new(), // the node thread knows
+                removed: BTreeSet::new(), // the node thread knows
                 comparison: Comparison::default(),
                 status: Status::default(),
                 end: None,

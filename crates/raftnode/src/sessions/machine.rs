@@ -14,7 +14,7 @@ use oarlock_logstore::SnapshotId;
 use oarlock_membership::Cluster;
 
 use super::command::{ClientId, Request, SessionCommand};
-use super::table::{Record, Refusal, SessionStore, Table};
+use super::table::{Record, Refusal, SessionStore, SessionTable};
 
 const MAGIC: [u8; 8] = *b"OARSESS1";
 
@@ -93,7 +93,7 @@ pub enum SessionsError {
 #[derive(Debug)]
 pub struct Sessions<M> {
     inner: M,
-    table: Table,
+    table: SessionTable,
     first_level: u32,
     level: u32,
     /// Whether the inner state machine or its store was used since the last end of a batch.
@@ -123,7 +123,7 @@ impl<M: SessionMachine> Sessions<M> {
             (inner.keeps_own_data() || inner.applied_index() > 0, inner.applies_in_batches());
         let table = match inner.session_store() {
             Some(store) if has_batches => load(store)?,
-            None if !has_data => Table::default(),
+            None if !has_data => SessionTable::default(),
             _ => return Err(SessionsError::NotInOneCommit),
         };
         Ok(Self { inner, table, first_level, level: 0, has_batch: false })
@@ -238,7 +238,7 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
         let inner = self.inner.snapshot()?;
         Ok(if self.is_in_snapshots() {
-            Box::new(View { table: self.table.clone(), inner })
+            Box::new(SessionsView { table: self.table.clone(), inner })
         } else {
             inner
         })
@@ -246,7 +246,7 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
 
     fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
         let records = if self.is_in_snapshots() { read_records(content)? } else { Vec::new() };
-        let table = Table::from_records(records).ok_or(SessionsError::Damaged)?;
+        let table = SessionTable::from_records(records).ok_or(SessionsError::Damaged)?;
         self.inner.restore(at, content)?;
         self.table = self.inner.session_store().map_or(Ok(table), load)?;
         Ok(())
@@ -301,16 +301,17 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
     }
 }
 
-fn load(store: &mut dyn SessionStore) -> Result<Table, SessionsError> {
-    Table::from_records(store.load().map_err(SessionsError::Store)?).ok_or(SessionsError::Damaged)
+fn load(store: &mut dyn SessionStore) -> Result<SessionTable, SessionsError> {
+    SessionTable::from_records(store.load().map_err(SessionsError::Store)?)
+        .ok_or(SessionsError::Damaged)
 }
 
-struct View {
-    table: Table,
+struct SessionsView {
+    table: SessionTable,
     inner: Box<dyn SnapshotView>,
 }
 
-impl SnapshotView for View {
+impl SnapshotView for SessionsView {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
         to.write_all(&MAGIC)?;
         to.write_all(&(self.table.records().count() as u64).to_le_bytes())?;

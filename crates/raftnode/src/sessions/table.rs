@@ -92,7 +92,7 @@ impl Client {
 
 /// All sessions. A clone shares the answers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Table {
+pub(super) struct SessionTable {
     limits: Option<Limits>,
     clients: BTreeMap<u64, Arc<Client>>,
     /// The indexes of the clients, by their last use.
@@ -102,7 +102,7 @@ pub(super) struct Table {
     changed: Vec<(u64, u64)>,
 }
 
-impl Table {
+impl SessionTable {
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -19,7 +19,7 @@ pub struct Gate {
     own: Levels,
     rises: Rises,
     /// The levels of a rise that is being appended to this leader's log.
-    rising: Levels,
+    proposed: Levels,
     peers: BTreeMap<u64, PeerLevels>,
 }
 
@@ -56,7 +56,7 @@ impl Gate {
     /// The gate of a member that reads up to `own`, and whose log contains these rises.
     #[must_use]
     pub const fn new(own: Levels, rises: Rises) -> Self {
-        Self { own, rises, rising: Levels::ZERO, peers: BTreeMap::new() }
+        Self { own, rises, proposed: Levels::ZERO, peers: BTreeMap::new() }
     }
 
     /// The entries of the log that raise the levels.
@@ -74,7 +74,7 @@ impl Gate {
     /// The log has changed. Call this before any appended entry is sent.
     pub fn follow(&mut self, rises: &Rises) {
         self.rises.clone_from(rises);
-        self.rising = Levels::ZERO;
+        self.proposed = Levels::ZERO;
     }
 
     /// Checks the hello of a peer in its incarnation `incarnation` (L2).
@@ -87,7 +87,7 @@ impl Gate {
         if !late {
             self.peers.insert(peer, PeerLevels { incarnation, reads });
         }
-        let needed = self.rises.in_log().higher(self.rising);
+        let needed = self.rises.in_log().higher(self.proposed);
         if reads.covers(needed) { Ok(()) } else { Err(NotReadable { needed, reads }) }
     }
 
@@ -137,7 +137,7 @@ impl Gate {
         if to == now || all.library == 0 {
             return None; // only library level 1 has the entry that raises levels
         }
-        self.rising = to;
+        self.proposed = to;
         Some(to)
     }
 

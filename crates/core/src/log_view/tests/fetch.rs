@@ -43,7 +43,7 @@ fn what_memory_holds_is_given_at_once() {
 #[test]
 fn what_is_committed_raft_is_only_told_the_end_of() {
     let (_, mut view, first) = mostly_on_disk();
-    view.set_makes_ready(true);
+    view.set_building_ready(true);
     assert_eq!(get(&view, 1, 41), Ok(vec![entry(40, 1)].into_iter().map(bare).collect()));
     assert_eq!(get(&view, 1, first), Ok(vec![bare(entry(first - 1, 0))]));
     assert!(fails_with(get(&view, 0, 41), StorageError::Compacted));

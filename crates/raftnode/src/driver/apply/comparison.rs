@@ -7,7 +7,7 @@ use oarlock_core::util::hex::{Hex, HexList};
 use oarlock_wire::ComparisonStep;
 
 use super::handoff::{Apply, ApplyQueue};
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// A comparison for which the state machine is to give a fingerprint.
 #[derive(Clone, Copy, Debug)]
@@ -64,12 +64,12 @@ impl<R> Apply<'_, R> {
         self.queue.fingerprint_request.take()
     }
 
-    pub(crate) const fn shared(&self) -> &Arc<Shared> {
+    pub(crate) const fn shared(&self) -> &Arc<NodeState> {
         &self.queue.shared
     }
 }
 
-fn report(shared: &Shared, difference: &Difference) {
+fn report(shared: &NodeState, difference: &Difference) {
     let (id, Difference { index, members, .. }) = (Hex(shared.id), difference);
     let ids = HexList(members);
     if members.is_empty() {

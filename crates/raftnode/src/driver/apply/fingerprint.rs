@@ -12,20 +12,20 @@ use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
 
 use crate::driver::inbox::input::Data;
 use crate::driver::requests::framer::Proposal;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// How often a fingerprint is proposed until it is in the log. After that, the next comparison has to do.
 const TRIES: u32 = 5;
 
 /// A proposal of a step.
-pub(crate) fn step(shared: &Shared, step: ComparisonStep) -> Forward {
+pub(crate) fn step(shared: &NodeState, step: ComparisonStep) -> Forward {
     let id = shared.next_id();
     let data = Payload::Comparison { id, step }.encode();
     Forward { id, kind: ForwardKind::Normal, data, term: 0 }
 }
 
 /// Computes the fingerprint that was taken at the entry `index`, and proposes it, on a thread of its own.
-pub(crate) fn answer(shared: &Arc<Shared>, index: u64, fingerprint: Fingerprint) {
+pub(crate) fn answer(shared: &Arc<NodeState>, index: u64, fingerprint: Fingerprint) {
     if shared.takes_fingerprint.swap(true, Ordering::AcqRel) {
         log::warn!(
             id:% = Hex(shared.id), index;
@@ -60,7 +60,7 @@ pub(crate) fn answer(shared: &Arc<Shared>, index: u64, fingerprint: Fingerprint)
 }
 
 /// Proposes this member's fingerprint until the log holds it, unless the next comparison begins before.
-fn propose(shared: &Shared, index: u64, fingerprint: u64) {
+fn propose(shared: &NodeState, index: u64, fingerprint: u64) {
     let timeout: Duration = shared.config.effective_request_timeout();
     for _ in 0..TRIES {
         let forward = step(shared, ComparisonStep::Answer { index, fingerprint });

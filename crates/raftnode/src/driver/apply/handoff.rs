@@ -23,9 +23,9 @@ use super::comparison::FingerprintRequest;
 use super::steps::{End, Work};
 use crate::driver::inbox::input::Control;
 use crate::driver::requests::backup::BackupRequest;
-use crate::driver::requests::waiters::{Answers, Waiters};
+use crate::driver::requests::waiters::{ResultBatcher, Waiters};
 use crate::driver::spin::Spin;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// No further job is added to a batch that has so many entries, or so many bytes (O34).
 const FULL_BATCH_ENTRIES: usize = 4096;
@@ -33,7 +33,7 @@ const FULL_BATCH_BYTES: u64 = 4 << 20;
 
 /// Messages of the node thread to the apply loop.
 #[derive(Debug)]
-pub(crate) enum Job {
+pub(crate) enum ApplyJob {
     Entries(Vec<Entry>),
     Restore(Restore),
     Snapshot(SnapshotNotice),
@@ -86,14 +86,14 @@ pub(crate) enum Job {
 /// [`Observer::stalled`](crate::Observer::stalled). Dropping the queue while the node runs ends the node.
 #[doc(alias = "applyc")]
 pub struct ApplyQueue<R> {
-    pub(super) jobs: Receiver<Job>,
+    pub(super) jobs: Receiver<ApplyJob>,
     /// Whether the entries of jobs that wait become one [`Apply`].
     pub(super) merges: bool,
     /// The job that ended the last merge. It comes before those in `jobs`.
-    pub(super) next_job: Option<Job>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) next_job: Option<ApplyJob>,
+    pub(super) shared: Arc<NodeState>,
     pub(super) waiters: Arc<Waiters<R>>,
-    pub(super) answers: Answers<R>,
+    pub(super) answers: ResultBatcher<R>,
     pub(super) spin: Spin,
     /// How many entries the last job held.
     pub(super) last_count: usize,
@@ -220,20 +220,22 @@ impl<R: Send + 'static> ApplyQueue<R> {
             sleep()
         };
         match job {
-            Ok(Job::Entries(mut entries)) => {
+            Ok(ApplyJob::Entries(mut entries)) => {
                 let bytes = self.merge(&mut entries);
                 let count = entries.len() as u64;
                 self.last_count = entries.len();
                 self.work = Work::Entries { rest: entries.into_iter(), bytes, count };
                 self.commands = 0;
             }
-            Ok(Job::Restore(restore)) => self.work = Work::Restore(restore),
-            Ok(Job::Snapshot(notice)) => self.schedule.handle(notice),
-            Ok(Job::Backup(request)) => {
+            Ok(ApplyJob::Restore(restore)) => self.work = Work::Restore(restore),
+            Ok(ApplyJob::Snapshot(notice)) => self.schedule.handle(notice),
+            Ok(ApplyJob::Backup(request)) => {
                 self.backups.retain(|earlier| earlier.strong_count() > 0);
                 self.backups.push_back(request);
             }
-            Ok(Job::Reconfigured) => self.schedule.settings = self.shared.settings.lock().clone(),
+            Ok(ApplyJob::Reconfigured) => {
+                self.schedule.settings = self.shared.settings.lock().clone()
+            }
             Err(RecvTimeoutError::Timeout) => return false,
             Err(RecvTimeoutError::Disconnected) => {
                 self.ended = true;
@@ -255,7 +257,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         let mut bytes = size(entries);
         while self.merges && entries.len() < FULL_BATCH_ENTRIES && bytes < FULL_BATCH_BYTES {
             match self.jobs.try_recv() {
-                Ok(Job::Entries(more)) => {
+                Ok(ApplyJob::Entries(more)) => {
                     bytes += size(&more);
                     entries.extend(more);
                 }
@@ -272,8 +274,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
 impl<R> ApplyQueue<R> {
     /// The queue of a node that continues from `recovered`.
     pub(crate) fn new(
-        jobs: Receiver<Job>,
-        shared: Arc<Shared>,
+        jobs: Receiver<ApplyJob>,
+        shared: Arc<NodeState>,
         waiters: Arc<Waiters<R>>,
         stop: Arc<AtomicBool>,
         applier: Applier,
@@ -289,7 +291,7 @@ impl<R> ApplyQueue<R> {
                 shared.keeps_own_data,
             ),
             shared,
-            answers: Answers::new(Arc::clone(&waiters)),
+            answers: ResultBatcher::new(Arc::clone(&waiters)),
             spin: Spin::new(),
             last_count: 0,
             commands: 0,

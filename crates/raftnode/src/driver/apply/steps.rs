@@ -20,7 +20,7 @@ use super::handoff::ApplyQueue;
 use crate::driver::inbox::Urgency;
 use crate::driver::inbox::input::Control;
 use crate::driver::requests::waiters::WaiterTable;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// How often a thread that waits for the node thread's answer checks whether the node is stopping.
 const STOP_POLL: Duration = Duration::from_millis(50);
@@ -167,7 +167,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
 /// Lets the node thread apply a change of the members. It answers at once, unless it has ended, because it never waits
 /// for the apply loop.
 fn ask_node(
-    shared: &Shared,
+    shared: &NodeState,
     stop: &AtomicBool,
     entry: MembersEntry,
 ) -> Result<MembersApplied, End> {

@@ -30,7 +30,7 @@ const MAX_HALVINGS: u32 = 16;
 
 /// Decides from the last syncs how long the next one waits. It has no clock; the caller passes the durations.
 #[derive(Debug, Default)]
-pub(crate) struct Gather {
+pub(crate) struct GroupCommit {
     /// Entries that were waiting or just synced when the last sync ended: as many are expected to come back.
     expected: usize,
     /// How long the last two syncs took, newest first.
@@ -40,21 +40,21 @@ pub(crate) struct Gather {
     syncs: u32,
 }
 
-impl Gather {
+impl GroupCommit {
     /// How much longer to wait with the next sync, when `waiting` entries are waiting and the last sync ended `since`
     /// ago; `None` to start it now.
     pub(crate) fn wait(&self, waiting: usize, since: Duration) -> Option<Duration> {
         if waiting >= self.expected {
             return None;
         }
-        self.patience().checked_sub(since).filter(|left| !left.is_zero())
+        self.max_delay().checked_sub(since).filter(|left| !left.is_zero())
     }
 
     /// Uses the faster of the last two syncs, so that a single slow one does not count.
-    fn patience(&self) -> Duration {
+    fn max_delay(&self) -> Duration {
         let usual = self.took[0].min(self.took[1]);
-        let patience = (usual / SYNC_TIME_DIVISOR).min(LONGEST) / (1 << self.halved);
-        if patience < SHORTEST { Duration::ZERO } else { patience }
+        let max_delay = (usual / SYNC_TIME_DIVISOR).min(LONGEST) / (1 << self.halved);
+        if max_delay < SHORTEST { Duration::ZERO } else { max_delay }
     }
 
     /// The patience ended before all expected entries arrived.
@@ -85,29 +85,29 @@ mod tests {
     const AT_ONCE: Duration = Duration::ZERO;
 
     /// After some syncs of `covered` entries with `behind` after them.
-    fn after(covered: usize, behind: usize, took: Duration) -> Gather {
-        let mut gather = Gather::default();
-        (0..3).for_each(|_| gather.ended(covered, behind, took));
-        gather
+    fn after(covered: usize, behind: usize, took: Duration) -> GroupCommit {
+        let mut commit = GroupCommit::default();
+        (0..3).for_each(|_| commit.ended(covered, behind, took));
+        commit
     }
 
     #[test]
     fn a_lone_caller_never_waits() {
-        assert_eq!(Gather::default().wait(1, AT_ONCE), None);
+        assert_eq!(GroupCommit::default().wait(1, AT_ONCE), None);
         assert_eq!(after(1, 0, SLOW).wait(1, AT_ONCE), None);
     }
 
     #[test]
     fn those_who_come_back_are_waited_for_until_all_are_there() {
-        let gather = after(1, 63, SLOW);
+        let commit = after(1, 63, SLOW);
         assert_eq!(
-            gather.wait(63, AT_ONCE),
+            commit.wait(63, AT_ONCE),
             Some(PATIENCE),
             "the one who was synced alone comes back too"
         );
-        assert_eq!(gather.wait(64, AT_ONCE), None);
-        assert_eq!(gather.wait(63, PATIENCE / 2), Some(PATIENCE / 2), "since the sync ended");
-        assert_eq!(gather.wait(63, PATIENCE), None, "and no longer than that");
+        assert_eq!(commit.wait(64, AT_ONCE), None);
+        assert_eq!(commit.wait(63, PATIENCE / 2), Some(PATIENCE / 2), "since the sync ended");
+        assert_eq!(commit.wait(63, PATIENCE), None, "and no longer than that");
     }
 
     #[test]
@@ -123,40 +123,40 @@ mod tests {
 
     #[test]
     fn one_slow_sync_among_fast_ones_changes_nothing() {
-        let mut gather = after(64, 0, Duration::from_micros(100));
-        gather.ended(64, 0, SLOW);
-        assert_eq!(gather.wait(1, AT_ONCE), None);
-        gather.ended(64, 0, SLOW);
-        assert_eq!(gather.wait(1, AT_ONCE), Some(PATIENCE));
-        gather.ended(64, 0, Duration::from_micros(100));
-        assert_eq!(gather.wait(1, AT_ONCE), None, "it is fast again");
+        let mut commit = after(64, 0, Duration::from_micros(100));
+        commit.ended(64, 0, SLOW);
+        assert_eq!(commit.wait(1, AT_ONCE), None);
+        commit.ended(64, 0, SLOW);
+        assert_eq!(commit.wait(1, AT_ONCE), Some(PATIENCE));
+        commit.ended(64, 0, Duration::from_micros(100));
+        assert_eq!(commit.wait(1, AT_ONCE), None, "it is fast again");
     }
 
     #[test]
     fn patience_halves_when_it_was_in_vain_and_is_tried_anew() {
-        let mut gather = after(64, 64, SLOW);
-        let mut patience = PATIENCE;
+        let mut commit = after(64, 64, SLOW);
+        let mut max_delay = PATIENCE;
         for _ in 0..4 {
-            assert_eq!(gather.wait(64, AT_ONCE), Some(patience));
-            gather.note_timeout();
-            gather.ended(64, 64, SLOW);
-            patience /= 2;
+            assert_eq!(commit.wait(64, AT_ONCE), Some(max_delay));
+            commit.note_timeout();
+            commit.ended(64, 64, SLOW);
+            max_delay /= 2;
         }
-        (0..8).for_each(|_| gather.note_timeout());
-        assert_eq!(gather.wait(64, AT_ONCE), None, "nothing is left of it");
-        while !gather.syncs.is_multiple_of(RESET_AFTER_SYNCS) {
-            gather.ended(64, 64, SLOW);
+        (0..8).for_each(|_| commit.note_timeout());
+        assert_eq!(commit.wait(64, AT_ONCE), None, "nothing is left of it");
+        while !commit.syncs.is_multiple_of(RESET_AFTER_SYNCS) {
+            commit.ended(64, 64, SLOW);
         }
-        assert_eq!(gather.wait(64, AT_ONCE), Some(PATIENCE));
+        assert_eq!(commit.wait(64, AT_ONCE), Some(PATIENCE));
     }
 
     #[test]
     fn patience_grows_again_when_all_came_back() {
-        let mut gather = after(64, 0, SLOW);
-        gather.note_timeout();
-        gather.ended(60, 4, SLOW);
-        assert_eq!(gather.wait(4, AT_ONCE), Some(PATIENCE / 2));
-        gather.ended(64, 0, SLOW);
-        assert_eq!(gather.wait(4, AT_ONCE), Some(PATIENCE));
+        let mut commit = after(64, 0, SLOW);
+        commit.note_timeout();
+        commit.ended(60, 4, SLOW);
+        assert_eq!(commit.wait(4, AT_ONCE), Some(PATIENCE / 2));
+        commit.ended(64, 0, SLOW);
+        assert_eq!(commit.wait(4, AT_ONCE), Some(PATIENCE));
     }
 }

@@ -11,20 +11,24 @@ use oarlock_logstore::{LogError, LogReader};
 
 use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// Makes reads that the node thread must not wait for (O12), one after the other. The thread is started with the first
 /// one.
 pub(crate) struct Reader {
     log: Arc<dyn LogReader>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeState>,
     stop: Arc<AtomicBool>,
     thread: Option<(Sender<Fetch>, Receiver<()>)>,
 }
 
 impl Reader {
     /// Once `stop` is set, no further read is started.
-    pub(crate) fn new(log: Arc<dyn LogReader>, shared: Arc<Shared>, stop: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(
+        log: Arc<dyn LogReader>,
+        shared: Arc<NodeState>,
+        stop: Arc<AtomicBool>,
+    ) -> Self {
         Self { log, shared, stop, thread: None }
     }
 

@@ -18,16 +18,16 @@ use oarlock_core::util::hex::Hex;
 use oarlock_logstore::{LogBatch, LogError, LogStore, SnapshotMark};
 use raft::eraftpb::{Entry, HardState};
 
-use super::group_commit::Gather;
+use super::group_commit::GroupCommit;
 use crate::driver::inbox::Urgency;
 use crate::driver::inbox::input::Control;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// The largest number of bytes that are written before a sync, so that earlier writes do not wait too long for it.
 const MAX_GROUP: u64 = 64 << 20;
 
 #[derive(Debug)]
-pub(crate) enum Job {
+pub(crate) enum WriteJob {
     /// A persist stage of the core; `awaited` if other members wait for it, and not only this member's own callers.
     /// `urgency` is that of its report.
     Write { persist: Persist, awaited: bool, urgency: Urgency },
@@ -45,25 +45,25 @@ pub(crate) enum Job {
 
 pub(crate) struct Writer {
     store: Box<dyn LogStore>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeState>,
 }
 
 impl Writer {
-    pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<NodeState>) -> Self {
         shared.log_bytes.store(store.size(), Ordering::Relaxed);
         Self { store, shared }
     }
 
     /// Carries out jobs in order, with one sync for all the writes among them, and returns what to report.
-    pub(crate) fn run(&mut self, jobs: Vec<Job>) -> Result<Vec<Control>, LogError> {
+    pub(crate) fn run(&mut self, jobs: Vec<WriteJob>) -> Result<Vec<Control>, LogError> {
         let began = Instant::now();
         let mut reports = Vec::new();
-        let mut merged = Merged::default();
+        let mut merged = MergedWrites::default();
         let mut must_sync = false;
         let mut after_sync = Vec::new();
         for job in jobs {
             match job {
-                Job::Write { persist, .. } => {
+                WriteJob::Write { persist, .. } => {
                     must_sync |= persist.must_sync;
                     reports.push(Control::Persisted { number: persist.number });
                     if persist.install.is_some() {
@@ -80,7 +80,7 @@ impl Writer {
                         merged.add(persist.entries, persist.hard_state);
                     }
                 }
-                Job::Mark { mark, announcement } => {
+                WriteJob::Mark { mark, announcement } => {
                     self.append(std::mem::take(&mut merged))?;
                     fail_point!("raftBeforeMarkSnap", self.shared.id, Err(injected()));
                     self.store
@@ -88,11 +88,11 @@ impl Writer {
                     must_sync = true;
                     reports.push(Control::Marked { mark, announcement });
                 }
-                Job::Promised(longest) => {
+                WriteJob::Promised(longest) => {
                     self.append(std::mem::take(&mut merged))?;
                     forget_promises(&mut *self.store, longest)?;
                 }
-                Job::Release(_) | Job::Barrier(_) => after_sync.push(job),
+                WriteJob::Release(_) | WriteJob::Barrier(_) => after_sync.push(job),
             }
         }
         fail_point!("raftBeforeSave", self.shared.id, Err(injected()));
@@ -106,13 +106,13 @@ impl Writer {
         fail_point!("raftAfterSave", self.shared.id, Err(injected()));
         for job in after_sync {
             match job {
-                Job::Release(before) => {
+                WriteJob::Release(before) => {
                     fail_point!("raftBeforeWALRelease", self.shared.id, Err(injected()));
                     self.store.release(before)?; // after the sync of the mark that covers it (O6)
                     fail_point!("raftAfterWALRelease", self.shared.id, Err(injected()));
                 }
-                Job::Barrier(done) => drop(done),
-                Job::Write { .. } | Job::Mark { .. } | Job::Promised(_) => {}
+                WriteJob::Barrier(done) => drop(done),
+                WriteJob::Write { .. } | WriteJob::Mark { .. } | WriteJob::Promised(_) => {}
             }
         }
         self.shared.log_bytes.store(self.store.size(), Ordering::Relaxed);
@@ -121,8 +121,8 @@ impl Writer {
 
     /// Appends one batch, or, if that is more than the log takes at once, several, each of which leaves a log that
     /// boots.
-    fn append(&mut self, merged: Merged) -> Result<(), LogError> {
-        let Merged { install, entries, hard_state } = merged;
+    fn append(&mut self, merged: MergedWrites) -> Result<(), LogError> {
+        let MergedWrites { install, entries, hard_state } = merged;
         let batch = LogBatch { install, entries: &entries, hard_state, ..LogBatch::default() };
         for part in batch.parts(self.store.max_batch()) {
             self.shared.counters.writes.add(1);
@@ -143,13 +143,13 @@ fn injected() -> LogError {
 
 /// Several persist stages as one.
 #[derive(Debug, Default)]
-struct Merged {
+struct MergedWrites {
     install: Option<SnapshotMark>,
     entries: Arc<Vec<Entry>>,
     hard_state: Option<HardState>,
 }
 
-impl Merged {
+impl MergedWrites {
     fn add(&mut self, entries: Arc<Vec<Entry>>, hard_state: Option<HardState>) {
         if let Some(first) = entries.first() {
             // Later entries replace those from their first index on.
@@ -172,14 +172,14 @@ pub(crate) enum WriterHandle {
     /// The writer runs on the node thread.
     Inline(Box<Writer>),
     /// The writer runs on a separate thread.
-    Thread { jobs: Sender<Job>, done: Receiver<()> },
+    Thread { jobs: Sender<WriteJob>, done: Receiver<()> },
     /// The writer was closed, or its thread could not be started.
     Gone,
 }
 
 impl WriterHandle {
     /// Runs a job, and returns its reports; or queues it for the thread, which reports through the inbox.
-    pub(crate) fn submit(&mut self, job: Job) -> Result<Vec<Control>, LogError> {
+    pub(crate) fn submit(&mut self, job: WriteJob) -> Result<Vec<Control>, LogError> {
         match self {
             Self::Inline(writer) => {
                 let shared = Arc::clone(&writer.shared);
@@ -225,7 +225,7 @@ impl WriterHandle {
             Self::Inline(_) | Self::Gone => true,
             Self::Thread { jobs, .. } => {
                 let (barrier, done) = channel();
-                jobs.send(Job::Barrier(barrier)).is_err()
+                jobs.send(WriteJob::Barrier(barrier)).is_err()
                     || done.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected)
             }
         }
@@ -262,8 +262,8 @@ fn close(writer: Writer) {
 
 /// The jobs that the thread takes together, up to the next sync.
 #[derive(Debug, Default)]
-struct Group {
-    jobs: Vec<Job>,
+struct WriteGroup {
+    jobs: Vec<WriteJob>,
     /// Entries for which only this member's own callers wait. These callers will propose again when they are answered.
     own: usize,
     bytes: u64,
@@ -275,10 +275,10 @@ struct Group {
     reports: Urgency,
 }
 
-impl Group {
-    fn add(&mut self, job: Job) {
+impl WriteGroup {
+    fn add(&mut self, job: WriteJob) {
         match &job {
-            Job::Write { persist, awaited, urgency } => {
+            WriteJob::Write { persist, awaited, urgency } => {
                 self.reports = self.reports.max(*urgency);
                 self.bytes += persist.bytes();
                 self.syncs |= persist.must_sync;
@@ -288,9 +288,9 @@ impl Group {
                     self.own += persist.entries.len();
                 }
             }
-            Job::Promised(_) => {}
-            Job::Mark { .. } | Job::Release(_) | Job::Barrier(_) => {
-                self.syncs |= matches!(job, Job::Mark { .. });
+            WriteJob::Promised(_) => {}
+            WriteJob::Mark { .. } | WriteJob::Release(_) | WriteJob::Barrier(_) => {
+                self.syncs |= matches!(job, WriteJob::Mark { .. });
                 self.reports = Urgency::Prompt;
                 self.urgent = true;
             }
@@ -299,7 +299,7 @@ impl Group {
     }
 
     /// Adds what is queued, up to the limit.
-    fn fill(&mut self, queue: &Receiver<Job>) {
+    fn fill(&mut self, queue: &Receiver<WriteJob>) {
         while self.bytes < MAX_GROUP
             && let Ok(job) = queue.try_recv()
         {
@@ -308,7 +308,7 @@ impl Group {
     }
 
     /// Waits for something to do; returns false when the queue is closed.
-    fn wait(&mut self, queue: &Receiver<Job>) -> bool {
+    fn wait(&mut self, queue: &Receiver<WriteJob>) -> bool {
         if self.jobs.is_empty() {
             let Ok(job) = queue.recv() else { return false };
             self.add(job);
@@ -317,14 +317,19 @@ impl Group {
         true
     }
 
-    /// Waits for the callers that are expected to propose again: see [`Gather`].
-    fn gather(&mut self, queue: &Receiver<Job>, gather: &mut Gather, ended: Instant) {
+    /// Waits for the callers that are expected to propose again: see [`GroupCommit`].
+    fn await_batch(
+        &mut self,
+        queue: &Receiver<WriteJob>,
+        group_commit: &mut GroupCommit,
+        ended: Instant,
+    ) {
         while !self.goes_now()
-            && let Some(wait) = gather.wait(self.own, ended.elapsed())
+            && let Some(wait) = group_commit.wait(self.own, ended.elapsed())
         {
             match queue.recv_timeout(wait) {
                 Ok(job) => self.add(job),
-                Err(RecvTimeoutError::Timeout) => gather.note_timeout(),
+                Err(RecvTimeoutError::Timeout) => group_commit.note_timeout(),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             self.fill(queue);
@@ -337,14 +342,14 @@ impl Group {
     }
 }
 
-fn serve(mut writer: Writer, queue: &Receiver<Job>) {
+fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
     let shared = Arc::clone(&writer.shared);
     let failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        let (mut group, mut gather) = (Group::default(), Gather::default());
+        let (mut group, mut group_commit) = (WriteGroup::default(), GroupCommit::default());
         let mut ended = Instant::now();
         while group.wait(queue) {
-            group.gather(queue, &mut gather, ended);
-            let Group { jobs, own, syncs, reports: urgency, .. } = std::mem::take(&mut group);
+            group.await_batch(queue, &mut group_commit, ended);
+            let WriteGroup { jobs, own, syncs, reports: urgency, .. } = std::mem::take(&mut group);
             let began = Instant::now();
             let reports = match writer.run(jobs) {
                 Ok(reports) => reports,
@@ -354,11 +359,13 @@ fn serve(mut writer: Writer, queue: &Receiver<Job>) {
                 ended = Instant::now();
                 // These arrived during the sync, before the callers that are answered now propose again.
                 group.fill(queue);
-                gather.ended(own, group.own, ended - began);
+                group_commit.ended(own, group.own, ended - began);
             }
             match urgency {
                 Urgency::Routine => shared.inbox.reports(reports, urgency),
-                Urgency::Prompt => shared.inbox.as_guest(|inbox| inbox.reports(reports, urgency)),
+                Urgency::Prompt => {
+                    shared.inbox.with_caller_runs(|inbox| inbox.reports(reports, urgency))
+                }
             }
         }
         close(writer);
@@ -379,7 +386,7 @@ mod tests {
 
     #[test]
     fn merging_lets_later_entries_replace_earlier_ones() {
-        let mut merged = Merged::default();
+        let mut merged = MergedWrites::default();
         merged.add(entries(&[(1, 5), (1, 6), (1, 7)]), None);
         merged.add(entries(&[(2, 6)]), None);
         assert_eq!(merged.entries, entries(&[(1, 5), (2, 6)]));
@@ -391,15 +398,15 @@ mod tests {
         assert_eq!(merged.hard_state.map(|hard_state| hard_state.term), Some(3));
     }
 
-    fn write(count: u64, awaited: bool) -> Job {
+    fn write(count: u64, awaited: bool) -> WriteJob {
         let entries = (1..=count).map(|index| (1, index)).collect::<Vec<_>>();
         let persist =
             Persist { entries: self::entries(&entries), must_sync: true, ..Persist::default() };
-        Job::Write { persist, awaited, urgency: Urgency::Prompt }
+        WriteJob::Write { persist, awaited, urgency: Urgency::Prompt }
     }
 
-    fn group(jobs: Vec<Job>) -> Group {
-        let mut group = Group::default();
+    fn group(jobs: Vec<WriteJob>) -> WriteGroup {
+        let mut group = WriteGroup::default();
         jobs.into_iter().for_each(|job| group.add(job));
         group
     }
@@ -408,16 +415,16 @@ mod tests {
     /// its own.
     #[test]
     fn those_who_come_back_are_waited_for() {
-        let mut gather = Gather::default();
-        (0..3).for_each(|_| gather.ended(2, 0, Duration::from_millis(160)));
+        let mut group_commit = GroupCommit::default();
+        (0..3).for_each(|_| group_commit.ended(2, 0, Duration::from_millis(160)));
         let (jobs, queue) = channel();
-        let mut group = Group::default();
+        let mut group = WriteGroup::default();
         jobs.send(write(1, false)).expect("somebody listens");
         assert!(group.wait(&queue));
         assert_eq!(group.own, 1, "the first is there");
         jobs.send(write(1, false)).expect("somebody listens"); // while it waits, as far as the group can tell
         let ended = Instant::now() + Duration::from_secs(3600); // however long this thread takes, it is not too late
-        group.gather(&queue, &mut gather, ended);
+        group.await_batch(&queue, &mut group_commit, ended);
         assert_eq!(group.own, 2, "one of them is left behind");
         assert!(queue.try_recv().is_err());
     }
@@ -429,10 +436,10 @@ mod tests {
         assert_eq!((own.goes_now(), own.own), (false, 3));
         assert!(group(vec![write(1, false), write(2, true)]).goes_now(), "a follower's entries");
         assert!(group(vec![write(0, false)]).goes_now(), "a vote");
-        assert!(group(vec![write(1, false), Job::Release(1)]).goes_now());
-        assert!(group(vec![write(1, false), Job::Barrier(channel().0)]).goes_now(), "a stop");
+        assert!(group(vec![write(1, false), WriteJob::Release(1)]).goes_now());
+        assert!(group(vec![write(1, false), WriteJob::Barrier(channel().0)]).goes_now(), "a stop");
         let (mark, announcement) = (SnapshotMark::default(), Bytes::new());
-        assert!(group(vec![write(1, false), Job::Mark { mark, announcement }]).goes_now());
+        assert!(group(vec![write(1, false), WriteJob::Mark { mark, announcement }]).goes_now());
         assert_eq!(
             group(vec![write(1, true)]).own,
             0,
@@ -446,7 +453,7 @@ mod tests {
         let commit = || {
             let hard_state = Some(HardState::default());
             let persist = Persist { hard_state, ..Persist::default() };
-            Job::Write { persist, awaited: false, urgency: Urgency::Prompt }
+            WriteJob::Write { persist, awaited: false, urgency: Urgency::Prompt }
         };
         assert!(group(vec![commit()]).goes_now());
         assert!(!group(vec![commit(), write(1, false), commit()]).goes_now());

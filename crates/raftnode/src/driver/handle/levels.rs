@@ -43,11 +43,11 @@ impl<R: Send + 'static> NodeHandle<R> {
         let is_in_log = shared.gate.lock().rises().in_log().machine >= level;
         let held_back_by = if is_in_log { Vec::new() } else { shared.held_back_by(needed) };
         if held_back_by.is_empty() {
-            let risen = shared.wait(Some(timeout), |published| {
-                let risen = published.cluster.levels().machine >= level;
-                (risen || published.end.is_some()).then_some(risen)
+            let is_reached = shared.wait(Some(timeout), |published| {
+                let is_reached = published.cluster.levels().machine >= level;
+                (is_reached || published.end.is_some()).then_some(is_reached)
             });
-            if risen == Some(true) {
+            if is_reached == Some(true) {
                 return Ok(());
             }
         }

@@ -13,14 +13,14 @@ use super::NodeHandle;
 use crate::Pending;
 use crate::driver::inbox::input::{Control, Data};
 use crate::driver::requests::backup::{Backup, BackupRequest};
-use crate::driver::requests::conditions::Goal;
+use crate::driver::requests::conditions::Condition;
 use crate::waiter::pending;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Takes a snapshot that covers everything that this node knows to be committed, unless there is one. Resolves
     /// with the snapshot's index when it is durable. A state machine that keeps its own data is flushed instead.
     pub fn snapshot_now(&self, timeout: Duration) -> Pending<u64, WaitError> {
-        self.until(Goal::Snapshot(self.vitals().commit.max(1)), timeout)
+        self.until(Condition::Snapshot(self.vitals().commit.max(1)), timeout)
     }
 
     /// Takes a backup of the state machine as the node holds it: with its [sessions](crate::sessions), and with its own
@@ -53,7 +53,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// This overrides [`Config::snapshot_catchup_entries`], so a follower that lacks these entries will need a
     /// snapshot. It waits for members that are receiving or restoring one (O26, O39).
     pub fn compact_log(&self, index: u64, timeout: Duration) -> Pending<u64, WaitError> {
-        self.until(Goal::Compacted(index), timeout)
+        self.until(Condition::Compacted(index), timeout)
     }
 
     /// Limits the bytes a second of all snapshots that this member sends, including those under way; `None` lifts the

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use oarlock_core::{Busy, ProposeError};
 
 use super::{NodeHandle, PROPOSAL_BYTES};
-use crate::driver::inbox::NotTaken;
+use crate::driver::inbox::InboxError;
 use crate::driver::inbox::input::Data;
 use crate::driver::requests::framer::Proposal;
 use crate::driver::requests::results::{Numbered, Results, deliver};
@@ -84,13 +84,13 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
         // With others in progress, the node thread makes larger batches than a guest would.
         let (not_taken, reason) = if requests.len() == 1 && self.proposals_pending() == 1 {
-            shared.inbox.as_guest(|inbox| inbox.requests(requests))
+            shared.inbox.with_caller_runs(|inbox| inbox.requests(requests))
         } else {
             shared.inbox.requests(requests)
         };
         let error = match reason {
-            NotTaken::Full => ProposeError::Busy(Busy::Requests),
-            NotTaken::Closed => ProposeError::Stopped,
+            InboxError::Full => ProposeError::Busy(Busy::Requests),
+            InboxError::Closed => ProposeError::Stopped,
         };
         for (_, waiter, error) in not_registered {
             if let Waiter::Numbered(numbered) = waiter {

@@ -6,9 +6,9 @@ use oarlock_core::driver::after;
 use oarlock_core::{Busy, NodeEnd, Status, Subscription, WaitError};
 
 use super::NodeHandle;
-use crate::driver::inbox::NotTaken;
+use crate::driver::inbox::InboxError;
 use crate::driver::inbox::input::{Control, Data};
-use crate::driver::requests::conditions::{Goal, Waiter};
+use crate::driver::requests::conditions::{Condition, ConditionWaiter};
 use crate::waiter::{Pending, pending};
 
 impl<R: Send + 'static> NodeHandle<R> {
@@ -21,24 +21,24 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Resolves with the leader's id when this node knows one: [`wait_leader`](Self::wait_leader) as a future.
     pub fn until_leader(&self, timeout: Duration) -> Pending<u64, WaitError> {
-        self.until(Goal::Leader, timeout)
+        self.until(Condition::Leader, timeout)
     }
 
     /// Resolves with the applied index when it has reached `index`: [`wait_applied`](Self::wait_applied) as a future.
     pub fn until_applied(&self, index: u64, timeout: Duration) -> Pending<u64, WaitError> {
-        self.until(Goal::Applied(index), timeout)
+        self.until(Condition::Applied(index), timeout)
     }
 
     /// Resolves with `id` when this node knows that member as a voter. Works on every member, also on the new one.
     pub fn until_voter(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
-        self.until(Goal::Voter(id), timeout)
+        self.until(Condition::Voter(id), timeout)
     }
 
     /// Resolves when the log of member `id` holds everything that was committed before this call, and enough for a
     /// promotion, with the last index of that log. Call it on the leader, which then accepts the promotion for as long
     /// as it leads and the member answers, however the log grows (M2).
     pub fn until_caught_up(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
-        self.until(Goal::CaughtUp { id, index: self.vitals().commit }, timeout)
+        self.until(Condition::CaughtUp { id, index: self.vitals().commit }, timeout)
     }
 
     /// Resolves when the node has ended and its log is closed: [`wait_end`](Self::wait_end) as a future. It has no
@@ -61,10 +61,10 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.until_end().by(after(self.shared().config.stop_timeout.saturating_add(patience)))
     }
 
-    pub(super) fn until(&self, goal: Goal, timeout: Duration) -> Pending<u64, WaitError> {
+    pub(super) fn until(&self, condition: Condition, timeout: Duration) -> Pending<u64, WaitError> {
         let ((resolver, pending), deadline) = (pending(), after(timeout));
         self.ask_node(
-            Data::Wait { goal, waiter: Waiter { resolver, deadline } },
+            Data::Wait { condition, waiter: ConditionWaiter { resolver, deadline } },
             pending.by(deadline),
         )
     }
@@ -76,8 +76,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     ) -> Pending<T, WaitError> {
         match self.shared().inbox.data(request) {
             Ok(()) => answer,
-            Err(NotTaken::Full) => Pending::ready(Err(WaitError::Busy(Busy::Requests))),
-            Err(NotTaken::Closed) => Pending::ready(Err(WaitError::Stopped)),
+            Err(InboxError::Full) => Pending::ready(Err(WaitError::Busy(Busy::Requests))),
+            Err(InboxError::Closed) => Pending::ready(Err(WaitError::Stopped)),
         }
     }
 }

@@ -10,13 +10,13 @@ use super::{Inbox, Queues};
 /// A guest begins no pass while more items wait. They are worth a wake, and would keep the guest from its own work.
 const MAX_ITEMS: usize = 8;
 /// The most passes of a guest in a row.
-const MAX_PASSES: usize = 3;
+const MAX_ITERATIONS: usize = 3;
 
 /// The node, for guests.
-pub(crate) trait Passes: Send + Sync {
+pub(crate) trait EventLoop: Send + Sync {
     /// Takes everything from the inbox and handles it, without waiting for a disk or a peer. Returns when the node
     /// thread has to wake, or `None` if another thread holds the node.
-    fn make(&self) -> Option<Instant>;
+    fn run_iteration(&self) -> Option<Instant>;
 }
 
 impl Queues {
@@ -27,76 +27,77 @@ impl Queues {
 
 impl Inbox {
     /// Admits guests from now on, whenever the node thread [lends](Self::lend) the node.
-    pub(crate) fn admit_guests(&self, passes: Weak<dyn Passes>) {
-        let _ = self.passes.set(passes); // set here only
+    pub(crate) fn enable_caller_runs(&self, event_loop: Weak<dyn EventLoop>) {
+        let _ = self.event_loop.set(event_loop); // set here only
     }
 
     /// Sleeps until `deadline`, or until there is work that no guest does.
-    pub(crate) fn lend(&self, deadline: Instant) {
+    pub(crate) fn park(&self, deadline: Instant) {
         let mut queues = self.queues.lock();
         let deadline = queues.due.take().map_or(deadline, |due| due.min(deadline));
-        queues.lent_until = Some(deadline);
-        while queues.lent_until.is_some() && (queues.has_guest || queues.len() == 0) {
+        queues.parked_until = Some(deadline);
+        while queues.parked_until.is_some() && (queues.is_caller_running || queues.len() == 0) {
             if self.arrived.wait_until(&mut queues, deadline).timed_out() {
                 break;
             }
         }
-        queues.lent_until = None;
+        queues.parked_until = None;
     }
 
     /// Calls `add`, and handles what it has added on this thread if the node is lent. The caller holds no lock.
-    pub(crate) fn as_guest<T>(&self, add: impl FnOnce(&Self) -> T) -> T {
-        let mut guest = self.enter();
+    pub(crate) fn with_caller_runs<T>(&self, add: impl FnOnce(&Self) -> T) -> T {
+        let mut guard = self.enter();
         let added = add(self);
-        if let Some(guest) = &mut guest {
-            guest.make_passes();
+        if let Some(guard) = &mut guard {
+            guard.run_iterations();
         }
         added
     }
 
-    fn enter(&self) -> Option<Guest<'_>> {
-        let passes = self.passes.get()?;
+    fn enter(&self) -> Option<CallerGuard<'_>> {
+        let event_loop = self.event_loop.get()?;
         let mut queues = self.queues.lock();
-        let is_free = queues.lent_until.is_some() && !queues.has_guest;
-        queues.has_guest |= is_free;
-        is_free.then(|| Guest { inbox: self, passes, wake: None })
+        let is_free = queues.parked_until.is_some() && !queues.is_caller_running;
+        queues.is_caller_running |= is_free;
+        is_free.then(|| CallerGuard { inbox: self, event_loop, wake: None })
     }
 }
 
 /// The right to make passes. Arrivals wake nobody until it is dropped.
-struct Guest<'a> {
+struct CallerGuard<'a> {
     inbox: &'a Inbox,
-    passes: &'a Weak<dyn Passes>,
+    event_loop: &'a Weak<dyn EventLoop>,
     /// When the node thread has to wake, after the last pass.
     wake: Option<Instant>,
 }
 
-impl Guest<'_> {
-    fn make_passes(&mut self) {
-        let Some(passes) = self.passes.upgrade() else { return };
-        for _ in 0..MAX_PASSES {
+impl CallerGuard<'_> {
+    fn run_iterations(&mut self) {
+        let Some(event_loop) = self.event_loop.upgrade() else { return };
+        for _ in 0..MAX_ITERATIONS {
             let queues = self.inbox.queues.lock();
-            if queues.lent_until.is_none() || !(1..=MAX_ITEMS).contains(&queues.len()) {
+            if queues.parked_until.is_none() || !(1..=MAX_ITEMS).contains(&queues.len()) {
                 return;
             }
             drop(queues);
-            let Some(wake) = passes.make() else { return };
+            let Some(wake) = event_loop.run_iteration() else { return };
             self.wake = Some(wake);
         }
     }
 }
 
-impl Drop for Guest<'_> {
+impl Drop for CallerGuard<'_> {
     fn drop(&mut self) {
         let mut queues = self.inbox.queues.lock();
-        queues.has_guest = false;
-        if queues.lent_until.is_none() {
+        queues.is_caller_running = false;
+        if queues.parked_until.is_none() {
             // The node thread may have chosen its next deadline before this guest's pass.
             queues.due = queues.due.into_iter().chain(self.wake).min();
         }
-        let is_earlier = self.wake.zip(queues.lent_until).is_some_and(|(wake, until)| wake < until);
+        let is_earlier =
+            self.wake.zip(queues.parked_until).is_some_and(|(wake, until)| wake < until);
         if is_earlier || queues.len() > 0 {
-            queues.lent_until = None;
+            queues.parked_until = None;
             self.inbox.arrived.notify_one();
         }
     }
@@ -117,36 +118,40 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// A node whose thread sleeps for an hour, and whose passes call `in_pass`.
-    struct Lent {
+    /// A node whose thread sleeps for an hour, and whose passes call `in_iteration`.
+    struct ParkedNode {
         inbox: Inbox,
         /// The number of items of each pass.
-        passes: Mutex<Vec<usize>>,
-        in_pass: fn(&Inbox) -> Option<Instant>,
+        iterations: Mutex<Vec<usize>>,
+        in_iteration: fn(&Inbox) -> Option<Instant>,
     }
 
-    impl Passes for Lent {
-        fn make(&self) -> Option<Instant> {
+    impl EventLoop for ParkedNode {
+        fn run_iteration(&self) -> Option<Instant> {
             let mut data = VecDeque::new();
             self.inbox.take(&mut Bursts::default(), &mut VecDeque::new(), &mut data);
-            self.passes.lock().push(data.len());
-            (self.in_pass)(&self.inbox)
+            self.iterations.lock().push(data.len());
+            (self.in_iteration)(&self.inbox)
         }
     }
 
-    fn lend(in_pass: fn(&Inbox) -> Option<Instant>) -> (Arc<Lent>, JoinHandle<()>) {
-        let node = Arc::new(Lent { inbox: Inbox::new(100), passes: Mutex::default(), in_pass });
-        node.inbox.admit_guests(Arc::downgrade(&node) as Weak<dyn Passes>);
+    fn park(in_iteration: fn(&Inbox) -> Option<Instant>) -> (Arc<ParkedNode>, JoinHandle<()>) {
+        let node = Arc::new(ParkedNode {
+            inbox: Inbox::new(100),
+            iterations: Mutex::default(),
+            in_iteration,
+        });
+        node.inbox.enable_caller_runs(Arc::downgrade(&node) as Weak<dyn EventLoop>);
         let sleeper = Arc::clone(&node);
-        let thread = thread::spawn(move || sleeper.inbox.lend(Instant::now() + HOUR));
-        while node.inbox.queues.lock().lent_until.is_none() {
+        let thread = thread::spawn(move || sleeper.inbox.park(Instant::now() + HOUR));
+        while node.inbox.queues.lock().parked_until.is_none() {
             thread::yield_now();
         }
         (node, thread)
     }
 
     fn bring(inbox: &Inbox, items: usize) {
-        inbox.as_guest(|inbox| inbox.requests((0..items).map(|_| Data::Campaign)));
+        inbox.with_caller_runs(|inbox| inbox.requests((0..items).map(|_| Data::Campaign)));
     }
 
     fn assert_wakes(thread: &JoinHandle<()>, why: &str) {
@@ -159,45 +164,45 @@ mod tests {
 
     #[test]
     fn a_guest_does_little_work_itself_and_only_while_the_node_thread_sleeps() {
-        let (node, thread) = lend(|_| Some(Instant::now() + HOUR));
+        let (node, thread) = park(|_| Some(Instant::now() + HOUR));
         bring(&node.inbox, 1);
         bring(&node.inbox, MAX_ITEMS);
-        assert!(node.inbox.queues.lock().lent_until.is_some() && !thread.is_finished());
+        assert!(node.inbox.queues.lock().parked_until.is_some() && !thread.is_finished());
         bring(&node.inbox, MAX_ITEMS + 1);
         assert_wakes(&thread, "there is much to do");
         node.inbox.take(&mut Bursts::default(), &mut VecDeque::new(), &mut VecDeque::new());
         bring(&node.inbox, 1);
-        assert_eq!(*node.passes.lock(), [1, MAX_ITEMS]);
+        assert_eq!(*node.iterations.lock(), [1, MAX_ITEMS]);
     }
 
     #[test]
     fn work_that_a_guest_leaves_wakes_the_node_thread() {
-        let (node, thread) = lend(|inbox| {
+        let (node, thread) = park(|inbox| {
             bring(inbox, 1); // as another thread or a callback would; there is no second guest
             Some(Instant::now() + HOUR)
         });
         bring(&node.inbox, 1);
-        assert_eq!(*node.passes.lock(), [1; MAX_PASSES]);
+        assert_eq!(*node.iterations.lock(), [1; MAX_ITERATIONS]);
         assert_wakes(&thread, "an item is left");
     }
 
     #[test]
     fn an_earlier_deadline_from_a_guest_wakes_the_node_thread() {
-        let (node, thread) = lend(|_| Some(Instant::now() + HOUR / 2));
+        let (node, thread) = park(|_| Some(Instant::now() + HOUR / 2));
         bring(&node.inbox, 1);
         assert_wakes(&thread, "a deadline would be missed");
     }
 
     #[test]
     fn a_pass_that_ends_just_before_the_node_thread_sleeps_shortens_the_sleep() {
-        let (node, thread) = lend(|inbox| {
-            inbox.queues.lock().lent_until = None; // as if that thread had woken and made a pass before this one
+        let (node, thread) = park(|inbox| {
+            inbox.queues.lock().parked_until = None; // as if that thread had woken and made a pass before this one
             inbox.arrived.notify_one();
             Some(Instant::now())
         });
         bring(&node.inbox, 1);
         assert_wakes(&thread, "it was told to");
-        let thread = thread::spawn(move || node.inbox.lend(Instant::now() + HOUR));
+        let thread = thread::spawn(move || node.inbox.park(Instant::now() + HOUR));
         assert_wakes(&thread, "the deadline of the pass is forgotten");
     }
 }

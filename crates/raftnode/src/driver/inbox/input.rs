@@ -17,7 +17,7 @@ use oarlock_wire::{Forward, ForwardReply, SnapshotHead};
 use raft::eraftpb::{Entry, Message};
 
 use crate::driver::requests::backup::BackupRequest;
-use crate::driver::requests::conditions::{Goal, Waiter};
+use crate::driver::requests::conditions::{Condition, ConditionWaiter};
 use crate::driver::requests::framer::Proposal;
 use crate::waiter::Resolver;
 
@@ -51,7 +51,7 @@ pub(crate) enum Control {
     /// The leader of `term` remembers that this node acknowledged `index`; its commit index is `commit`.
     Acknowledged { term: u64, index: u64, commit: u64 },
     /// The clusters that other members know, asked while no leader was known.
-    Answers(Vec<Cluster>),
+    MemberLists(Vec<Cluster>),
     /// The other members object to this one.
     Unwelcome(Unwelcome),
     /// The settings have changed.
@@ -103,8 +103,8 @@ pub(crate) enum Data {
         kind: ReadKind,
     },
     Wait {
-        goal: Goal,
-        waiter: Waiter,
+        condition: Condition,
+        waiter: ConditionWaiter,
     },
     Backup(Arc<BackupRequest>),
     Transfer {

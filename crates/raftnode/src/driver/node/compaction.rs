@@ -7,15 +7,15 @@ use oarlock_core::util::hex::Hex;
 use oarlock_core::{NodeError, WaitError};
 
 use super::Node;
-use crate::driver::apply::handoff;
-use crate::driver::disk::writer::Job;
-use crate::driver::requests::conditions::Goal;
+use crate::driver::apply::handoff::ApplyJob;
+use crate::driver::disk::writer::WriteJob;
+use crate::driver::requests::conditions::Condition;
 use crate::driver::snapshots;
 
 impl Node {
     pub(super) fn request_snapshot(&self, index: u64) {
         if index > self.core.snapshot_index() {
-            self.tell_apply(handoff::Job::Snapshot(SnapshotNotice::Covering(index)));
+            self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Covering(index)));
         }
     }
 
@@ -29,12 +29,12 @@ impl Node {
         while let Some(task) = self.compactor.poll_task() {
             match task {
                 CompactionTask::Mark { mark, announcement } => {
-                    self.submit(Job::Mark { mark, announcement })?
+                    self.submit(WriteJob::Mark { mark, announcement })?
                 }
-                CompactionTask::Release(first) => self.submit(Job::Release(first))?,
+                CompactionTask::Release(first) => self.submit(WriteJob::Release(first))?,
                 CompactionTask::Purge(keep_from) => snapshots::purge(&self.shared, keep_from),
                 CompactionTask::Notify(notice) => {
-                    self.tell_apply(handoff::Job::Snapshot(notice));
+                    self.tell_apply(ApplyJob::Snapshot(notice));
                     if let SnapshotNotice::Ended(written) = notice {
                         self.snapshot_ended(written);
                     }
@@ -63,12 +63,12 @@ impl Node {
     pub(super) fn snapshot_failed(&mut self) {
         self.snapshot_requests.failed(Instant::now());
         let covered = self.core.snapshot_index();
-        self.conditions.answer(|goal| match goal {
-            Goal::Snapshot(index) | Goal::Compacted(index) if index > covered => {
+        self.conditions.answer(|condition| match condition {
+            Condition::Snapshot(index) | Condition::Compacted(index) if index > covered => {
                 Some(Err(WaitError::SnapshotFailed))
             }
             _ => None,
         });
-        self.tell_apply(handoff::Job::Snapshot(SnapshotNotice::Failed));
+        self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Failed));
     }
 }

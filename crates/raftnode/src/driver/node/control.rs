@@ -12,7 +12,7 @@ use oarlock_logstore::SnapshotMark;
 use oarlock_wire::SnapshotHead;
 
 use super::Node;
-use crate::driver::apply::handoff;
+use crate::driver::apply::handoff::ApplyJob;
 use crate::driver::inbox::input::Control;
 
 impl Node {
@@ -43,14 +43,14 @@ impl Node {
                 })?;
             }
             Control::SnapshotTaken { mark, announcement } => {
-                let sent = self.out.sending.oldest();
+                let sent = self.out.snapshots.oldest();
                 self.compactor.snapshot_written(&mut self.core, mark, announcement, sent)?;
                 self.begin_compaction_tasks()?;
             }
             Control::SnapshotFailed => self.snapshot_failed(),
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
-                let sent = self.out.sending.oldest();
+                let sent = self.out.snapshots.oldest();
                 self.compactor.snapshot_marked(&mut self.core, mark, announcement, sent)?;
                 self.begin_compaction_tasks()?;
             }
@@ -58,10 +58,10 @@ impl Node {
                 self.settings = self.shared.settings.lock().clone();
                 self.core.reconfigure(&self.settings);
                 self.compactor.settings = self.settings.clone();
-                self.tell_apply(handoff::Job::Reconfigured);
+                self.tell_apply(ApplyJob::Reconfigured);
             }
             Control::SnapshotSent { to, index, ok } => {
-                if self.out.sending.ended(to, index, ok, Instant::now()) {
+                if self.out.snapshots.ended(to, index, ok, Instant::now()) {
                     fail_point!("raftBeforeReportSnap", self.shared.id);
                     self.core.handle_snapshot_sent(to, ok); // O10
                     fail_point!("raftAfterReportSnap", self.shared.id);
@@ -74,7 +74,7 @@ impl Node {
                 // It has room for the answer; an error means that the transport no longer waits.
                 let _ = reply.try_send(taken);
             }
-            Control::Answers(answers) => self.add_discovered_peers(&answers),
+            Control::MemberLists(answers) => self.add_discovered_peers(&answers),
             Control::Unwelcome(reason) => {
                 log::error!(
                     "member {:x} stops, because the other members object: {reason}",
@@ -116,7 +116,7 @@ impl Node {
             mark,
             head,
             announcement,
-            self.out.sending.oldest(),
+            self.out.snapshots.oldest(),
         );
         self.follow_levels();
         self.on_events()?;

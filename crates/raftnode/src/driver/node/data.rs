@@ -32,7 +32,7 @@ impl Node {
                     self.shared.counters.messages_shed.add(1);
                 }
                 Data::Message { from, message } => {
-                    self.repeats.arrived(&message);
+                    self.delayed_ack.arrived(&message);
                     if let Err(error) = self.core.handle_message(from, *message) {
                         self.message_refused(from, &error);
                     }
@@ -51,7 +51,7 @@ impl Node {
                         Err(error) => resolver.resolve(Err(error)),
                     }
                 }
-                Data::Wait { goal, waiter } => self.on_wait(goal, waiter),
+                Data::Wait { condition, waiter } => self.on_wait(condition, waiter),
                 Data::Backup(request) => self.on_backup(request),
                 Data::Unreachable(peer) => self.core.handle_unreachable(peer),
                 Data::Refused { peer, refusal } => self.on_refusal(peer, &refusal),

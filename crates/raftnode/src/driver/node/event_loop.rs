@@ -10,12 +10,12 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Node;
 use crate::driver::inbox::input::{Control, Data};
-use crate::driver::inbox::{Bursts, Passes};
+use crate::driver::inbox::{Bursts, EventLoop};
 use crate::driver::panicked;
 use crate::driver::spin::Spin;
 
 /// The node with the state of its loop. The thread that holds the lock makes the pass.
-struct Looped {
+struct LoopState {
     /// `None` once the node thread has taken the node to stop it.
     node: Option<Node>,
     arrivals: Arrivals,
@@ -37,27 +37,27 @@ impl Node {
     /// Runs until the node ends. A panic, here or in raft-rs, ends the node and not the process.
     pub(crate) fn run(self) {
         let (shared, waiters) = (Arc::clone(&self.shared), Arc::clone(&self.waiters));
-        let looped = Looped { node: Some(self), arrivals: Arrivals::default(), end: None };
-        let looped = Arc::new(Mutex::new(looped));
+        let state = LoopState { node: Some(self), arrivals: Arrivals::default(), end: None };
+        let state = Arc::new(Mutex::new(state));
         if shared.config.shared_passes {
-            shared.inbox.admit_guests(Arc::downgrade(&looped) as Weak<dyn Passes>);
+            shared.inbox.enable_caller_runs(Arc::downgrade(&state) as Weak<dyn EventLoop>);
         }
-        let (mut looped, mut spin) = (looped.lock(), Spin::new());
-        let mut wake = looped.guarded(|node, _| node.poll());
+        let (mut state, mut spin) = (state.lock(), Spin::new());
+        let mut wake = state.guarded(|node, _| node.poll());
         while let Some(until) = wake {
             let inbox = &shared.inbox;
-            if looped.node.as_ref().is_some_and(|node| node.threads.writer.is_inline()) {
+            if state.node.as_ref().is_some_and(|node| node.threads.writer.is_inline()) {
                 // No guests, because a pass may wait for the disk.
                 let poll = || (!inbox.is_empty()).then_some(());
-                spin.wait(looped.arrivals.done, poll, || inbox.sleep(until));
+                spin.wait(state.arrivals.done, poll, || inbox.sleep(until));
             } else {
-                MutexGuard::unlocked(&mut looped, || inbox.lend(until));
+                MutexGuard::unlocked(&mut state, || inbox.park(until));
             }
-            inbox.linger(&looped.arrivals.bursts);
-            wake = looped.guarded(Self::pass);
+            inbox.linger(&state.arrivals.bursts);
+            wake = state.guarded(Self::iterate);
         }
-        let (Some(node), Some(end)) = (looped.node.take(), looped.end.clone()) else { return };
-        drop(looped);
+        let (Some(node), Some(end)) = (state.node.take(), state.end.clone()) else { return };
+        drop(state);
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| node.finish(end))) {
             // The transport or the observer panicked. Waiting callers must still be answered (O14, O29).
             waiters.close();
@@ -67,7 +67,7 @@ impl Node {
     }
 
     /// Handles everything in the inbox, and the work that is due.
-    fn pass(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
+    fn iterate(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
         let Arrivals { control, data, bursts, done } = arrivals;
         let taken = self.shared.inbox.take(bursts, control, data);
         *done = data.len();
@@ -81,7 +81,7 @@ impl Node {
     }
 }
 
-impl Looped {
+impl LoopState {
     /// Calls `work` unless the node is ending. Returns when the next pass is due; `None` if the node ends.
     fn guarded(
         &mut self,
@@ -109,9 +109,9 @@ impl Looped {
     }
 }
 
-impl Passes for Mutex<Looped> {
-    fn make(&self) -> Option<Instant> {
-        let wake = self.try_lock()?.guarded(Node::pass);
+impl EventLoop for Mutex<LoopState> {
+    fn run_iteration(&self) -> Option<Instant> {
+        let wake = self.try_lock()?.guarded(Node::iterate);
         Some(wake.unwrap_or_else(Instant::now)) // only the node thread stops the node
     }
 }

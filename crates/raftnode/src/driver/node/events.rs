@@ -11,8 +11,8 @@ use oarlock_logstore::LogError;
 
 use super::Node;
 use super::timers::LINGER;
-use crate::driver::apply::handoff;
-use crate::driver::disk::writer::Job;
+use crate::driver::apply::handoff::ApplyJob;
+use crate::driver::disk::writer::WriteJob;
 use crate::driver::state::Published;
 
 impl Node {
@@ -36,7 +36,7 @@ impl Node {
                         id:% = Hex(self.shared.id), longest:?;
                         "votes were withheld for {longest:?} after the start, as earlier runs had promised"
                     );
-                    self.submit(Job::Promised(longest))?;
+                    self.submit(WriteJob::Promised(longest))?;
                 }
                 Event::SnapshotWanted(wish) => {
                     if self.snapshot_requests.request(wish.to, Instant::now()) {
@@ -45,7 +45,7 @@ impl Node {
                             id:% = Hex(self.shared.id), to:%;
                             "member {to} needs a newer snapshot than there is; one is written"
                         );
-                        self.tell_apply(handoff::Job::Snapshot(SnapshotNotice::Wanted));
+                        self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Wanted));
                     }
                 }
                 Event::Quarantined(quarantine) => {
@@ -141,13 +141,13 @@ impl Node {
         let cluster = Arc::clone(self.core.cluster());
         let transport = Arc::clone(self.out.transport());
         let births = self.core.births().clone();
-        let gone = self.core.gone().clone();
-        self.out.peers.follow(self.shared.id, &*transport, &cluster, &gone);
+        let removed = self.core.gone().clone();
+        self.out.peers.follow(self.shared.id, &*transport, &cluster, &removed);
         self.shared.links.keep(|id| self.out.peers.contains(id));
         // Not by the known members, because a peer may be connected before its addition is applied on this node.
-        self.shared.gate.lock().forget(&gone);
+        self.shared.gate.lock().forget(&removed);
         self.shared.publish(|published| {
-            published.gone = gone;
+            published.removed = removed;
             published.cluster = cluster;
             published.births = births;
         });

@@ -30,10 +30,10 @@ impl Node {
             }
             let needed = Levels { library, ..levels };
             let held_back_by = self.shared.held_back_by(needed);
-            let cannot_rise = held_back_by.iter().any(|member| member.reads.is_some());
+            let is_blocked = held_back_by.iter().any(|member| member.reads.is_some());
             let error = LevelError::new(needed, levels, held_back_by);
             for (forward, ..) in self.awaiting_level.extract_if(.., |(_, level, deadline)| {
-                *level == library && (cannot_rise || *deadline <= now)
+                *level == library && (is_blocked || *deadline <= now)
             }) {
                 self.waiters.members(forward.id, Err(ChangeMembersError::Level(error.clone())));
             }

@@ -10,7 +10,7 @@ impl Node {
     /// Compares the URLs once. An update may have been committed while this member was down, so a follower has an
     /// election timeout to catch up. It does not wait for a leader: after a move of all members there is none.
     pub(super) fn compare_own_urls(&mut self, now: Instant) {
-        if self.own_urls_compared || self.shared.claimed.is_empty() {
+        if self.own_urls_compared || self.shared.configured_urls.is_empty() {
             return;
         }
         let is_due = self.leadership.0.is_some()
@@ -20,8 +20,8 @@ impl Node {
         }
         let Some(listed) = self.core.cluster().member(self.shared.id) else { return };
         self.own_urls_compared = true;
-        if !same_urls(&listed.peer_urls, &self.shared.claimed) {
-            self.shared.observer.peer_urls_differ(listed, &self.shared.claimed);
+        if !same_urls(&listed.peer_urls, &self.shared.configured_urls) {
+            self.shared.observer.peer_urls_differ(listed, &self.shared.configured_urls);
         }
     }
 }

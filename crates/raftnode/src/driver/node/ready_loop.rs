@@ -12,8 +12,8 @@ use oarlock_core::{
 use raft::eraftpb::{Entry, Message};
 
 use super::{Node, wakeups};
-use crate::driver::apply::handoff;
-use crate::driver::disk::writer::Job;
+use crate::driver::apply::handoff::ApplyJob;
+use crate::driver::disk::writer::WriteJob;
 use crate::driver::inbox::Urgency;
 
 /// The approximate memory of a persist stage beside its entries, and of each message that waits for it, in bytes.
@@ -31,16 +31,16 @@ pub(crate) struct WriteHint {
 impl Node {
     /// Does all work that the core has, after an input.
     pub(super) fn poll(&mut self) -> Result<(), NodeError> {
-        let pressure = self.pressure();
-        self.core.set_pressure(pressure);
+        let backpressure = self.backpressure();
+        self.core.set_pressure(backpressure);
         ready_loop::drain(self)?;
         if std::mem::take(&mut self.is_compaction_due) {
-            self.compactor.compact(&mut self.core, self.out.sending.oldest())?;
+            self.compactor.compact(&mut self.core, self.out.snapshots.oldest())?;
             self.begin_compaction_tasks()?;
         }
         self.on_events()?;
         self.publish();
-        self.answer_goals();
+        self.answer_conditions();
         Ok(())
     }
 
@@ -67,7 +67,7 @@ impl Driver for Node {
     fn prepare(&mut self, effects: &mut Effects) -> WriteHint {
         self.follow_levels(); // before anything is sent
         if !self.ticker.is_inert() {
-            self.repeats.withhold(effects);
+            self.delayed_ack.withhold(effects);
         }
         let held = &effects.after_persist.messages;
         WriteHint {
@@ -88,11 +88,11 @@ impl Driver for Node {
         let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
         let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
         let leads_alone = leadership.0.is_some() && self.core.is_alone();
-        let shown = (vitals, self.core.durable_index(), leads_alone);
-        if self.shown != Some(shown) {
-            self.shown = Some(shown);
+        let current = (vitals, self.core.durable_index(), leads_alone);
+        if self.last_published != Some(current) {
+            self.last_published = Some(current);
             self.waiters.note_progress(&vitals);
-            self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone) = shown);
+            self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone) = current);
         }
         if std::mem::replace(&mut self.leadership, leadership) != leadership {
             self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41
@@ -111,12 +111,12 @@ impl Driver for Node {
 
     fn apply(&mut self, entries: Vec<Entry>) {
         self.unapplied += entries.iter().map(entry_bytes).sum::<u64>();
-        self.tell_apply(handoff::Job::Entries(entries));
+        self.tell_apply(ApplyJob::Entries(entries));
     }
 
     fn restore(&mut self, restore: Restore) {
         self.restoring = true;
-        self.tell_apply(handoff::Job::Restore(restore));
+        self.tell_apply(ApplyJob::Restore(restore));
     }
 
     fn send_early(&mut self, messages: Vec<Message>) {
@@ -140,7 +140,7 @@ impl Driver for Node {
         let (number, bytes) = (persist.number, persist.bytes() + overhead);
         self.unsynced += bytes;
         self.writes.push_back((number, Instant::now(), bytes));
-        self.submit(Job::Write { persist, awaited, urgency })
+        self.submit(WriteJob::Write { persist, awaited, urgency })
     }
 
     fn fetch(&mut self, fetch: Fetch) -> Result<(), NodeError> {

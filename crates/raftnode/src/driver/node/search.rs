@@ -25,8 +25,9 @@ impl Node {
             return;
         }
         let others = self.core.cluster().members().filter(|member| member.id != self.shared.id);
-        let moves = &self.shared.moves;
-        let others: Vec<_> = others.map(|member| (member.id, moves.urls_to_dial(member))).collect();
+        let url_overrides = &self.shared.url_overrides;
+        let others: Vec<_> =
+            others.map(|member| (member.id, url_overrides.urls_to_dial(member))).collect();
         if others.is_empty() || !self.core.is_driven() {
             return;
         }
@@ -36,7 +37,7 @@ impl Node {
             let answers = ask_all(&others, |(id, urls)| {
                 transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT)
             });
-            shared.inbox.control(Control::Answers(answers.into_iter().flatten().collect()));
+            shared.inbox.control(Control::MemberLists(answers.into_iter().flatten().collect()));
         };
         // If no thread can be started, the next round tries again.
         let _ = thread::Builder::new().name("oarlock-search".into()).spawn(ask);
@@ -44,8 +45,8 @@ impl Node {
 
     /// Dials the peers that only other members knew.
     pub(super) fn add_discovered_peers(&mut self, answers: &[Cluster]) {
-        let (own, gone) = (self.shared.id, self.core.gone());
-        let is_known = |id| id == own || self.out.peers.contains(id) || gone.contains(&id);
+        let (own, removed) = (self.shared.id, self.core.gone());
+        let is_known = |id| id == own || self.out.peers.contains(id) || removed.contains(&id);
         let found = newcomers(self.core.cluster().id(), answers, is_known);
         if !found.is_empty() {
             let transport = Arc::clone(self.out.transport());

@@ -65,7 +65,7 @@ impl Node {
         fail_point!("raftBeforeTransportStop", id);
         self.out.transport().stop();
         fail_point!("raftAfterTransportStop", id);
-        self.shared.inbox.gone(); // which also ends every wait of the apply loop for this thread
+        self.shared.inbox.discard_all(); // which also ends every wait of the apply loop for this thread
         drop(self.threads.apply);
         // `shutdown` waits for `timeout` in all. A state machine that hangs must leave time to close the log (O46).
         let has_apply_ended = |within: Duration| {

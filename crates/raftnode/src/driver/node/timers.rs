@@ -29,7 +29,7 @@ impl Node {
             self.conditions.next_check(),
             self.backups.iter().map(|request| request.deadline).min(),
             self.shared.questions.any().then_some(self.next_questions.max(now)),
-            self.out.sending.next_due(),
+            self.out.snapshots.next_due(),
             self.early_election.map(|_| now + EARLY_ELECTION_POLL),
             self.leaving,
             self.removed_until.map(|_| now + EARLY_ELECTION_POLL),
@@ -58,7 +58,7 @@ impl Node {
         if now >= self.next_questions && self.shared.questions.any() {
             self.send_due_questions(now);
         }
-        for to in self.out.sending.due(now) {
+        for to in self.out.snapshots.due(now) {
             self.core.handle_snapshot_sent(to, false); // O10
         }
         self.shorten_first_election(now);
@@ -90,7 +90,7 @@ impl Node {
     /// Ends proposals whose deadline has passed, a bounded number per turn of the loop, so that ticks do not wait for
     /// very many of them (O12).
     fn expire_proposals(&mut self, now: Instant) {
-        self.waiters.give_late(now); // first, so that what has an answer does not expire
+        self.waiters.deliver_overdue(now); // first, so that what has an answer does not expire
         let expired = self.waiters.expired(now);
         if expired.is_empty() {
             return;

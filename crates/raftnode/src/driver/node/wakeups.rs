@@ -43,13 +43,13 @@ fn only_commits(Effects { now, persist, after_persist, apply }: &Effects) -> boo
 ///
 /// That one may have been lost. So the answer leaves with the next answer to a heartbeat, unless a newer one has left.
 #[derive(Debug, Default)]
-pub(super) struct Repeats {
+pub(super) struct DelayedAck {
     /// The term and the index of the last acknowledgement since entries arrived.
     acknowledged: Option<(u64, u64)>,
     withheld: Option<Message>,
 }
 
-impl Repeats {
+impl DelayedAck {
     pub(super) fn arrived(&mut self, message: &Message) {
         if message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
             self.acknowledged = None;
@@ -62,12 +62,12 @@ impl Repeats {
             if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
                 return true;
             }
-            let place = (message.term, message.index);
-            let is_withheld = self.acknowledged.replace(place) == Some(place) && may_withhold;
+            let position = (message.term, message.index);
+            let is_withheld = self.acknowledged.replace(position) == Some(position) && may_withhold;
             if is_withheld {
                 self.withheld = Some(message.clone());
             } else {
-                self.withheld.take_if(|old| (old.term, old.index) <= place);
+                self.withheld.take_if(|old| (old.term, old.index) <= position);
             }
             !is_withheld
         });
@@ -101,8 +101,8 @@ mod tests {
         effects
     }
 
-    fn is_answered(repeats: &mut Repeats, mut effects: Effects) -> bool {
-        repeats.withhold(&mut effects);
+    fn is_answered(delayed_ack: &mut DelayedAck, mut effects: Effects) -> bool {
+        delayed_ack.withhold(&mut effects);
         let is_answered = !effects.after_persist.messages.is_empty();
         assert_eq!(urgency_of_write(&effects) == Urgency::Prompt, is_answered);
         is_answered
@@ -120,32 +120,35 @@ mod tests {
             |it| it.apply.entries[0].set_entry_type(EntryType::EntryConfChange),
         ];
         for (case, change) in news.iter().enumerate() {
-            let (mut repeats, mut changed) = (Repeats::default(), commit());
-            assert!(is_answered(&mut repeats, commit()), "the first answer");
-            assert!(!is_answered(&mut repeats, commit()), "a repeated answer");
+            let (mut delayed_ack, mut changed) = (DelayedAck::default(), commit());
+            assert!(is_answered(&mut delayed_ack, commit()), "the first answer");
+            assert!(!is_answered(&mut delayed_ack, commit()), "a repeated answer");
             change(&mut changed);
-            assert!(is_answered(&mut repeats, changed), "case {case}");
+            assert!(is_answered(&mut delayed_ack, changed), "case {case}");
         }
     }
 
     #[test]
     fn a_withheld_answer_leaves_once_with_the_next_heartbeat() {
-        let mut repeats = Repeats::default();
-        assert!(is_answered(&mut repeats, commit()) && !is_answered(&mut repeats, commit()));
+        let mut delayed_ack = DelayedAck::default();
+        assert!(
+            is_answered(&mut delayed_ack, commit()) && !is_answered(&mut delayed_ack, commit())
+        );
         for expected in [&[message(MessageType::MsgAppendResponse)][..], &[]] {
             let mut effects = Effects::default();
             effects.after_persist.messages = vec![message(MessageType::MsgHeartbeatResponse)];
-            repeats.withhold(&mut effects);
+            delayed_ack.withhold(&mut effects);
             assert_eq!(effects.after_persist.messages[1..], *expected);
         }
     }
 
     #[test]
     fn entries_that_arrive_again_are_acknowledged_again() {
-        let (mut repeats, mut append) = (Repeats::default(), message(MessageType::MsgAppend));
-        assert!(is_answered(&mut repeats, commit()));
+        let (mut delayed_ack, mut append) =
+            (DelayedAck::default(), message(MessageType::MsgAppend));
+        assert!(is_answered(&mut delayed_ack, commit()));
         append.set_entries(convert::list_to_raft(commit().apply.entries));
-        repeats.arrived(&append);
-        assert!(is_answered(&mut repeats, commit()), "the leader lacks the first answer");
+        delayed_ack.arrived(&append);
+        assert!(is_answered(&mut delayed_ack, commit()), "the leader lacks the first answer");
     }
 }

@@ -17,15 +17,15 @@ use parking_lot::Mutex;
 use super::readiness;
 use crate::driver::inbox::input::{Control, Data};
 use crate::driver::snapshots;
-use crate::driver::state::Shared;
-use crate::driver::state::url_overrides::Moves;
+use crate::driver::state::NodeState;
+use crate::driver::state::url_overrides::UrlOverrides;
 
 /// Answers queries of kinds that this crate does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
 pub(crate) type Queries = Arc<dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync>;
 
 /// The transport's [`Handler`]. Called on the transport's threads; only receiving a snapshot blocks.
 pub(crate) struct PeerHandler {
-    shared: Arc<Shared>,
+    shared: Arc<NodeState>,
     queries: Option<Queries>,
     /// Locked while a snapshot is received, so that only one is received at a time.
     receiving: Mutex<()>,
@@ -34,7 +34,7 @@ pub(crate) struct PeerHandler {
 }
 
 impl PeerHandler {
-    pub(crate) fn new(shared: Arc<Shared>, queries: Option<Queries>) -> Self {
+    pub(crate) fn new(shared: Arc<NodeState>, queries: Option<Queries>) -> Self {
         Self { shared, queries, receiving: Mutex::new(()), unlisted: Mutex::default() }
     }
 
@@ -54,10 +54,10 @@ impl PeerHandler {
     }
 
     /// Whether a peer may connect to this node.
-    fn judge(&self, peer: &PeerInfo) -> Result<Memory, Refusal> {
+    fn check_peer(&self, peer: &PeerInfo) -> Result<Memory, Refusal> {
         let (cluster, known) = self.shared.read(|published| {
             let known = admission::Known {
-                gone: published.gone.contains(&peer.id),
+                gone: published.removed.contains(&peer.id),
                 birth: published.births.get(&peer.id).copied(),
                 acknowledged: published.matched.get(&peer.id).map(|index| Acknowledged {
                     term: published.matched_term,
@@ -86,7 +86,7 @@ impl PeerHandler {
         self.shared
             .links
             .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
-        self.compare_with_memory(hello.term, memory);
+        self.check_for_lost_entries(hello.term, memory);
         Ok(memory)
     }
 
@@ -120,8 +120,8 @@ impl PeerHandler {
 
     fn pass_on(&self, messages: impl IntoIterator<Item = Data>) {
         self.check_handshake();
-        let shed = self.shared.inbox.as_guest(|inbox| inbox.messages(messages));
-        self.shared.counters.messages_shed.add(shed); // as if the network had lost them
+        let dropped = self.shared.inbox.with_caller_runs(|inbox| inbox.messages(messages));
+        self.shared.counters.messages_shed.add(dropped); // as if the network had lost them
     }
 
     /// Reports a transport that delivers messages before any handshake (M1). The messages are still taken, because
@@ -142,7 +142,7 @@ impl PeerHandler {
 
     /// Lets the node check whether its log still has everything that a leader remembers of it. Only the node thread
     /// knows, because the published values may be older than an acknowledgement that was sent.
-    fn compare_with_memory(&self, term: u64, leader: Memory) {
+    fn check_for_lost_entries(&self, term: u64, leader: Memory) {
         let Memory { acknowledged: index, commit, .. } = leader;
         if index > self.shared.read(|published| published.durable) {
             self.shared.inbox.control(Control::Acknowledged { term, index, commit });
@@ -171,12 +171,12 @@ impl Handler for PeerHandler {
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
         self.shared.handshake_seen.fetch_or(!peer.hello.is_empty(), Ordering::Release);
-        let judged = self.judge(peer);
-        match &judged {
+        let checked = self.check_peer(peer);
+        match &checked {
             Ok(memory) => self.shared.link_admitted(peer.id, peer.max_frame, memory.life),
             Err(refusal) => self.shared.link_refused(peer.id, false, refusal),
         }
-        judged.map(drop)
+        checked.map(drop)
     }
 
     fn receive(
@@ -254,12 +254,12 @@ pub(crate) struct TransportPeers {
     peers: BTreeMap<u64, Vec<String>>,
     /// This member's own URLs, as last applied.
     own_urls: Vec<String>,
-    moves: Moves,
+    url_overrides: UrlOverrides,
 }
 
 impl TransportPeers {
-    pub(crate) fn new(moves: Moves) -> Self {
-        Self { moves, ..Self::default() }
+    pub(crate) fn new(url_overrides: UrlOverrides) -> Self {
+        Self { url_overrides, ..Self::default() }
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = u64> + '_ {
@@ -282,7 +282,7 @@ impl TransportPeers {
             self.own_urls = listed.peer_urls;
         }
         for member in members.filter(|member| member.id != own && !member.peer_urls.is_empty()) {
-            let urls = self.moves.urls_to_dial(&member);
+            let urls = self.url_overrides.urls_to_dial(&member);
             let is_replaced = urls.iter().all(|url| self.own_urls.contains(url));
             if is_replaced || self.peers.get(&member.id) == Some(&urls) {
                 continue;
@@ -307,11 +307,11 @@ impl TransportPeers {
         own: u64,
         transport: &dyn Transport,
         cluster: &Cluster,
-        gone: &BTreeSet<u64>,
+        removed: &BTreeSet<u64>,
     ) {
         self.add(own, transport, cluster.members().cloned());
         self.peers.retain(|id, _| {
-            let keep = !gone.contains(id);
+            let keep = !removed.contains(id);
             if !keep {
                 transport.remove_peer(*id);
             }
@@ -341,7 +341,7 @@ mod tests {
         let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
         let (snapshots, observer) = (Arc::new(snapshots), Arc::new(NoObserver));
         let gate = Gate::new(Levels::ZERO, Rises::default());
-        let shared = Shared::new(Config::new(), &recovered, snapshots, observer, gate, None);
+        let shared = NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None);
         (PeerHandler::new(Arc::new(shared), None), peer)
     }
 
@@ -365,7 +365,8 @@ mod tests {
         let mut cluster = Cluster::from_initial("t", &[("a", ["http://old:1"])]).expect("valid");
         let a = cluster.member_by_name("a").expect("listed").id;
         let transport = MemNetwork::new(1).endpoint(Identity::new(1, 7));
-        let mut known = TransportPeers::new(Moves(Arc::new(|_| vec!["http://new:1".into()])));
+        let mut known =
+            TransportPeers::new(UrlOverrides(Arc::new(|_| vec!["http://new:1".into()])));
         for (listed, dialled) in [
             ("http://old:1", "http://new:1,http://old:1"),
             ("http://new:1", "http://new:1"),

@@ -17,7 +17,7 @@ use oarlock_transport::{QUERY_MEMBERS, QueryError, Transport};
 
 use crate::ask::ask_all;
 use crate::driver::inbox::input::Control;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// How long one member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
 
 /// The questions, and the members to ask.
 #[derive(Debug)]
-pub(crate) struct Welcome {
+pub(crate) struct MembershipCheck {
     id: u64,
     cluster_id: u64,
     /// The commit index at the start.
@@ -37,13 +37,13 @@ pub(crate) struct Welcome {
     others: Vec<(u64, Vec<String>)>,
 }
 
-impl Welcome {
-    pub(crate) fn of(recovered: &Recovered, shared: &Shared) -> Self {
-        let Shared { claimed, moves, .. } = shared;
-        let is_claimed = |url: &String| claimed.iter().any(|claimed| same_url(url, claimed));
-        let is_own = |urls: &[String]| urls.iter().any(is_claimed);
+impl MembershipCheck {
+    pub(crate) fn of(recovered: &Recovered, shared: &NodeState) -> Self {
+        let NodeState { configured_urls, url_overrides, .. } = shared;
+        let is_configured = |url: &String| configured_urls.iter().any(|own| same_url(url, own));
+        let is_own = |urls: &[String]| urls.iter().any(is_configured);
         let others = recovered.others().filter(|member| !is_own(&member.peer_urls));
-        let others = others.map(|member| (member.id, moves.urls_to_dial(member))).collect();
+        let others = others.map(|member| (member.id, url_overrides.urls_to_dial(member))).collect();
         Self {
             id: recovered.id,
             cluster_id: recovered.cluster.id(),
@@ -53,7 +53,7 @@ impl Welcome {
     }
 
     /// Asks on a new thread, repeatedly until a member answers or the node has ended.
-    pub(crate) fn ask(self, shared: Arc<Shared>) -> io::Result<()> {
+    pub(crate) fn ask(self, shared: Arc<NodeState>) -> io::Result<()> {
         if self.others.is_empty() {
             return Ok(());
         }
@@ -65,7 +65,7 @@ impl Welcome {
         thread::Builder::new().name("oarlock-welcome".into()).spawn(ask).map(drop)
     }
 
-    fn wait_for_answer(&self, shared: &Shared) -> Result<(), Unwelcome> {
+    fn wait_for_answer(&self, shared: &NodeState) -> Result<(), Unwelcome> {
         let Some(transport) = shared.transport.get() else { return Ok(()) };
         let (mut pause, longest) = RETRY_PAUSES;
         loop {
@@ -82,13 +82,17 @@ impl Welcome {
             }
             let has_siblings = self.check_siblings(shared, &mut answers)?;
             if answers.iter().any(Option::is_some) {
-                check_moves(shared, &answers)?;
+                check_url_overrides(shared, &answers)?;
                 check_birth(shared.id, self.cluster_id, shared.birth, &answers)?;
                 let (cluster_id, id) = (self.cluster_id, shared.id);
-                let place = Place { cluster_id, id, claimed: claimed(shared, &answers) };
+                let place = Place { cluster_id, id, claimed: exclusive_urls(shared, &answers) };
                 let is_outdated = match check_welcome(place, &answers) {
-                    Err(Unwelcome::NotItsPlace { .. }) if self.log_lists_claimed(shared) => true,
-                    judged => judged.map(|()| false)?,
+                    Err(Unwelcome::NotItsPlace { .. })
+                        if self.log_lists_configured_urls(shared) =>
+                    {
+                        true
+                    }
+                    checked => checked.map(|()| false)?,
                 };
                 check_max_learners(shared.cluster().max_learners(), &answers)?;
                 let is_whole = answers.iter().flatten().any(|known| self.is_whole(known));
@@ -105,13 +109,13 @@ impl Welcome {
 
     /// Whether this member's own log, once it is applied, gives it the URLs that it claims. A peer that says otherwise
     /// may not have applied the update yet (M8).
-    fn log_lists_claimed(&self, shared: &Shared) -> bool {
+    fn log_lists_configured_urls(&self, shared: &NodeState) -> bool {
         let replayed = shared.wait(None, |published| {
             let is_over = published.vitals.applied >= self.commit || published.end.is_some();
             is_over.then(|| Arc::clone(&published.cluster))
         });
         let own = replayed.as_ref().and_then(|cluster| cluster.member(self.id));
-        own.is_some_and(|own| same_urls(&own.peer_urls, &shared.claimed))
+        own.is_some_and(|own| same_urls(&own.peer_urls, &shared.configured_urls))
     }
 
     /// Whether an answer is final. A member that has just started and still applies its log knows only some members.
@@ -127,7 +131,7 @@ impl Welcome {
     /// levels may be such wiped ones, so they do not count against a member at 0.0.
     fn check_siblings(
         &self,
-        shared: &Shared,
+        shared: &NodeState,
         answers: &mut [Option<Cluster>],
     ) -> Result<bool, Unwelcome> {
         let is_above = |id: u64, base: u64| {
@@ -148,14 +152,15 @@ impl Welcome {
 }
 
 /// Refuses to serve at the URLs to which another member is said to have moved (M8).
-fn check_moves(shared: &Shared, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
-    let is_claimed = |urls: &[String]| {
-        urls.iter().any(|url| shared.claimed.iter().any(|claimed| same_url(url, claimed)))
+fn check_url_overrides(shared: &NodeState, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
+    let is_configured = |urls: &[String]| {
+        urls.iter().any(|url| shared.configured_urls.iter().any(|own| same_url(url, own)))
     };
     for known in answers.iter().flatten() {
         let Some(own) = known.member(shared.id) else { continue };
-        if !is_claimed(&shared.moves.urls_to_dial(own))
-            && let Some(other) = known.members().find(|it| is_claimed(&shared.moves.new_urls(it)))
+        if !is_configured(&shared.url_overrides.urls_to_dial(own))
+            && let Some(other) =
+                known.members().find(|it| is_configured(&shared.url_overrides.new_urls(it)))
         {
             let (own, other) = (Box::new(own.clone()), Box::new(other.clone()));
             return Err(Unwelcome::NotItsPlace { own, other });
@@ -166,10 +171,11 @@ fn check_moves(shared: &Shared, answers: &[Option<Cluster>]) -> Result<(), Unwel
 
 /// The URLs that no other member may have: those of the configuration, unless this member is said to have moved to
 /// them. The log may then still list them for a member that has moved as well (M8).
-fn claimed<'a>(shared: &'a Shared, answers: &[Option<Cluster>]) -> &'a [String] {
+fn exclusive_urls<'a>(shared: &'a NodeState, answers: &[Option<Cluster>]) -> &'a [String] {
     let mut listed = answers.iter().flatten().filter_map(|known| known.member(shared.id));
-    let has_moved = listed.any(|own| same_urls(&shared.moves.new_urls(own), &shared.claimed));
-    if has_moved { &[] } else { &shared.claimed }
+    let has_moved =
+        listed.any(|own| same_urls(&shared.url_overrides.new_urls(own), &shared.configured_urls));
+    if has_moved { &[] } else { &shared.configured_urls }
 }
 
 #[cfg(test)]
@@ -181,7 +187,7 @@ mod tests {
         let founders = [("a", ["http://a:1"]), ("b", ["http://b:1"])];
         let whole = Cluster::from_initial("token", &founders).expect("valid founders");
         let ids: Vec<_> = whole.members().map(|member| member.id).collect();
-        let welcome = Welcome {
+        let membership_check = MembershipCheck {
             id: ids[0],
             cluster_id: whole.id(),
             commit: 0,
@@ -189,11 +195,11 @@ mod tests {
         };
         let mut known = Cluster::new(whole.id());
         for member in whole.members() {
-            assert!(!welcome.is_whole(&known));
+            assert!(!membership_check.is_whole(&known));
             known
                 .apply(&oarlock_membership::Change::AddVoter(member.clone()))
                 .expect("a new member");
         }
-        assert!(welcome.is_whole(&known));
+        assert!(membership_check.is_whole(&known));
     }
 }

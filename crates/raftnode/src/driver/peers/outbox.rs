@@ -12,26 +12,26 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::handler::TransportPeers;
 use super::heartbeats::Heartbeats;
-use crate::driver::snapshots::Sending;
-use crate::driver::state::Shared;
+use crate::driver::snapshots::OutgoingSnapshots;
+use crate::driver::state::NodeState;
 
 pub(crate) struct Outbox {
-    shared: Arc<Shared>,
+    shared: Arc<NodeState>,
     transport: Arc<dyn Transport>,
     pub(crate) peers: TransportPeers,
-    pub(crate) sending: Sending,
+    pub(crate) snapshots: OutgoingSnapshots,
     pub(crate) heartbeats: Heartbeats,
     /// Forwarded proposals and answers to them, until [`send`](Self::send) or [`flush`](Self::flush).
     forwards: Vec<Envelope>,
 }
 
 impl Outbox {
-    pub(crate) fn new(shared: Arc<Shared>, transport: Arc<dyn Transport>) -> Self {
+    pub(crate) fn new(shared: Arc<NodeState>, transport: Arc<dyn Transport>) -> Self {
         Self {
-            peers: TransportPeers::new(shared.moves.clone()),
+            peers: TransportPeers::new(shared.url_overrides.clone()),
             shared,
             transport,
-            sending: Sending::default(),
+            snapshots: OutgoingSnapshots::default(),
             heartbeats: Heartbeats::default(),
             forwards: Vec::new(),
         }
@@ -42,13 +42,13 @@ impl Outbox {
     }
 
     /// Sends messages in order, except those that must not or need not be sent (O10).
-    pub(crate) fn send(&mut self, messages: Vec<Message>, gone: &BTreeSet<u64>) {
+    pub(crate) fn send(&mut self, messages: Vec<Message>, removed: &BTreeSet<u64>) {
         let mut envelopes = std::mem::take(&mut self.forwards);
         envelopes.reserve(messages.len());
-        for message in self.readable(prune_messages(messages, gone)) {
+        for message in self.readable(prune_messages(messages, removed)) {
             match message.get_msg_type() {
                 MessageType::MsgSnapshot => {
-                    self.sending.send(&self.shared, &*self.transport, &message);
+                    self.snapshots.send(&self.shared, &*self.transport, &message);
                     continue;
                 }
                 MessageType::MsgHeartbeat => self.observe_heartbeat(message.to),

@@ -12,7 +12,7 @@ const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 
 /// What a caller waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Goal {
+pub(crate) enum Condition {
     Leader,
     /// The member with this id is a voter.
     Voter(u64),
@@ -30,45 +30,45 @@ pub(crate) enum Goal {
 }
 
 #[derive(Debug)]
-pub(crate) struct Waiter {
+pub(crate) struct ConditionWaiter {
     pub(crate) resolver: Resolver<u64, WaitError>,
     pub(crate) deadline: Instant,
 }
 
 /// The waiting callers, by their goal. Dropping this tells them that the node has stopped.
 #[derive(Debug, Default)]
-pub(crate) struct Conditions {
-    waiting: BTreeMap<Goal, Vec<Waiter>>,
+pub(crate) struct ConditionWaiters {
+    waiting: BTreeMap<Condition, Vec<ConditionWaiter>>,
     len: usize,
     next_check: Option<Instant>,
 }
 
-impl Conditions {
+impl ConditionWaiters {
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn add(&mut self, goal: Goal, waiter: Waiter) {
+    pub(crate) fn add(&mut self, condition: Condition, waiter: ConditionWaiter) {
         self.len += 1;
         self.next_check.get_or_insert_with(|| Instant::now() + DEADLINE_GRAIN);
-        self.waiting.entry(goal).or_default().push(waiter);
+        self.waiting.entry(condition).or_default().push(waiter);
     }
 
     /// Answers the callers for whose goal there is an `outcome`.
     pub(crate) fn answer(
         &mut self,
-        mut outcome: impl FnMut(Goal) -> Option<Result<u64, WaitError>>,
+        mut outcome: impl FnMut(Condition) -> Option<Result<u64, WaitError>>,
     ) {
         let mut decided = Vec::new();
-        for &goal in self.waiting.keys() {
-            match outcome(goal) {
-                Some(result) => decided.push((goal, result)),
-                None if matches!(goal, Goal::Applied(_)) => break,
+        for &condition in self.waiting.keys() {
+            match outcome(condition) {
+                Some(result) => decided.push((condition, result)),
+                None if matches!(condition, Condition::Applied(_)) => break,
                 None => {}
             }
         }
-        for (goal, result) in decided {
-            for waiter in self.waiting.remove(&goal).unwrap_or_default() {
+        for (condition, result) in decided {
+            for waiter in self.waiting.remove(&condition).unwrap_or_default() {
                 self.len -= 1;
                 waiter.resolver.resolve(result.clone());
             }
@@ -80,7 +80,8 @@ impl Conditions {
         if self.next_check.is_none_or(|at| now < at) {
             return;
         }
-        let is_over = |waiter: &mut Waiter| waiter.deadline <= now || !waiter.resolver.is_awaited();
+        let is_over =
+            |waiter: &mut ConditionWaiter| waiter.deadline <= now || !waiter.resolver.is_awaited();
         self.waiting.retain(|_, waiters| {
             for waiter in waiters.extract_if(.., is_over) {
                 self.len -= 1;

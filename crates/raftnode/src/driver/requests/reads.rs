@@ -16,7 +16,7 @@ const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 pub(crate) struct Reads {
     max: usize,
     next: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, PendingRead>,
     /// Reads whose round was confirmed, by the index that has to be applied first.
     confirmed: BTreeMap<u64, Vec<u64>>,
     /// The term in which this node leads. All calls that wait for a confirmation were made in it.
@@ -24,7 +24,7 @@ pub(crate) struct Reads {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingRead {
     resolver: Resolver<u64, ReadError>,
     deadline: Instant,
     /// The term in which this node led when it was asked to confirm its leadership; `None` for a read.
@@ -48,7 +48,7 @@ impl Reads {
             return None;
         }
         self.next += 1;
-        self.waiting.insert(self.next, Waiting { resolver, deadline, leads_in });
+        self.waiting.insert(self.next, PendingRead { resolver, deadline, leads_in });
         Some(self.next)
     }
 
@@ -69,7 +69,7 @@ impl Reads {
         {
             let (index, tokens) = first.remove_entry();
             for token in tokens {
-                if let Some(Waiting { resolver, leads_in, .. }) = self.waiting.remove(&token) {
+                if let Some(PendingRead { resolver, leads_in, .. }) = self.waiting.remove(&token) {
                     resolver.resolve(Ok(leads_in.unwrap_or(index)));
                     answered += 1;
                 }
@@ -83,21 +83,24 @@ impl Reads {
         if std::mem::replace(&mut self.leads_in, leads_in) == leads_in {
             return;
         }
-        let over = |(token, waiting): (&u64, &Waiting)| {
+        let over = |(token, waiting): (&u64, &PendingRead)| {
             (waiting.leads_in.is_some() && waiting.leads_in != leads_in).then_some(*token)
         };
         let over: Vec<u64> = self.waiting.iter().filter_map(over).collect();
-        for Waiting { resolver, .. } in over.iter().filter_map(|token| self.waiting.remove(token)) {
+        for PendingRead { resolver, .. } in
+            over.iter().filter_map(|token| self.waiting.remove(token))
+        {
             resolver.resolve(Err(ReadError::NotLeader { leader }));
         }
     }
 
     /// Ends the reads whose deadline has passed, and returns their tokens in ascending order.
     pub(crate) fn expire(&mut self, now: Instant, error: &ReadError) -> Vec<u64> {
-        let late = |(token, waiting): (&u64, &Waiting)| (waiting.deadline <= now).then_some(*token);
+        let late =
+            |(token, waiting): (&u64, &PendingRead)| (waiting.deadline <= now).then_some(*token);
         let expired: Vec<u64> = self.waiting.iter().filter_map(late).collect();
         for token in &expired {
-            if let Some(Waiting { resolver, .. }) = self.waiting.remove(token) {
+            if let Some(PendingRead { resolver, .. }) = self.waiting.remove(token) {
                 resolver.resolve(Err(error.clone()));
             }
         }
@@ -117,7 +120,7 @@ impl Reads {
     }
 
     pub(crate) fn refuse_all(&mut self, error: &ReadError) {
-        for Waiting { resolver, .. } in std::mem::take(&mut self.waiting).into_values() {
+        for PendingRead { resolver, .. } in std::mem::take(&mut self.waiting).into_values() {
             resolver.resolve(Err(error.clone()));
         }
     }

@@ -34,8 +34,8 @@ const MAX_EXPIRED_AT_ONCE: usize = 4096;
 pub(crate) struct Waiters<R> {
     origin: u64,
     incarnation: u64,
-    table: Padded<Mutex<Table<R>>>,
-    held: Padded<Mutex<Held<R>>>,
+    table: Padded<Mutex<ProposalTable<R>>>,
+    buffered: Padded<Mutex<BufferedResults<R>>>,
     /// Nanoseconds from `epoch` to the next deadline, or to an earlier time; `u64::MAX` for none. Written with the
     /// table's lock held, and read without it.
     earliest: Padded<AtomicU64>,
@@ -45,8 +45,8 @@ pub(crate) struct Waiters<R> {
 }
 
 #[derive(Debug)]
-struct Table<R> {
-    waiting: HashMap<u64, Waiting<R>, BuildHasherDefault<SequenceHasher>>,
+struct ProposalTable<R> {
+    waiting: HashMap<u64, PendingProposal<R>, BuildHasherDefault<SequenceHasher>>,
     /// May include deadlines of proposals that were answered.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
     /// The sum over all waiting proposals, which are in memory somewhere until they are answered.
@@ -55,7 +55,7 @@ struct Table<R> {
 }
 
 #[derive(Debug)]
-struct Waiting<R> {
+struct PendingProposal<R> {
     bytes: usize,
     /// When the proposal was made, if proposals are timed.
     proposed: Option<Instant>,
@@ -115,9 +115,9 @@ impl<R> Waiter<R> {
 ///
 /// Delivered one by one, each would wake a caller that takes the processor from the apply thread and proposes again,
 /// alone. So answers are held back for a moment. If the next entry takes long to apply, the node thread delivers them
-/// instead, before any deadline passes: see [`WaiterTable::give_late`].
+/// instead, before any deadline passes: see [`WaiterTable::deliver_overdue`].
 #[derive(Debug)]
-pub(crate) struct Answers<R> {
+pub(crate) struct ResultBatcher<R> {
     waiters: Arc<Waiters<R>>,
     /// Always empty between calls; kept for its capacity.
     spare: Vec<(u64, Applied<R>)>,
@@ -125,14 +125,14 @@ pub(crate) struct Answers<R> {
 
 /// Answers that are held back, and a time before the first one was added.
 #[derive(Debug)]
-struct Held<R> {
+struct BufferedResults<R> {
     answers: Vec<(u64, Applied<R>)>,
     since: Instant,
 }
 
-impl<R> Answers<R> {
+impl<R> ResultBatcher<R> {
     /// The largest number of answers that are held back.
-    const MAX_HELD: usize = 256;
+    const MAX_BUFFERED: usize = 256;
     /// The approximate time for which they are held back while more arrive. At most twice as long.
     const LONGEST: Duration = Duration::from_micros(100);
 
@@ -142,7 +142,7 @@ impl<R> Answers<R> {
 
     /// A batch is about to be applied.
     pub(crate) fn begin(&mut self) {
-        self.waiters.held.lock().since = Instant::now();
+        self.waiters.buffered.lock().since = Instant::now();
     }
 
     /// Answers a proposal, if it is one of this node's.
@@ -150,13 +150,13 @@ impl<R> Answers<R> {
         if !self.waiters.is_own(id) {
             return;
         }
-        let mut held = self.waiters.held.lock();
-        held.answers.push((id.sequence, applied));
-        let count = held.answers.len();
+        let mut buffered = self.waiters.buffered.lock();
+        buffered.answers.push((id.sequence, applied));
+        let count = buffered.answers.len();
         // Look at the clock only after 1, 2, 4, ... answers: that may cost as much as applying an entry.
-        let due = count >= Self::MAX_HELD
-            || count.is_power_of_two() && held.since.elapsed() > Self::LONGEST;
-        drop(held);
+        let due = count >= Self::MAX_BUFFERED
+            || count.is_power_of_two() && buffered.since.elapsed() > Self::LONGEST;
+        drop(buffered);
         if due {
             self.flush();
             self.begin();
@@ -171,14 +171,14 @@ impl<R> Answers<R> {
 
     /// Delivers everything that is held back.
     pub(crate) fn flush(&mut self) {
-        std::mem::swap(&mut self.waiters.held.lock().answers, &mut self.spare);
+        std::mem::swap(&mut self.waiters.buffered.lock().answers, &mut self.spare);
         if !self.spare.is_empty() {
             self.waiters.applied(&mut self.spare);
         }
     }
 }
 
-impl<R> Drop for Answers<R> {
+impl<R> Drop for ResultBatcher<R> {
     fn drop(&mut self) {
         self.flush();
     }
@@ -191,7 +191,7 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
     /// Answers a change of members.
     fn members(&self, id: ProposalId, result: Result<Arc<Cluster>, ChangeMembersError>);
     /// Delivers answers that the apply thread has been holding back for too long.
-    fn give_late(&self, now: Instant);
+    fn deliver_overdue(&self, now: Instant);
     /// Proposals whose deadline has passed, each returned once, to be refused. If there are very many, only some of
     /// them; the next deadline is then one that has passed.
     fn expired(&self, now: Instant) -> Vec<ProposalId>;
@@ -210,7 +210,7 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
 impl<R> Waiters<R> {
     /// For the proposals of this member in this incarnation.
     pub(crate) fn new(origin: u64, incarnation: u64) -> Self {
-        let table = Table {
+        let table = ProposalTable {
             waiting: HashMap::default(),
             deadlines: BinaryHeap::new(),
             bytes: 0,
@@ -220,7 +220,10 @@ impl<R> Waiters<R> {
             origin,
             incarnation,
             table: Padded(Mutex::new(table)),
-            held: Padded(Mutex::new(Held { answers: Vec::new(), since: Instant::now() })),
+            buffered: Padded(Mutex::new(BufferedResults {
+                answers: Vec::new(),
+                since: Instant::now(),
+            })),
             earliest: Padded(AtomicU64::new(u64::MAX)),
             epoch: Instant::now(),
             timing: None,
@@ -261,7 +264,7 @@ impl<R> Waiters<R> {
             } else {
                 table.await_until(deadline, id.sequence);
                 table.bytes += bytes;
-                table.waiting.insert(id.sequence, Waiting { bytes, proposed, waiter });
+                table.waiting.insert(id.sequence, PendingProposal { bytes, proposed, waiter });
             }
         }
         let deadline = self.since_epoch(deadline);
@@ -327,7 +330,7 @@ impl<R> Waiters<R> {
     }
 }
 
-impl<R> Table<R> {
+impl<R> ProposalTable<R> {
     fn await_until(&mut self, deadline: Instant, sequence: u64) {
         if self.deadlines.len() > 2 * self.waiting.len() + STALE_DEADLINES {
             let waiting = &self.waiting;
@@ -337,7 +340,7 @@ impl<R> Table<R> {
     }
 
     fn take(&mut self, sequence: u64) -> Option<Waiter<R>> {
-        let Waiting { bytes, waiter, .. } = self.waiting.remove(&sequence)?;
+        let PendingProposal { bytes, waiter, .. } = self.waiting.remove(&sequence)?;
         self.bytes -= bytes;
         Some(waiter)
     }
@@ -356,13 +359,15 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         }
     }
 
-    fn give_late(&self, now: Instant) {
-        let mut held = self.held.lock();
-        if held.answers.is_empty() || now.saturating_duration_since(held.since) < TAKE_OVER_AFTER {
+    fn deliver_overdue(&self, now: Instant) {
+        let mut buffered = self.buffered.lock();
+        if buffered.answers.is_empty()
+            || now.saturating_duration_since(buffered.since) < TAKE_OVER_AFTER
+        {
             return;
         }
-        let mut answers = std::mem::take(&mut held.answers);
-        drop(held);
+        let mut answers = std::mem::take(&mut buffered.answers);
+        drop(buffered);
         self.applied(&mut answers);
     }
 
@@ -449,7 +454,7 @@ mod tests {
         let (resolver, answer) = pending();
         waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         let applied = Applied { index: 5, term: 2, output: "a" };
-        let mut answers = Answers::new(Arc::clone(&waiters));
+        let mut answers = ResultBatcher::new(Arc::clone(&waiters));
         answers.give(ID, applied);
         drop(answers);
         waiters.refuse(ID, ProposeError::NoLeader);
@@ -463,7 +468,7 @@ mod tests {
         let (resolver, answer) = pending();
         waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         let applied = Applied { index: 5, term: 2, output: "a" };
-        let mut answers = Answers::new(Arc::clone(&waiters));
+        let mut answers = ResultBatcher::new(Arc::clone(&waiters));
         answers.give(ProposalId { origin: 2, ..ID }, applied);
         answers.flush();
         waiters.refuse(ProposalId { incarnation: 2, ..ID }, ProposeError::NoLeader);

@@ -12,7 +12,7 @@ use oarlock_transport::Refusal;
 use raft::eraftpb::Message;
 
 use crate::driver::inbox::input::Control;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
 use oarlock_core::util::hex::Hex;
@@ -21,16 +21,16 @@ use oarlock_wire::{Refused, SnapshotHead, SnapshotHeadError};
 
 /// How long a received snapshot waits until older entries are applied. By default, its sender waits as long for an
 /// answer (`TcpOptions::snapshot_timeout`).
-const PATIENCE: Duration = Duration::from_secs(120);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pause between two offers of a waiting snapshot to raft. It also limits how long a stopping node waits.
 const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Stores a snapshot that `from` sends, and offers it to raft. After it is stored, blocks until raft has accepted it,
-/// for at most [`PATIENCE`]. A snapshot that is stored already, because raft did not accept it in time at the last
+/// for at most [`ACCEPT_TIMEOUT`]. A snapshot that is stored already, because raft did not accept it in time at the last
 /// attempt, is not received again.
 pub(crate) fn receive(
-    shared: &Shared,
+    shared: &NodeState,
     from: u64,
     message: Message,
     len: u64,
@@ -38,9 +38,9 @@ pub(crate) fn receive(
 ) -> Result<(), Refusal> {
     let id = snapshot_id(&message);
     let (index, sender) = (id.index, shared.member_label(from));
-    let (commit, gone) =
-        shared.read(|published| (published.vitals.commit, published.gone.contains(&from)));
-    if gone {
+    let (commit, removed) =
+        shared.read(|published| (published.vitals.commit, published.removed.contains(&from)));
+    if removed {
         return Err(Refusal::Removed);
     }
     if index <= commit {
@@ -57,7 +57,7 @@ pub(crate) fn receive(
             .map_err(|error| Refusal::rejected(Chain(&error).to_string()))?;
         *shared.received.lock() = Some((id, len));
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + ACCEPT_TIMEOUT;
     while !offer(shared, from, &message)? {
         // Earlier entries are being applied (O17). After a refusal, the leader would send the whole snapshot again.
         thread::sleep(OFFER_INTERVAL);
@@ -73,7 +73,7 @@ pub(crate) fn receive(
 
 /// Offers a stored snapshot to raft. Returns whether raft has accepted it or does not need it. Otherwise it may accept
 /// it later.
-fn offer(shared: &Shared, from: u64, message: &Message) -> Result<bool, Refusal> {
+fn offer(shared: &NodeState, from: u64, message: &Message) -> Result<bool, Refusal> {
     let (reply, answer) = sync_channel(1);
     let message = Box::new(message.clone());
     shared.inbox.control(Control::SnapshotArrived { from, message, reply });
@@ -86,7 +86,7 @@ fn offer(shared: &Shared, from: u64, message: &Message) -> Result<bool, Refusal>
 }
 
 /// Waits until everything committed is applied. Returns whether it is. Ends early if the node stops.
-fn wait_applied(shared: &Shared, deadline: Instant) -> bool {
+fn wait_applied(shared: &NodeState, deadline: Instant) -> bool {
     while Instant::now() < deadline && !shared.inbox.is_closed() {
         let applied = shared.wait(Some(OFFER_INTERVAL), |published| {
             (published.vitals.applied >= published.vitals.commit).then_some(())
@@ -106,7 +106,7 @@ fn snapshot_id(message: &Message) -> SnapshotId {
 /// Content that fails once another member leads a later term. raft would ignore the snapshot, and a slow transfer would
 /// keep that of the new leader out.
 struct WhileSenderLeads<'a> {
-    shared: &'a Shared,
+    shared: &'a NodeState,
     from: u64,
     term: u64,
     content: &'a mut dyn Read,

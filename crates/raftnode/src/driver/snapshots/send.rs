@@ -14,30 +14,30 @@ use raft::eraftpb::Message;
 
 use super::pause;
 use crate::driver::inbox::input::Control;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// The largest number of snapshots that are sent at the same time (O10), as in etcd.
 const MAX_IN_FLIGHT: usize = 16;
 
 /// The snapshots that are being sent.
 #[derive(Debug, Default)]
-pub(crate) struct Sending {
+pub(crate) struct OutgoingSnapshots {
     /// How many are being sent, by index.
     indexes: BTreeMap<u64, usize>,
     /// Members whose last snapshots were not delivered.
-    failed: BTreeMap<u64, Failed>,
+    failed: BTreeMap<u64, SendFailures>,
 }
 
 /// Snapshots to one member that were not delivered.
 #[derive(Debug)]
-struct Failed {
+struct SendFailures {
     /// How many in a row.
     times: u32,
     /// When to report the last failure to raft, if it is not reported yet.
     report_at: Option<Instant>,
 }
 
-impl Sending {
+impl OutgoingSnapshots {
     /// The index of the oldest snapshot that is being sent. The entries after it must stay in the log (O26).
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.indexes.keys().next().copied()
@@ -58,7 +58,7 @@ impl Sending {
             self.failed.remove(&to);
             return true;
         }
-        let failed = self.failed.entry(to).or_insert(Failed { times: 0, report_at: None });
+        let failed = self.failed.entry(to).or_insert(SendFailures { times: 0, report_at: None });
         failed.report_at = (failed.times > 0).then(|| now + pause(failed.times));
         failed.times = failed.times.saturating_add(1);
         failed.report_at.is_none()
@@ -95,18 +95,18 @@ impl Sending {
     /// even if it is not sent at all (O10): until then raft-rs does not replicate to the follower.
     pub(crate) fn send(
         &mut self,
-        shared: &Arc<Shared>,
+        shared: &Arc<NodeState>,
         transport: &dyn Transport,
         message: &Message,
     ) {
         let (to, name) = (message.to, shared.member_label(message.to));
         let index = message.get_snapshot().get_metadata().index;
         let term = message.get_snapshot().get_metadata().term;
-        let room = self.begin(index);
+        let has_capacity = self.begin(index);
         if let Some(failed) = self.failed.get_mut(&to) {
             failed.report_at = None; // raft waits for the new one
         }
-        let mut report = Report { shared: Arc::clone(shared), to, index, ok: false };
+        let mut report = SendReport { shared: Arc::clone(shared), to, index, ok: false };
         if !shared.gate.lock().may_carry(message) {
             log::warn!(
                 id:% = Hex(shared.id), to:% = Hex(to), index;
@@ -114,14 +114,14 @@ impl Sending {
             );
             return;
         }
-        if !room {
+        if !has_capacity {
             log::warn!(
                 id:% = Hex(shared.id), to:% = Hex(to), index;
                 "member {name} has to wait for its snapshot: {MAX_IN_FLIGHT} others are being sent"
             );
             return;
         }
-        let content = Content {
+        let content = LazyContent {
             store: Arc::clone(&shared.snapshots),
             id: SnapshotId { index, term },
             opened: None,
@@ -163,13 +163,13 @@ impl Sending {
 
 /// The content of a stored snapshot. The transport's thread opens it at the first read, because the node thread must
 /// not wait for a disk (O12).
-struct Content {
+struct LazyContent {
     store: Arc<dyn SnapshotStore>,
     id: SnapshotId,
     opened: Option<Box<dyn Read + Send>>,
 }
 
-impl Read for Content {
+impl Read for LazyContent {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if let Some(content) = &mut self.opened {
             return content.read(buf);
@@ -180,14 +180,14 @@ impl Read for Content {
 }
 
 /// Reports the outcome when it is dropped, so that it is reported in every case.
-struct Report {
-    shared: Arc<Shared>,
+struct SendReport {
+    shared: Arc<NodeState>,
     to: u64,
     index: u64,
     ok: bool,
 }
 
-impl Drop for Report {
+impl Drop for SendReport {
     fn drop(&mut self) {
         let Self { to, index, ok, .. } = *self;
         let counters = &self.shared.counters;
@@ -205,30 +205,30 @@ mod tests {
 
     #[test]
     fn so_many_snapshots_are_sent_at_once_and_no_more() {
-        let mut sending = Sending::default();
+        let mut snapshots = OutgoingSnapshots::default();
         for n in 0..MAX_IN_FLIGHT as u64 {
-            assert!(sending.begin(5 + n % 3));
+            assert!(snapshots.begin(5 + n % 3));
         }
-        assert!(!sending.begin(9), "one too many");
-        sending.forget(9); // as is reported at once
-        assert_eq!(sending.oldest(), Some(5));
-        sending.forget(5);
-        assert!(sending.begin(9), "there is room again");
+        assert!(!snapshots.begin(9), "one too many");
+        snapshots.forget(9); // as is reported at once
+        assert_eq!(snapshots.oldest(), Some(5));
+        snapshots.forget(5);
+        assert!(snapshots.begin(9), "there is room again");
     }
 
     #[test]
     fn what_is_refused_again_and_again_is_sent_more_rarely() {
-        let (mut sending, start) = (Sending::default(), Instant::now());
+        let (mut snapshots, start) = (OutgoingSnapshots::default(), Instant::now());
         let at = |secs| start + Duration::from_secs(secs);
-        assert!(sending.ended(2, 5, false, start), "raft may try again at once");
-        assert!(!sending.ended(2, 5, false, start));
-        assert!(sending.next_due() == Some(at(1)) && sending.due(start).is_empty());
-        assert_eq!((sending.due(at(1)), sending.next_due()), (vec![2], None));
-        assert!(!sending.ended(2, 5, false, at(1)));
-        assert_eq!(sending.next_due(), Some(at(3)), "twice as long");
-        assert!(sending.ended(3, 5, false, at(1)), "another member has its own count");
-        assert!(sending.ended(2, 5, true, at(4)));
-        assert!(sending.due(at(100)).is_empty());
-        assert!(sending.ended(2, 5, false, at(5)), "it begins anew");
+        assert!(snapshots.ended(2, 5, false, start), "raft may try again at once");
+        assert!(!snapshots.ended(2, 5, false, start));
+        assert!(snapshots.next_due() == Some(at(1)) && snapshots.due(start).is_empty());
+        assert_eq!((snapshots.due(at(1)), snapshots.next_due()), (vec![2], None));
+        assert!(!snapshots.ended(2, 5, false, at(1)));
+        assert_eq!(snapshots.next_due(), Some(at(3)), "twice as long");
+        assert!(snapshots.ended(3, 5, false, at(1)), "another member has its own count");
+        assert!(snapshots.ended(2, 5, true, at(4)));
+        assert!(snapshots.due(at(100)).is_empty());
+        assert!(snapshots.ended(2, 5, false, at(5)), "it begins anew");
     }
 }

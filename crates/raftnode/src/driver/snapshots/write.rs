@@ -12,14 +12,14 @@ use oarlock_wire::SnapshotHead;
 
 use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
-use crate::driver::state::Shared;
+use crate::driver::state::NodeState;
 
 /// Writes a snapshot of this node's state on a new thread. Unless the node stops, the outcome is reported, as
 /// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.
 ///
 /// Without a view it writes a head without content, which announces a length of 0.
 pub(crate) fn write(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeState>,
     stop: &Arc<AtomicBool>,
     head: SnapshotHead,
     mut view: Option<Box<dyn SnapshotView>>,
@@ -63,7 +63,7 @@ pub(crate) fn write(
     }
 }
 
-impl Shared {
+impl NodeState {
     fn snapshot_failed(&self) {
         self.counters.snapshots_failed.add(1);
         self.inbox.control(Control::SnapshotFailed);

@@ -13,7 +13,7 @@ use oarlock_core::util::hex::Hex;
 use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 use parking_lot::Mutex;
 
-use super::Shared;
+use super::NodeState;
 use super::questions::MAX_BYTES;
 
 /// Answers the questions that members ask the leader: see
@@ -39,7 +39,7 @@ pub struct Question {
 #[must_use = "dropped, it says that the question was not answered"]
 pub struct Reply {
     /// `None` once answered.
-    shared: Option<Weak<Shared>>,
+    shared: Option<Weak<NodeState>>,
     to: u64,
     id: QuestionId,
 }
@@ -73,10 +73,10 @@ impl fmt::Debug for Reply {
 
 /// The questions that the owner has not answered yet.
 #[derive(Debug, Default)]
-pub(crate) struct Answers(Mutex<Open>);
+pub(crate) struct IncomingQuestions(Mutex<OpenQuestions>);
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenQuestions {
     /// Their sizes, by member and id. If one of them arrives again, the owner does not get it a second time.
     questions: BTreeMap<(u64, QuestionId), usize>,
     bytes: usize,
@@ -84,7 +84,7 @@ struct Open {
     owner: Option<Sender<Question>>,
 }
 
-impl Answers {
+impl IncomingQuestions {
     /// Starts the thread that calls the owner.
     pub(crate) fn start(&self, answerer: Answerer) -> std::io::Result<JoinHandle<()>> {
         let (sender, questions) = channel();
@@ -120,7 +120,7 @@ fn serve(questions: &Receiver<Question>, answerer: &Answerer) {
     }
 }
 
-impl Shared {
+impl NodeState {
     /// A member asks the leader's owner.
     pub(crate) fn question_arrived(self: &Arc<Self>, from: u64, question: QuestionFrame) {
         let QuestionFrame { id, data, .. } = question;
@@ -129,7 +129,7 @@ impl Shared {
         });
         let refused = {
             let mut open = self.answers.0.lock();
-            let Open { questions, bytes, owner } = &mut *open;
+            let OpenQuestions { questions, bytes, owner } = &mut *open;
             let full = questions.len() >= self.config.max_waiting_proposals
                 || !questions.is_empty() && *bytes + data.len() > MAX_BYTES;
             match owner {

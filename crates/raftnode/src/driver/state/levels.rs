@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use oarlock_core::{HeldBack, LevelStatus};
 use oarlock_membership::Levels;
 
-use super::Shared;
+use super::NodeState;
 
-impl Shared {
+impl NodeState {
     /// The levels, and the members that keep them from rising.
     pub(crate) fn level_status(&self) -> LevelStatus {
         let mut status = LevelStatus::default();

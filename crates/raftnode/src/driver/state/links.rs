@@ -9,7 +9,7 @@ use oarlock_transport::{PeerInfo, Refusal, Transport};
 use oarlock_wire::Abilities;
 use parking_lot::Mutex;
 
-use super::Shared;
+use super::NodeState;
 
 /// The limit of remembered peers. Known members are few, but any process can dial and claim any id.
 const MAX_LINKS: usize = 256;
@@ -20,7 +20,7 @@ pub(crate) struct Links(Mutex<BTreeMap<u64, Link>>);
 
 #[derive(Debug, Default)]
 struct Link {
-    refused: Option<Refused>,
+    refused: Option<LastRefusal>,
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
     /// Which start of the peer was admitted last: [`Memory::life`](crate::driver::memory::Memory).
@@ -30,7 +30,7 @@ struct Link {
 }
 
 #[derive(Debug)]
-struct Refused {
+struct LastRefusal {
     by_peer: bool,
     refusal: Refusal,
     first: Instant,
@@ -40,8 +40,8 @@ struct Refused {
 impl Links {
     fn with<T>(&self, peer: u64, change: impl FnOnce(&mut Link) -> T) -> Option<T> {
         let mut links = self.0.lock();
-        let room = links.len() < MAX_LINKS || links.contains_key(&peer);
-        room.then(|| change(links.entry(peer).or_default()))
+        let has_capacity = links.len() < MAX_LINKS || links.contains_key(&peer);
+        has_capacity.then(|| change(links.entry(peer).or_default()))
     }
 
     /// Records the abilities in a peer's hello. Handshakes run in parallel, so one of an earlier incarnation may
@@ -82,7 +82,7 @@ impl Links {
             let refused = link
                 .and_then(|link| link.refused.as_ref())
                 .filter(|refused| active.is_none_or(|since| since <= refused.last));
-            let refused = refused.map(|Refused { by_peer, refusal, first, last }| {
+            let refused = refused.map(|LastRefusal { by_peer, refusal, first, last }| {
                 let (kind, reason) = (refusal.label(), refusal.to_string());
                 RefusalStatus::new(*by_peer, kind, reason, millis(*first), millis(*last))
             });
@@ -92,7 +92,7 @@ impl Links {
     }
 }
 
-impl Shared {
+impl NodeState {
     /// A peer refused this node, or this node the peer.
     pub(crate) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
         let active = self.transport.get().and_then(|transport| transport.active_since(peer));
@@ -105,7 +105,7 @@ impl Shared {
                     && active.is_none_or(|since| since <= before.last)
             });
             let first = same.map_or(last, |before| before.first);
-            link.refused = Some(Refused { by_peer, refusal: refusal.clone(), first, last });
+            link.refused = Some(LastRefusal { by_peer, refusal: refusal.clone(), first, last });
         });
     }
 

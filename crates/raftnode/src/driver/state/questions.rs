@@ -13,7 +13,7 @@ use oarlock_core::{AskError, Busy};
 use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 use parking_lot::Mutex;
 
-use super::Shared;
+use super::NodeState;
 use crate::waiter::{Pending, Resolver, pending};
 
 /// The limit of the questions that wait, in bytes. A single one may be larger.
@@ -23,42 +23,42 @@ pub(crate) const MAX_BYTES: usize = 16 << 20;
 pub(crate) const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 
 /// The shortest time without an answer after which a question is sent again.
-const LEAST_PATIENCE: Duration = Duration::from_millis(100);
+const MIN_RESEND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The questions that wait for an answer.
 #[derive(Debug, Default)]
-pub(crate) struct Questions {
-    table: Mutex<Table>,
+pub(crate) struct OutgoingQuestions {
+    table: Mutex<QuestionTable>,
     /// Whether there are any, so that the node thread need not take the lock.
     any: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct QuestionTable {
     last: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, PendingQuestion>,
     bytes: usize,
     closed: bool,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingQuestion {
     data: Bytes,
     resolver: Resolver<Bytes, AskError>,
     deadline: Instant,
-    sent: Option<Sent>,
+    sent: Option<LastAttempt>,
 }
 
 /// The leader that was asked last, its term, and when.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct LastAttempt {
     leader: u64,
     term: u64,
     at: Instant,
 }
 
-impl Table {
-    fn take(&mut self, sequence: u64) -> Option<Waiting> {
+impl QuestionTable {
+    fn take(&mut self, sequence: u64) -> Option<PendingQuestion> {
         let waiting = self.waiting.remove(&sequence)?;
         self.bytes -= waiting.data.len();
         Some(waiting)
@@ -66,8 +66,8 @@ impl Table {
 
     /// Removes the questions whose deadline has passed, or whose caller has gone. Returns them with the
     /// reason.
-    fn expire(&mut self, now: Instant, leader: u64) -> Vec<(Waiting, AskError)> {
-        let over = |(sequence, waiting): (&u64, &Waiting)| {
+    fn expire(&mut self, now: Instant, leader: u64) -> Vec<(PendingQuestion, AskError)> {
+        let over = |(sequence, waiting): (&u64, &PendingQuestion)| {
             (waiting.deadline <= now || !waiting.resolver.is_awaited()).then_some(*sequence)
         };
         let over: Vec<u64> = self.waiting.iter().filter_map(over).collect();
@@ -85,15 +85,15 @@ impl Table {
         leader: u64,
         term: u64,
         now: Instant,
-        patience: Duration,
+        resend_interval: Duration,
     ) -> Vec<(u64, Bytes)> {
         let mut due = Vec::new();
         for (sequence, waiting) in &mut self.waiting {
             let asked = waiting.sent.is_some_and(|sent| {
-                (sent.leader, sent.term) == (leader, term) && now < sent.at + patience
+                (sent.leader, sent.term) == (leader, term) && now < sent.at + resend_interval
             });
             if !asked {
-                waiting.sent = Some(Sent { leader, term, at: now });
+                waiting.sent = Some(LastAttempt { leader, term, at: now });
                 due.push((*sequence, waiting.data.clone()));
             }
         }
@@ -101,7 +101,7 @@ impl Table {
     }
 }
 
-impl Questions {
+impl OutgoingQuestions {
     /// Whether questions wait.
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
@@ -126,7 +126,7 @@ impl Questions {
                 table.last += 1;
                 let sequence = table.last;
                 table.bytes += data.len();
-                let waiting = Waiting { data, resolver, deadline, sent: None };
+                let waiting = PendingQuestion { data, resolver, deadline, sent: None };
                 table.waiting.insert(sequence, waiting);
                 self.any.store(true, Ordering::Relaxed);
                 return;
@@ -142,7 +142,7 @@ impl Questions {
             table.closed = true;
             std::mem::take(&mut table.waiting)
         };
-        for Waiting { resolver, .. } in waiting.into_values() {
+        for PendingQuestion { resolver, .. } in waiting.into_values() {
             resolver.resolve(Err(AskError::Stopped));
         }
     }
@@ -163,13 +163,13 @@ impl Questions {
             Unanswered::TooLarge => AskError::TooLargeForLeader,
             _ => AskError::Unanswered { leader: from },
         });
-        if let Some(Waiting { resolver, .. }) = waiting {
+        if let Some(PendingQuestion { resolver, .. }) = waiting {
             resolver.resolve(answer);
         }
     }
 }
 
-impl Shared {
+impl NodeState {
     /// Asks the leader's owner.
     pub(crate) fn ask(
         self: &std::sync::Arc<Self>,
@@ -192,12 +192,12 @@ impl Shared {
         let (leader, term) =
             self.read(|published| (published.vitals.leader, published.vitals.term));
         let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
-        let patience = (self.config.election_timeout() / 2).max(LEAST_PATIENCE);
+        let resend_interval = (self.config.election_timeout() / 2).max(MIN_RESEND_INTERVAL);
         let (mut over, due) = {
             let mut table = self.questions.table.lock();
             let mut over = table.expire(now, leader);
             let due = match reads {
-                Some(true) => table.due(leader, term, now, patience),
+                Some(true) => table.due(leader, term, now, resend_interval),
                 Some(false) => {
                     table.bytes = 0;
                     let all = std::mem::take(&mut table.waiting).into_values();
@@ -209,7 +209,7 @@ impl Shared {
             self.questions.any.store(!table.waiting.is_empty(), Ordering::Relaxed);
             (over, due)
         };
-        for (Waiting { resolver, .. }, error) in over.drain(..) {
+        for (PendingQuestion { resolver, .. }, error) in over.drain(..) {
             resolver.resolve(Err(error));
         }
         for (sequence, data) in due {
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn questions_that_wait_are_bounded() {
-        let questions = Questions::default();
+        let questions = OutgoingQuestions::default();
         let later = Instant::now() + Duration::from_secs(60);
         let ask = |bytes: usize| {
             let (resolver, answer) = pending();
@@ -267,13 +267,13 @@ mod tests {
     /// A question is sent to each leader once, and again when its answer takes long.
     #[test]
     fn a_question_is_sent_again_to_a_new_leader_or_after_a_while() {
-        let questions = Questions::default();
-        let (now, patience) = (Instant::now(), Duration::from_secs(1));
+        let questions = OutgoingQuestions::default();
+        let (now, resend_interval) = (Instant::now(), Duration::from_secs(1));
         let (resolver, answer) = pending();
-        questions.register("?".into(), now + 9 * patience, 3, resolver);
+        questions.register("?".into(), now + 9 * resend_interval, 3, resolver);
         let due = |leader, term, seconds| {
             let now = now + Duration::from_secs(seconds);
-            questions.table.lock().due(leader, term, now, patience).len()
+            questions.table.lock().due(leader, term, now, resend_interval).len()
         };
         assert_eq!([due(2, 5, 0), due(2, 5, 0), due(2, 5, 1), due(2, 5, 1)], [1, 0, 1, 0]);
         assert_eq!([due(3, 6, 1), due(3, 6, 1)], [1, 0]);

@@ -6,23 +6,23 @@ use oarlock_membership::{Member, same_url};
 
 /// What [`NodeBuilder::moved_members`](crate::NodeBuilder::moved_members) was given.
 #[derive(Clone)]
-pub(crate) struct Moves(pub(crate) Arc<NewUrls>);
+pub(crate) struct UrlOverrides(pub(crate) Arc<NewUrls>);
 
 type NewUrls = dyn Fn(&Member) -> Vec<String> + Send + Sync;
 
-impl Default for Moves {
+impl Default for UrlOverrides {
     fn default() -> Self {
         Self(Arc::new(|_| Vec::new()))
     }
 }
 
-impl std::fmt::Debug for Moves {
+impl std::fmt::Debug for UrlOverrides {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Moves").finish_non_exhaustive()
     }
 }
 
-impl Moves {
+impl UrlOverrides {
     /// The URLs to which a member has moved; empty if it has not.
     pub(crate) fn new_urls(&self, member: &Member) -> Vec<String> {
         self.0(member)

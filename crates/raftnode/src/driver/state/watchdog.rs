@@ -9,12 +9,12 @@ use std::{io, thread};
 use oarlock_core::Stalled;
 use oarlock_core::util::hex::Hex;
 
-use super::Shared;
+use super::NodeState;
 use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
 
 /// Ends the watching thread when it is dropped.
-pub(crate) struct Watcher(Arc<Shared>);
+pub(crate) struct Watcher(Arc<NodeState>);
 
 impl Drop for Watcher {
     fn drop(&mut self) {
@@ -22,7 +22,7 @@ impl Drop for Watcher {
     }
 }
 
-impl Shared {
+impl NodeState {
     /// Starts a thread that watches the node thread's writes, unless time passes only by ticks.
     pub(crate) fn watch_inline_writes(self: &Arc<Self>) -> io::Result<Watcher> {
         let (shared, timeout) = (Arc::clone(self), self.config.election_timeout());
