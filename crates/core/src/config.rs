@@ -25,7 +25,7 @@ pub(crate) const LEASE_SLACK: u32 = 5;
 pub enum WriteMode {
     /// The node thread writes while this node is the only member. That saves a switch between threads, and there is no
     /// member that needs heartbeats. When another member is added, a writer thread takes over for good, because
-    /// heartbeats must not wait for a disk (O12).
+    /// heartbeats must not wait for a disk.
     #[default]
     Auto,
     /// A separate thread writes from the start, so that ticks and requests never wait for the disk.
@@ -35,7 +35,8 @@ pub enum WriteMode {
 /// The configuration of a node. [`Config::new`] has etcd's defaults. Each method changes one setting, and gives the
 /// reason for its default.
 ///
-/// The section *Limits* on the crate's front page lists the limits in bytes and counts, with what happens at each.
+/// [The guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide.md#limits) lists the limits in bytes and
+/// counts, with what happens at each.
 ///
 /// ```
 /// use std::time::Duration;
@@ -236,8 +237,9 @@ impl Config {
         self
     }
 
-    /// Whether the thread that brings a little work to an idle node does that work itself, in place of waking the node
-    /// thread (O43). A lone read or proposal in a cluster then wakes fewer threads. Defaults to `false`.
+    /// Caller-runs: whether a thread that brings a little work to an idle node runs the node's event loop itself, in
+    /// place of waking the node thread. A lone read or proposal in a cluster then wakes fewer threads. Defaults to
+    /// `false`.
     ///
     /// Such threads are the transport's readers, the log's writer, and the callers of
     /// `propose_many`, `read_index`, `read_lease` and `confirm_leadership`. They
@@ -245,6 +247,7 @@ impl Config {
     /// `Results`, wakers and the methods of the [`Transport`](oarlock_transport::Transport). So
     /// hold no lock that these callbacks need while you call those methods, or while your transport delivers a
     /// message: that can deadlock.
+    #[doc(alias = "caller_runs")]
     pub const fn shared_passes(mut self, shared: bool) -> Self {
         self.0.shared_passes = shared;
         self
@@ -259,24 +262,24 @@ impl Config {
     }
 
     /// Entries that are kept although a snapshot covers them, so that followers that are a little behind need no
-    /// snapshot (O26), up to [`snapshot_catchup_bytes`](Self::snapshot_catchup_bytes). Defaults to 5,000, as in etcd:
-    /// half of what comes between two snapshots.
+    /// snapshot, up to [`snapshot_catchup_bytes`](Self::snapshot_catchup_bytes). Defaults to 5,000, as in etcd: half of
+    /// what comes between two snapshots.
     pub const fn snapshot_catchup_entries(mut self, entries: u64) -> Self {
         self.0.snapshot_catchup_entries = entries;
         self
     }
 
-    /// Bytes of the entries that are kept for followers to catch up with, although a snapshot covers them (O26).
-    /// Defaults to 16 MiB, half of what comes between two snapshots. If the snapshot is larger, as much as its size is
-    /// kept: a follower that lacks more than that is served sooner by the snapshot.
+    /// Bytes of the entries that are kept for followers to catch up with, although a snapshot covers them. Defaults to
+    /// 16 MiB, half of what comes between two snapshots. If the snapshot is larger, as much as its size is kept: a
+    /// follower that lacks more than that is served sooner by the snapshot.
     pub const fn snapshot_catchup_bytes(mut self, bytes: u64) -> Self {
         self.0.snapshot_catchup_bytes = bytes;
         self
     }
 
     /// Bytes of entries that a leader keeps for a member to which it has sent a snapshot, so that the member can go on
-    /// from the log however long its restore takes (O39). A member that falls further behind, or can no longer be
-    /// reached, needs another snapshot. Defaults to 1 GiB: 100 seconds of writes at 10 MB/s.
+    /// from the log however long its restore takes. A member that falls further behind, or can no longer be reached,
+    /// needs another snapshot. Defaults to 1 GiB: 100 seconds of writes at 10 MB/s.
     ///
     /// The member itself first fills its log with 16 times [`max_apply_backlog`](Self::max_apply_backlog). If the state
     /// machine keeps its own data, this budget also serves every follower that answers and lags.
@@ -313,8 +316,8 @@ impl Config {
         self
     }
 
-    /// The seed of everything random in the core, which is election timeouts. By default it is made of the birth id of
-    /// the data directory and the number of its starts, so that members differ.
+    /// The seed of everything random in the core, which is election timeouts. By default it is made of the id of the
+    /// data directory and the number of its starts, so that members differ.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.0.seed = Some(seed);
         self
@@ -323,15 +326,15 @@ impl Config {
     /// The [levels](oarlock_wire::levels) that this member says it can read, at most.
     ///
     /// A cluster's levels rise once every member says that it reads the next ones, and then the version before can no
-    /// longer start on its data. Cap one member at the levels in force, and the whole cluster keeps the way back open.
+    /// longer start on its data. Cap one member at the levels in force, and the whole cluster can still be rolled back.
     /// A cap below what the member's log holds already has no effect.
     ///
-    /// Defaults to everything that the program reads, if its state machine has levels or
-    /// [its own data](crate::StateMachine::keeps_own_data), or with a profile,
-    /// [`max_learners`](Self::max_learners) or a [`comparison_interval`](Self::comparison_interval). Otherwise defaults
-    /// to 0 and 0, so that a new version of this crate does not close the way back unasked. Set [`Levels::ALL`] on
-    /// every member for `add_voter`, `demote` and changes
-    /// with a condition, and if the cluster was [founded](oarlock_membership::Cluster::founded_at) at a higher level.
+    /// Defaults to everything that the program reads, if its state machine has levels or [its own
+    /// data](crate::StateMachine::keeps_own_data), or with a profile, [`max_learners`](Self::max_learners) or a
+    /// [`comparison_interval`](Self::comparison_interval). Otherwise defaults to 0 and 0, so that a new version of the
+    /// library does not prevent a rollback unasked. Set [`Levels::ALL`] on every member for `add_voter`, `demote` and
+    /// changes with a condition, and if the cluster was [founded](oarlock_membership::Cluster::founded_at) at a higher
+    /// level.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.0.max_levels = Some(levels);
         self
@@ -341,9 +344,9 @@ impl Config {
     /// [the cluster's limit](oarlock_membership::Cluster::max_learners), which is 1, as in etcd: each learner that
     /// catches up takes a snapshot's worth of the leader's disk and network.
     ///
-    /// The entry carries the limit, so members with different values still agree on its result (L12). A value
-    /// other than the cluster's limit needs [library level 4](oarlock_wire::levels::LEARNER_LIMITS); below it, requests fail
-    /// with [`ChangeMembersError::Level`](crate::ChangeMembersError::Level).
+    /// The entry carries the limit, so members with different values still agree on its result. A value other than the
+    /// cluster's limit needs [library level 4](oarlock_wire::levels::LEARNER_LIMITS); below it, requests fail with
+    /// [`ChangeMembersError::Level`](crate::ChangeMembersError::Level).
     pub const fn max_learners(mut self, learners: u64) -> Self {
         self.0.max_learners = Some(learners);
         self
@@ -427,6 +430,7 @@ impl Config {
 
     /// The largest message that raft can make, of one large request or many small ones, in bytes.
     #[doc(hidden)]
+    #[must_use]
     pub fn largest_message(&self) -> u64 {
         /// More than an append of one entry takes beside the entry's data.
         const HEAD: u64 = 1 << 10;

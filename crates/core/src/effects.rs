@@ -46,17 +46,17 @@ impl Effects {
     }
 }
 
-/// The work that waits for nothing. The role comes first (O1), the rest in any order.
+/// The work that waits for nothing. The role comes first, the rest in any order.
 #[derive(Debug, Default)]
 pub struct Now {
     /// A change of term, role or leader.
     pub role: Option<RoleChange>,
     /// The index now known to be committed, if it is new: that of the last committed entry, or of the snapshot. It is
-    /// durable on this member. Never 0 (O28).
+    /// durable on this member. Never 0.
     pub committed: Option<u64>,
-    /// Reads whose round was confirmed. They can be served when their index is applied (O2, O24).
+    /// Reads whose round was confirmed. They can be served when their index is applied.
     pub reads: Option<ReadsConfirmed>,
-    /// Messages of a leader whose own term is durable. They can be sent while it writes to disk (O4, O15).
+    /// Messages of a leader whose own term is durable. They can be sent while it writes to disk.
     pub messages: Vec<Message>,
 }
 
@@ -68,7 +68,7 @@ impl Now {
     }
 }
 
-/// The data to write as one atomic unit: install, entries, hard state, in this order (O5).
+/// The data to write as one atomic unit: install, entries, hard state, in this order.
 ///
 /// If the log cannot take that much at once, the entries may be split, as long as each part leaves a log that boots:
 /// the new term is written with the first part, and the commit index never exceeds the entries written so far.
@@ -79,15 +79,15 @@ impl Now {
 pub struct Persist {
     /// raft-rs's number of the Ready, by which stages are reported.
     pub number: u64,
-    /// The mark of a leader's snapshot, whose file is on disk already (O25). It replaces the whole log.
+    /// The mark of a leader's snapshot, whose file is on disk already. It replaces the whole log.
     pub install: Option<SnapshotMark>,
     /// The entries to append. The first may overwrite an earlier entry, which also removes all after it. Shared with
     /// the tail cache.
     pub entries: Arc<Vec<Entry>>,
     /// Term, vote and commit index, if they changed.
     pub hard_state: Option<HardState>,
-    /// Whether the stage must be durable before it is reported. If not, only the commit index changed, and it
-    /// covers no further conf change (O44).
+    /// Whether the stage must be durable before it is reported. If not, only the commit index changed, and it covers no
+    /// further conf change.
     pub must_sync: bool,
 }
 
@@ -116,17 +116,17 @@ pub fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + 64
 }
 
-/// The work that has to wait until stage `number` is durable *and* the core knows that (O7, O16).
+/// The work that has to wait until stage `number` is durable *and* the core knows that.
 #[derive(Debug, Default)]
 pub struct AfterPersist {
     /// The number of the persist stage.
     pub number: u64,
-    /// All messages of a follower or candidate, and those of a leader whose own term is not durable yet (O15).
+    /// All messages of a follower or candidate, and those of a leader whose own term is not durable yet.
     pub messages: Vec<Message>,
-    /// The index of a conf change that must also be applied before the messages are sent (O7). They may be votes or
-    /// requests for votes, which would otherwise be counted in the configuration that the change replaces.
+    /// The index of a conf change that must also be applied before the messages are sent. They may be votes or requests
+    /// for votes, which would otherwise be counted in the configuration that the change replaces.
     pub await_change: Option<u64>,
-    /// The snapshot that the state machine has to restore then. Its mark is durable (O5).
+    /// The snapshot that the state machine has to restore then. Its mark is durable.
     pub restore: Option<Restore>,
 }
 
@@ -155,12 +155,12 @@ impl Restore {
     }
 }
 
-/// Entries that can be applied: they are committed, and durable on this member (O3). Apply them in order, after all
-/// earlier ones. First pass each conf change among them to
+/// Entries that can be applied: they are committed, and durable on this member. Apply them in order, after all earlier
+/// ones. First pass each conf change among them to
 /// [`Core::handle_change_committed`](crate::Core::handle_change_committed).
 #[derive(Debug, Default)]
 pub struct ApplyStage {
-    /// Committed entries.
+    /// Consecutive committed entries; may be empty.
     pub entries: Vec<Entry>,
 }
 
@@ -175,7 +175,7 @@ impl ApplyStage {
 /// A change of term, role or leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoleChange {
-    /// The present values.
+    /// Term, role and leader after the change.
     pub vitals: Vitals,
     /// Whether a leader is known that was not known before. The same leader counts again if it was lost in between.
     pub new_leader: bool,
@@ -213,7 +213,7 @@ pub struct MembersApplied {
     pub cluster: Arc<Cluster>,
     /// raft's configuration after the change.
     pub conf_state: ConfState,
-    /// The birth ids that members have published, by member.
+    /// The data directory ids that members have published, by member.
     pub births: BTreeMap<u64, u64>,
     /// Whether anything changed.
     pub changed: bool,
@@ -245,28 +245,28 @@ impl MembersApplied {
 pub enum Event {
     /// A proposal of this node ended without a result.
     Refused {
-        /// The proposal.
+        /// The id of the proposal, by which its caller is found.
         id: ProposalId,
-        /// The reason.
+        /// The error to give to that caller.
         error: ProposeError,
     },
     /// Send this proposal to the leader, once.
     Forward {
-        /// The leader.
+        /// The id of the leader.
         to: u64,
-        /// The proposal.
+        /// The proposal, with the term for which it is forwarded.
         forward: Forward,
     },
     /// Answer a forwarded proposal.
     ForwardReply {
         /// The member that forwarded it.
         to: u64,
-        /// The answer.
+        /// The index at which it was appended, or why it was not.
         reply: ForwardReply,
     },
-    /// A change of the members that this node proposed is applied, and the next one can be proposed (O8).
+    /// A change of the members that this node proposed is applied, and the next one can be proposed.
     Members {
-        /// The proposal.
+        /// The id of the proposal, by which its caller is found.
         id: ProposalId,
         /// The members after the change, or why they did not change.
         result: Result<Arc<Cluster>, ChangeMembersError>,
@@ -274,7 +274,7 @@ pub enum Event {
     /// In its last answer to this leader, a voter's promise became too short for a lease, or long enough again. Lease
     /// reads need a majority that promises enough. There is no event for voters whose promise was always long enough.
     Promise {
-        /// The voter.
+        /// The id of the voter that gave the promise.
         by: u64,
         /// How long it withholds its vote.
         promise: Duration,
@@ -291,7 +291,7 @@ pub enum Event {
     /// A follower answers this leader's heartbeats, but has accepted none of the missing entries for five election
     /// timeouts; or that has ended.
     FollowerStuck {
-        /// The follower.
+        /// The id of the follower.
         id: u64,
         /// For how long; `None` when it accepts entries again, or no longer answers at all.
         since: Option<Duration>,
@@ -302,13 +302,13 @@ pub enum Event {
     SnapshotWanted(SnapshotWish),
     /// This node's log has lost entries that it had acknowledged. It no longer takes part in the cluster.
     Quarantined(Quarantine),
-    /// An applied change removed this node (O19). Stop driving it, send its last messages, and stop.
+    /// An applied change removed this node. Stop driving it, send its last messages, and stop.
     Removed,
     /// After this entry, the members differ from raft's configuration. End the node.
     Disagreement {
-        /// The entry.
+        /// The index of the conf change or snapshot after which they differ.
         index: u64,
-        /// How they differ.
+        /// A description of the difference, for the log.
         reason: String,
     },
 }

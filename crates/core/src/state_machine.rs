@@ -1,4 +1,4 @@
-//! The state machine: the only trait that users of this crate have to implement.
+//! The state machine: the only trait that users of a node have to implement.
 
 use std::io;
 
@@ -26,7 +26,7 @@ impl<'a> Committed<'a> {
     }
 }
 
-/// The result of an applied proposal, and its place in the log.
+/// The result of an applied proposal, and its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied<R> {
     /// The entry's index.
@@ -118,7 +118,7 @@ pub trait StateMachine: Send + 'static {
     /// The result of applying an entry, which its proposer gets if it proposed on this node.
     type Output: Send + 'static;
 
-    /// Applies one entry: application entries only, each once, in the order of the log (O22, O23).
+    /// Applies one entry: application entries only, each once, in the order of the log.
     ///
     /// An invalid request is no error, because every member has the entry in its log. Return an `Output` that describes
     /// the problem.
@@ -140,7 +140,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Whether the node is to call [`end_batch`](Self::end_batch). The answer must not change. Defaults to `false`: an
-    /// output may then reach its proposer as soon as [`apply`](Self::apply) has returned it.
+    /// output may then reach its proposer as soon as [`apply`](Self::apply) has returned it. Batches are opt-in,
+    /// because holding outputs until a batch ends lets a slow entry delay the answers before it.
     fn applies_in_batches(&self) -> bool {
         false
     }
@@ -150,7 +151,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// A state machine in a database begins a transaction with the first entry of a batch, and commits it here,
     /// together with the index for [`applied_index`](Self::applied_index). No output of the batch reaches its proposer,
-    /// and no linearizable read that has to see the batch is confirmed, before this has returned (O34).
+    /// and no linearizable read that has to see the batch is confirmed, before this has returned.
     /// [`snapshot`](Self::snapshot), [`restore`](Self::restore) and [`fingerprint`](Self::fingerprint) are called only
     /// between batches.
     ///
@@ -177,7 +178,7 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the state by what [`SnapshotView::write_to`] wrote on this or another member.
     ///
     /// Read `content` to its end before you discard the old state. It is verified while it is read, so an error may
-    /// come late. Reading also fails once the node stops: return that error, and the next start restores again (O46).
+    /// come late. Reading also fails once the node stops: return that error, and the next start restores again.
     ///
     /// # Errors
     /// Damage ends the node with [`NodeError::Restore`](crate::NodeError::Restore).
@@ -223,7 +224,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Stores `index` as the applied index, and makes it durable with everything that was applied or restored. After
     /// any later crash, [`applied_index`](Self::applied_index) must be at least `index`, because the log up to there is
-    /// released (O36). `index` may be beyond the last command, since the log has other entries too.
+    /// released. `index` may be beyond the last command, since the log has other entries too.
     ///
     /// The index may be stored already, without a sync. Beware of databases that skip the sync of a commit that changes
     /// nothing.
@@ -262,7 +263,8 @@ pub trait StateMachine: Send + 'static {
     /// the level of a state machine that has never changed the form of its commands and snapshots.
     ///
     /// To add a new form of a command or of the snapshot: read both forms, return a higher number here, and write the
-    /// new form only at that level. The README shows how, under *Changing commands or snapshots*.
+    /// new form only at that level. [The
+    /// guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide.md#changing-commands-or-snapshots) shows how.
     fn max_level(&self) -> u32 {
         0
     }
@@ -274,9 +276,9 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// `level` is in force, because every member reads it. Called when the node starts, before each
-    /// [`restore`](Self::restore), whose content was written at this level, and when the cluster rises, always between
-    /// two entries. From then on [`snapshot`](Self::snapshot) may write the form of this level, and proposers may use
-    /// its commands. Commands of lower levels can still follow. The default does nothing.
+    /// [`restore`](Self::restore), whose content was written at this level, and when the cluster's level is raised,
+    /// always between two entries. From then on [`snapshot`](Self::snapshot) may write the form of this level, and
+    /// proposers may use its commands. Commands of lower levels can still follow. The default does nothing.
     fn level_changed(&mut self, level: u32) {
         let _ = level;
     }
@@ -288,7 +290,7 @@ pub trait StateMachine: Send + 'static {
     }
 }
 
-/// Flushes a state machine that keeps its own data, and checks that it has stored the index (O36).
+/// Flushes a state machine that keeps its own data, and checks that it has stored the index.
 pub fn flush_checked(machine: &mut impl StateMachine, index: u64) -> Result<(), ApplyError> {
     machine.flush(index)?;
     match machine.applied_index() {

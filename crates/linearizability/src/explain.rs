@@ -22,7 +22,7 @@ const CAUSES: usize = 8;
 /// Calls whose answers no order explains, whenever the other calls take effect, or if they never do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contradiction {
-    /// Their places in the history, in the order in which they were made.
+    /// Their indexes in the history, in the order in which they were made.
     pub calls: Vec<usize>,
     /// Whether each of them is needed. If not, the time ran out before the others were left out.
     pub shortest: bool,

@@ -4,7 +4,7 @@ use crate::misfit::{Misfit, follow};
 use crate::{Call, CheckError, Contradiction, Limits, SequentialModel, check, explain, parts};
 
 /// As [`check`], for a history of which `order` probably explains every answer: the order of a replicated log, for
-/// example, with each read where its state was. It lists places in the history.
+/// example, with each read where its state was. It lists indexes into the history.
 ///
 /// A right guess takes linear time, however many calls were made at once or never answered. A wrong guess never changes
 /// the result: the calls around the first one that it does not explain are looked at first, and then everything.
@@ -27,6 +27,7 @@ pub fn check_guess<M: SequentialModel>(
 /// The fewest calls that no order explains, looked for around a call that does not fit the known one. `None` proves
 /// nothing.
 #[doc(hidden)]
+#[must_use]
 pub fn around<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],

@@ -63,8 +63,8 @@
 //! The worst case remains exponential in the number of concurrent calls on keys that belong together. [`Limits`] bound
 //! it: a check that reaches them ends as [`CheckError::OutOfTime`] or [`CheckError::OutOfMemory`], and says nothing
 //! about the history. The 5000 calls of sixteen clients take less than a second if transactions join at most two keys,
-//! even if a tenth of the calls has no answer (`tests/sim/linearizability`, unoptimised). If transactions join four
-//! keys, so many unanswered calls can leave 2500 calls undecided.
+//! even if a tenth of the calls has no answer (in an unoptimised build). If transactions join four keys, so many
+//! unanswered calls can leave 2500 calls undecided.
 //!
 //! If the system reports an order of its own, such as that of a log, pass it to [`check_guess`]. If that order explains
 //! all answers, the check takes linear time.
@@ -229,7 +229,7 @@ pub enum CheckError {
     OutOfTime {
         /// The calls that were being checked.
         calls: usize,
-        /// The limit.
+        /// The time that the search was given: [`Limits::time`].
         time: Duration,
     },
     /// Undecided: there were too many configurations. Check fewer calls at once, or spread them over more keys.
@@ -239,13 +239,13 @@ pub enum CheckError {
     OutOfMemory {
         /// The calls that were being checked.
         calls: usize,
-        /// The limit.
+        /// How many it could remember: [`Limits::configurations`].
         configurations: usize,
     },
     /// The history is invalid: this call was answered before it was made.
     #[error("call {call} was answered before it was made: its times are not of one clock")]
     Times {
-        /// Its place in the history.
+        /// Its index in the history.
         call: usize,
     },
 }

@@ -14,7 +14,7 @@ use crate::{Done, Precedence, SequentialModel};
 pub struct MapModel<K, V>(PhantomData<fn() -> (K, V)>);
 
 impl<K, V> MapModel<K, V> {
-    /// The model.
+    /// A model of a map without keys.
     #[must_use]
     pub const fn new() -> Self {
         Self(PhantomData)
@@ -36,7 +36,7 @@ pub enum MapOperation<K, V> {
     Write(Vec<(K, Option<V>)>),
     /// Writes or deletes keys if others, or the same, hold what is expected.
     Swap {
-        /// The expected values.
+        /// The values that the keys must hold for the swap to happen.
         expect: Vec<(K, Option<V>)>,
         /// The values to write if all expected values are there.
         write: Vec<(K, Option<V>)>,

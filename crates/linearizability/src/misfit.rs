@@ -9,7 +9,7 @@ use crate::{Call, SequentialModel};
 /// An answer that an order does not explain.
 #[derive(Debug)]
 pub struct Misfit<A> {
-    /// The call, by its place in the history.
+    /// The call, by its index in the history.
     pub(super) call: usize,
     /// What its answer should have come from: the last changes of its keys, or the call that it should come after.
     pub(super) causes: Vec<usize>,

@@ -9,7 +9,7 @@ use crate::{Call, Done, Limits, Precedence, SequentialModel};
 /// A call, as it takes part in one search: with an answer or without, whatever the history has.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part {
-    /// Its place in the history.
+    /// Its index in the history.
     pub(super) call: usize,
     pub(super) called: Duration,
     pub(super) answered: Option<Duration>,
@@ -34,7 +34,7 @@ pub(super) enum End {
 /// configurations with the same place and state, the one with fewer calls in both lists can do all that the other can.
 #[derive(Clone, Debug)]
 struct Configuration {
-    /// Place in `answers`.
+    /// Index into `answers`.
     next: usize,
     /// Number of the state.
     state: u32,
@@ -50,7 +50,7 @@ struct Configuration {
 /// The lists `must` and `used` of a configuration.
 type Lists = (Vec<u32>, Vec<u32>);
 
-/// One search. Calls are known by their place in `calls`.
+/// One search. Calls are known by their index in `calls`.
 pub(super) struct OrderSearch<'a, M: SequentialModel> {
     model: &'a M,
     history: &'a [Call<M::Operation, M::Answer>],

@@ -92,7 +92,7 @@ pub enum SnapshotError {
     /// The snapshot is damaged. Use an older one, or get one from a peer.
     #[error("snapshot {id} is damaged: {detail}")]
     Corrupt {
-        /// The snapshot.
+        /// The damaged snapshot.
         id: SnapshotId,
         /// The store's description of the damage.
         detail: String,
@@ -120,6 +120,7 @@ pub enum SnapshotError {
 impl SnapshotError {
     /// Wraps an error of the operating system during the operation `op`.
     #[doc(hidden)]
+    #[must_use]
     pub fn io(op: &'static str, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull
@@ -152,7 +153,7 @@ pub enum HeaderError {
     /// The step of a comparison cannot be decoded.
     #[error("a comparison does not decode: {0}")]
     Comparison(String),
-    /// The entry has a context, which this crate's nodes never write.
+    /// The entry has a context, which Oarlock's nodes never write.
     #[error("the entry has a context")]
     Context,
 }

@@ -177,6 +177,7 @@ impl MemStore {
 
     /// The parts of the state that cost nothing to copy: the simulator asks for them with each message.
     #[doc(hidden)]
+    #[must_use]
     pub fn extent(&self) -> Extent {
         let log = &self.inner.lock().current;
         let hard_state = log.hard_state.clone();

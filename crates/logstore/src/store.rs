@@ -1,7 +1,7 @@
 //! The storage traits: what a node needs from a durable log and from a snapshot store.
 //!
 //! One thread writes a [`LogStore`], and others read it through [`LogReader`]s. The trait is independent of raft-rs's
-//! `Storage`, which panics on most errors; [`LogView`] connects the two.
+//! `Storage`, which panics on most errors; `LogView` of `oarlock-core` connects the two.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -140,17 +140,17 @@ fn fitting(entries: &[Entry], limit: u64) -> usize {
 /// A durable log, for its only writer.
 ///
 /// Implement it to keep the log in a store of your own. The suite `testing::log_store` (feature `testing`) checks this
-/// contract, and `examples/own_store.rs` is an implementation that runs it. [`LogState::after`] checks a batch and
-/// computes the next state, [`encoding`] turns state and entries into bytes, and `SnapshotFiles` (feature `wal`) keeps
-/// the snapshots beside such a log.
+/// contract, and the example `own_store` of `oarlock-raftnode` is an implementation that runs it. [`LogState::after`]
+/// checks a batch and computes the next state, [`encoding`] turns state and entries into bytes, and `SnapshotFiles`
+/// (feature `wal`) keeps the snapshots beside such a log.
 ///
 /// * `append` is atomic, and what it wrote is readable at once, through every reader, but not yet durable;
-/// * once `sync` returns `Ok`, everything appended before survives power loss (W1);
-/// * after a crash the log holds a prefix of the appended batches, at least up to the last sync (W2);
+/// * once `sync` returns `Ok`, everything appended before survives power loss;
+/// * after a crash the log holds a prefix of the appended batches, at least up to the last sync;
 /// * a failed write or sync poisons the log for good: every later `append` and `sync` returns [`LogError::Poisoned`],
-///   because the contents of the disk are unknown (O13). Opening the log again recovers it.
+///   because the contents of the disk are unknown. Opening the log again recovers it.
 ///
-/// The log never reduces term, vote, commit index and marks by itself (O27). The caller must not write lower ones.
+/// The log never reduces term, vote, commit index and marks by itself. The caller must not write lower ones.
 pub trait LogStore: Send + 'static {
     /// The present state of the log, durable or not.
     ///
@@ -177,11 +177,11 @@ pub trait LogStore: Send + 'static {
     /// Makes everything appended so far durable.
     ///
     /// # Errors
-    /// Any failure poisons the log for good and is never retried (O13).
+    /// Any failure poisons the log for good and is never retried.
     fn sync(&mut self) -> Result<(), LogError>;
 
     /// Allows the log to free the storage of entries below `before`. It may keep more. The caller must have made a mark
-    /// at `before - 1` or later durable (O6).
+    /// at `before - 1` or later durable.
     ///
     /// # Errors
     /// As for [`append`](Self::append), and [`LogError::NoMark`] if no durable mark covers what would be freed.
@@ -208,7 +208,7 @@ pub trait LogReader: Send + Sync + 'static {
 
     /// The term of an entry, of the newest mark's index, or of the entry before the first if it is known.
     ///
-    /// The answer must come from memory, because the node thread asks, and must not wait for a disk (O12). Terms never
+    /// The answer must come from memory, because the node thread asks, and must not wait for a disk. Terms never
     /// decrease along a log, so it is enough to store where each term begins.
     ///
     /// # Errors

@@ -43,7 +43,7 @@ impl StateMachine for Counter {
     }
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
-        // Commands of both levels are valid at any level, because older ones can follow the rise in the log.
+        // Commands of both levels are valid at any level, because older ones can follow the upgrade in the log.
         if entry.data == RESET {
             (self.count, self.resets) = (0, self.resets + 1);
         } else {

@@ -1,8 +1,8 @@
 //! A log store of your own: implement two traits, and run the conformance suite on them.
 //!
-//! The crate provides the rest. `LogState::after` checks a batch and computes the next state, `encoding` turns state
-//! and entries into bytes, and `SnapshotFiles` keeps the snapshots. A map in memory stands for the database here. The
-//! project `docs/examples/redb-log` in the repository has the same structure on a real one.
+//! `oarlock-raftnode` provides the rest. `LogState::after` checks a batch and computes the next state, `encoding` turns
+//! state and entries into bytes, and `SnapshotFiles` keeps the snapshots. A map in memory stands for the database here.
+//! The project `docs/examples/redb-log` in the repository has the same structure on a real one.
 //!
 //! ```sh
 //! cargo run -p oarlock-raftnode --features testing --example own_store

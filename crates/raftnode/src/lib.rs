@@ -54,8 +54,11 @@ pub use oarlock_wire::{
     WindowError, levels,
 };
 
-/// Prepares a log so that a node can start from it: [`boot`](bootstrap::boot) checks it, and writes what a new member
-/// needs.
+/// Prepares a log so that a node can start from it.
+///
+/// Call [`boot`](bootstrap::boot) once, before raft-rs sees the log. It writes everything that a new member needs in
+/// one synced batch, so a crash at any time leaves a log that can be booted. It also checks everything on which raft-rs
+/// would panic. Each fault is a [`BootError`](bootstrap::BootError) that says what to do.
 pub mod bootstrap {
     pub use oarlock_core::bootstrap::{
         Boot, BootError, FieldChanged, Metadata, MetadataError, Place, Recovered, Standalone,
@@ -68,6 +71,10 @@ pub mod bootstrap {
 }
 
 /// A node's decisions without threads, clocks, files or sockets, for simulators and for loops of your own.
+///
+/// [`Core`](core::Core) owns raft-rs's `RawNode`. It takes everything that arrives, and returns the work to do as
+/// [`Effects`](core::Effects), in stages whose order a driver must keep. The same calls in the same order, with the
+/// same seed, give the same results.
 pub mod core {
     pub use oarlock_core::{
         AfterPersist, ApplyStage, Core, Effects, Event, Held, MembersApplied, Now, Persist,
@@ -77,6 +84,13 @@ pub mod core {
 }
 
 /// The messages between nodes, and their validation in front of raft-rs.
+///
+/// Bytes from peers are decoded by prost and by checked conversions, never by raft-rs's own codec. A Raft message is
+/// split into a small head and the data of its entries, which is sent and received without a copy.
+/// [`route`](wire::route) says which lane a message takes, and which messages a full queue drops first.
+///
+/// Decoding checks that bytes are well-formed. [`validate`](wire::validate) checks that a message is valid in the
+/// node's present state, because raft-rs panics on some that are not.
 pub mod wire {
     pub use oarlock_wire::{
         Abilities, AnswerFrame, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
@@ -89,8 +103,16 @@ pub mod wire {
 
 /// Conformance suites for stores and state machines, a checker of histories, and with feature `wal` a simulated
 /// cluster.
+///
+/// Call a suite from a `#[test]`: [`log_store`](testing::log_store()), [`snapshot_store`](testing::snapshot_store()) or
+/// [`state_machine`](testing::state_machine()). Each takes a fixture, which makes an instance, crashes it, and reads
+/// its state; [`LogFixture`](testing::LogFixture) has an example.
+///
+/// [`linearizability`](testing::linearizability) checks what the clients of a whole cluster were told. `sim` runs a
+/// cluster of a [`StateMachine`] in one thread, under faults.
 #[cfg(feature = "testing")]
 pub mod testing {
+    #[doc(inline)]
     pub use oarlock_linearizability as linearizability;
     pub use oarlock_logstore::testing::{
         Check, LogFixture, SnapshotFixture, entries, entry, hard_state, log_store,

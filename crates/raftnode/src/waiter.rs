@@ -20,7 +20,7 @@ pub use abandoned::Abandoned;
 
 /// The pending result of a request. Block on it with [`wait`](Self::wait), or `.await` it.
 ///
-/// It always resolves (O29): with the result, a refusal, or an error that says that the outcome is unknown. Dropping it
+/// It always resolves: with the result, a refusal, or an error that says that the outcome is unknown. Dropping it
 /// discards the answer, but does not cancel the request.
 ///
 /// [`wait`](Self::wait) also returns when the node thread itself is blocked, which can happen in a cluster of one,
@@ -72,7 +72,7 @@ impl<T, E: Abandoned> Pending<T, E> {
         Self { deadline: Some(deadline), ..self }
     }
 
-    /// Blocks until there is a result. Every request has a deadline, so this returns (O29). If the node is blocked, for
+    /// Blocks until there is a result. Every request has a deadline, so this returns. If the node is blocked, for
     /// example in a disk write, it returns a second after the deadline.
     ///
     /// # Errors

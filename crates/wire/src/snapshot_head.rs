@@ -1,4 +1,4 @@
-//! The head of a snapshot, which this crate writes before the state machine's bytes.
+//! The head of a snapshot, which a node writes before the state machine's bytes.
 //!
 //! ```text
 //! content   magic "OARSNAP1" | head length: u32 LE | crc32 of the head: u32 LE | head | the state machine's bytes
@@ -6,8 +6,9 @@
 //! announce  content length: u64 LE | head                        (the data of a MsgSnapshot)
 //! ```
 //!
-//! The head is protobuf: version, position, configuration, members, the window of applied proposals, birth ids, and in
-//! version 2 the levels. Version 1 means levels 0 and 0, and equals the first release's byte for byte.
+//! The head is protobuf: version, position, configuration, members, the window of applied proposals, data directory
+//! ids, and in version 2 the levels. Version 1 means levels 0 and 0, and its bytes must never change, because members
+//! at library level 0 read them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -35,9 +36,9 @@ pub struct SnapshotHead {
     pub mark: SnapshotMark,
     /// The members there, the removed ids, and the levels.
     pub cluster: Cluster,
-    /// The proposals applied up to there (O22).
+    /// The proposals applied up to there.
     pub window: Window,
-    /// The birth ids that members have published, by member.
+    /// The data directory ids that members have published, by member.
     pub births: BTreeMap<u64, u64>,
 }
 
@@ -48,10 +49,10 @@ pub enum SnapshotHeadError {
     /// The head could not be read: it is damaged or truncated, or the connection to the sender is lost.
     #[error("cannot read the head of a snapshot")]
     Io(#[from] io::Error),
-    /// The content does not begin like a snapshot of this crate.
+    /// The content does not begin like a snapshot of an Oarlock node.
     #[error("not a snapshot of this kind")]
     Magic,
-    /// The head is longer than this crate writes.
+    /// The head is longer than any node writes.
     #[error("a head of {len} bytes is beyond the limit of {}", SnapshotHead::MAX)]
     TooLarge {
         /// The length of the head.
@@ -205,7 +206,7 @@ impl SnapshotHead {
         self.write_after(MAGIC, to)
     }
 
-    /// Writes a whole snapshot without content, for a state machine that is durable up to this head (O36).
+    /// Writes a whole snapshot without content, for a state machine that is durable up to this head.
     ///
     /// # Errors
     /// As for [`write_to`](Self::write_to).
@@ -264,6 +265,7 @@ impl SnapshotHead {
     /// The cluster's limit of learners (L12). `None` for the snapshot of a founding from a backup, which is written
     /// before the owner can set the limit.
     #[doc(hidden)]
+    #[must_use]
     pub fn max_learners(&self) -> Option<u64> {
         let limit = self.cluster.max_learners();
         (self.mark.index > 1 || limit != DEFAULT_MAX_LEARNERS).then_some(limit)
@@ -271,6 +273,7 @@ impl SnapshotHead {
 
     /// Takes the limit of learners of the cluster that this snapshot replaces, if it has none itself.
     #[doc(hidden)]
+    #[must_use]
     pub fn inherit_max_learners(mut self, replaced: &Cluster) -> Self {
         let limit = self.max_learners().unwrap_or(replaced.max_learners());
         self.cluster = self.cluster.with_max_learners(limit);

@@ -1,4 +1,5 @@
-//! Founds a cluster whose state machines begin with the content of a backup.
+//! Founds a cluster whose state machines begin with the content of a backup. The log has no founding entries: with
+//! them, a member that lost its snapshot would replay them and begin empty.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
@@ -94,7 +95,8 @@ pub fn found_from_backup(
     };
     write(id, store, &batch)?;
     log::info!(
-        target: LOG_TARGET, "member {id:x} founded cluster {:x} of {} from a backup of {snapshot_len} bytes",
+        target: LOG_TARGET,
+        "member {id:x} founded cluster {:x} of {} from a backup of {snapshot_len} bytes",
         cluster.id(),
         cluster.members().len()
     );

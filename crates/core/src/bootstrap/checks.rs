@@ -67,7 +67,8 @@ pub(super) fn find_snapshot(
         if state.first_index == 1 && state.last_index >= mark.index {
             // The log is complete from its first entry on. Nothing is lost, but the start takes longer.
             log::warn!(
-                target: LOG_TARGET, "snapshot {} is gone; the log is whole, and all of it is replayed",
+                target: LOG_TARGET,
+                "snapshot {} is gone; the log is whole, and all of it is replayed",
                 mark.id()
             );
             return Ok(None);
@@ -76,7 +77,8 @@ pub(super) fn find_snapshot(
     };
     if id != mark.id() {
         log::warn!(
-            target: LOG_TARGET, "snapshot {} is missing or damaged; starting from {id}, which the log continues",
+            target: LOG_TARGET,
+            "snapshot {} is missing or damaged; starting from {id}, which the log continues",
             mark.id()
         );
     }

@@ -81,7 +81,7 @@ pub enum BootError {
          remove this member and add it again"
     )]
     LogShorterThanCommit {
-        /// The commit index.
+        /// The commit index in the log's hard state.
         commit: u64,
         /// The index of the last entry.
         last: u64,
@@ -103,7 +103,7 @@ pub enum BootError {
          member and add it again"
     )]
     SnapshotMissing {
-        /// The snapshot.
+        /// The snapshot that the log's newest mark names.
         needed: SnapshotId,
     },
     /// Indexes are not consecutive, or an entry cannot be read (0). The log is damaged.
@@ -111,9 +111,9 @@ pub enum BootError {
         "entry {found} where {expected} should be: the log is damaged; remove this member and add it again"
     )]
     NotContiguous {
-        /// The index found.
+        /// The index of the entry that is out of sequence; 0 if it cannot be read.
         found: u64,
-        /// The index expected.
+        /// The index that this entry should have.
         expected: u64,
     },
     /// Terms decrease, or begin below the snapshot's term. The log is damaged.
@@ -144,7 +144,7 @@ pub enum BootError {
     Entry {
         /// The index of the entry.
         index: u64,
-        /// The reason.
+        /// Why its header cannot be read.
         source: HeaderError,
     },
     /// The cluster is at a level that this version cannot read, or an entry in the log may still raise it there.
@@ -168,7 +168,7 @@ pub enum BootError {
     Change {
         /// The index of the entry.
         index: u64,
-        /// The reason.
+        /// Why the conf change cannot be decoded.
         source: RecordError,
     },
     /// The log and the head of the snapshot have different configurations.
@@ -207,7 +207,7 @@ pub enum BootError {
     /// The head of a snapshot cannot be read.
     #[error("snapshot {id} cannot be used")]
     SnapshotHead {
-        /// The snapshot.
+        /// The snapshot whose head was read.
         id: SnapshotId,
         /// The fault of its head.
         source: SnapshotHeadError,

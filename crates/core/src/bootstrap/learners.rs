@@ -21,8 +21,8 @@ impl Recovered {
     }
 
     /// Records the [limit of learners](oarlock_membership::Cluster::with_max_learners) of `cluster` durably. Later
-    /// boots return it, and later starts refuse another one. `NodeBuilder` makes this call; make
-    /// it yourself if you create the [`Core`](crate::Core). Writes and syncs once in the life of a log.
+    /// boots return it, and later starts refuse another one. `NodeBuilder` makes this call; make it yourself if you
+    /// create the [`Core`](crate::Core). Writes and syncs once for each log.
     ///
     /// # Errors
     /// [`StartError::MaxLearners`] if the log has another limit; [`StartError::Log`]. The member must not start.

@@ -13,7 +13,7 @@ pub struct Metadata {
     pub id: u64,
     /// The cluster id. A rescue may change it.
     pub cluster_id: u64,
-    /// A random number from when the log was created.
+    /// The id of the data directory: a random number from when the log was created.
     pub birth: u64,
     /// The number of starts, from 1.
     pub incarnation: u64,
@@ -81,7 +81,8 @@ pub(super) fn with_own_data(record: &[u8]) -> Bytes {
     [record, &Extension { has_own_data: true }.encode_to_vec()].concat().into()
 }
 
-/// Another such field: the cluster's limit of learners (L12). Releases up to cebf256 drop it at their start.
+/// Another such field: the cluster's limit of learners (L12). Versions that read less than library level 4 drop it at
+/// their start.
 #[derive(Clone, PartialEq, Message)]
 struct LearnerLimit {
     #[prost(uint64, optional, tag = "17")]

@@ -93,7 +93,7 @@ pub enum Boot {
     Standalone(Standalone),
     /// As [`Standalone`](Self::Standalone), for a state machine with its own storage. The log's commit index is not
     /// synced, so after a power cut the state machine may know better what was committed. Entries up to `applied` are
-    /// never discarded (O38). Data that is older than its head is refused before anything is written.
+    /// never discarded. Data that is older than its head is refused before anything is written.
     StandaloneWithData {
         /// The options of the rescue.
         rescue: Standalone,
@@ -136,10 +136,12 @@ pub struct Recovered {
     pub last_index: u64,
     /// The number of this start, from 1. It is part of the ids of proposals.
     pub incarnation: u64,
-    /// A random number from when the data directory was created. A peer that knows another number for this member
-    /// refuses it, because votes and acknowledgements were lost with the old directory.
+    /// The id of the data directory (*birth id* in log lines): a random number from when it was created. A peer that
+    /// knows another number for this member refuses it, because votes and acknowledgements were lost with the old
+    /// directory.
+    #[doc(alias = "data_directory_id")]
     pub birth: u64,
-    /// The birth ids that other members had published at the snapshot.
+    /// The data directory ids that other members had published at the snapshot.
     pub births: BTreeMap<u64, u64>,
     /// The proposals that were applied up to the snapshot.
     pub window: Window,
@@ -180,7 +182,7 @@ impl Recovered {
     }
 
     /// The index that raft-rs gets as applied at the start: the snapshot's index, however many earlier entries the log
-    /// keeps for followers. It is never derived from the commit index (O18).
+    /// keeps for followers. It is never derived from the commit index.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |mark| mark.index)
@@ -225,7 +227,7 @@ impl Recovered {
         self.snapshot.as_ref().map(SnapshotMark::id)
     }
 
-    /// Checks that a state machine that contains the commands up to `applied` can continue with this log (O38).
+    /// Checks that a state machine that contains the commands up to `applied` can continue with this log.
     ///
     /// # Errors
     /// [`StartError::StateMachineAhead`] and [`StartError::StateMachineBehind`].
@@ -242,6 +244,7 @@ impl Recovered {
 
     /// Whether this is the unchanged result of booting a log in the given state.
     #[doc(hidden)]
+    #[must_use]
     pub fn is_of(&self, state: &LogState) -> bool {
         if let Err(changed) = self.check_unchanged() {
             log::error!(target: LOG_TARGET, "member {:x} cannot start: {changed}", self.id);
@@ -317,8 +320,8 @@ pub fn forget_promises(store: &mut dyn LogStore, longest: Duration) -> Result<()
 }
 
 /// Records durably that the log is used with a state machine that keeps its own data. From then on a rescue discards
-/// entries only if it is told what the state machine has applied (O38). `NodeBuilder` makes this
-/// call; make it yourself if you create the [`Core`](crate::Core).
+/// entries only if it is told what the state machine has applied. `NodeBuilder` makes this call; make it yourself if
+/// you create the [`Core`](crate::Core).
 ///
 /// # Errors
 /// The log could not be read or written. The member must not start.

@@ -115,7 +115,8 @@ pub(super) fn rescue(
     let metadata = read_metadata(&state)?;
     if metadata.rescue_epoch > 0 && !rescue.again {
         log::warn!(
-            target: LOG_TARGET, "member {:x} was rescued before (rescue {}): it restarts normally, without another rescue",
+            target: LOG_TARGET,
+            "member {:x} was rescued before (rescue {}): it restarts normally, without another rescue",
             metadata.id,
             metadata.rescue_epoch
         );
@@ -159,7 +160,8 @@ pub(super) fn rescue(
         );
     }
     log::warn!(
-        target: LOG_TARGET, "member {:x} continues alone as cluster {:x} (rescue {}) from index {}: {} other members are removed",
+        target: LOG_TARGET,
+        "member {:x} continues alone as cluster {:x} (rescue {}) from index {}: {} other members are removed",
         plan.id,
         plan.cluster_id,
         plan.epoch,

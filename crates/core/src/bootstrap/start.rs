@@ -112,7 +112,8 @@ pub(super) fn restart(
         &LogBatch { metadata: Some(metadata.encode_over(&state.metadata)), ..LogBatch::default() },
     )?;
     log::info!(
-        target: LOG_TARGET, "member {:x} of cluster {:x} restarted from its log (start {}, term {}, commit index {}, last index {})",
+        target: LOG_TARGET,
+        "member {:x} of cluster {:x} restarted from its log (start {}, term {}, commit index {}, last index {})",
         recovered.id,
         recovered.cluster.id(),
         recovered.incarnation,

@@ -1,4 +1,4 @@
-//! Judges by the answers of the other members whether this one may start, or continue.
+//! Decides by the answers of the other members whether this one may start, or continue.
 //!
 //! A log cannot tell that an earlier one was lost. A member that founds its cluster a second time, with an empty log,
 //! would vote again where it has voted before. A member that was removed while it was down would wait for ever. The
@@ -14,10 +14,10 @@ const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::welcome";
 /// its data, and it would vote a second time (etcd issue 12227; etcd has a check with this name). Also refuses to found
 /// a cluster if all other members belong to another one, because they would refuse every connection.
 ///
-/// `answers` are those of the other founding members (`ask_members`). A missing answer is no objection, because
-/// members of a new cluster do not answer yet. A founding member has run before if the others know the birth id of its
-/// data directory, which each node publishes automatically. For members of the first release, the others may know only
-/// client URLs.
+/// `answers` are those of the other founding members (`ask_members`). A missing answer is no objection, because members
+/// of a new cluster do not answer yet. A founding member has run before if the others know the id of its data
+/// directory, which each node publishes automatically. For members that read only library level 0, the others may know
+/// only client URLs.
 ///
 /// # Errors
 /// [`Unwelcome`].
@@ -71,7 +71,7 @@ pub fn check_birth(
     }
 }
 
-/// Checks whether all other members have another limit of learners (L12). Members of the releases up to cebf256 name
+/// Checks whether all other members have another limit of learners. Members that read less than library level 4 name
 /// theirs only in these answers.
 pub fn check_max_learners(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     let other =
@@ -82,14 +82,16 @@ pub fn check_max_learners(ours: u64, answers: &[Option<Cluster>]) -> Result<(), 
     }
 }
 
-/// The identity that a member assumes.
+/// The identity with which a member runs: its cluster, its id and its peer URLs.
+#[doc(alias = "MemberIdentity")]
 #[derive(Clone, Copy, Debug)]
 pub struct Place<'a> {
     /// The id of its cluster.
     pub cluster_id: u64,
-    /// Its id.
+    /// The member's own id.
     pub id: u64,
     /// The peer URLs in its configuration. Empty if it uses those that the cluster knows.
+    #[doc(alias = "peer_urls")]
     pub claimed: &'a [String],
 }
 
@@ -111,6 +113,7 @@ impl<'a> Place<'a> {
 ///
 /// # Errors
 /// An objection that is certain from these answers.
+#[doc(alias = "check_membership")]
 pub fn check_welcome(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     let Place { cluster_id, id, .. } = own;
     if answers.iter().flatten().any(|known| known.is_removed(id)) {

@@ -7,7 +7,7 @@ pub enum ConfigError {
     /// With fewer ticks, a single late heartbeat would start an election. etcd also requires at least five.
     #[error("election_ticks is {ticks}, it must be at least 5")]
     ElectionTicks {
-        /// The configured value.
+        /// The value of `election_ticks`.
         ticks: u32,
     },
     /// The election timeout is more than a day. Most likely the unit is wrong.
@@ -22,7 +22,7 @@ pub enum ConfigError {
     /// A message of `max_size_per_msg` must fit into the limit for uncommitted entries.
     #[error("max_uncommitted_bytes is {uncommitted}, below max_size_per_msg, {message}")]
     Uncommitted {
-        /// The configured value.
+        /// The value of `max_uncommitted_bytes`.
         uncommitted: u64,
         /// The size of one message.
         message: u64,
@@ -30,7 +30,7 @@ pub enum ConfigError {
     /// One message would fill the window, so each message would have to be answered before the next one is sent.
     #[error("max_inflight_bytes is {inflight}, below max_size_per_msg, {message}")]
     Inflight {
-        /// The configured value.
+        /// The value of `max_inflight_bytes`.
         inflight: u64,
         /// The size of one message.
         message: u64,
@@ -42,7 +42,7 @@ pub enum ConfigError {
     /// The election timeout is too short for a lease. Raise `election_ticks`.
     #[error("lease_reads needs more than {slack} election_ticks, there are {ticks}")]
     LeaseWithoutTime {
-        /// The configured value.
+        /// The value of `election_ticks`.
         ticks: u32,
         /// The number of ticks by which a lease is shorter than an election timeout.
         slack: u32,
@@ -68,7 +68,7 @@ pub enum ConfigError {
         "max_request_bytes is {request}, the log takes at most {log} at once: lower it, or use larger segments"
     )]
     RequestBeyondLog {
-        /// The configured value.
+        /// The value of `max_request_bytes`.
         request: usize,
         /// The limit of the log; see [`LogStore::max_batch`](oarlock_logstore::LogStore::max_batch).
         log: u64,

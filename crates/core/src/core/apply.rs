@@ -111,8 +111,8 @@ impl Core {
 
     /// The next committed entries to apply: up to [`Config::max_apply_bytes`](crate::Config::max_apply_bytes), at least
     /// one. `None` if there are none, or if they are [held back](Self::hold_apply) or have to be
-    /// [read](Self::poll_fetch) first. They are durable here (O3), and follow those returned before, by this method or
-    /// in [`Effects::apply`](crate::Effects::apply).
+    /// [read](Self::poll_fetch) first. They are durable here, and follow those returned before, by this method or in
+    /// [`Effects::apply`](crate::Effects::apply).
     pub fn poll_apply(&mut self) -> Option<ApplyStage> {
         let entries = self.next_to_apply();
         (!entries.is_empty()).then_some(ApplyStage { entries })
@@ -150,7 +150,7 @@ impl Core {
         if self.removed { Ok(()) } else { self.pipeline.apply_cursor.read(fetch, entries) }
     }
 
-    /// Everything up to `index` has been applied. It must have been handed over before (O18).
+    /// Everything up to `index` has been applied. It must have been handed over before.
     pub fn handle_applied(&mut self, index: u64) {
         assert!(
             index <= self.pipeline.apply_cursor.handed(),

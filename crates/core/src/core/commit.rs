@@ -36,8 +36,8 @@ impl Core {
         }));
     }
 
-    /// Tells the followers a new commit index, except those to which an append of this Ready takes it along (O35).
-    /// raft-rs would send a message to each as soon as it commits.
+    /// Tells the followers a new commit index, except those that get it with an append of this Ready (O35). raft-rs
+    /// would send a message to each as soon as it commits.
     pub(super) fn tell_commit(&mut self) {
         let committed = self.commit_limit().unwrap_or(self.raw.raft.raft_log.committed);
         let is_new = committed > std::mem::replace(&mut self.told_commit, committed);

@@ -16,7 +16,7 @@ impl Core {
         self.raw.mut_store().set_snapshot(mark, head);
     }
 
-    /// A head without content and its mark are durable, and so is the state machine up to `index` (O36). The log may be
+    /// A head without content and its mark are durable, and so is the state machine up to `index`. The log may be
     /// compacted. Followers are never offered such a head: one that needs the state causes an
     /// [`Event::SnapshotWanted`](crate::Event::SnapshotWanted).
     pub fn handle_bare_head_ready(&mut self, index: u64) {
@@ -40,16 +40,16 @@ impl Core {
 
     /// The index up to which entries are no longer needed, because the newest snapshot covers them. Of the covered
     /// entries, it keeps [`Config::snapshot_catchup_entries`](crate::Config::snapshot_catchup_entries), and everything
-    /// after `sent`, the oldest snapshot that is being sent (O26). 0 if all are needed.
+    /// after `sent`, the oldest snapshot that is being sent. 0 if all are needed.
+    #[doc(alias = "compaction_index")]
     #[must_use]
     pub fn superseded(&self, sent: Option<u64>) -> u64 {
         let index = self.snapshot_index().saturating_sub(self.catch_up);
         sent.map_or(index, |sent| index.min(sent))
     }
 
-    /// Compacts raft's view of the log up to `index`, but not beyond what is applied (O18) nor beyond the newest
-    /// snapshot whose mark is reported durable (O6). Returns the index that it was compacted to, for the log to release
-    /// as much.
+    /// Compacts raft's view of the log up to `index`, but not beyond what is applied nor beyond the newest snapshot
+    /// whose mark is reported durable. Returns the index that it was compacted to, for the log to release as much.
     ///
     /// # Errors
     /// The log could not be read.

@@ -74,8 +74,8 @@ impl Core {
         }
     }
 
-    /// The best voter to hand leadership over to: of the active ones, that with the highest priority (M7), then the
-    /// longest log, then the lowest id. `None` if there is none, or this node does not lead.
+    /// The best voter to hand leadership over to: of the active ones, that with the highest priority, then the longest
+    /// log, then the lowest id. `None` if there is none, or this node does not lead.
     ///
     /// Once per election timeout check-quorum makes raft-rs forget who is active, until the next heartbeats are
     /// answered. Meanwhile the members that were active before count as active.

@@ -1,6 +1,6 @@
 //! Reads of entries that are not in memory, which another thread makes, because ticks must not wait for a disk (O12).
 //!
-//! For entries to be applied the core itself asks (`core/apply.rs`). For entries to be sent to a follower raft-rs asks
+//! For entries to be applied the core itself asks (module `apply`). For entries to be sent to a follower raft-rs asks
 //! its storage. If only the log has them, raft-rs is told that they are temporarily unavailable, and goes on with
 //! everything else; once they have been read, it is told to ask again, and finds them
 //! ([`GetEntriesContext`](raft::GetEntriesContext); TiKV's `EntryStorage` does the same). It then sends them, unless it
@@ -56,7 +56,7 @@ impl Core {
         {
             self.raw.on_entries_fetched(context);
             self.serve_others(low);
-            self.pace(); // to followers that replicate and have room
+            self.pace(); // to followers that replicate and have free budget
         }
         self.raw.mut_store().forget_fetched(); // from now on the log may change there
         Ok(())

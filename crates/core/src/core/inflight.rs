@@ -6,10 +6,10 @@
 //!
 //! * Each append message counts from when raft-rs generates it until the follower is known to have its entries, or has
 //!   answered a later message: lanes keep their order, so an earlier one is not in flight any more.
-//! * raft-rs may send by itself only to a follower that replicates, has room, and has been sent everything; then a step
-//!   generates at most one message for it, with what the step appended. For all others its own window is closed (its
-//!   capacity set to 0 by `adjust_max_inflight_msgs`), and the core sends one message after another while there is
-//!   room.
+//! * raft-rs may send by itself only to a follower that replicates, has free budget, and has been sent everything; then
+//!   a step generates at most one message for it, with what the step appended. For all others its own window is closed
+//!   (its capacity set to 0 by `adjust_max_inflight_msgs`), and the core sends one message after another while budget
+//!   is left.
 //!
 //! So at most [`Config::max_inflight_bytes`](crate::Config::max_inflight_bytes) and one message are in flight to a
 //! follower; etcd's window may overshoot by one message too. One message is always allowed, however large.
@@ -36,6 +36,11 @@ use super::Core;
 use crate::Config;
 use crate::effects::entry_bytes;
 
+/// The budgets of all followers.
+///
+/// Simpler rules fail. With a lower count of messages, large entries still add up, and each answered heartbeat releases
+/// one more. Counting from zero at each probe, as etcd does, forgets what is in flight, and allows a second budget.
+/// Opening raft-rs's own window by the free budget needs all of this bookkeeping too.
 #[derive(Debug)]
 pub(super) struct Inflight {
     max_messages: usize,
@@ -67,7 +72,7 @@ struct InflightWindow {
     heard: u32,
     /// The index that the last question was about.
     asked: Option<u64>,
-    /// A probe was sent without its entries, because there was no room for them or they were under way already.
+    /// A probe was sent without its entries, because there was no budget for them or they were under way already.
     is_probe_empty: bool,
     /// The index before the entries of the last probe, while these are in flight as far as is known.
     probed: Option<u64>,
@@ -254,7 +259,7 @@ impl Core {
         }
     }
 
-    /// Counts raft-rs's new outgoing messages, and sends more to the followers that have room.
+    /// Counts raft-rs's new outgoing messages, and sends more to the followers that have free budget.
     pub(super) fn pace(&mut self) {
         let (state, term) = (self.raw.raft.state, self.raw.raft.term);
         let term = if state == StateRole::Leader { term } else { 0 };
@@ -320,7 +325,7 @@ impl Core {
             return true;
         }
         let Some(window) = self.inflight.windows.get(&to) else { return true };
-        // raft-rs repeats a probe whenever a heartbeat is answered, whether or not there is room.
+        // raft-rs repeats a probe whenever a heartbeat is answered, whether or not budget is left.
         let progress = self.raw.raft.prs().get(to).filter(|p| p.state == ProgressState::Probe);
         let filled = progress.is_some() && !message.entries.is_empty();
         let matches = progress.is_some_and(|progress| progress.matched == message.index);
@@ -400,7 +405,7 @@ impl Core {
         }
     }
 
-    /// Sends the entries of a probe that had to leave without them, if there is room now and they are not under way.
+    /// Sends the entries of a probe that had to leave without them, if budget is left now and they are not under way.
     fn fill_probe(&mut self, to: u64, full: bool) {
         if let Some(window) = self.inflight.windows.get_mut(&to)
             && window.is_probe_empty

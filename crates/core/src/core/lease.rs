@@ -11,8 +11,8 @@
 //! allowance, by the leader's clock), because a winner would need the vote of one of that majority. Until then
 //! everything committed anywhere was committed by this leader. For this to hold:
 //!
-//! * The lease is shorter than the promises: members count them in ticks, which may be off by [`LEASE_SLACK`], and clocks may
-//!   differ in speed by as much as the configuration says.
+//! * The lease is shorter than the promises: members count them in ticks, which may be off by [`LEASE_SLACK`], and
+//!   clocks may differ in speed by as much as the configuration says.
 //! * Each member withholds its vote itself, after every message of its leader and after a restart ([`Lease::heard`],
 //!   [`Lease::new`]). raft-rs cannot be relied on: it forgets its leader when it sees a later term.
 //! * A promise is durable before it is given. A member may restart with leases off or a shorter timeout, and the holder
@@ -134,6 +134,7 @@ impl Lease {
         self.bound = self.bound.saturating_sub(1);
         let last = self.inherited == 1;
         self.inherited = self.inherited.saturating_sub(1);
+        // The shorter record needs no sync: if a crash undoes it, the next start only waits once more.
         (last && self.has_longer_record).then_some(self.promise)
     }
 
@@ -188,6 +189,7 @@ impl Core {
 
     /// Whether a promise to a leader is in force: this node votes for no other node and does not campaign. Meanwhile
     /// ticks must not be skipped ahead, because the promise is counted in ticks.
+    #[doc(alias = "holds_vote_promise")]
     #[must_use]
     pub const fn is_bound(&self) -> bool {
         self.lease.bound > 0

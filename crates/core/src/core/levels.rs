@@ -18,8 +18,9 @@ impl Core {
     }
 
     /// Whether this node is the leader and could append an entry that raises the levels: it has committed an entry of
-    /// its term, no earlier rise waits to be applied, and the members are not being changed (L5). If so, ask
+    /// its term, no earlier upgrade waits to be applied, and the members are not being changed. If so, ask
     /// [`Gate::rise`](oarlock_wire::levels::Gate::rise), and pass its answer to [`handle_rise`](Self::handle_rise).
+    #[doc(alias = "can_upgrade")]
     #[must_use]
     pub fn could_rise(&self) -> bool {
         let raft = &self.raw.raft;
@@ -34,6 +35,7 @@ impl Core {
 
     /// Appends the entry that raises the levels to `to`, on a leader that [could](Self::could_rise). Returns whether it
     /// was appended; [`rises`](Self::rises) shows whether it stays in the log.
+    #[doc(alias = "upgrade")]
     pub fn handle_rise(&mut self, to: Levels) -> bool {
         if !self.could_rise() {
             return false;

@@ -35,7 +35,7 @@ struct PendingAnswer {
 
 impl Core {
     /// The apply loop has reached a conf change, with everything before it applied. Validates it, and applies it to the
-    /// cluster and to raft-rs unless it is refused (O8).
+    /// cluster and to raft-rs unless it is refused.
     ///
     /// A refused change is not given to raft-rs: it is as if it had not been proposed. The loop continues with the
     /// members returned.
@@ -66,7 +66,10 @@ impl Core {
         };
         if let Err(error) = &result {
             let index = entry.index;
-            log::warn!(target: LOG_TARGET, index, error:%; "the change of the members in entry {index} was refused: {error}");
+            log::warn!(
+                target: LOG_TARGET, index, error:%;
+                "the change of the members in entry {index} was refused: {error}"
+            );
         }
         if changed {
             self.members_changed(entry.index, order);
@@ -89,7 +92,8 @@ impl Core {
         Ok(())
     }
 
-    /// The apply loop has reached an entry that changes the attributes of a member: its name, its URLs or its birth id.
+    /// The apply loop has reached an entry that changes the attributes of a member: its name, its URLs or its data
+    /// directory id.
     #[must_use = "the apply loop goes on with it"]
     pub fn handle_attributes_committed(
         &mut self,
@@ -121,7 +125,7 @@ impl Core {
         self.members_applied(changed)
     }
 
-    /// Index of the newest conf change that was applied or refused, for [`Held::release`](crate::Held::release) (O7).
+    /// Index of the newest conf change that was applied or refused, for [`Held::release`](crate::Held::release).
     #[must_use]
     pub const fn change_applied(&self) -> u64 {
         self.changes.applied
@@ -171,10 +175,11 @@ impl Core {
     /// none.
     ///
     /// A configuration takes effect when it is applied. Until the remaining members know that the removal is committed,
-    /// they may need the removed leader's vote to elect a new one (O19), and the message with that commit index may
-    /// have been lost. raft-rs would repeat the commit index in heartbeats, but must not tick on a leader that is no
-    /// member. So these heartbeats are created here, for the members known to have the removal in their log. For others
-    /// they would only delay an election. Members that have applied the removal ignore them.
+    /// they may need the removed leader's vote to elect a new one, and the message with that commit index may have been
+    /// lost. raft-rs would repeat the commit index in heartbeats, but must not tick on a leader that is no member. So
+    /// these heartbeats are created here, for the members known to have the removal in their log. For others they would
+    /// only delay an election. Members that have applied the removal ignore them.
+    #[doc(alias = "final_heartbeats")]
     #[must_use = "the transport sends them"]
     pub fn last_words(&self) -> Vec<Message> {
         if !self.removed {

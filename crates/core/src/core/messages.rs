@@ -20,6 +20,7 @@ pub enum StepError {
     #[error(transparent)]
     Refused(#[from] Refused),
     /// Too much data is unsynced or unapplied. The leader will repeat the message.
+    #[doc(alias = "backpressure")]
     #[error("too much is waiting; the leader will repeat it")]
     Shed,
     /// The node does not take part in the cluster, because it is in quarantine or was removed.
@@ -106,7 +107,7 @@ impl Core {
         self.raw.mut_store().set_has_unstable(more);
     }
 
-    /// A `MsgSnapshot` whose content has been received completely, verified and made durable (O25).
+    /// A `MsgSnapshot` whose content has been received completely, verified and made durable.
     ///
     /// # Errors
     /// Why it was not accepted; [`StepError::Stale`] if the log already has what it holds.
@@ -165,7 +166,7 @@ impl Core {
     }
 
     /// The leader of `term`, whose commit index is `commit`, remembers that this node acknowledged `index`. If the log
-    /// ends earlier, it has lost entries: it was replaced by an older copy, or the disk lost synced data (M1).
+    /// ends earlier, it has lost entries: it was replaced by an older copy, or the disk lost synced data.
     ///
     /// Unless an acknowledged entry is committed, entries of a later leader may replace it. So for a leader of an
     /// earlier term than this node's, only its commit index counts. While a snapshot is being installed, the log ends
@@ -192,7 +193,7 @@ impl Core {
         }
     }
 
-    /// Sending a snapshot has ended: `accepted` by the receiver, or not, for whatever reason (O10, O25).
+    /// Sending a snapshot has ended: `accepted` by the receiver, or not, for whatever reason.
     pub fn handle_snapshot_sent(&mut self, peer: u64, accepted: bool) {
         if self.is_driven() {
             self.note_restoring(peer, accepted);

@@ -1,8 +1,8 @@
 //! The core: a node's decisions, without threads, clocks, files or sockets.
 //!
-//! [`Core`] owns raft-rs's `RawNode`. It takes everything that arrives, and returns the work to do. The threads of this
-//! crate drive it, and a simulator can drive the same one. The same calls in the same order, with the same seed, give
-//! the same results.
+//! [`Core`] owns raft-rs's `RawNode`. It takes everything that arrives, and returns the work to do. The threads of
+//! `oarlock-raftnode` drive it, and a simulator can drive the same one. The same calls in the same order, with the same
+//! seed, give the same results.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -77,7 +77,7 @@ mod status;
 ///    a thread that may wait for a disk do these reads, or call [`fetch_inline`](Self::fetch_inline) and go back to 2
 ///    if it returned true.
 /// 4. After `handle_persisted` or `handle_change_committed`, before anything else, release from [`Held`] what has
-///    become due (O7, O16).
+///    become due.
 ///
 /// Any number of persist stages may be in flight at once. Report them in order, one by one or several at a time. No
 /// call blocks. A call panics only if raft-rs does; catch that around the whole loop, and end the node.
@@ -138,7 +138,7 @@ pub struct Core {
     /// Members that were removed and are in no half of the configuration. (A joint configuration needs removed members
     /// until it is left.) Nothing is sent to them.
     removed_members: BTreeSet<u64>,
-    /// The birth ids that members have published, by member.
+    /// The data directory ids that members have published, by member.
     births: BTreeMap<u64, u64>,
     /// Whether this node is in raft's configuration.
     present: bool,
@@ -179,7 +179,7 @@ impl std::fmt::Debug for Core {
 }
 
 impl Core {
-    /// A core that continues where the log ends. Everything in `recovered` is durable (O20).
+    /// A core that continues where the log ends. Everything in `recovered` is durable.
     ///
     /// `view` reads the log and offers followers the snapshot that the log begins with, if there is one.
     ///
@@ -270,7 +270,7 @@ impl Core {
     ///
     /// A node that leads in a term now, and led in it earlier, has led in it all the time in between, because a new
     /// election begins a new term. So if this returns the same term when a read is asked for and when it is
-    /// [confirmed](Now::reads), the round has confirmed this node's leadership of that term (O31).
+    /// [confirmed](Now::reads), the round has confirmed this node's leadership of that term.
     #[must_use]
     pub fn leads_in(&self) -> Option<u64> {
         let raft = &self.raw.raft;
@@ -330,8 +330,9 @@ impl Core {
         self.raw.transfer_leader(to);
     }
 
-    /// Sets or clears back-pressure. While it is set, a leader refuses proposals with this reason, and a follower drops
+    /// Sets or clears backpressure. While it is set, a leader refuses proposals with this reason, and a follower drops
     /// appends, which its leader sends again.
+    #[doc(alias = "backpressure")]
     pub const fn set_pressure(&mut self, backpressure: Option<Busy>) {
         self.backpressure = backpressure;
     }
@@ -364,12 +365,13 @@ impl Core {
     }
 
     /// Whether the node takes part in the cluster: it is neither removed nor in quarantine.
+    #[doc(alias = "is_participating")]
     #[must_use]
     pub const fn is_driven(&self) -> bool {
         !self.removed && self.quarantined.is_none()
     }
 
-    /// Whether an applied change removed this node (O19).
+    /// Whether an applied change removed this node.
     #[must_use]
     pub const fn is_removed(&self) -> bool {
         self.removed
@@ -382,6 +384,7 @@ impl Core {
     }
 
     /// Members that were removed and are in no half of the configuration: nothing is sent to them any more.
+    #[doc(alias = "removed_members")]
     #[must_use]
     pub const fn gone(&self) -> &BTreeSet<u64> {
         &self.removed_members
@@ -445,13 +448,14 @@ impl Core {
         peers.map(|(id, progress)| (*id, progress.matched)).collect()
     }
 
-    /// The birth ids that members have published, by member.
+    /// The data directory ids that members have published, by member.
+    #[doc(alias = "data_directory_ids")]
     #[must_use]
     pub const fn births(&self) -> &BTreeMap<u64, u64> {
         &self.births
     }
 
-    /// Whether a write is known to take too long (O12).
+    /// Whether a write is known to take too long.
     #[must_use]
     pub const fn is_disk_stalled(&self) -> bool {
         self.stall.is_stalled()

@@ -87,7 +87,8 @@ impl Core {
         self.raw.raft.set_priority(if counts { published.into() } else { 0 });
     }
 
-    /// Tells the leader if this member would be a bad successor. The leader sees only this member's log.
+    /// Marks this member's answers to heartbeats if it could not lead now, so that it is not chosen as a successor. The
+    /// leader sees only this member's log.
     pub(super) fn report_cannot_lead(&self, messages: &mut [Message]) {
         let is_preferred = self.cluster.profile(self.raw.raft.id).priority() > 0;
         if self.apply_stall.is_stalled() || is_preferred && !self.could_lead() {

@@ -11,9 +11,9 @@ use crate::effects::Event;
 use crate::{ProposeError, Unknown};
 
 impl Core {
-    /// Compares committed entries with the places at which this node's proposals were appended, and with the terms for
-    /// which they were forwarded. Proposals whose entries another leader has replaced are proposed again, or have
-    /// failed if they are bound to their term.
+    /// Compares committed entries with the log positions at which this node's proposals were appended, and with the
+    /// terms for which they were forwarded. Proposals whose entries another leader has replaced are proposed again, or
+    /// have failed if they are bound to their term.
     pub(in crate::core) fn resolve_positions(&mut self, committed: &[Entry]) {
         let p = &mut self.proposals;
         let Some(last) = committed.last() else { return };

@@ -1,4 +1,4 @@
-//! The places, by index and term, at which this node's own proposals were appended.
+//! The log positions, by index and term, at which this node's own proposals were appended.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
@@ -17,9 +17,9 @@ pub(super) struct ProposalPosition {
     pub(super) forward: Forward,
 }
 
-/// Places in the order of their indexes. Nearly always, they are added at the end and removed at the front. Several may
-/// have the same index, in the log of a deposed leader and in that of its successor. The committed entry shows which
-/// one is valid.
+/// Positions in the order of their indexes. Nearly always, they are added at the end and removed at the front. Several
+/// may have the same index, in the log of a deposed leader and in that of its successor. The committed entry shows
+/// which one is valid.
 ///
 /// Forgetting a proposal only marks it: after a partition, hundreds of thousands of deadlines may pass at once, and
 /// searching for each would take too long. Marked ones are removed together when they are half of all.
@@ -30,14 +30,14 @@ pub(super) struct ProposalPositions {
 }
 
 impl ProposalPositions {
-    /// The minimal number of marked places before they are removed.
+    /// The minimal number of marked positions before they are removed.
     const MIN_SWEEP: usize = 1024;
 
     pub(super) fn is_empty(&self) -> bool {
         self.positions.is_empty()
     }
 
-    /// Adds the place of a proposal.
+    /// Adds the position of a proposal.
     pub(super) fn insert(&mut self, position: ProposalPosition) {
         if self.positions.back().is_none_or(|last| last.index <= position.index) {
             return self.positions.push_back(position);
@@ -46,7 +46,7 @@ impl ProposalPositions {
         self.positions.insert(at, position);
     }
 
-    /// Removes and returns a place with this index.
+    /// Removes and returns a position with this index.
     pub(super) fn remove(&mut self, index: u64) -> Option<ProposalPosition> {
         loop {
             let position = match self.positions.front()?.index.cmp(&index) {
@@ -66,7 +66,7 @@ impl ProposalPositions {
         }
     }
 
-    /// Removes and returns all places of terms before `term`.
+    /// Removes and returns all positions of terms before `term`.
     pub(super) fn remove_before_term(
         &mut self,
         term: u64,
@@ -79,7 +79,7 @@ impl ProposalPositions {
         over.into_iter().filter(|position| !is_forgotten(forgotten, position))
     }
 
-    /// Forgets a proposal, if it has a place.
+    /// Forgets a proposal, if it has a position.
     pub(super) fn forget(&mut self, id: ProposalId) {
         if self.positions.is_empty() {
             return;
@@ -91,7 +91,7 @@ impl ProposalPositions {
         }
     }
 
-    /// Removes and returns all places up to `index`.
+    /// Removes and returns all positions up to `index`.
     pub(super) fn remove_through(&mut self, index: u64) -> impl Iterator<Item = ProposalPosition> {
         let end = self.positions.partition_point(|position| position.index <= index);
         let forgotten = &mut self.forgotten;
@@ -154,7 +154,7 @@ mod tests {
         (3003..=4000).for_each(|n| positions.forget(forward(n).id));
         assert!(positions.remove_through(4000).next().is_none());
         assert!(positions.is_empty());
-        // Forgetting proposals without a place leaves nothing behind.
+        // Forgetting proposals without a position leaves nothing behind.
         positions.insert(position(5000, 5000));
         (0..4 * ProposalPositions::MIN_SWEEP as u64)
             .for_each(|n| positions.forget(forward(n + 9000).id));

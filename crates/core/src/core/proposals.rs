@@ -148,7 +148,7 @@ impl Core {
         }
     }
 
-    /// A proposal of this node that counts only if this node appends it as the leader of [`Forward::term`] (O32).
+    /// A proposal of this node that counts only if this node appends it as the leader of [`Forward::term`].
     ///
     /// It is never forwarded, nor proposed again in another term. If this node does not lead in that term, it is
     /// refused at once. If it is appended and does not stay in the log, it is refused once an entry of a later term is
@@ -258,7 +258,7 @@ impl Core {
             return;
         }
         let mut free_slots = p.forwarded.free_slots((leader, term));
-        // Uses half of the room, so that proposals that are lost each time do not block the others.
+        // Uses half of the free slots, so that proposals that are lost each time do not block the others.
         for _ in 0..free_slots.div_ceil(2) {
             let Some(forward) = p.forwarded.send_again() else { break };
             self.events.push_back(Event::Forward { to: leader, forward });
@@ -272,6 +272,8 @@ impl Core {
         }
     }
 
+    /// Proposals do not wait for earlier ones to be replicated. That saves processor time only from delays of several
+    /// milliseconds on, which every write between distant members would pay.
     fn append_waiting(&mut self) {
         while !self.proposals.waiting.is_empty() {
             match self.may_append() {

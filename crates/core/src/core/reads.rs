@@ -99,6 +99,8 @@ impl Core {
 
     /// Starts or repeats a round, when there is reason to. Not without a leader, nor on a leader that has not committed
     /// an entry of its term: then raft-rs would drop the request silently.
+    ///
+    /// A leader's own read asks all followers. Asking the quickest one first was measured to be no faster.
     pub(super) fn flush_reads(&mut self) {
         let reads = &mut self.reads;
         let begin = match &reads.round {

@@ -53,6 +53,8 @@ impl Core {
     }
 
     fn on_ready(&mut self) -> Result<Effects, LogError> {
+        // raft-rs reads one committed entry even with a limit of zero bytes, and a read that hangs would stop the
+        // heartbeats. So the view answers with a stand-in for the last committed entry.
         self.raw.mut_store().set_building_ready(true);
         let mut ready = self.raw.ready();
         self.raw.mut_store().set_building_ready(false);
@@ -104,6 +106,8 @@ impl Core {
             view.set_hard_state(hard_state.clone());
         }
         let (commits_change, commit_before) = (self.has_committed_change(), self.pipeline.commit);
+        // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
+        // killed member would come back without entries that it had applied, until it has a leader again.
         let must_sync = ready.must_sync() || commits_change;
         let persist = Persist { number, install, entries, hard_state, must_sync }; // O5
         self.pipeline.start(&persist);
@@ -115,6 +119,8 @@ impl Core {
         let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
         let await_change = if leads { None } else { self.raw.store().last_change(unapplied) };
         let apply = ApplyStage { entries: self.next_to_apply() }; // O23
+        // Never `advance`: the synchronous call hides when an entry becomes committed, and so the difference of O4 and
+        // O7.
         self.raw.advance_append_async(ready);
 
         let messages = persisted_messages;
@@ -133,6 +139,7 @@ impl Core {
 
     /// Whether a snapshot waits to be installed or is being installed.
     #[doc(hidden)]
+    #[must_use]
     pub fn installing(&self) -> bool {
         self.pipeline.installing.is_some()
             || self.raw.snap().is_some_and(|snapshot| !snapshot.is_empty())
@@ -193,7 +200,7 @@ impl Core {
     }
 }
 
-/// Whether committed entries must be made durable on this member before they are applied (O3).
+/// Whether committed entries must be made durable on this member before they are applied.
 ///
 /// Durability on disk is what counts: etcd acknowledged writes that a crash then lost, because raft returned entries as
 /// committed while they were still being written (etcd #14370). Comparing the committed entries with the unstable ones

@@ -9,7 +9,7 @@ use crate::util::random::Random;
 /// The largest number of missed ticks that are made up for (O17). A burst of them would start an unnecessary election.
 const MAX_REPLAYED: u32 = 2;
 
-/// Election timeouts, drawn from the core's own generator.
+/// Election timeouts, drawn from the core's seeded generator.
 ///
 /// raft-rs draws a random timeout from the thread's generator whenever it resets, which cannot be reproduced. So the
 /// core replaces it before each tick, and draws a new one when raft-rs would have: when the term or role changed, or a
@@ -50,7 +50,7 @@ impl Core {
     /// A heartbeat interval has passed.
     ///
     /// While a snapshot waits to be installed, or is being installed, ticks are skipped and counted, because raft-rs
-    /// would look for entries that the log does not have then. At most two of them are made up for afterwards (O17).
+    /// would look for entries that the log does not have then. At most two of them are made up for afterwards.
     pub fn handle_tick(&mut self) {
         if !self.is_driven() {
             return;

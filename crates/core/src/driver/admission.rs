@@ -40,16 +40,21 @@ pub fn gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate, Start
 /// What a node knows of itself when it says hello to a peer.
 #[derive(Debug)]
 pub struct Own<'a> {
+    /// The member id of this node.
     pub id: u64,
+    /// The id of its data directory.
     pub birth: u64,
     /// See [`Memory::life`].
     pub life: u64,
+    /// Its term and its commit index.
     pub vitals: Vitals,
     /// The last index known to be durable.
     pub durable: u64,
+    /// The members as applied, for its peer URLs and the limit of learners.
     pub cluster: &'a Cluster,
     /// What its peers have acknowledged, in the term `matched_term`.
     pub matched: &'a BTreeMap<u64, u64>,
+    /// The term in which the peers acknowledged `matched`.
     pub matched_term: u64,
 }
 
@@ -86,7 +91,7 @@ impl Own<'_> {
 pub struct Known {
     /// Whether the peer was removed, and no half of the configuration needs it.
     pub gone: bool,
-    /// The birth id that it has published.
+    /// The data directory id that it has published.
     pub birth: Option<u64>,
     /// The last index that the peer has acknowledged to this leader.
     pub acknowledged: Option<Acknowledged>,
@@ -96,8 +101,8 @@ fn unreadable(error: &WireError) -> Refusal {
     Refusal::Protocol { reason: error.to_string() }
 }
 
-/// Checks the identity of a peer, and whether its log has lost entries (M1). `may_have_grown` says whether this start
-/// of the peer may have acknowledged more entries since it sent the hello.
+/// Checks the identity of a peer, and whether its log has lost entries. `may_have_grown` says whether this start of the
+/// peer may have acknowledged more entries since it sent the hello.
 pub fn judge(
     hello: &Bytes,
     known: Known,
@@ -125,7 +130,7 @@ pub fn judge(
     Ok((hello, memory))
 }
 
-/// Refuses a peer that would apply the same changes of the members with other results (L12).
+/// Refuses a peer that would apply the same changes of the members with other results.
 pub fn judge_max_learners(peer: &Memory, cluster: &Cluster) -> Result<(), Refusal> {
     let ours = cluster.max_learners();
     match peer.max_learners {
@@ -137,7 +142,7 @@ pub fn judge_max_learners(peer: &Memory, cluster: &Cluster) -> Result<(), Refusa
     }
 }
 
-/// Checks whether a peer can read this log (L2). Call it last, so that the levels of a peer are recorded only after its
+/// Checks whether a peer can read this log. Call it last, so that the levels of a peer are recorded only after its
 /// identity was checked.
 pub fn judge_levels(peer: &PeerInfo, is_member: bool, gate: &mut Gate) -> Result<(), Refusal> {
     let reads = Readable::of(peer.hello.clone()).map_err(|error| unreadable(&error))?;
@@ -148,7 +153,7 @@ pub fn judge_levels(peer: &PeerInfo, is_member: bool, gate: &mut Gate) -> Result
         .map_err(|error| Refusal::rejected(error.to_string()))
 }
 
-/// Whether a node ends because `peer` refuses it: a current member says that this one was removed (O19).
+/// Whether a node ends because `peer` refuses it: a current member says that this one was removed.
 ///
 /// A leader ignores that. If it had been removed while it was the leader, it would have applied the removal itself, and
 /// if it had been isolated, check-quorum would have made it a follower. Without check-quorum it could lead in vain for

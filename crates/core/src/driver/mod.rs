@@ -2,7 +2,6 @@
 //! simulator.
 //!
 //! Time and I/O are arguments here. This module promises no stable API.
-#![expect(missing_docs, reason = "fields and accessors of a seam, whose names say all")]
 
 pub mod admission;
 pub mod apply;

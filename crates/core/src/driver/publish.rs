@@ -1,25 +1,28 @@
-//! The attributes that this member wants the cluster to have (M1).
+//! The attributes that this member wants the cluster to have.
 
 use oarlock_membership::Member;
 use oarlock_wire::AttributeUpdate;
 
 use crate::core::Core;
 
-/// The attributes of a member, beside the birth id of its data directory.
+/// The attributes of a member, beside the id of its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attributes {
+    /// The name that member lists show.
     pub name: String,
+    /// The URLs at which the member serves clients.
     pub client_urls: Vec<String>,
 }
 
 impl Attributes {
+    /// The update that publishes these attributes, with `birth` as the id of the data directory.
     pub fn update(self, member: u64, birth: u64) -> AttributeUpdate {
         let Self { name, client_urls } = self;
         AttributeUpdate::Publish { member, name, client_urls, birth }
     }
 
-    /// What `member` still has to publish: `wanted`, or else its known attributes, with the birth id of its data
-    /// directory. `None` if the applied cluster shows all of that.
+    /// What `member` still has to publish: `wanted`, or else its known attributes, with the id of its data directory.
+    /// `None` if the applied cluster shows all of that.
     pub fn unpublished(
         wanted: Option<Self>,
         member: &Member,

@@ -21,6 +21,7 @@ impl Ticker {
         self.next
     }
 
+    /// Whether the interval is zero, so that no tick is ever due.
     pub const fn is_inert(&self) -> bool {
         self.next.is_none()
     }

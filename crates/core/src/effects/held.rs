@@ -6,16 +6,18 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::AfterPersist;
 
-/// The *after persist* stages that are not due yet: a queue, so that no message overtakes an earlier one.
+/// The queue of messages and restores that wait for a write or for a conf change. They leave in order, so that no
+/// message overtakes an earlier one.
 ///
 /// ```
 /// use oarlock_raftnode::core::{AfterPersist, Held};
 /// let mut held = Held::default();
 /// held.hold(AfterPersist { number: 4, await_change: Some(9), ..AfterPersist::default() });
 /// assert_eq!(held.release(3, 9).len(), 0); // not durable
-/// assert_eq!(held.release(4, 8).len(), 0); // durable, but the conf change is not applied (O7)
+/// assert_eq!(held.release(4, 8).len(), 0); // durable, but the conf change is not applied
 /// assert_eq!(held.release(4, 9).len(), 1);
 /// ```
+#[doc(alias = "MessageQueue")]
 #[derive(Debug, Default)]
 pub struct Held {
     stages: VecDeque<AfterPersist>,
@@ -51,19 +53,19 @@ impl Held {
         self.stages.len()
     }
 
-    /// Whether none waits.
+    /// Whether no stage waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.stages.is_empty()
     }
 }
 
-/// Drops messages that must not or need not be sent; the order of the others is unchanged (O10).
+/// Drops messages that must not or need not be sent; the order of the others is unchanged.
 ///
-/// Dropped are messages to members that are [`gone`](super::Core::gone), and, of several accepting `MsgAppendResponse`s
-/// to the same member in the same term, all but the newest, which says all that the older ones say. Rejections carry
-/// what probing needs, so all of them stay. (etcd's `processMessages` keeps one response of a batch whatever it says
-/// and whomever it is for; raft-rs may put out responses of several terms together.)
+/// Dropped are messages to members that were [removed](super::Core::gone), and, of several accepting
+/// `MsgAppendResponse`s to the same member in the same term, all but the newest, which says all that the older ones
+/// say. Rejections carry what probing needs, so all of them stay. (etcd's `processMessages` keeps one response of a
+/// batch whatever it says and whomever it is for; raft-rs may put out responses of several terms together.)
 #[doc(alias = "processMessages")]
 #[must_use]
 pub fn prune_messages(mut messages: Vec<Message>, gone: &BTreeSet<u64>) -> Vec<Message> {

@@ -65,7 +65,7 @@ pub enum StartError {
         "snapshot {needed} is missing in the node's snapshot store, or differs there: use the store that was booted"
     )]
     OtherSnapshots {
-        /// The snapshot.
+        /// The snapshot with which the log begins.
         needed: SnapshotId,
     },
     /// The store that the node was given contains snapshots of another cluster. Give the node the store that was
@@ -89,7 +89,7 @@ pub enum StartError {
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
     /// The state machine's own data is older than the log: it was lost, or replaced by an old copy. The entries in
-    /// between were released after the state machine had flushed them (O38).
+    /// between were released after the state machine had flushed them.
     #[error(
         "the state machine's data ends at entry {applied}, and it was durable up to entry {snapshot}: put the right \
          data back, or remove this member and add it as a new one, with an empty log and empty data"
@@ -101,7 +101,8 @@ pub enum StartError {
         snapshot: u64,
     },
     /// `Recovered::cluster` was given another [limit of learners](oarlock_membership::Cluster::with_max_learners) than
-    /// the log is kept with. The node would replay the log to other members than the rest of the cluster has (L12).
+    /// the log is kept with. Replaying the log with that limit would give this node other members than the rest of the
+    /// cluster has.
     #[error(
         "max_learners is {kept} in this member's log, and Cluster::with_max_learners has set {given}: leave that call \
          out, and change the limit with Config::max_learners"
@@ -118,7 +119,7 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The log failed. It is poisoned, and only opening it again shows what the disk contains (O13).
+    /// The log failed. It is poisoned, and only opening it again shows what the disk contains.
     #[error("the log failed")]
     Log(#[from] LogError),
     /// A snapshot that the log depends on could not be read or written.
@@ -155,34 +156,34 @@ pub enum NodeError {
         /// The levels that this program reads.
         reads: Levels,
     },
-    /// A committed entry cannot be read: another program, or a newer version of this crate, wrote it.
+    /// A committed entry cannot be read: another program, or a newer version, wrote it.
     #[error("entry {index} cannot be read: {reason}")]
     BadEntry {
         /// The index of the entry.
         index: u64,
-        /// The reason.
+        /// Why the entry cannot be decoded.
         reason: String,
     },
-    /// A snapshot's head cannot be read: another program, or a newer version of this crate, wrote it.
+    /// A snapshot's head cannot be read: another program, or a newer version, wrote it.
     #[error("the head of snapshot {index} cannot be read: {reason}")]
     BadSnapshot {
         /// The index of the snapshot.
         index: u64,
-        /// The reason.
+        /// Why the head cannot be decoded.
         reason: String,
     },
-    /// The members as applied differ from raft-rs's configuration: a bug, in this or another version of the crate.
+    /// The members as applied differ from raft-rs's configuration: a bug, in this or another version.
     #[error("after entry {index} the members and raft's configuration disagree: {reason}")]
     Disagreement {
         /// The index of the change after which they differ.
         index: u64,
-        /// How they differ.
+        /// A description of the difference, for a bug report.
         reason: String,
     },
     /// The other members object to this one. The reason says what to do.
     #[error(transparent)]
     Unwelcome(#[from] Unwelcome),
-    /// A thread panicked, because of a bug in this crate, in raft-rs, or in the state machine. The process continues.
+    /// A thread panicked, because of a bug in the library, in raft-rs, or in the state machine. The process continues.
     #[error("{thread} panicked: {message}")]
     Panicked {
         /// The thread's name.
@@ -198,7 +199,7 @@ pub enum NodeError {
 pub enum NodeEnd {
     /// The node was stopped on request.
     Stopped,
-    /// The node was removed from the cluster. Its data directory is no longer needed (O19).
+    /// The node was removed from the cluster. Its data directory is no longer needed.
     Removed,
     /// The node failed.
     Failed(Arc<NodeError>),

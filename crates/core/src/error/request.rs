@@ -9,7 +9,7 @@ use crate::util::hex;
 /// Why a proposal has no result.
 ///
 /// All but [`OutcomeUnknown`](Self::OutcomeUnknown) are definite: the proposal has no effect and will never take
-/// effect, so it is safe to try again ([`is_definite`](Self::is_definite), O29).
+/// effect, so it is safe to try again ([`is_definite`](Self::is_definite)).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
@@ -68,7 +68,8 @@ pub enum ProposeError {
     OutcomeUnknown(Unknown),
 }
 
-/// Which limit was reached.
+/// Which limit has caused a request to be refused (backpressure).
+#[doc(alias = "backpressure")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Busy {
@@ -84,7 +85,7 @@ pub enum Busy {
     /// Too many bytes are written and not synced.
     #[error("too many bytes are unsynced")]
     Unsynced,
-    /// The oldest write is older than an election timeout (O12).
+    /// The oldest write is older than an election timeout.
     #[error("the disk has stalled")]
     DiskStalled,
     /// The leader is busy, and gave no other reason.
@@ -98,7 +99,7 @@ pub enum Busy {
     NoSuccessor,
 }
 
-/// Why the outcome of a proposal is unknown here.
+/// Why this node cannot tell whether a proposal took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unknown {
@@ -106,7 +107,7 @@ pub enum Unknown {
     #[error("the deadline passed after the request had been handed on")]
     Deadline,
     /// The entry was committed after so many newer proposals of this node that its id is no longer in the window. It
-    /// may have been applied before (O22), so it was not applied now.
+    /// may have been applied before, so it was not applied now.
     #[error("the proposal was committed behind too many newer ones, and left out")]
     Stale,
     /// A snapshot replaced the part of the log with the proposal. It may be in the state, but its result is unknown.
@@ -176,7 +177,7 @@ pub enum ReadError {
 /// Why a question to the leader has no answer (`NodeHandle::ask_leader`).
 ///
 /// With [`TimedOut`](Self::TimedOut), [`Unanswered`](Self::Unanswered), [`TooLargeForLeader`](Self::TooLargeForLeader)
-/// and [`Stopped`](Self::Stopped), an owner may have seen the question. With the others, none has.
+/// and [`Stopped`](Self::Stopped), the leader's service may have seen the question. With the others, none has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
@@ -190,14 +191,14 @@ pub enum AskError {
     /// member.
     #[error("the leader, member {leader:x}, runs a version that takes no questions")]
     Unsupported {
-        /// The leader.
+        /// The id of the leader to upgrade.
         leader: u64,
     },
     /// The leader's service answers no questions, or not this one. Give every member a handler
     /// (`NodeBuilder::answer_questions`).
     #[error("the service of the leader, member {leader:x}, did not answer")]
     Unanswered {
-        /// The leader.
+        /// The id of the leader that was asked.
         leader: u64,
     },
     /// The question is larger than [`Config::max_request_bytes`](crate::Config::max_request_bytes).
@@ -205,7 +206,7 @@ pub enum AskError {
     TooLarge {
         /// The size of the question.
         bytes: usize,
-        /// The limit.
+        /// The value of `max_request_bytes` on this node.
         max: usize,
     },
     /// The question or its answer is larger than `max_request_bytes` of the leader. Ask for less, or raise it there.
@@ -242,7 +243,7 @@ pub enum ChangeMembersError {
         "{0}; the level rises when every member is connected, and runs with Config::max_levels(Levels::ALL)"
     )]
     Level(LevelError),
-    /// The change is the order of a rescue, which skips all checks. Use
+    /// The change is one that only a forced standalone restart may write, because it skips all checks. Use
     /// [`Boot::Standalone`](crate::bootstrap::Boot::Standalone). Nothing was proposed.
     #[error("the order of a rescue cannot be proposed")]
     RescueOrder,
@@ -281,9 +282,9 @@ impl ChangeMembersError {
 pub struct LevelError {
     /// The level that the request needs.
     pub needed: Levels,
-    /// The present levels.
+    /// The levels in force when the request was refused.
     pub now: Levels,
-    /// The members that keep the cluster from rising. Empty if it only took too long.
+    /// The members that block a level upgrade. Empty if it only took too long.
     pub held_back_by: Vec<HeldBack>,
 }
 
@@ -367,7 +368,7 @@ pub enum WaitError {
     /// The member that was waited for has been removed.
     #[error("member {id:x} was removed")]
     Removed {
-        /// The member.
+        /// The id of the removed member.
         id: u64,
     },
     /// The log cannot be compacted beyond its commit index. Name a lower index.
@@ -389,11 +390,12 @@ pub enum WaitError {
     Stopped,
 }
 
-/// A member that keeps the levels from rising.
+/// A member that blocks a level upgrade.
+#[doc(alias = "UpgradeBlocker")]
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct HeldBack {
-    /// The member.
+    /// The id of the member that blocks the upgrade.
     #[serde(serialize_with = "hex::one")]
     pub id: u64,
     /// The levels that it says it reads. Upgrade it, or remove its limit. `None` if it is not connected.

@@ -1,8 +1,9 @@
-//! Why the other members object to this one.
+//! Why the other members reject this one as a member of their cluster.
 
 use oarlock_membership::Member;
 
-/// Why the other members object to this one.
+/// Why the other members reject this one as a member of their cluster.
+#[doc(alias = "MembershipError")]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unwelcome {
@@ -27,6 +28,7 @@ pub enum Unwelcome {
     },
     /// All peers belong to another cluster. Check the list of members and its token, or the data directory. To become a
     /// member of their cluster, this one must be added there, and join with an empty log.
+    #[doc(alias = "ClusterIdMismatch")]
     #[error("this member is of cluster {ours:x}, and all the peers belong to another one")]
     Strangers {
         /// The id of this member's cluster.
@@ -35,6 +37,7 @@ pub enum Unwelcome {
     /// The member uses the peer URLs of another one, so the data is another member's, or a copy. Two members with the
     /// same id would vote twice. Check the data directory. If the member has new URLs, update them in the cluster
     /// first.
+    #[doc(alias = "PeerUrlMismatch")]
     #[error(
         "the data is of member {:x} ({}, {}), and it claims the peer URLs of member {:x} ({})",
         .own.id, .own.name, .own.peer_urls.join(","), .other.id, .other.name
@@ -45,8 +48,8 @@ pub enum Unwelcome {
         /// The member that has the URLs.
         other: Box<Member>,
     },
-    /// All other members have another [limit of learners](oarlock_membership::Cluster::with_max_learners). This member's log is kept with
-    /// its own, so replace the member.
+    /// All other members have another [limit of learners](oarlock_membership::Cluster::with_max_learners). This
+    /// member's log is bound to its own limit, so replace the member.
     #[error(
         "max_learners is {ours} here, and {theirs} on all other members: remove this member, and add it as a new one \
          that sets no limit"

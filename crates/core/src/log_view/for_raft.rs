@@ -160,7 +160,10 @@ impl LogView {
             other => StorageError::Other(other.to_string().into()),
         };
         let reason = Chain(&error);
-        log::error!(target: LOG_TARGET, error:% = reason; "this member's log cannot be read, so its node ends: {reason}");
+        log::error!(
+            target: LOG_TARGET, error:% = reason;
+            "this member's log cannot be read, so its node ends: {reason}"
+        );
         self.error.set(Some(error));
         answer.into()
     }

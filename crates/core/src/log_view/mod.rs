@@ -10,10 +10,11 @@ use oarlock_logstore::convert::cost;
 use oarlock_logstore::{LogError, LogReader, SnapshotMark};
 use raft::eraftpb::{ConfState, Entry, HardState};
 
-/// A follower needs a snapshot that does not exist yet.
+/// A follower's request for a snapshot that does not exist yet.
+#[doc(alias = "SnapshotRequest")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotWish {
-    /// The follower.
+    /// The id of the follower that needs the snapshot.
     pub to: u64,
     /// The lowest index that is sufficient; 0 if any is.
     pub request_index: u64,
@@ -34,9 +35,8 @@ impl SnapshotWish {
 ///
 /// * Appended entries are readable at once, and stay in memory until [`persisted`](Self::persisted) reports that the
 ///   log has them. Apart from these, a budget in bytes limits the memory, however far a follower is behind.
-/// * Entries that are not in memory are read by the caller, or, with a [`Core`](crate::Core), by a thread that
-///   may wait for a disk (O12): see [`Fetch`]. The core does not give committed entries to raft-rs, only their last
-///   index.
+/// * Entries that are not in memory are read by the caller, or, with a [`Core`](crate::Core), by a thread that may wait
+///   for a disk: see [`Fetch`]. The core does not give committed entries to raft-rs, only their last index.
 /// * Whether a range has conf changes is known without reading it, because raft-rs searches all committed entries that
 ///   are not applied for them before each election.
 /// * The term of the entry before the first is always known (the *dummy* of etcd's `MemoryStorage`).
@@ -81,8 +81,8 @@ impl LogView {
     /// The most entries for which a read reserves memory in advance.
     const READ_AT_ONCE: usize = 1 << 10;
 
-    /// A view of a log that was just opened, and is durable (O20). Reads everything after `start` once, a mebibyte at a
-    /// time, to find conf changes. [`Recovered::view`](crate::bootstrap::Recovered::view) knows them already.
+    /// A view of a log that was just opened, and is durable. Reads everything after `start` once, a mebibyte at a time,
+    /// to find conf changes. [`Recovered::view`](crate::bootstrap::Recovered::view) knows them already.
     ///
     /// `start` is the snapshot that the state machine was restored from; its configuration is what raft-rs starts
     /// with. `budget` is in bytes.
@@ -238,7 +238,8 @@ impl LogView {
     }
 
     /// Offers a durable snapshot to followers. `head` is sent as the snapshot's data (see
-    /// [`SnapshotHead::announce`](oarlock_wire::SnapshotHead::announce)). Ignored if a newer snapshot is offered already.
+    /// [`SnapshotHead::announce`](oarlock_wire::SnapshotHead::announce)). Ignored if a newer snapshot is offered
+    /// already.
     pub fn set_snapshot(&mut self, mark: SnapshotMark, head: Bytes) {
         if self.offer.as_ref().is_none_or(|(offered, _)| offered.index <= mark.index) {
             self.offer = Some((mark, head));

@@ -2,7 +2,7 @@
 //!
 //! The leader proposes an entry that begins a comparison. Each member takes a fingerprint of its state between that
 //! entry and the next one, and proposes it as an entry, too. So every member sees the same fingerprints in the same
-//! order, and comes to the same judgement, whichever member leads.
+//! order, and comes to the same result, whichever member leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ pub const COMPARISONS: u32 = 2;
 
 /// The last comparison of the members' states that this node knows.
 ///
-/// Comparisons in the log from before the node's start do not count, because they were judged then.
+/// Comparisons in the log from before the node's start do not count, because they were evaluated then.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Comparison {
@@ -37,17 +37,19 @@ pub struct Comparison {
 pub struct Difference {
     /// The entry at which the states were compared.
     pub index: u64,
-    /// The term of that entry. If another term has begun since, the difference may have been mended, and be news only
-    /// to a member that was behind. So act on it only as the leader of this term; the next leader has the states
+    /// The term of that entry. If another term has begun since, the difference may have been repaired already, and only
+    /// a lagging member still reports it. So act on it only as the leader of this term; the next leader has the states
     /// compared again at once.
     pub term: u64,
     /// The members whose state is not that of the majority of the voters, ascending. Remove them, and add them again
-    /// with empty data directories. Empty if no majority of the voters agrees, so that nobody can tell who is damaged.
+    /// with empty data directories. Empty if no majority of the voters agrees, so that the damaged members cannot be
+    /// identified.
     #[serde(serialize_with = "hex::many")]
     pub members: Vec<u64>,
 }
 
-/// Collects the fingerprints of one comparison, and judges them.
+/// Collects the fingerprints of one comparison, and finds the members that differ. Snapshots hold nothing of a
+/// comparison: a damaged state stays damaged, so the next comparison finds it.
 #[derive(Debug, Default)]
 pub struct Fingerprints {
     voters: BTreeSet<u64>,

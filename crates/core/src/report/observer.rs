@@ -40,10 +40,10 @@ const LOG_TARGET: &str = "oarlock_raftnode::observer";
 /// }
 /// ```
 ///
-/// With [`Config::shared_passes`](crate::Config::shared_passes), the methods that say "on the node thread" may also
-/// run on the other threads that make passes.
+/// With [`Config::shared_passes`](crate::Config::shared_passes), the methods that say "on the node thread" may also run
+/// on the other threads that run the node's event loop.
 pub trait Observer: Send + Sync + 'static {
-    /// Term, role or leader changed; called before anything else of that Ready is done (O1). On the node thread.
+    /// Term, role or leader changed; called before anything else of that Ready is done. On the node thread.
     fn role_changed(&self, vitals: &Vitals) {
         let _ = vitals;
     }
@@ -64,14 +64,13 @@ pub trait Observer: Send + Sync + 'static {
         let _ = cluster;
     }
 
-    /// A heartbeat to `peer` left later than twice its interval after the last one, by `late` (O11). On the node
-    /// thread.
+    /// A heartbeat to `peer` left later than twice its interval after the last one, by `late`. On the node thread.
     fn heartbeat_late(&self, peer: u64, late: Duration) {
         let _ = (peer, late);
     }
 
-    /// The disk or the apply loop has made no progress for an election timeout (O12). Called once, until there is
-    /// progress again. On the node thread, or, if that is blocked in a write, on a separate thread.
+    /// The disk or the apply loop has made no progress for an election timeout. Called once, until there is progress
+    /// again. On the node thread, or, if that is blocked in a write, on a separate thread.
     fn stalled(&self, what: Stalled) {
         let _ = what;
     }
@@ -84,14 +83,16 @@ pub trait Observer: Send + Sync + 'static {
         let _ = difference;
     }
 
-    /// The node was started with other peer URLs than the cluster has `listed` for it.
-    /// The listed ones stay in force (M8). Called at most once, on the node thread.
+    /// The node was started with other peer URLs than the cluster has `listed` for it. The listed ones stay in force.
+    /// Called at most once, on the node thread.
     ///
-    /// Defaults to a warning that names the calls of this crate. Replace it to name the commands of your service.
+    /// Defaults to a warning that names the calls of `oarlock-raftnode`. Replace it to name the commands of your
+    /// service.
     fn peer_urls_differ(&self, listed: &Member, configured: &[String]) {
         let (id, old, new) = (listed.id, listed.peer_urls.join(","), configured.join(","));
         log::warn!(
-            target: LOG_TARGET, "member {id:x} was started with the peer URL {new}, but the one in force is {old}: change it with \
+            target: LOG_TARGET,
+            "member {id:x} was started with the peer URL {new}, but the one in force is {old}: change it with \
              NodeHandle::update_member; if most members have moved, first start each with NodeBuilder::moved_members"
         );
     }

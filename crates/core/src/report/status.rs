@@ -34,7 +34,9 @@ impl From<raft::StateRole> for Role {
     }
 }
 
-/// The values that are always available without asking the node thread.
+/// Term, role, leader, commit and applied index: the part of the status that is available without asking the node
+/// thread.
+#[doc(alias = "SoftState")]
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Vitals {
@@ -55,7 +57,7 @@ pub struct Vitals {
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// The member.
+    /// The id of the member; the leader lists itself too.
     #[serde(serialize_with = "hex::one")]
     pub id: u64,
     /// The highest index known to be durable on the member.
@@ -88,7 +90,7 @@ pub struct PeerStatus {
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct LinkStatus {
-    /// The peer.
+    /// The member id of the peer.
     #[serde(serialize_with = "hex::one")]
     pub id: u64,
     /// For how many milliseconds the peer has been connected without interruption; `None` if it is not connected.
@@ -120,7 +122,7 @@ impl LinkStatus {
 pub struct LevelStatus {
     /// The levels at the last applied entry.
     pub now: Levels,
-    /// The levels of the log, whose last entries may not be committed. Higher than `now` during a rise.
+    /// The levels of the log, whose last entries may not be committed. Higher than `now` during a level upgrade.
     pub in_log: Levels,
     /// The levels that this member says it reads: those of the program, or its [limit](crate::Config::max_levels).
     pub reads: Levels,
@@ -170,7 +172,8 @@ pub enum PeerState {
     Snapshot,
 }
 
-/// The log is shorter than what the node acknowledged, because the disk was lost, replaced or rolled back.
+/// The state of a node whose log lacks entries that it has acknowledged, because the disk was lost, replaced or rolled
+/// back.
 ///
 /// Such a node must not vote or append again, because it has lost votes or acknowledged entries. Remove it from the
 /// cluster, and add it as a new member with an empty data directory.
@@ -236,7 +239,7 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// The connection to each known peer, ascending by id.
     pub links: Vec<LinkStatus>,
-    /// The levels of the cluster, and the members that keep them from rising.
+    /// The levels of the cluster, and the members that block a level upgrade.
     pub levels: LevelStatus,
     /// How many milliseconds this member withholds its vote after a message of its leader
     /// ([`Config::promise`](crate::Config::promise)); 0 without lease reads. As a leader, it has leases only while a
@@ -247,14 +250,14 @@ pub struct Status {
     pub leased: bool,
     /// Set if the log has lost entries, so that this node no longer takes part in the cluster.
     pub quarantined: Option<Quarantine>,
-    /// Whether the oldest write, or the read of entries to apply, is older than an election timeout (O12).
+    /// Whether the oldest write, or the read of entries to apply, is older than an election timeout.
     pub disk_stalled: bool,
     /// Whether the transport has delivered messages without a handshake, that is without `Handler::hello` and
-    /// `Handler::admit`. Members that lost their disks are then not refused (M1), and levels never rise.
+    /// `Handler::admit`. Members that lost their disks are then not refused, and levels are never upgraded.
     pub handshake_skipped: bool,
     /// The last comparison of the members' states.
     pub comparison: Comparison,
-    /// The counters.
+    /// The node's counters since its start.
     pub stats: crate::Stats,
 }
 

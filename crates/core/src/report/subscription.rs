@@ -39,12 +39,12 @@ pub enum NodeEvent {
     },
     /// A peer is connected. Alternates with [`PeerLost`](Self::PeerLost). Connections are checked at each tick.
     PeerSeen {
-        /// The peer.
+        /// The member id of the peer.
         id: u64,
     },
     /// A peer is no longer connected.
     PeerLost {
-        /// The peer.
+        /// The member id of the peer.
         id: u64,
     },
     /// The members, their roles, names, URLs or profiles have changed.

@@ -6,6 +6,23 @@ use super::{Check, entries, entry, hard_state, log_model as model, mark};
 use crate::{LogBatch, LogError, LogReader, LogState, LogStore, convert};
 
 /// How the suite makes and crashes a log.
+///
+/// ```
+/// use oarlock_raftnode::MemStore;
+/// use oarlock_raftnode::testing::{LogFixture, log_store};
+///
+/// struct InMemory;
+/// impl LogFixture for InMemory {
+///     type Store = MemStore;
+///     fn create(&mut self) -> MemStore {
+///         MemStore::new()
+///     }
+///     fn crash(&mut self, store: MemStore) -> MemStore {
+///         store.crash()
+///     }
+/// }
+/// log_store(&mut InMemory);
+/// ```
 pub trait LogFixture {
     /// The log under test.
     type Store: LogStore;

@@ -1,30 +1,12 @@
 //! Conformance suites for implementations of this crate's traits.
 //!
-//! Each is a function to be called from a `#[test]`: [`log_store`], [`snapshot_store`], [`state_machine`]. It takes a
-//! fixture, which knows how to make an instance, how to crash it, and how to look at its state.
+//! Each is a function to be called from a `#[test]`: [`log_store`] and [`snapshot_store`]. It takes a fixture, which
+//! knows how to make an instance, how to crash it, and how to look at its state.
 //!
-//! ```
-//! use oarlock_raftnode::MemStore;
-//! use oarlock_raftnode::testing::{LogFixture, log_store};
-//!
-//! struct InMemory;
-//! impl LogFixture for InMemory {
-//!     type Store = MemStore;
-//!     fn create(&mut self) -> MemStore {
-//!         MemStore::new()
-//!     }
-//!     fn crash(&mut self, store: MemStore) -> MemStore {
-//!         store.crash()
-//!     }
-//! }
-//! log_store(&mut InMemory);
-//! ```
-//!
-//! [`linearizability`] checks what clients of a whole cluster were told. With feature `wal`, `sim` runs a whole cluster
-//! of a `StateMachine` in one thread, under faults.
+//! `oarlock_raftnode::testing` re-exports them, beside a suite for state machines and a simulated cluster.
 //!
 //! The suites themselves are tested as well: for each check there is an implementation that fails it
-//! (`tests/storage/conformance`).
+//! (`tests/storage/conformance` of `oarlock-raftnode`).
 
 use std::fmt;
 
@@ -42,7 +24,7 @@ pub use log_store::{LogFixture, log_store, log_store_checks};
 mod snapshot_store;
 pub use snapshot_store::{SnapshotFixture, snapshot_store, snapshot_store_checks};
 
-/// One promise, and how it is checked.
+/// One check of a conformance suite, with the promise that it tests.
 pub struct Check<F> {
     promise: &'static str,
     run: fn(&mut F),
@@ -50,6 +32,7 @@ pub struct Check<F> {
 
 impl<F> Check<F> {
     #[doc(hidden)]
+    #[must_use]
     pub const fn new(promise: &'static str, run: fn(&mut F)) -> Self {
         Self { promise, run }
     }
@@ -93,7 +76,7 @@ pub fn run<F>(checks: &[Check<F>], fixture: &mut F) {
     }
 }
 
-/// An entry of some data.
+/// A normal entry with sample data.
 #[must_use]
 pub fn entry(index: u64, term: u64) -> Entry {
     convert::entry(index, term, EntryType::EntryNormal, format!("{index}@{term}"))
@@ -111,7 +94,7 @@ pub fn mark(index: u64, term: u64) -> SnapshotMark {
     SnapshotMark { index, term, conf_state: ConfState::from((vec![1, 2, 3], vec![])) }
 }
 
-/// A hard state.
+/// A hard state with this term, vote and commit index.
 #[must_use]
 pub fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
     convert::hard_state(term, vote, commit)

@@ -157,8 +157,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Tells the node where members are whose peer URLs in the log are outdated (M8). Use it when so many have moved
-    /// that no majority is connected, and so no [`update_member`](NodeHandle::update_member) can be committed.
+    /// Tells the node where members are whose peer URLs in the log are outdated. Use it when so many have moved that no
+    /// majority is connected, and so no [`update_member`](NodeHandle::update_member) can be committed.
     ///
     /// `new_urls` returns the URLs to which a member has moved, this one included, or none. The node dials these first,
     /// and the listed ones too. Start every member with it, and then call `update_member` for each: this setting does

@@ -41,7 +41,7 @@ pub(super) const PROPOSAL_BYTES: usize = 256;
 /// node.
 ///
 /// Requests return a [`Pending`] at once, to be waited for by a thread or awaited by any executor. Each resolves, at
-/// the latest when its deadline has passed (O29). The methods that block the calling thread, and so have no place on an
+/// the latest when its deadline has passed. The methods that block the calling thread, and so have no place on an
 /// executor, are `shutdown`, [`shutdown_gracefully`](Self::shutdown_gracefully), those named `wait_*`, and, for up to a
 /// second, [`status`](Self::status). Async callers use those named `until_*`, [`request_status`](Self::request_status)
 /// and [`request_shutdown`](Self::request_shutdown) instead.
@@ -117,8 +117,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Proposes `data`, with the deadline of [`Config::request_timeout`](crate::Config::request_timeout).
     ///
     /// A follower forwards it to the leader. It goes to another leader only when the first attempt has certainly
-    /// failed: the leader refused it, or the log of the next leader does not contain it (O22). Without a leader, it
-    /// waits for one until the deadline. The result is the output of this node's own state machine.
+    /// failed: the leader refused it, or the log of the next leader does not contain it. Without a leader, it waits for
+    /// one until the deadline. The result is the output of this node's own state machine.
     pub fn propose(&self, data: impl Into<Bytes>) -> Pending<Applied<R>, ProposeError> {
         self.propose_by(data, self.deadline())
     }
@@ -170,7 +170,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// The first step of a linearizable read. Resolves when this node's state machine contains everything that was
-    /// acknowledged before the call (O24), with the index that this required. Then read the state.
+    /// acknowledged before the call, with the index that this required. Then read the state.
     pub fn read_index(&self) -> Pending<u64, ReadError> {
         self.read_index_by(self.deadline())
     }
@@ -304,7 +304,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.shared().read(|published| published.comparison.clone())
     }
 
-    /// The counters.
+    /// The node's counters since its start, for metrics. Never waits.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.shared().counters.stats()
@@ -363,12 +363,12 @@ impl<R: Send + 'static> NodeHandle<R> {
             .unwrap_or(false)
     }
 
-    /// Stops the node in order (O14): it accepts nothing more, finishes the write in progress, stops the transport, and
+    /// Stops the node in order: it accepts nothing more, finishes the write in progress, stops the transport, and
     /// closes the log. Returns how the node ended, which may have happened earlier. Can be called repeatedly and from
     /// any thread, and takes no longer than [`Config::stop_timeout`](crate::Config::stop_timeout).
     ///
     /// A restore or a snapshot that is under way is given up, and a state machine that hangs is left behind. Only a
-    /// disk that hangs keeps the log open beyond this call, which is logged (O46).
+    /// disk that hangs keeps the log open beyond this call, which is logged.
     #[doc(alias = "stop")]
     pub fn shutdown(&self) -> NodeEnd {
         self.node.shutdown(None)

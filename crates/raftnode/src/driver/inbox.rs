@@ -37,7 +37,7 @@ pub(crate) struct Inbox {
     /// Whether routine reports may wait for the next wake. Set before the node thread takes the lock to sleep.
     defers_routine: AtomicBool,
     max_requests: usize,
-    /// The node, if guests may make its passes.
+    /// The event loop, if callers may run it.
     event_loop: OnceLock<Weak<dyn EventLoop>>,
 }
 
@@ -52,10 +52,10 @@ struct Queues {
     closed: bool,
     /// Whether the node thread has ended, so that everything is dropped.
     is_discarding: bool,
-    /// Until when the node thread sleeps without holding the node.
+    /// Until when the node thread is parked: it sleeps without holding the node's lock.
     parked_until: Option<Instant>,
     is_caller_running: bool,
-    /// When the node thread has to wake, by the passes of guests that ended while it was awake.
+    /// When the node thread has to wake, by callers' iterations that ended while it was awake.
     due: Option<Instant>,
 }
 
@@ -203,7 +203,7 @@ impl Inbox {
         (requests.collect(), reason)
     }
 
-    /// Updates the count, with the lock held, and wakes the node thread unless a guest is there.
+    /// Updates the count, with the lock held, and wakes the node thread unless a caller runs the event loop.
     fn arrived(&self, queues: &Queues) {
         self.queued.store(queues.control.len() + queues.data.len(), Ordering::Relaxed);
         if !queues.is_caller_running {

@@ -10,7 +10,8 @@
 //! * `oarlock-compare`: owns a fingerprint, while it is computed; waits for the fingerprint's entry in the log.
 //! * `oarlock-snapshot`: owns a view, while it is written; waits for the disk.
 //! * `oarlock-purge`, while older snapshots are removed: waits for the disk.
-//! * `oarlock-membership_check`, after a start with others, and its `oarlock-ask`: waits for the first answer of another member.
+//! * `oarlock-membership_check`, after a start with others, and its `oarlock-ask`: waits for the first answer of
+//!   another member.
 //! * `oarlock-search`, while no leader is known, and its `oarlock-ask`: waits for the answers of the other members.
 //! * `oarlock-watch`, while a node starts with a restore, or the node thread writes: waits for the end of the restore
 //!   or write, for an election timeout.
@@ -18,8 +19,9 @@
 //! The node thread never waits for another of these threads, so no two can wait for each other. It does not wait for a
 //! disk either, except that a sole member has no writer thread, so its node thread writes.
 //!
-//! With [`Config::shared_passes`](crate::Config::shared_passes), another thread may make a pass of the node while the
-//! node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of this pass.
+//! With [`Config::shared_passes`](crate::Config::shared_passes), another thread may run an iteration of the event loop
+//! while the node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of
+//! this iteration.
 //!
 //! Each folder imports only from earlier ones:
 //!

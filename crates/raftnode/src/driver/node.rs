@@ -1,7 +1,7 @@
 //! The node thread: passes everything that arrives to the core, and carries out the effects.
 //!
-//! The stages of a Ready are in `ready_loop`, and the loop around them in `event_loop`. `control`, `data` and `events` handle the three kinds
-//! of input.
+//! The stages of a Ready are in `ready_loop`, and the loop around them in `event_loop`. `control`, `data` and `events`
+//! handle the three kinds of input.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -55,7 +55,7 @@ pub(crate) struct NodeState {
     pub(crate) handshake_skipped: AtomicBool,
     pub(crate) incarnation: u64,
     pub(crate) birth: u64,
-    /// A random number for each start: see [`Memory::life`](super::memory::Memory).
+    /// A random number for each start: see [`Memory::life`](oarlock_core::driver::memory::Memory::life).
     pub(crate) life: u64,
     pub(crate) inbox: Padded<Inbox>,
     pub(crate) counters: Counters,
@@ -114,7 +114,7 @@ pub(crate) struct Published {
     pub(crate) matched_term: u64,
     /// Followers that answer this leader but accept no entries, and since when.
     pub(crate) stuck: BTreeMap<u64, Instant>,
-    /// The birth ids that members have published.
+    /// The data directory ids that members have published.
     pub(crate) births: BTreeMap<u64, u64>,
     pub(crate) cluster: Arc<Cluster>,
     /// Removed members, whose connections are refused.

@@ -135,7 +135,7 @@ impl<O: Send + 'static> NodeHandle<Outcome<O>> {
     }
 
     /// Makes one attempt at a request. However many attempts are made, on whichever members, the request takes effect
-    /// once, and each has the output of that time (O40). Index and term are those of this attempt's entry.
+    /// once, and each has the output of that time. Index and term are those of this attempt's entry.
     pub fn propose_once(&self, request: &Request) -> SessionPending<O, Applied<O>> {
         self.propose_command(
             &SessionCommand::Request(request.clone()),

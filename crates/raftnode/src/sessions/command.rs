@@ -70,7 +70,7 @@ impl std::str::FromStr for ClientId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Request {
-    /// The session.
+    /// The session to which the request belongs.
     pub client: ClientId,
     /// The number of the request in its session, from 1. Requests that are in flight together take effect in any order.
     pub sequence: u64,

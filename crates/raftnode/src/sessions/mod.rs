@@ -1,4 +1,4 @@
-//! Requests that can be repeated: client sessions as in the Raft dissertation, section 6.3 (O40).
+//! Requests that can be repeated: client sessions as in the Raft dissertation, section 6.3.
 //!
 //! After [`OutcomeUnknown`](crate::ProposeError::OutcomeUnknown) a plain proposal must not be repeated, because it may
 //! have taken effect. A [`Request`] of a session may: through any member, after restarts and snapshots. It takes effect

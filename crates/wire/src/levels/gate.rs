@@ -10,15 +10,17 @@ use super::Rises;
 /// The limit of remembered peers that are no members, because any process can claim any id.
 const MAX_NON_MEMBERS: usize = 256;
 
-/// The levels of the log, and the levels that each peer reads according to its last hello.
+/// Checks the compatibility of peers: compares the levels of the log with those that each peer reads according to its
+/// last hello.
 ///
-/// Admission and the proposal of a rise use the same value under one lock. So either a peer's hello is known before the
-/// rise is proposed, or the rise is known when the peer is checked.
+/// Admission and the proposal of a level upgrade use the same value under one lock. So either a peer's hello is known
+/// before the upgrade is proposed, or the upgrade is known when the peer is checked.
+#[doc(alias = "compatibility")]
 #[derive(Clone, Debug)]
 pub struct Gate {
     own: Levels,
     rises: Rises,
-    /// The levels of a rise that is being appended to this leader's log.
+    /// The levels of a level upgrade that is being appended to this leader's log.
     proposed: Levels,
     peers: BTreeMap<u64, PeerLevels>,
 }
@@ -53,7 +55,7 @@ impl NotReadable {
 }
 
 impl Gate {
-    /// The gate of a member that reads up to `own`, and whose log contains these rises.
+    /// The gate of a member that reads up to `own`, and whose log contains these upgrades.
     #[must_use]
     pub const fn new(own: Levels, rises: Rises) -> Self {
         Self { own, rises, proposed: Levels::ZERO, peers: BTreeMap::new() }
@@ -77,7 +79,7 @@ impl Gate {
         self.proposed = Levels::ZERO;
     }
 
-    /// Checks the hello of a peer in its incarnation `incarnation` (L2).
+    /// Checks the hello of a peer in its incarnation `incarnation`.
     ///
     /// # Errors
     /// The log contains entries that the peer cannot read, committed or not.
@@ -109,7 +111,7 @@ impl Gate {
     }
 
     /// Whether a message may be sent: not if it contains entries that the receiver cannot read according to its last
-    /// hello (L2). A peer without a hello has no connection yet, and [`admit`](Self::admit) will check it.
+    /// hello. A peer without a hello has no connection yet, and [`admit`](Self::admit) will check it.
     #[must_use]
     pub fn may_carry(&self, message: &Message) -> bool {
         let last = match message.get_msg_type() {
@@ -121,8 +123,8 @@ impl Gate {
         self.rises.beyond(reads).is_none_or(|first| last < first)
     }
 
-    /// The levels to which to rise, if all `members` are connected and read more than the log's levels (L1). From then
-    /// on, peers that cannot read them are refused. Append the entry, and then call [`follow`](Self::follow).
+    /// The target of the next level upgrade, if all `members` are connected and read more than the log's levels. From
+    /// then on, peers that cannot read them are refused. Append the entry, and then call [`follow`](Self::follow).
     pub fn rise(
         &mut self,
         id: u64,
@@ -205,7 +207,7 @@ mod tests {
         assert_eq!(gate.admit(2, 4, Levels::ZERO), Err(refused), "committed or not");
     }
 
-    /// The connection was made before this member's log held the rise, which came from another leader.
+    /// The connection was made before this member's log held the upgrade, which came from another leader.
     #[test]
     fn what_a_peer_cannot_read_is_not_sent_over_an_older_connection() {
         let mut gate = Gate::new(TWO, Rises::default());

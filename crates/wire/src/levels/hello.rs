@@ -6,8 +6,8 @@ use prost::Message;
 
 use crate::peer::{Hello, WireError};
 
-/// The levels in a hello: fields 5 and 6 of the same protobuf message as [`Hello`]. Members without levels skip these
-/// fields and do not send them, which means 0 and 0.
+/// The highest levels that a member supports, as part of its hello: fields 5 and 6 of the same protobuf message as
+/// [`Hello`]. Members without levels skip these fields and do not send them, which means 0 and 0.
 ///
 /// Field 7 is reserved for a group's number, for several groups on one connection.
 ///
@@ -19,6 +19,7 @@ use crate::peer::{Hello, WireError};
 /// assert_eq!(Hello::decode(bytes)?.birth, 7);
 /// # Ok::<(), oarlock_raftnode::wire::WireError>(())
 /// ```
+#[doc(alias = "SupportedLevels")]
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct Readable {
@@ -64,7 +65,7 @@ impl Readable {
 mod tests {
     use super::*;
 
-    /// The exact bytes of a hello of the first release, and of one with levels.
+    /// The exact bytes of a hello without levels, and of one with levels.
     #[test]
     fn a_hello_without_levels_is_that_of_the_first_release() {
         let hello =

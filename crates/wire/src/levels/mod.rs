@@ -1,12 +1,13 @@
 //! Levels: how members with different versions work together.
 //!
-//! A cluster has two level numbers ([`Levels`](oarlock_membership::Levels)). They say which kinds of entries and snapshot heads this crate writes,
-//! and which commands and snapshots the state machine writes. Both begin at 0. The leader raises them by an entry in
-//! the log, when every member is connected and has said in its hello that it reads the next level.
+//! A cluster has two level numbers ([`Levels`](oarlock_membership::Levels)). They say which kinds of entries and
+//! snapshot heads the library writes, and which commands and snapshots the state machine writes. Both begin at 0. The
+//! leader raises them by an entry in the log, when every member is connected and has said in its hello that it reads
+//! the next level.
 //!
 //! | library level | adds |
 //! |---|---|
-//! | 0 | everything that the first release wrote |
+//! | 0 | commands, conf changes, members' attributes, and heads of snapshots (version 1) |
 //! | 1 | the entry that raises levels (payload of kind 3), and heads of snapshots with levels in them (version 2) |
 //! | 2 | entries by which members compare their states (payload of kind 4) |
 //! | 3 | profiles of members, conditions on changes, awaited promotions, demotions, heads without content |
@@ -14,9 +15,8 @@
 //!
 //! When a build can reach a level, the level is final. Later additions need the next one.
 //!
-//! [`Rises`] finds the entries that raise levels in a log. [`Gate`] decides which peers are admitted, what is sent to
-//! them, and when the next rise can be proposed. Both are values without threads or clocks, so simulations use them
-//! too.
+//! [`Rises`] finds the level upgrades in a log. [`Gate`] decides which peers are admitted, what is sent to them, and
+//! when the next upgrade can be proposed. Both are values without threads or clocks, so simulations use them too.
 
 mod gate;
 pub use gate::{Gate, NotReadable};

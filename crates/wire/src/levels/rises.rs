@@ -6,8 +6,9 @@ use raft::eraftpb::{Entry, EntryType};
 use crate::Payload;
 use crate::proposal::is_levels;
 
-/// The entries of a log that raise the levels, committed or not. There is at most one that is not applied, unless an
-/// election has left more.
+/// The level upgrades in a log: the entries that raise the levels, committed or not. There is at most one that is not
+/// applied, unless an election has left more.
+#[doc(alias = "LevelUpgrades")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rises {
     /// The levels in force at the last entry applied.

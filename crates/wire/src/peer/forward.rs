@@ -58,11 +58,11 @@ impl ForwardKind {
 /// The leader's answer to a forwarded proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardReply {
-    /// The proposal was appended at this place. The log will show whether it is committed.
+    /// The proposal was appended at this index and term. The log will show whether it is committed.
     Accepted {
         /// The id of the proposal.
         id: ProposalId,
-        /// The index.
+        /// The index at which the leader appended the proposal.
         index: u64,
         /// The term, which is the one for which it was forwarded.
         term: u64,
@@ -73,7 +73,7 @@ pub enum ForwardReply {
         id: ProposalId,
         /// The term for which it was forwarded. It may be forwarded again for another one, and appended then.
         term: u64,
-        /// The reason.
+        /// Why the leader did not append it, which says whether to try again.
         reason: ForwardRefusal,
     },
 }
@@ -101,7 +101,7 @@ pub enum ForwardRefusal {
     Stopping,
     /// The proposer is not a member.
     NotMember,
-    /// A learner to be promoted has not caught up. Try again later. The first release reads this as
+    /// A learner to be promoted has not caught up. Try again later. A member that does not know this reason reads it as
     /// [`Busy`](Self::Busy).
     LearnerBehind,
 }

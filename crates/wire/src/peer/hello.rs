@@ -16,8 +16,9 @@ use super::WireError;
 /// ```
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Hello {
-    /// A random number from when the data directory was created. Another number with the same member id means another
-    /// directory: the member's data was deleted, with its votes and acknowledged entries (etcd #13509).
+    /// The id of the data directory: a random number from when it was created. Another number with the same member id
+    /// means another directory: the member's data was deleted, with its votes and acknowledged entries (etcd #13509).
+    #[doc(alias = "data_directory_id")]
     #[prost(fixed64, tag = "1")]
     pub birth: u64,
     /// The last entry that is durable in the node's log. If it is lower than what the node once acknowledged, the log
@@ -32,7 +33,7 @@ pub struct Hello {
     pub peer_urls: Vec<String>,
 }
 
-/// What a member can do beyond the first release, in further fields of the same message. Members of earlier versions
+/// The optional features that a member supports, in further fields of the same message. Members of earlier versions
 /// skip these fields and do not send them. A frame that needs an ability is sent only to members that name it.
 ///
 /// ```
@@ -43,6 +44,7 @@ pub struct Hello {
 /// assert_eq!(Hello::decode(bytes)?, hello);
 /// # Ok::<(), oarlock_raftnode::wire::WireError>(())
 /// ```
+#[doc(alias = "Capabilities")]
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct Abilities {

@@ -49,9 +49,9 @@ pub enum WireError {
     /// This version does not know the number. The peer is newer, or another program sent the bytes.
     #[error("unknown {what} {number}")]
     Unknown {
-        /// The field.
+        /// The name of the field that holds the number.
         what: &'static str,
-        /// The number found.
+        /// The number that this version does not know.
         number: u64,
     },
     /// The head is not valid protobuf.
@@ -62,9 +62,9 @@ pub enum WireError {
     TooLarge {
         /// The part that is too large.
         what: &'static str,
-        /// Its size.
+        /// Its size: bytes, or a number of entries.
         size: u64,
-        /// The limit.
+        /// The largest size allowed, in the same unit.
         limit: u64,
     },
     /// The lengths in the head do not match the payloads.
@@ -78,12 +78,12 @@ pub enum WireError {
     /// The indexes of the entries are not consecutive.
     #[error("entry {found} where {expected} should be")]
     NotContiguous {
-        /// The index found.
+        /// The index of the first entry that is out of sequence.
         found: u64,
-        /// The index expected.
+        /// The index that this entry should have.
         expected: u64,
     },
-    /// An entry has a context, which nodes of this crate never write. Another kind of node is in the cluster.
+    /// An entry has a context, which Oarlock's nodes never write. Another kind of node is in the cluster.
     #[error("entry {index} has a context")]
     EntryContext {
         /// The index of the entry.
@@ -92,6 +92,7 @@ pub enum WireError {
 }
 
 /// The stream that carries a message.
+#[doc(alias = "Channel")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     /// One of the transport's two lanes.
@@ -166,7 +167,7 @@ pub enum Inbound {
     Forward(Forward),
     /// The leader answers a forwarded proposal.
     ForwardReply(ForwardReply),
-    /// A member's owner asks the leader's owner.
+    /// A member's service asks the leader's service.
     Question(QuestionFrame),
     /// The answer to a question.
     Answer(AnswerFrame),

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use super::WireError;
 use super::message::expect_payloads;
 
-/// A question to the owner of the leader's node.
+/// A question to the service on the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuestionFrame {
-    /// The question, among those of its member.
+    /// The id of the question, unique among those of its member.
     pub id: QuestionId,
     /// Its content, opaque to the node.
     pub data: Bytes,
@@ -22,7 +22,8 @@ pub struct QuestionFrame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct QuestionId {
-    /// A random number for each start of the asking node.
+    /// The start nonce: a random number for each start of the asking node.
+    #[doc(alias = "start_nonce")]
     pub life: u64,
     /// The number of the question since that start.
     pub sequence: u64,
@@ -40,7 +41,7 @@ impl QuestionId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AnswerFrame {
-    /// The question.
+    /// The id of the question that is answered.
     pub id: QuestionId,
     /// Its answer, or why it has none.
     pub answer: Result<Bytes, Unanswered>,
@@ -50,11 +51,11 @@ pub struct AnswerFrame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Unanswered {
-    /// The member does not lead. Its owner has not seen the question.
+    /// The member does not lead. Its service has not seen the question.
     NotLeader,
-    /// The owner answers no questions, or did not answer this one.
+    /// The service answers no questions, or did not answer this one.
     ByOwner,
-    /// Too many questions wait there. The owner has not seen this one.
+    /// Too many questions wait there. The service has not seen this one.
     Busy,
     /// The answer is larger than the leader sends.
     TooLarge,

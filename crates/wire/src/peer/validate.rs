@@ -43,7 +43,7 @@ pub struct View<'a> {
     pub last_index: u64,
     /// The index that raft-rs considers durable (`raft_log.persisted`).
     pub persisted: u64,
-    /// The commit index.
+    /// The highest index that this node knows to be committed.
     pub committed: u64,
     /// The index that raft-rs considers applied (`raft_log.applied`).
     pub applied: u64,
@@ -111,7 +111,7 @@ pub enum Refused {
     /// The sender was removed from the cluster. It should be told.
     #[error("member {from:x} was removed")]
     Removed {
-        /// The sender.
+        /// The id of the removed sender.
         from: u64,
     },
     /// Messages of this type are local to a node.
@@ -120,9 +120,9 @@ pub enum Refused {
     /// A number is larger than any that can have been reached.
     #[error("{what} {value} is out of range")]
     OutOfRange {
-        /// The field.
+        /// The name of the field that holds the number.
         what: &'static str,
-        /// Its value.
+        /// The number in the message.
         value: u64,
     },
     /// The message contradicts itself, or lacks a part that its type needs.
@@ -150,7 +150,7 @@ pub enum Refused {
         from: u64,
         /// The leader that this node knows.
         leader: u64,
-        /// The term.
+        /// The term that both claim.
         term: u64,
     },
     /// The message must come from the leader or go to it, but does not. This happens in healthy clusters around an

@@ -54,7 +54,7 @@ pub enum Payload {
     Attributes {
         /// The id of the proposal.
         id: ProposalId,
-        /// The change.
+        /// The member, and its new attributes.
         update: AttributeUpdate,
     },
     /// The levels of the cluster after this entry, if they are higher than before. A leader appends it automatically,
@@ -64,12 +64,12 @@ pub enum Payload {
     Comparison {
         /// The id of the proposal.
         id: ProposalId,
-        /// The step.
+        /// The beginning of the comparison, or one member's fingerprint.
         step: ComparisonStep,
     },
 }
 
-/// A step of a comparison of the members' states (O30).
+/// A step of a comparison of the members' states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ComparisonStep {
@@ -79,7 +79,7 @@ pub enum ComparisonStep {
     Answer {
         /// The entry at which the fingerprint was taken.
         index: u64,
-        /// The fingerprint.
+        /// The hash of the member's state at that entry.
         fingerprint: u64,
     },
 }
@@ -88,30 +88,29 @@ pub enum ComparisonStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AttributeUpdate {
-    /// A member publishes its name, client URLs and birth id after it has started.
+    /// A member publishes its name, client URLs and data directory id after it has started.
     Publish {
-        /// The member.
+        /// The id of the member that publishes.
         member: u64,
-        /// Its name.
+        /// Its name, as member lists show it.
         name: String,
         /// The member's URLs for clients.
         client_urls: Vec<String>,
-        /// Its data directory's birth id (see `Recovered::birth`), by which a
-        /// wiped member is recognised. 0 if unknown.
+        /// The id of its data directory (see `Recovered::birth`), by which a wiped member is recognised. 0 if unknown.
         birth: u64,
     },
     /// A member has new peer URLs.
     PeerUrls {
-        /// The member.
+        /// The id of the member that has moved.
         member: u64,
         /// The new peer URLs.
         peer_urls: Vec<String>,
     },
     /// A member publishes its priority and its labels. From library level 3 on.
     Profile {
-        /// The member.
+        /// The id of the member that publishes.
         member: u64,
-        /// The new profile.
+        /// The profile that replaces its earlier one.
         profile: Profile,
     },
 }
@@ -173,7 +172,7 @@ impl Payload {
     /// The largest number of bytes that a header adds to application data.
     pub const MAX_OVERHEAD: usize = MAX_HEADER;
 
-    /// An entry's data.
+    /// Encodes the payload with its header, as the data of an entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
@@ -277,7 +276,7 @@ impl Payload {
 }
 
 impl AttributeUpdate {
-    /// Applies this update to the cluster. Birth ids are not part of it, but kept beside it: see
+    /// Applies this update to the cluster. Data directory ids are not part of it, but kept beside it: see
     /// [`SnapshotHead::births`](crate::SnapshotHead::births).
     ///
     /// # Errors

@@ -16,8 +16,8 @@ pub enum Verdict {
     Stale,
 }
 
-/// The ids of applied proposals, as far back as necessary (O22). They show which entries are duplicates and must have
-/// no effect.
+/// The deduplication window: the ids of applied proposals, as far back as necessary. They show which entries are
+/// duplicates and must have no effect.
 ///
 /// A follower forwards a proposal once per attempt, but the network may duplicate it, and a leader may append it twice.
 /// Every member applies the same entries through the same window, which is part of each snapshot, and so comes to the
@@ -34,6 +34,7 @@ pub enum Verdict {
 /// assert_eq!(window.accept(id), Verdict::Duplicate);
 /// assert_eq!(window.accept(ProposalId { sequence: 6, ..id }), Verdict::First, "order does not matter");
 /// ```
+#[doc(alias = "deduplication")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Window {
     origins: BTreeMap<u64, Origin>,

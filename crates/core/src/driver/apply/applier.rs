@@ -36,17 +36,40 @@ pub enum Action {
     /// Apply this command.
     Command(Command),
     /// The core has applied a [`MembersEntry`]. If the members have `changed`, tell the state machine.
-    Members { changed: bool },
+    Members {
+        /// False if the entry was refused, or repeats what was in force.
+        changed: bool,
+    },
     /// Take this step of a comparison of the states, which the member `origin` has proposed.
-    Comparison { origin: u64, step: ComparisonStep },
+    Comparison {
+        /// The id of the proposer, and so the owner of a fingerprint.
+        origin: u64,
+        /// The beginning of the comparison, or one member's fingerprint.
+        step: ComparisonStep,
+    },
 }
 
 /// A committed entry that changes the members, their attributes or the levels. Only the core can apply it.
 #[derive(Debug)]
 pub enum MembersEntry {
+    /// A conf change.
     Change(Entry),
-    Attributes { index: u64, id: ProposalId, update: AttributeUpdate },
-    Levels { index: u64, to: Levels },
+    /// An update of a member's name, URLs or profile.
+    Attributes {
+        /// The index of the entry.
+        index: u64,
+        /// The id of the proposal, by which its caller is answered.
+        id: ProposalId,
+        /// The member, and its new attributes.
+        update: AttributeUpdate,
+    },
+    /// A level upgrade.
+    Levels {
+        /// The index of the entry.
+        index: u64,
+        /// The levels in force after the entry.
+        to: Levels,
+    },
 }
 
 impl MembersEntry {

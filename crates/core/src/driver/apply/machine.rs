@@ -7,6 +7,7 @@ use crate::{ApplyError, SnapshotView, StateMachine};
 /// A state machine, with the level that it was told and its open batch.
 #[derive(Debug)]
 pub struct Machine<S: StateMachine> {
+    /// The state machine itself, for the calls that need no order.
     pub state: S,
     level: u32,
     /// Whether the machine applies in batches. If not, the batch stays empty.

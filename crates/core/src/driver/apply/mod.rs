@@ -1,4 +1,5 @@
-//! The order of applying: [`Applier`] turns committed entries into steps, and [`Machine`] calls a state machine for them.
+//! The order of applying: [`Applier`] turns committed entries into steps, and [`Machine`] calls a state machine for
+//! them.
 
 mod applier;
 pub use applier::{Action, Applier, MembersEntry};

@@ -15,7 +15,12 @@ use crate::{Config, Core, Persist};
 #[derive(Debug)]
 pub enum CompactionTask {
     /// Write and sync this mark, behind all earlier writes. Then call [`Compactor::snapshot_marked`].
-    Mark { mark: SnapshotMark, announcement: Bytes },
+    Mark {
+        /// The record for the log.
+        mark: SnapshotMark,
+        /// The head and the length of the snapshot, to be passed back unchanged.
+        announcement: Bytes,
+    },
     /// Release the log below this index, behind all earlier writes.
     Release(u64),
     /// Remove the snapshots below this index.
@@ -56,6 +61,7 @@ impl Compactor {
         }
     }
 
+    /// The next task to begin; `None` if there is none for now.
     pub fn poll_task(&mut self) -> Option<CompactionTask> {
         self.tasks.pop_front()
     }

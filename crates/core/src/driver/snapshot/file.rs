@@ -51,8 +51,15 @@ pub fn write_snapshot(
 /// error, so the conversions keep all its causes in that text.
 #[derive(Debug)]
 pub enum OpenError {
+    /// The store cannot open the file.
     Store(SnapshotError),
-    Head { id: SnapshotId, source: SnapshotHeadError },
+    /// The head at the beginning of the file cannot be read.
+    Head {
+        /// The snapshot that was opened.
+        id: SnapshotId,
+        /// The fault of its head.
+        source: SnapshotHeadError,
+    },
 }
 
 impl From<OpenError> for NodeError {

@@ -1,4 +1,4 @@
-//! The life of a snapshot of a member's own state.
+//! The life cycle of a snapshot of a member's own state.
 //!
 //! 1. On the apply loop, [`SnapshotSchedule`] says that one is due, and
 //!    [`Machine::checkpoint`](super::apply::Machine::checkpoint) flushes the state and takes a view.

@@ -14,6 +14,7 @@ use crate::driver::apply::Applier;
 /// A snapshot whose file and mark are durable.
 #[derive(Clone, Copy, Debug)]
 pub struct Written {
+    /// The last entry that the snapshot covers.
     pub index: u64,
     /// Bytes of its content; 0 if it has none that followers can be sent.
     pub len: u64,
@@ -69,6 +70,7 @@ pub struct SnapshotSchedule {
 }
 
 impl SnapshotSchedule {
+    /// For an apply loop that continues from the snapshot in `recovered`.
     #[must_use]
     pub fn new(settings: Config, recovered: &Recovered, keeps_own_data: bool) -> Self {
         let len = if recovered.is_bare { 0 } else { recovered.snapshot_len };
@@ -97,6 +99,7 @@ impl SnapshotSchedule {
         (self.written, self.has_spare_content) = (Written::announced(index, announcement), false);
     }
 
+    /// Takes note of a message of the node's loop.
     pub fn handle(&mut self, notice: SnapshotNotice) {
         match notice {
             SnapshotNotice::Wanted => self.follower_needs_snapshot = true,

@@ -12,6 +12,7 @@ pub struct UntilStop<T> {
 }
 
 impl<T> UntilStop<T> {
+    /// Wraps `inner`, and checks `stop` before each call of it.
     pub fn new(inner: T, stop: &Arc<AtomicBool>) -> Self {
         Self { inner, stop: Arc::clone(stop) }
     }

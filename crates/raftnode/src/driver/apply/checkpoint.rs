@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use super::handoff::ApplyQueue;
-use crate::driver::requests::backup::{Backup, BackupRequest};
-use crate::driver::snapshots;
 use oarlock_core::SnapshotView;
 use oarlock_core::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
+
+use super::handoff::ApplyQueue;
+use crate::driver::requests::backup::{Backup, BackupRequest};
+use crate::driver::snapshots;
 
 impl<R: Send + 'static> ApplyQueue<R> {
     /// Whether to call [`snapshot`](Self::snapshot) now: enough entries, or bytes of them, were applied since the last

@@ -1,6 +1,6 @@
 //! The queue from which an apply loop pulls entries and snapshots to apply (O22, O23).
 //!
-//! The built-in apply thread (`super::apply`) is a short loop over an [`ApplyQueue`] that calls a
+//! The built-in apply thread (`super::thread`) is a short loop over an [`ApplyQueue`] that calls a
 //! [`StateMachine`](crate::StateMachine). An apply loop of your own pulls from the queue directly.
 
 use std::collections::VecDeque;
@@ -72,14 +72,14 @@ pub(crate) enum ApplyJob {
 ///
 /// # What is guaranteed
 ///
-/// * Everything handed over is durable on this member's own disk, entries as well as the mark of a snapshot (O3, O5).
-///   etcd's apply loop has to wait on `notifyc` for that; here nothing is handed over earlier.
-/// * Entries come without a gap, each once, and a proposal that was applied before does not come again (O22). The
-///   window of applied ids that this takes is kept by the queue, and becomes part of each snapshot.
+/// * Everything handed over is durable on this member's own disk, entries as well as the mark of a snapshot. etcd's
+///   apply loop has to wait on `notifyc` for that; here nothing is handed over earlier.
+/// * Entries come without a gap, each once, and a proposal that was applied before does not come again. The window of
+///   applied ids that this takes is kept by the queue, and becomes part of each snapshot.
 /// * A membership change is validated by the node within [`Apply::step`], when everything before it has been pulled,
-///   and is in force for what is pulled next. The node holds back the messages that have to wait for it (O7, O8).
-/// * An index counts as applied, for reads (O24) and for compaction (O18), only when its `Apply` is `done`. If the loop
-///   has to restore a snapshot first, nothing counts as applied before that is done.
+///   and is in force for what is pulled next. The node holds back the messages that have to wait for it.
+/// * An index counts as applied, for reads and for compaction, only when its `Apply` is `done`. If the loop has to
+///   restore a snapshot first, nothing counts as applied before that is done.
 ///
 /// When more than [`Config::max_apply_backlog`](crate::Config::max_apply_backlog) bytes wait, nothing more is handed
 /// over and the node refuses proposals. A loop that makes no progress for an election timeout is reported to
@@ -112,7 +112,7 @@ pub struct ApplyQueue<R> {
     /// The machine's level for the step that was pulled last, and for what follows it.
     pub(super) machine_level: u32,
     pub(super) fingerprints: Fingerprints,
-    /// The last entry of the log at the start. Comparisons up to there were judged before.
+    /// The last entry of the log at the start. Comparisons up to there were evaluated before.
     pub(super) compared: u64,
     /// The last comparison that was pulled and not taken, with the machine's level at its entry.
     pub(super) fingerprint_request: Option<FingerprintRequest>,

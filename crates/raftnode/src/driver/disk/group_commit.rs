@@ -3,29 +3,29 @@
 //! When a sync ends, the proposals that it made durable are answered, and most of their callers propose again. The
 //! first new proposal would find the disk idle and be synced alone, and all others would wait behind it: two groups
 //! would take turns, and each proposal would wait for nearly two syncs. So the next sync starts when as many entries
-//! are waiting as there were when the last one ended, whether it covered them or not, or when patience runs out.
+//! are waiting as there were when the last one ended, whether it covered them or not, or after the maximum delay.
 //! `oarlock-wal` does the same for threads that wait for its log; PostgreSQL's `commit_delay` is a fixed time with the
 //! same purpose.
 //!
-//! Patience, the longest wait, is a fraction of a sync's duration, so nothing gets slower by more than that fraction,
-//! and on a fast disk there is none. It is halved each time callers do not come in time, and reset now and then. A lone
-//! caller never waits, nor does a write that other members wait for; the writer recognises those writes.
+//! The maximum delay is a fraction of a sync's duration, so nothing gets slower by more than that fraction, and on a
+//! fast disk there is none. It is halved each time callers do not come in time, and reset now and then. A lone caller
+//! never waits, nor does a write that other members wait for; the writer recognises those writes.
 
 use std::time::Duration;
 
-/// Patience is what a sync takes, divided by this.
+/// The maximum delay is the duration of a sync, divided by this.
 const SYNC_TIME_DIVISOR: u32 = 8;
 
-/// Patience is at most this: callers do not take longer to come back because the disk is slower.
+/// The upper limit of the delay: callers do not take longer to come back because the disk is slower.
 const LONGEST: Duration = Duration::from_millis(20);
 
-/// Less patience than this is none at all: putting a thread to sleep and waking it takes nearly as long.
+/// A shorter delay than this is skipped: putting a thread to sleep and waking it takes nearly as long.
 const SHORTEST: Duration = Duration::from_micros(200);
 
-/// Syncs after which patience is tried in full again.
+/// Syncs after which the full delay is tried again.
 const RESET_AFTER_SYNCS: u32 = 64;
 
-/// The number of halvings after which no patience is left.
+/// The number of halvings after which no delay is left.
 const MAX_HALVINGS: u32 = 16;
 
 /// Decides from the last syncs how long the next one waits. It has no clock; the caller passes the durations.
@@ -35,7 +35,7 @@ pub(crate) struct GroupCommit {
     expected: usize,
     /// How long the last two syncs took, newest first.
     took: [Duration; 2],
-    /// How often patience was halved.
+    /// How often the maximum delay was halved.
     halved: u32,
     syncs: u32,
 }
@@ -57,7 +57,7 @@ impl GroupCommit {
         if max_delay < SHORTEST { Duration::ZERO } else { max_delay }
     }
 
-    /// The patience ended before all expected entries arrived.
+    /// The maximum delay has passed before all expected entries arrived.
     pub(crate) fn note_timeout(&mut self) {
         self.halved = (self.halved + 1).min(MAX_HALVINGS);
     }

@@ -1,4 +1,4 @@
-//! What a node's owner does as the leader, or asks of it.
+//! Calls that only a leader can make, and questions to the leader.
 
 use std::time::Instant;
 
@@ -13,8 +13,8 @@ use crate::driver::requests::framer::Proposal;
 impl<R: Send + 'static> NodeHandle<R> {
     /// Confirms that this member leads. Resolves with the term, once a majority has confirmed that in a round of
     /// heartbeats that began after this call, and once this member has applied everything that was committed before
-    /// that round (O31). So its state then shows all that earlier leaders have committed, and in that term no other
-    /// member leads.
+    /// that round. So its state then shows all that earlier leaders have committed, and in that term no other member
+    /// leads.
     ///
     /// Another member may lead in a later term as soon as this resolves. So do not act on the term alone: give it to
     /// [`propose_in_term`](Self::propose_in_term), or let the receivers of orders refuse orders of an earlier term.
@@ -31,7 +31,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Proposes `data` for one term: it has an effect only if this member appends it as the leader of `term`. It is
-    /// never forwarded, and never proposed again in another term (O32).
+    /// never forwarded, and never proposed again in another term.
     ///
     /// Use it for decisions that only a leader may make, and that a later leader might make differently: a scheduler's
     /// assignments, an allocator's next range, the end of a lease. Get the term from

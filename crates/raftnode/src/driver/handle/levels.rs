@@ -21,14 +21,14 @@ impl<R: Send + 'static> NodeHandle<R> {
         level == 0 || self.levels().machine >= level
     }
 
-    /// The levels, and the members that keep them from rising; also part of [`status`](Self::status).
+    /// The levels, and the members that block a level upgrade; also part of [`status`](Self::status).
     #[must_use]
     pub fn level_status(&self) -> LevelStatus {
         self.shared().level_status()
     }
 
     /// Waits until a machine level is in force on this node, for at most `timeout`, before a request that needs it. If
-    /// a member keeps the cluster from rising, the error says so at once.
+    /// a member blocks a level upgrade, the error says so at once.
     ///
     /// # Errors
     /// [`LevelError`]; nothing was proposed.
@@ -39,7 +39,7 @@ impl<R: Send + 'static> NodeHandle<R> {
             return Ok(());
         }
         let needed = Levels { library: now.library.max(1), machine: level };
-        // No member holds back a rise that is in the log already, as after a founding or a restart.
+        // No member holds back a level upgrade that is in the log already, as after a founding or a restart.
         let is_in_log = shared.gate.lock().rises().in_log().machine >= level;
         let held_back_by = if is_in_log { Vec::new() } else { shared.held_back_by(needed) };
         if held_back_by.is_empty() {

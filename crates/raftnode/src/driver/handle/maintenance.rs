@@ -51,13 +51,13 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// with the index up to which the log is compacted; the store frees its space afterwards, in whole segments.
     ///
     /// This overrides [`Config::snapshot_catchup_entries`], so a follower that lacks these entries will need a
-    /// snapshot. It waits for members that are receiving or restoring one (O26, O39).
+    /// snapshot. It waits for members that are receiving or restoring one.
     pub fn compact_log(&self, index: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Condition::Compacted(index), timeout)
     }
 
     /// Limits the bytes a second of all snapshots that this member sends, including those under way; `None` lifts the
-    /// limit. Returns whether the transport can do that. The transports of this crate can.
+    /// limit. Returns whether the transport can do that. Those of `oarlock-transport` can.
     pub fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
         self.shared()
             .transport
@@ -65,12 +65,12 @@ impl<R: Send + 'static> NodeHandle<R> {
             .is_some_and(|transport| transport.set_snapshot_bandwidth(bytes_per_second))
     }
 
-    /// The present configuration.
+    /// The configuration in force: that of the start, or of the last [`reconfigure`](Self::reconfigure).
     pub fn config(&self) -> Config {
         self.shared().settings.lock().clone()
     }
 
-    /// Replaces the configuration of the running node, until its next start (O42).
+    /// Replaces the configuration of the running node, until its next start.
     ///
     /// | may change | settings |
     /// |---|---|

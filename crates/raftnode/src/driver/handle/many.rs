@@ -19,8 +19,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     ///
     /// Each proposal is one of its own, as from [`propose`](Self::propose), with the same deadline and the same errors:
     /// some may fail while others succeed. Each has exactly one result, which `results` gets under the number that you
-    /// gave with the data (O29). If the node is blocked by its disk, results come late: use a clock of your own to give
-    /// up, as with a future.
+    /// gave with the data. If the node is blocked by its disk, results come late: use a clock of your own to give up,
+    /// as with a future.
     ///
     /// ```
     /// # use std::{collections::BTreeMap, sync::{Arc, mpsc}};
@@ -82,7 +82,7 @@ impl<R: Send + 'static> NodeHandle<R> {
                 _ => true,
             });
         }
-        // With others in progress, the node thread makes larger batches than a guest would.
+        // With others in progress, the node thread makes larger batches than the caller would.
         let (not_taken, reason) = if requests.len() == 1 && self.proposals_pending() == 1 {
             shared.inbox.with_caller_runs(|inbox| inbox.requests(requests))
         } else {

@@ -19,9 +19,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Adds a member that becomes a voter by itself. Resolves when the member is a learner; start it then.
     ///
     /// The cluster records the wish with the member, and promotes the member when it has caught up, whichever member
-    /// leads by then, and also after restarts. A member that never starts never counts for the majority (M4). It does
-    /// count for [`Config::max_learners`](crate::Config::max_learners) until it is promoted or removed, so before you
-    /// add the next member, call [`until_voter`](Self::until_voter).
+    /// leads by then, and also after restarts. A member that never starts never counts for the majority. It does count
+    /// for [`Config::max_learners`](crate::Config::max_learners) until it is promoted or removed, so before you add the
+    /// next member, call [`until_voter`](Self::until_voter).
     ///
     /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
     /// [`Levels::ALL`](crate::Levels::ALL).
@@ -29,7 +29,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.request_change(ChangeRequest::add_future_voter(member))
     }
 
-    /// Makes a voter a learner. If that voter leads, it hands leadership over first (M6).
+    /// Makes a voter a learner. If that voter leads, it hands leadership over first.
     ///
     /// This does not check that a majority of the remaining voters runs: ask [`Cluster::ready_to_remove`] first. While
     /// the cluster has its limit of learners, it is refused with
@@ -41,7 +41,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.request_change(ChangeRequest::demote(id))
     }
 
-    /// Publishes this member's priority as a leader (M7) and its labels, which every member then finds in
+    /// Publishes this member's priority as a leader and its labels, which every member then finds in
     /// [`Cluster::profile`]. The node repeats that until the cluster has them, whatever this call returns.
     ///
     /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
@@ -52,7 +52,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Adds, promotes or removes a member. Resolves when the change is applied on this node and the next one can be
-    /// proposed (O8). A leader that is to be removed hands leadership over first (M6).
+    /// proposed. A leader that is to be removed hands leadership over first.
     ///
     /// Add a member with [`add_voter`](Self::add_voter), or as a learner that you promote after
     /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it is far behind or was
@@ -65,8 +65,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Makes several changes as one, by joint consensus (Raft thesis, section 4.3). Meanwhile every decision needs a
-    /// majority of the old and of the new members. Resolves when the leader has left the joint configuration again
-    /// (O8). Use it to replace members without reducing the number of failures that the cluster tolerates.
+    /// majority of the old and of the new members. Resolves when the leader has left the joint configuration again. Use
+    /// it to replace members without reducing the number of failures that the cluster tolerates.
     #[doc(alias = "ConfChangeV2")]
     pub fn change_members_jointly(
         &self,
@@ -87,9 +87,9 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.request_change(ChangeEntry::leave_joint())
     }
 
-    /// As [`change_members`](Self::change_members), for any request, such as one that
-    /// [names the members that it expects](ChangeRequest::expecting) (M5). A request that is not
-    /// [plain](ChangeRequest::is_plain) needs library level 3, and waits while the cluster rises to it.
+    /// As [`change_members`](Self::change_members), for any request, such as one that [names the members that it
+    /// expects](ChangeRequest::expecting). A request that is not [plain](ChangeRequest::is_plain) needs library level
+    /// 3, and waits while the cluster is upgraded to it.
     pub fn request_change(
         &self,
         request: impl Into<ChangeRequest>,
@@ -155,12 +155,12 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.propose_update(AttributeUpdate::PeerUrls { member: id, peer_urls })
     }
 
-    /// Publishes this member's name and client URLs, and the birth id of its data directory, to all members.
+    /// Publishes this member's name and client URLs, and the id of its data directory, to all members.
     ///
     /// The node repeats it until the cluster has them, whatever this call returns. If this is never called, the node
-    /// publishes the birth id automatically. The other members then refuse connections of this member from any other
-    /// directory, such as an empty one, which does not have the votes of the member. A member that has just joined may
-    /// get *outcome unknown*, if a snapshot brought it what it had published.
+    /// publishes the data directory id automatically. The other members then refuse connections of this member from any
+    /// other directory, such as an empty one, which does not have the votes of the member. A member that has just
+    /// joined may get *outcome unknown*, if a snapshot brought it what it had published.
     pub fn publish(
         &self,
         name: impl Into<String>,

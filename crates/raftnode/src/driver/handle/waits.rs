@@ -36,7 +36,7 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Resolves when the log of member `id` holds everything that was committed before this call, and enough for a
     /// promotion, with the last index of that log. Call it on the leader, which then accepts the promotion for as long
-    /// as it leads and the member answers, however the log grows (M2).
+    /// as it leads and the member answers, however the log grows.
     pub fn until_caught_up(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Condition::CaughtUp { id, index: self.vitals().commit }, timeout)
     }

@@ -1,18 +1,20 @@
-//! Lets the thread that adds something to the inbox make the node's pass, in place of waking the node thread (O43).
+//! Caller-runs: the thread that adds an item to the inbox runs an iteration of the event loop itself, in place of
+//! waking the node thread (O43).
 //!
-//! Such a thread is a *guest*. There is at most one, and it is admitted only while the node thread sleeps.
+//! At most one caller runs the loop at a time, and only while the node thread is parked.
 
 use std::sync::Weak;
 use std::time::Instant;
 
 use super::{Inbox, Queues};
 
-/// A guest begins no pass while more items wait. They are worth a wake, and would keep the guest from its own work.
+/// A caller begins no iteration while more items wait. They are worth a wake, and would keep the caller from its own
+/// work.
 const MAX_ITEMS: usize = 8;
-/// The most passes of a guest in a row.
+/// The most iterations that one caller runs in a row.
 const MAX_ITERATIONS: usize = 3;
 
-/// The node, for guests.
+/// The node's event loop, as callers run it.
 pub(crate) trait EventLoop: Send + Sync {
     /// Takes everything from the inbox and handles it, without waiting for a disk or a peer. Returns when the node
     /// thread has to wake, or `None` if another thread holds the node.
@@ -26,12 +28,12 @@ impl Queues {
 }
 
 impl Inbox {
-    /// Admits guests from now on, whenever the node thread [lends](Self::lend) the node.
+    /// Lets callers run the event loop from now on, whenever the node thread is [parked](Self::park).
     pub(crate) fn enable_caller_runs(&self, event_loop: Weak<dyn EventLoop>) {
         let _ = self.event_loop.set(event_loop); // set here only
     }
 
-    /// Sleeps until `deadline`, or until there is work that no guest does.
+    /// Sleeps until `deadline`, or until there is work that no caller runs.
     pub(crate) fn park(&self, deadline: Instant) {
         let mut queues = self.queues.lock();
         let deadline = queues.due.take().map_or(deadline, |due| due.min(deadline));
@@ -44,7 +46,8 @@ impl Inbox {
         queues.parked_until = None;
     }
 
-    /// Calls `add`, and handles what it has added on this thread if the node is lent. The caller holds no lock.
+    /// Calls `add`, and handles what it has added on this thread if the node thread is parked. The caller holds no
+    /// lock.
     pub(crate) fn with_caller_runs<T>(&self, add: impl FnOnce(&Self) -> T) -> T {
         let mut guard = self.enter();
         let added = add(self);
@@ -63,11 +66,11 @@ impl Inbox {
     }
 }
 
-/// The right to make passes. Arrivals wake nobody until it is dropped.
+/// A caller's exclusive right to run the event loop. Arrivals wake nobody until it is dropped.
 struct CallerGuard<'a> {
     inbox: &'a Inbox,
     event_loop: &'a Weak<dyn EventLoop>,
-    /// When the node thread has to wake, after the last pass.
+    /// When the node thread has to wake, after the last iteration.
     wake: Option<Instant>,
 }
 
@@ -91,7 +94,7 @@ impl Drop for CallerGuard<'_> {
         let mut queues = self.inbox.queues.lock();
         queues.is_caller_running = false;
         if queues.parked_until.is_none() {
-            // The node thread may have chosen its next deadline before this guest's pass.
+            // The node thread may have chosen its next deadline before this caller's iteration.
             queues.due = queues.due.into_iter().chain(self.wake).min();
         }
         let is_earlier =
@@ -118,10 +121,10 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// A node whose thread sleeps for an hour, and whose passes call `in_iteration`.
+    /// A node whose thread sleeps for an hour, and whose iterations call `in_iteration`.
     struct ParkedNode {
         inbox: Inbox,
-        /// The number of items of each pass.
+        /// The number of items of each iteration.
         iterations: Mutex<Vec<usize>>,
         in_iteration: fn(&Inbox) -> Option<Instant>,
     }
@@ -178,7 +181,7 @@ mod tests {
     #[test]
     fn work_that_a_guest_leaves_wakes_the_node_thread() {
         let (node, thread) = park(|inbox| {
-            bring(inbox, 1); // as another thread or a callback would; there is no second guest
+            bring(inbox, 1); // as another thread or a callback would; there is no second running caller
             Some(Instant::now() + HOUR)
         });
         bring(&node.inbox, 1);
@@ -196,7 +199,7 @@ mod tests {
     #[test]
     fn a_pass_that_ends_just_before_the_node_thread_sleeps_shortens_the_sleep() {
         let (node, thread) = park(|inbox| {
-            inbox.queues.lock().parked_until = None; // as if that thread had woken and made a pass before this one
+            inbox.queues.lock().parked_until = None; // as if that thread had woken and run an iteration before this one
             inbox.arrived.notify_one();
             Some(Instant::now())
         });

@@ -1,4 +1,4 @@
-//! Decides whether the goals that callers wait for are reached, and starts the work for them.
+//! Decides whether the conditions that callers wait for hold, and starts the work for them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The loop of the node thread, and the passes that guests make while that thread sleeps (O43).
+//! The event loop: the node thread runs it, and callers run single iterations while that thread is parked (O43).
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,22 +14,22 @@ use crate::driver::inbox::{Bursts, EventLoop};
 use crate::driver::panicked;
 use crate::driver::spin::Spin;
 
-/// The node with the state of its loop. The thread that holds the lock makes the pass.
+/// The node with the state of its loop. The thread that holds the lock runs the iteration.
 struct LoopState {
     /// `None` once the node thread has taken the node to stop it.
     node: Option<Node>,
     arrivals: Arrivals,
-    /// Set by the pass after which the node ends. No other pass follows.
+    /// Set by the iteration after which the node ends. No other follows.
     end: Option<NodeEnd>,
 }
 
-/// What was taken from the inbox. Both queues are empty between two passes, and are kept for their capacity.
+/// What was taken from the inbox. Both queues are empty between two iterations, and are kept for their capacity.
 #[derive(Default)]
 struct Arrivals {
     control: VecDeque<Control>,
     data: VecDeque<Data>,
     bursts: Bursts,
-    /// The number of items in `data` in the last pass.
+    /// The number of items in `data` in the last iteration.
     done: usize,
 }
 
@@ -47,7 +47,7 @@ impl Node {
         while let Some(until) = wake {
             let inbox = &shared.inbox;
             if state.node.as_ref().is_some_and(|node| node.threads.writer.is_inline()) {
-                // No guests, because a pass may wait for the disk.
+                // No caller-runs, because an iteration may wait for the disk.
                 let poll = || (!inbox.is_empty()).then_some(());
                 spin.wait(state.arrivals.done, poll, || inbox.sleep(until));
             } else {
@@ -66,7 +66,7 @@ impl Node {
         }
     }
 
-    /// Handles everything in the inbox, and the work that is due.
+    /// One iteration: handles everything in the inbox, and the work that is due.
     fn iterate(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
         let Arrivals { control, data, bursts, done } = arrivals;
         let taken = self.shared.inbox.take(bursts, control, data);
@@ -82,7 +82,7 @@ impl Node {
 }
 
 impl LoopState {
-    /// Calls `work` unless the node is ending. Returns when the next pass is due; `None` if the node ends.
+    /// Calls `work` unless the node is ending. Returns when the next iteration is due; `None` if the node ends.
     fn guarded(
         &mut self,
         work: impl FnOnce(&mut Node, &mut Arrivals) -> Result<(), NodeError>,
@@ -103,7 +103,7 @@ impl LoopState {
                 Some(NodeEnd::Failed(storage.unwrap_or_else(|| panicked("oarlock-node", &*panic))))
             }
         };
-        // Answers the callers of a pass that was cut short. Their wakers may panic too.
+        // Answers the callers of an iteration that was cut short. Their wakers may panic too.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(std::mem::take(&mut self.arrivals))));
         None
     }

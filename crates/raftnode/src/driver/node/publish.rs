@@ -35,7 +35,7 @@ impl Node {
         is_due.then_some(AttributeUpdate::Profile { member, profile })
     }
 
-    /// Publishes this member's attributes, and the birth id of its directory, if the applied cluster has others.
+    /// Publishes this member's attributes, and the id of its data directory, if the applied cluster has others.
     pub(super) fn publish_attributes(&mut self, now: Instant) {
         if now < self.publisher.due || self.leaving.is_some() || !self.core.is_driven() {
             return;

@@ -1,4 +1,4 @@
-//! Asks the other members for peers while no leader is known; `driver/search.rs` says when and why.
+//! Asks the other members for peers while no leader is known; [`oarlock_core::driver::search`] says when and why.
 
 use std::sync::Arc;
 use std::thread;

@@ -20,7 +20,7 @@ use crate::driver::snapshots;
 use crate::driver::state::NodeState;
 use crate::driver::state::url_overrides::UrlOverrides;
 
-/// Answers queries of kinds that this crate does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
+/// Answers queries of kinds that the node does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
 pub(crate) type Queries = Arc<dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync>;
 
 /// The transport's [`Handler`]. Called on the transport's threads; only receiving a snapshot blocks.
@@ -69,8 +69,8 @@ impl PeerHandler {
         });
         let transport = self.shared.transport.get();
         // If this start of the peer was admitted before, it may have acknowledged more entries since it sent this
-        // hello. The first release does not say which start sent it. For that, a connection in use counts, even if it
-        // may be of an earlier start.
+        // hello. A member that reads only library level 0 sends no start nonce. For such a member, a connection in use
+        // counts, even if it may be of an earlier start.
         let may_have_grown = |memory: &Memory| match memory.life {
             0 => transport.is_some_and(|transport| transport.active_since(peer.id).is_some()),
             life => self.shared.is_admitted(peer.id, life),
@@ -301,7 +301,7 @@ impl TransportPeers {
         }
     }
 
-    /// Adds the members to the transport, and removes those that are gone.
+    /// Adds the members to the transport, and removes the removed ones.
     pub(crate) fn follow(
         &mut self,
         own: u64,
@@ -378,7 +378,7 @@ mod tests {
         }
     }
 
-    /// The questions and answers of the first release, byte for byte.
+    /// The questions and answers of members at library level 0, byte for byte.
     #[test]
     fn a_leader_says_whether_a_learner_has_caught_up() {
         let (handler, peer) = handler();

@@ -24,10 +24,11 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
-/// The levels above 0.0 at which a program founds that has founded at 0.0 before, as the server does.
+/// The levels at which later versions of a program found the cluster that an earlier version founded at 0.0, as the
+/// server does.
 const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
 
-/// The questions, and the members to ask.
+/// The member that is checked, and the members to ask.
 #[derive(Debug)]
 pub(crate) struct MembershipCheck {
     id: u64,
@@ -107,8 +108,8 @@ impl MembershipCheck {
         }
     }
 
-    /// Whether this member's own log, once it is applied, gives it the URLs that it claims. A peer that says otherwise
-    /// may not have applied the update yet (M8).
+    /// Whether this member's own log, once it is applied, gives it its configured URLs. A peer that says otherwise may
+    /// not have applied the update yet (M8).
     fn log_lists_configured_urls(&self, shared: &NodeState) -> bool {
         let replayed = shared.wait(None, |published| {
             let is_over = published.vitals.applied >= self.commit || published.end.is_some();
@@ -125,7 +126,7 @@ impl MembershipCheck {
             || self.others.iter().all(|(id, _)| knows(*id)) && knows(self.id)
     }
 
-    /// Judges the answers of the same founders at other levels (L11), and returns whether there are any.
+    /// Checks the answers of the same founders at other levels (L11), and returns whether there are any.
     ///
     /// A cluster at 0.0 may be older than this member's, and know it by a directory that is lost. Members at higher
     /// levels may be such wiped ones, so they do not count against a member at 0.0.

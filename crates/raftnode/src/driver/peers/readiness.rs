@@ -1,5 +1,5 @@
-//! Answers members of the first release, which ask the leader whether a learner can be promoted. Later versions leave
-//! that check to the leader, which makes it when it appends the promotion.
+//! Answers members that read only library level 0, which ask the leader whether a learner can be promoted. Later
+//! versions leave that check to the leader, which makes it when it appends the promotion.
 
 use bytes::Bytes;
 use oarlock_core::Role;

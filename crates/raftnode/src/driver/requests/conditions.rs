@@ -35,7 +35,7 @@ pub(crate) struct ConditionWaiter {
     pub(crate) deadline: Instant,
 }
 
-/// The waiting callers, by their goal. Dropping this tells them that the node has stopped.
+/// The waiting callers, by their condition. Dropping this tells them that the node has stopped.
 #[derive(Debug, Default)]
 pub(crate) struct ConditionWaiters {
     waiting: BTreeMap<Condition, Vec<ConditionWaiter>>,
@@ -54,7 +54,7 @@ impl ConditionWaiters {
         self.waiting.entry(condition).or_default().push(waiter);
     }
 
-    /// Answers the callers for whose goal there is an `outcome`.
+    /// Answers the callers for whose condition there is an `outcome`.
     pub(crate) fn answer(
         &mut self,
         mut outcome: impl FnMut(Condition) -> Option<Result<u64, WaitError>>,

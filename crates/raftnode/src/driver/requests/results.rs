@@ -13,7 +13,7 @@ pub trait Results<R>: Send + Sync {
     ///
     /// Called on the node's threads, which wait meanwhile: store the results, and wake the thread that handles them.
     /// Called during `propose_many` for proposals that are refused at once. With
-    /// [`Config::shared_passes`](crate::Config::shared_passes), any thread that makes a pass may call it.
+    /// [`Config::shared_passes`](crate::Config::shared_passes), any thread that runs the node's event loop may call it.
     fn take(&self, results: Vec<(u64, Result<Applied<R>, ProposeError>)>);
 }
 

@@ -114,8 +114,9 @@ impl<R> Waiter<R> {
 /// The apply thread's answers, delivered several at a time.
 ///
 /// Delivered one by one, each would wake a caller that takes the processor from the apply thread and proposes again,
-/// alone. So answers are held back for a moment. If the next entry takes long to apply, the node thread delivers them
-/// instead, before any deadline passes: see [`WaiterTable::deliver_overdue`].
+/// alone: batches would stay small, and each would cost a sync. So answers are held back for a moment. If the next
+/// entry takes long to apply, the node thread delivers them instead, before any deadline passes: see
+/// [`WaiterTable::deliver_overdue`].
 #[derive(Debug)]
 pub(crate) struct ResultBatcher<R> {
     waiters: Arc<Waiters<R>>,

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use oarlock_core::StepError;
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
-use oarlock_transport::Refusal;
-use raft::eraftpb::Message;
-
-use crate::driver::inbox::input::Control;
-use crate::driver::state::NodeState;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
 use oarlock_core::util::hex::Hex;
 use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
+use oarlock_transport::Refusal;
 use oarlock_wire::{Refused, SnapshotHead, SnapshotHeadError};
+use raft::eraftpb::Message;
+
+use crate::driver::inbox::input::Control;
+use crate::driver::state::NodeState;
 
 /// How long a received snapshot waits until older entries are applied. By default, its sender waits as long for an
 /// answer (`TcpOptions::snapshot_timeout`).
@@ -27,8 +27,8 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(120);
 const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Stores a snapshot that `from` sends, and offers it to raft. After it is stored, blocks until raft has accepted it,
-/// for at most [`ACCEPT_TIMEOUT`]. A snapshot that is stored already, because raft did not accept it in time at the last
-/// attempt, is not received again.
+/// for at most [`ACCEPT_TIMEOUT`]. A snapshot that is stored already, because raft did not accept it in time at the
+/// last attempt, is not received again.
 pub(crate) fn receive(
     shared: &NodeState,
     from: u64,

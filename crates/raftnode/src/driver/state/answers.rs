@@ -29,13 +29,13 @@ pub struct Question {
     pub from: u64,
     /// The question, as it was given to `ask_leader`.
     pub data: Bytes,
-    /// Takes the answer.
+    /// Sends the answer to the member that asks.
     pub reply: Reply,
 }
 
-/// Takes the answer to a [`Question`], on any thread and at any time. If it is dropped, the asking member is told that
-/// the question was not answered. Answer or drop each one: the number of questions that wait for the service is
-/// limited.
+/// The handle by which a [`Question`] is answered, on any thread and at any time. If it is dropped, the asking member
+/// is told that the question was not answered. Answer or drop each one: the number of questions that wait for the
+/// service is limited.
 #[must_use = "dropped, it says that the question was not answered"]
 pub struct Reply {
     /// `None` once answered.

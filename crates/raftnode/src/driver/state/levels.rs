@@ -1,4 +1,4 @@
-//! Which members keep the levels from rising.
+//! Which members block a level upgrade.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use oarlock_membership::Levels;
 use super::NodeState;
 
 impl NodeState {
-    /// The levels, and the members that keep them from rising.
+    /// The levels, and the members that block a level upgrade.
     pub(crate) fn level_status(&self) -> LevelStatus {
         let mut status = LevelStatus::default();
         (status.now, status.in_log, status.reads) = {

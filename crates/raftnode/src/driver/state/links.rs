@@ -23,7 +23,7 @@ struct Link {
     refused: Option<LastRefusal>,
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
-    /// Which start of the peer was admitted last: [`Memory::life`](crate::driver::memory::Memory).
+    /// Which start of the peer was admitted last: [`Memory::life`](oarlock_core::driver::memory::Memory::life).
     life: u64,
     /// The peer's newest incarnation, and whether its hello says that it reads questions.
     questions: Option<(u64, bool)>,
