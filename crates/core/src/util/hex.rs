@@ -28,7 +28,6 @@ impl fmt::Debug for HexList<'_> {
 }
 
 /// An id as JSON: a string, as in etcd's `raft.status`. Numbers beyond 2^53 do not survive every reader.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
 pub fn one<S: serde::Serializer>(id: &u64, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(&Hex(*id))
 }

@@ -234,7 +234,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.backups.push_back(request);
             }
             Ok(ApplyJob::Reconfigured) => {
-                self.schedule.settings = self.shared.settings.lock().clone()
+                self.schedule.settings = self.shared.settings.lock().clone();
             }
             Err(RecvTimeoutError::Timeout) => return false,
             Err(RecvTimeoutError::Disconnected) => {

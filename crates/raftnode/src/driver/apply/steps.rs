@@ -83,7 +83,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         match self.applier.take(entry, |entry| ask_node(&self.shared, &self.stop, entry))? {
             Action::Skip | Action::Contained(_) => {}
             Action::Stale(id) => {
-                self.waiters.refuse(id, ProposeError::OutcomeUnknown(Unknown::Stale))
+                self.waiters.refuse(id, ProposeError::OutcomeUnknown(Unknown::Stale));
             }
             Action::Command(command) => {
                 fail_point!(

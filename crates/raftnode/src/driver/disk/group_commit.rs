@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     const SLOW: Duration = Duration::from_millis(80);
-    const PATIENCE: Duration = Duration::from_millis(10);
+    const MAX_DELAY: Duration = Duration::from_millis(10);
     const AT_ONCE: Duration = Duration::ZERO;
 
     /// After some syncs of `covered` entries with `behind` after them.
@@ -102,12 +102,12 @@ mod tests {
         let commit = after(1, 63, SLOW);
         assert_eq!(
             commit.wait(63, AT_ONCE),
-            Some(PATIENCE),
+            Some(MAX_DELAY),
             "the one who was synced alone comes back too"
         );
         assert_eq!(commit.wait(64, AT_ONCE), None);
-        assert_eq!(commit.wait(63, PATIENCE / 2), Some(PATIENCE / 2), "since the sync ended");
-        assert_eq!(commit.wait(63, PATIENCE), None, "and no longer than that");
+        assert_eq!(commit.wait(63, MAX_DELAY / 2), Some(MAX_DELAY / 2), "since the sync ended");
+        assert_eq!(commit.wait(63, MAX_DELAY), None, "and no longer than that");
     }
 
     #[test]
@@ -127,7 +127,7 @@ mod tests {
         commit.ended(64, 0, SLOW);
         assert_eq!(commit.wait(1, AT_ONCE), None);
         commit.ended(64, 0, SLOW);
-        assert_eq!(commit.wait(1, AT_ONCE), Some(PATIENCE));
+        assert_eq!(commit.wait(1, AT_ONCE), Some(MAX_DELAY));
         commit.ended(64, 0, Duration::from_micros(100));
         assert_eq!(commit.wait(1, AT_ONCE), None, "it is fast again");
     }
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn patience_halves_when_it_was_in_vain_and_is_tried_anew() {
         let mut commit = after(64, 64, SLOW);
-        let mut max_delay = PATIENCE;
+        let mut max_delay = MAX_DELAY;
         for _ in 0..4 {
             assert_eq!(commit.wait(64, AT_ONCE), Some(max_delay));
             commit.note_timeout();
@@ -147,7 +147,7 @@ mod tests {
         while !commit.syncs.is_multiple_of(RESET_AFTER_SYNCS) {
             commit.ended(64, 64, SLOW);
         }
-        assert_eq!(commit.wait(64, AT_ONCE), Some(PATIENCE));
+        assert_eq!(commit.wait(64, AT_ONCE), Some(MAX_DELAY));
     }
 
     #[test]
@@ -155,8 +155,8 @@ mod tests {
         let mut commit = after(64, 0, SLOW);
         commit.note_timeout();
         commit.ended(60, 4, SLOW);
-        assert_eq!(commit.wait(4, AT_ONCE), Some(PATIENCE / 2));
+        assert_eq!(commit.wait(4, AT_ONCE), Some(MAX_DELAY / 2));
         commit.ended(64, 0, SLOW);
-        assert_eq!(commit.wait(4, AT_ONCE), Some(PATIENCE));
+        assert_eq!(commit.wait(4, AT_ONCE), Some(MAX_DELAY));
     }
 }

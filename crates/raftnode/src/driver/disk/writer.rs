@@ -364,7 +364,7 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
             match urgency {
                 Urgency::Routine => shared.inbox.reports(reports, urgency),
                 Urgency::Prompt => {
-                    shared.inbox.with_caller_runs(|inbox| inbox.reports(reports, urgency))
+                    shared.inbox.with_caller_runs(|inbox| inbox.reports(reports, urgency));
                 }
             }
         }

@@ -132,7 +132,7 @@ proptest! {
             let id = id(origin, incarnation, sequence);
             prop_assert_eq!(window.accept(id), model.accept(id), "{:?}", id);
             if n % restart_every == 0 {
-                // A member that restored a snapshot judges like one that did not.
+                // A member that restored a snapshot decides like one that did not.
                 let restored = Window::decode(&window.encode()).expect("just encoded");
                 prop_assert_eq!(&restored, &window);
                 window = restored;
