@@ -283,8 +283,14 @@ mod tests {
             let record = convert::conf_state_to_record(&(voters.to_vec(), vec![]).into());
             Configuration::from_conf_state(&record).expect("valid")
         };
-        assert_eq!(gone(1, &cluster, &of(&[1, 2])), BTreeSet::from([3]));
-        assert!(gone(1, &cluster, &of(&[1, 2, 3])).is_empty(), "the configuration needs it still");
-        assert!(gone(9, &cluster, &of(&[1, 2])).is_empty(), "its own addition is still to come");
+        assert_eq!(removed_members(1, &cluster, &of(&[1, 2])), BTreeSet::from([3]));
+        assert!(
+            removed_members(1, &cluster, &of(&[1, 2, 3])).is_empty(),
+            "the configuration needs it still"
+        );
+        assert!(
+            removed_members(9, &cluster, &of(&[1, 2])).is_empty(),
+            "its own addition is still to come"
+        );
     }
 }
