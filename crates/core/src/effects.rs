@@ -26,7 +26,7 @@ pub struct Effects {
     pub now: Now,
     /// The data to write to disk, in the order of the stages' numbers.
     pub persist: Persist,
-    /// The work to do when `persist` is durable and the core knows that: put it into [`Held`](crate::Held).
+    /// The work to do when `persist` is durable and the core knows that: put it into [`Held`].
     pub after_persist: AfterPersist,
     /// The entries to give to the state machine, in order: the next piece, if it is in memory.
     /// [`Core::poll_apply`](crate::Core::poll_apply) returns the others.

@@ -141,8 +141,8 @@ fn fitting(entries: &[Entry], limit: u64) -> usize {
 ///
 /// Implement it to keep the log in a store of your own. The suite `testing::log_store` (feature `testing`) checks this
 /// contract, and the example `own_store` of `oarlock-raftnode` is an implementation that runs it. [`LogState::after`]
-/// checks a batch and computes the next state, [`encoding`] turns state and entries into bytes, and `SnapshotFiles`
-/// (feature `wal`) keeps the snapshots beside such a log.
+/// checks a batch and computes the next state, [`encoding`](crate::encoding) turns state and entries into bytes, and
+/// `SnapshotFiles` (feature `wal`) keeps the snapshots beside such a log.
 ///
 /// * `append` is atomic, and what it wrote is readable at once, through every reader, but not yet durable;
 /// * once `sync` returns `Ok`, everything appended before survives power loss;

@@ -1,7 +1,6 @@
 //! Forced standalone restart: one member continues alone after the majority was lost for good.
 //!
-//! This is etcd's `--force-new-cluster`, with the differences documented at
-//! [`StandalonePlan`](oarlock_membership::StandalonePlan).
+//! This is etcd's `--force-new-cluster`, with the differences documented at [`StandalonePlan`].
 
 use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
 use oarlock_membership::{LogSpan, Member, PlanError, StandalonePlan, Survivor, UncommittedTail};

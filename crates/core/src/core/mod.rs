@@ -70,14 +70,15 @@ mod status;
 ///
 /// 1. Call `handle_*` for everything that has arrived.
 /// 2. Call [`poll_apply`](Self::poll_apply) and [`poll_effects`](Self::poll_effects) until both return `None`. Start to
-///    carry out each [`Effects`] before the next call, [`now`](Effects::now) first. Report what finishes later:
-///    [`handle_persisted`](Self::handle_persisted), [`handle_change_committed`](Self::handle_change_committed),
-///    [`handle_applied`](Self::handle_applied), [`handle_restored`](Self::handle_restored).
+///    carry out each [`Effects`](crate::Effects) before the next call, [`now`](crate::Effects::now) first. Report what
+///    finishes later: [`handle_persisted`](Self::handle_persisted),
+///    [`handle_change_committed`](Self::handle_change_committed), [`handle_applied`](Self::handle_applied),
+///    [`handle_restored`](Self::handle_restored).
 /// 3. Call [`poll_event`](Self::poll_event) until it returns `None`, and [`poll_fetch`](Self::poll_fetch) likewise; let
 ///    a thread that may wait for a disk do these reads, or call [`fetch_inline`](Self::fetch_inline) and go back to 2
 ///    if it returned true.
-/// 4. After `handle_persisted` or `handle_change_committed`, before anything else, release from [`Held`] what has
-///    become due.
+/// 4. After `handle_persisted` or `handle_change_committed`, before anything else, release from [`Held`](crate::Held)
+///    what has become due.
 ///
 /// Any number of persist stages may be in flight at once. Report them in order, one by one or several at a time. No
 /// call blocks. A call panics only if raft-rs does; catch that around the whole loop, and end the node.
@@ -270,7 +271,7 @@ impl Core {
     ///
     /// A node that leads in a term now, and led in it earlier, has led in it all the time in between, because a new
     /// election begins a new term. So if this returns the same term when a read is asked for and when it is
-    /// [confirmed](Now::reads), the round has confirmed this node's leadership of that term.
+    /// [confirmed](crate::Now::reads), the round has confirmed this node's leadership of that term.
     #[must_use]
     pub fn leads_in(&self) -> Option<u64> {
         let raft = &self.raw.raft;

@@ -32,8 +32,8 @@ impl Held {
     }
 
     /// Removes and returns the stages that are due, in order: those up to number `acknowledged`
-    /// ([`Core::acknowledged`](super::Core::acknowledged)) whose conf change, if they await one, is applied
-    /// ([`Core::change_applied`](super::Core::change_applied)).
+    /// ([`Core::acknowledged`](crate::Core::acknowledged)) whose conf change, if they await one, is applied
+    /// ([`Core::change_applied`](crate::Core::change_applied)).
     #[must_use = "the messages have to be sent, and the snapshot restored"]
     pub fn release(&mut self, acknowledged: u64, change_applied: u64) -> Vec<AfterPersist> {
         let due = self
@@ -62,7 +62,7 @@ impl Held {
 
 /// Drops messages that must not or need not be sent; the order of the others is unchanged.
 ///
-/// Dropped are messages to members that were [removed](super::Core::gone), and, of several accepting
+/// Dropped are messages to members that were [removed](crate::Core::gone), and, of several accepting
 /// `MsgAppendResponse`s to the same member in the same term, all but the newest, which says all that the older ones
 /// say. Rejections carry what probing needs, so all of them stay. (etcd's `processMessages` keeps one response of a
 /// batch whatever it says and whomever it is for; raft-rs may put out responses of several terms together.)

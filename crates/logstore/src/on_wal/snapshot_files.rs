@@ -8,7 +8,7 @@ use oarlock_wal::snapshot;
 use crate::{SnapshotError, SnapshotId, SnapshotSink, SnapshotSource, SnapshotStore};
 
 /// A [`SnapshotStore`] with one checksummed file for each snapshot. [`WalStore`](super::WalStore) has one; open it
-/// alone beside a [`LogStore`](super::LogStore) of your own. Clones share the store.
+/// alone beside a [`LogStore`](crate::LogStore) of your own. Clones share the store.
 ///
 /// The store takes no lock, and opening removes unfinished files. So give each member a directory of its own, and open
 /// the log first, whose lock keeps a second process out.

@@ -1,7 +1,7 @@
 //! Conformance suites for implementations of this crate's traits.
 //!
-//! Each is a function to be called from a `#[test]`: [`log_store`] and [`snapshot_store`]. It takes a fixture, which
-//! knows how to make an instance, how to crash it, and how to look at its state.
+//! Each is a function to be called from a `#[test]`: [`log_store()`] and [`snapshot_store()`]. It takes a fixture,
+//! which knows how to make an instance, how to crash it, and how to look at its state.
 //!
 //! `oarlock_raftnode::testing` re-exports them, beside a suite for state machines and a simulated cluster.
 //!

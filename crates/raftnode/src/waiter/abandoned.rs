@@ -4,7 +4,8 @@ use oarlock_core::{
     AskError, ChangeMembersError, ProposeError, ReadError, TransferError, Unknown, WaitError,
 };
 
-/// The errors with which a [`Pending`] can resolve without an answer. The errors of requests implement this.
+/// The errors with which a [`Pending`](crate::Pending) can resolve without an answer. The errors of requests implement
+/// this.
 pub trait Abandoned {
     /// The resolver was dropped. For a proposal, the outcome is unknown.
     fn abandoned() -> Self;

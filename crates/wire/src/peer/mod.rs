@@ -4,8 +4,8 @@
 //! split into a small head and the data of its entries, which is sent and received without a copy. One table,
 //! [`route`], says which lane a message takes, and which messages a full queue drops first.
 //!
-//! Decoding checks that bytes are well-formed. [`validate`] checks that a message is valid in the node's present state,
-//! because raft-rs panics on some that are not.
+//! Decoding checks that bytes are well-formed. [`validate()`] checks that a message is valid in the node's present
+//! state, because raft-rs panics on some that are not.
 
 use bytes::Bytes;
 use oarlock_transport::{Envelope, Lane, Shed, SnapshotEnvelope};
@@ -161,7 +161,7 @@ pub const fn route(kind: MessageType) -> Option<Route> {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Inbound {
-    /// A Raft message, to be checked by [`validate`] before it is stepped.
+    /// A Raft message, to be checked by [`validate()`] before it is stepped.
     Raft(Box<Message>),
     /// A follower forwards a proposal.
     Forward(Forward),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft::eraftpb::Message;
 
-/// The largest value that [`validate`](super::validate) accepts: 146 years.
+/// The largest value that [`validate`](super::validate()) accepts: 146 years.
 const MAX: u64 = (1 << 62) - 1;
 
 /// Writes a promise into a `MsgHeartbeatResponse`. For this long after it received the heartbeat, by its own clock and

@@ -15,7 +15,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
     /// Whether to call [`snapshot`](Self::snapshot) now: enough entries, or bytes of them, were applied since the last
     /// one ([`Config::snapshot_count`](crate::Config::snapshot_count),
     /// [`snapshot_bytes`](crate::Config::snapshot_bytes)), a caller asks for one or for a backup, or a follower needs
-    /// one. Check it after every [`Apply`](super::Apply).
+    /// one. Check it after every [`Apply`](crate::Apply).
     ///
     /// `state_bytes` is about the size of a snapshot; 0 if that is not known: then the last snapshot's size counts.
     #[must_use]
@@ -26,7 +26,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
     /// Writes a view of the state to a snapshot on another thread, while this loop continues, and then compacts the
     /// log. The view must be that of the last `done`. Ignored while an earlier snapshot is being written, before the
-    /// first [`Apply`](super::Apply) is done, and after one was dropped without being done, because the view might
+    /// first [`Apply`](crate::Apply) is done, and after one was dropped without being done, because the view might
     /// contain some of its steps.
     ///
     /// A caller that waits for a [backup](crate::NodeHandle::backup) gets the view instead. The next `Apply` then comes
@@ -42,9 +42,9 @@ impl<R: Send + 'static> ApplyQueue<R> {
         }
     }
 
-    /// For a loop that [keeps its own data](crate::NodeBuilder::keeps_own_data): the index up to which to make the
-    /// data durable now, as [`StateMachine::flush`](crate::StateMachine::flush) does. Then call
-    /// [`flushed`](Self::flushed). Check it after every [`Apply`](super::Apply) for which no snapshot is due.
+    /// For a loop that [keeps its own data](crate::NodeBuilder::keeps_own_data): the index up to which to make the data
+    /// durable now, as [`StateMachine::flush`](crate::StateMachine::flush) does. Then call [`flushed`](Self::flushed).
+    /// Check it after every [`Apply`](crate::Apply) for which no snapshot is due.
     #[must_use]
     pub fn flush_due(&self) -> Option<u64> {
         (self.is_between_batches() && self.schedule.is_flush_due(&self.applier))
