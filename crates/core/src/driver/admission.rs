@@ -22,7 +22,7 @@ pub const fn program(machine_level: u32) -> Levels {
 /// Creates the gate of a starting node whose program reads up to `reads`.
 ///
 /// # Errors
-/// [`StartError::Level`]: this program cannot read the log (L4).
+/// [`StartError::Level`]: this program cannot read the log.
 pub fn gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate, StartError> {
     let needed = rises.in_log();
     if !reads.covers(needed) {
