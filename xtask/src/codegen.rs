@@ -4,22 +4,30 @@ mod schema;
 
 use std::{error::Error, fs, path::Path};
 
-/// The crates with `.proto` files, each with those files in its folder `proto`.
-const CRATES: [(&str, &[&str]); 2] =
-    [("kv", &["kv.proto"]), ("server", &["rpc.proto", "lock.proto", "election.proto"])];
+/// The crates with `.proto` files, each with its folder for generated code, and those files in its folder `proto`.
+const CRATES: [(&str, &str, &[&str]); 2] = [
+    ("kv", "src/pb", &["kv.proto"]),
+    ("etcd-proto", "src/generated", &["rpc.proto", "lock.proto", "election.proto"]),
+];
 
-/// Parses the `.proto` files under `root` (the workspace) and writes messages, servers and clients to the `src/pb` of
-/// their crates; with `check` set, writes nothing and fails if what is checked in differs.
+/// Parses the `.proto` files under `root` (the workspace) and writes messages, servers and clients to their
+/// crates; with `check` set, writes nothing and fails if what is checked in differs.
 ///
 /// # Errors
 /// A `.proto` file that does not parse, a folder that cannot be read or written, or (with `check`) stale code.
 pub(crate) fn run(root: &Path, check: bool) -> Result<(), Box<dyn Error>> {
-    CRATES.iter().try_for_each(|(name, files)| generate(root, name, files, check))
+    CRATES.iter().try_for_each(|(name, out, files)| generate(root, name, out, files, check))
 }
 
-fn generate(root: &Path, name: &str, files: &[&str], check: bool) -> Result<(), Box<dyn Error>> {
+fn generate(
+    root: &Path,
+    name: &str,
+    out: &str,
+    files: &[&str],
+    check: bool,
+) -> Result<(), Box<dyn Error>> {
     let proto = |name: &str| root.join(format!("crates/{name}/proto"));
-    let out = root.join(format!("crates/{name}/src/pb"));
+    let out = root.join(format!("crates/{name}/{out}"));
     let files = files.iter().map(|file| proto(name).join(file));
     let descriptors = protox::compile(files, [proto(name), proto("kv")])?;
     let fresh = root.join("target/codegen");
@@ -27,7 +35,7 @@ fn generate(root: &Path, name: &str, files: &[&str], check: bool) -> Result<(), 
         fs::remove_dir_all(&fresh)?; // a package that was renamed leaves nothing behind
     }
     fs::create_dir_all(&fresh)?;
-    if name == "server" {
+    if name == "etcd-proto" {
         fs::write(fresh.join("schema.rs"), schema::tables(&descriptors)?)?;
     }
     // With default methods, a new call does not break programs that implement a released service.

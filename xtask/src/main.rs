@@ -69,7 +69,7 @@ usage: cargo xtask <task>
   release --dry-run  packs the crates, builds each from its tarball, and runs the examples against the tarballs
   semver             compares the public API with the latest release; needs cargo-semver-checks
   api COMMIT         writes tests/api anew, which compiles only while the public API of COMMIT holds
-  codegen [--check]  Rust from crates/kv/proto and crates/server/proto (no protoc needed)";
+  codegen [--check]  Rust from crates/kv/proto and crates/etcd-proto/proto (no protoc needed)";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

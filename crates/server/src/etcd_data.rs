@@ -8,12 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use oarlock_etcd_config::Config;
 use oarlock_wal::Options;
 
-use crate::{
-    config::Config,
-    exit::{Failure, Kind},
-};
+use crate::exit::{Failure, Kind};
 
 /// How many entries of a directory are checked. A data directory has only a few.
 const MAX_ENTRIES: usize = 1_000;
@@ -93,13 +91,12 @@ fn is_segment_of_etcd(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli;
 
     const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
     fn config(args: &[&str]) -> Config {
         let args = ["oarlock"].iter().chain(args).map(ToString::to_string);
-        Config::new(&cli::parse(args, []).expect("valid").cli.serve).expect("valid")
+        Config::new(&oarlock_etcd_config::parse(args, []).expect("valid").cli.serve).expect("valid")
     }
 
     /// Where etcd's files are, and the directory that an operator may then give to oarlock.
@@ -121,7 +118,7 @@ mod tests {
             let given = ["--data-dir", data_dir.to_str().expect("text")];
             let failure = check(&config(&given)).expect_err("refused");
             assert_eq!(failure.kind(), Kind::Usage);
-            assert_eq!(failure.place(), (Some(&*file), None), "{}", failure.text());
+            assert_eq!(failure.location(), (Some(&*file), None), "{}", failure.text());
         }
     }
 

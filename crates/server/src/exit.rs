@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    io::Write,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -120,7 +121,7 @@ impl Failure {
 
     /// The file and the offset of the damage.
     #[cfg(test)]
-    pub(crate) fn place(&self) -> (Option<&std::path::Path>, Option<u64>) {
+    pub(crate) fn location(&self) -> (Option<&std::path::Path>, Option<u64>) {
         (self.file.as_deref(), self.offset)
     }
 
@@ -158,9 +159,14 @@ impl Failure {
             help: self.help.as_deref(),
         };
         let json = serde_json::to_string(&line).unwrap_or_else(|_| format!("{{\"exit\":{exit}}}"));
-        crate::print_stderr(&format!("{words}{json}\n"));
+        print_stderr(&format!("{words}{json}\n"));
         ExitCode::from(exit)
     }
+}
+
+/// Prints a text for the operator to stderr that is no log line. A closed stderr is no error.
+pub(crate) fn print_stderr(words: &str) {
+    drop(std::io::stderr().write_all(words.as_bytes()));
 }
 
 #[cfg(test)]

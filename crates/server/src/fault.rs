@@ -2,8 +2,11 @@
 
 use std::{io, path::Path, sync::Arc};
 
+use oarlock_etcd_config::{CliError, ConfigError, ErrorKind};
+use oarlock_grpc::TooFewFiles;
 use oarlock_raftnode::{
-    LogError, NodeEnd, NodeError, SnapshotError, StartError, WalStoreError, bootstrap::BootError,
+    LogError, NodeEnd, NodeError, SnapshotError, StartError, WalStoreError,
+    bootstrap::{BootError, Unwelcome},
 };
 use oarlock_wal::{Error as WalError, NoRoom, snapshot::Error as FileError};
 
@@ -20,6 +23,61 @@ pub(crate) const REPLACE: &str = "keep the directory for inspection; remove this
 /// What to do if a disk fails.
 const LOOK_AT_DISK: &str = "look at the disk and the kernel's log, then start again: nothing acknowledged is lost as \
      long as what was synced can be read";
+
+impl From<CliError> for Failure {
+    fn from(error: CliError) -> Self {
+        match error {
+            CliError::Clap(error) => {
+                // People get the whole usage message, the last line for machines only its first paragraph.
+                let text = error.render().to_string();
+                let lines = text.lines().map(str::trim).take_while(|line| !line.is_empty());
+                let first = lines.collect::<Vec<_>>().join(" ");
+                Self::new(Kind::Usage, first.trim_start_matches("error: ")).words(text)
+            }
+            CliError::Shadowed { variable } => Self::new(
+                Kind::Usage,
+                format_args!(
+                    "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag"
+                ),
+            )
+            .help("either unset the environment variable or leave out the flag"),
+            CliError::ValueApart { flag } => Self::new(
+                Kind::Usage,
+                format_args!("the value of --{flag} stands apart from it"),
+            )
+            .help(format!("a boolean takes its value after =, as in --{flag}=false")),
+            CliError::NotServed { flag, reason } => Self::new(
+                Kind::Usage,
+                format_args!("{flag} is a setting of etcd's that oarlock has not got, and must not ignore"),
+            )
+            .help(reason),
+        }
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        let kind = match error.kind {
+            ErrorKind::Invalid => Kind::Usage,
+            ErrorKind::Io => Kind::Io,
+        };
+        let mut failure = Self::new(kind, error.message);
+        if let Some(help) = error.help {
+            failure = failure.help(help);
+        }
+        match error.file {
+            Some(file) => failure.at(file, None),
+            None => failure,
+        }
+    }
+}
+
+impl From<TooFewFiles> for Failure {
+    fn from(error: TooFewFiles) -> Self {
+        Self::new(Kind::Usage, error)
+            .help("raise the limit: ulimit -n, or LimitNOFILE= in a systemd unit")
+    }
+}
 
 /// The log or the snapshots in `member_dir` could not be opened.
 pub(crate) fn store(error: &WalStoreError, member_dir: &Path) -> Failure {
@@ -183,11 +241,38 @@ pub(crate) fn removed() -> Failure {
     )
 }
 
+/// The failure for an objection of the other members, with advice in terms of flags.
+pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
+    let help = match error {
+        Unwelcome::Removed { .. } => return removed(),
+        Unwelcome::AlreadyBootstrapped { .. } => {
+            "if the data directory was moved, give its --data-dir; if it is lost, remove the member (etcdctl member \
+             remove), add it again and start it with --initial-cluster-state existing"
+        }
+        Unwelcome::ListedElsewhere { .. } => {
+            "join it with --initial-cluster-state existing instead of founding another one"
+        }
+        Unwelcome::Strangers { .. } => {
+            "check --initial-cluster, --initial-cluster-token and --data-dir; to become a member of theirs, `etcdctl \
+             member add` it and start it with an empty directory and --initial-cluster-state existing. Members that \
+             were restored from different backups are strangers, too: restore all of them from the same file. So is a \
+             founder that began at other levels while it could not reach the others: if it has never served, delete \
+             its data and start it while they run"
+        }
+        Unwelcome::NotItsPlace { .. } => {
+            "check --data-dir: it belongs to the other member's place, or is a copy of its data; if the member has \
+             moved, tell the cluster first (etcdctl member update), or name it in --moved-members"
+        }
+        _ => "see what the other members log",
+    };
+    Failure::from_error(Kind::NotMember, error).help(help)
+}
+
 fn node(error: &NodeError) -> Failure {
     match error {
         NodeError::Log(error) => log_error(error),
         NodeError::Snapshot(error) => snapshot_error(error),
-        NodeError::Unwelcome(reason) => crate::peers::unwelcome(reason),
+        NodeError::Unwelcome(reason) => unwelcome(reason),
         NodeError::Restore { .. } | NodeError::BadEntry { .. } | NodeError::BadSnapshot { .. } => {
             Failure::from_error(Kind::Damaged, error).help(REPLACE)
         }
@@ -285,10 +370,10 @@ mod tests {
         let error = NodeError::Log(LogError::Corrupt { detail: "a bit".into(), place });
         let failure = end(&NodeEnd::Failed(Arc::new(error))).expect_err("a failure");
         let failure = failure.within(Path::new("member/wal"));
-        assert_eq!(failure.place(), (Some(Path::new("member/wal/00000001.wal")), Some(8)));
+        assert_eq!(failure.location(), (Some(Path::new("member/wal/00000001.wal")), Some(8)));
         // A directory is never a file of the log, whatever its name.
         let failure = Failure::new(Kind::Io, "no").at("data", None).within(Path::new("member/wal"));
-        assert_eq!(failure.place(), (Some(Path::new("data")), None));
+        assert_eq!(failure.location(), (Some(Path::new("data")), None));
     }
 
     /// The error names the full or failing file, even if a store's error was passed on by the library.
@@ -314,7 +399,7 @@ mod tests {
             NodeError::Snapshot(in_snapshot),
         ] {
             let failure = end(&NodeEnd::Failed(Arc::new(error))).expect_err("a failure");
-            assert_eq!((failure.kind(), failure.place()), (Kind::Io, (Some(&*path()), None)));
+            assert_eq!((failure.kind(), failure.location()), (Kind::Io, (Some(&*path()), None)));
             assert!(failure.text().contains("/data/member/wal/00000004.wal"), "{}", failure.text());
         }
     }
@@ -349,6 +434,23 @@ mod tests {
             found: 9,
         };
         let failure = log(&error, Path::new("wal"));
-        assert_eq!(failure.place(), (Some(Path::new("wal/00000001.wal")), Some(8)));
+        assert_eq!(failure.location(), (Some(Path::new("wal/00000001.wal")), Some(8)));
+    }
+
+    #[test]
+    fn whoever_is_unwelcome_is_told_what_to_do() {
+        let errors = [
+            Unwelcome::Removed { id: 1 },
+            Unwelcome::AlreadyBootstrapped { id: 1 },
+            Unwelcome::ListedElsewhere { theirs: 2 },
+            Unwelcome::Strangers { ours: 2 },
+            Unwelcome::NotItsPlace { own: Box::default(), other: Box::default() },
+        ];
+        for error in errors {
+            let failure = unwelcome(&error);
+            assert_eq!(failure.kind(), Kind::NotMember, "{error}");
+            let help = failure.help_text().expect("a way out");
+            assert!(help.contains("--") && !failure.text().contains("--"), "{error}: {help}");
+        }
     }
 }

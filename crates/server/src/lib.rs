@@ -5,53 +5,23 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
-mod access;
-mod api;
-mod backend;
-mod backups;
-mod batch;
-mod cli;
-mod client_ports;
-mod clients;
-mod compaction;
-mod config;
-mod connections;
-mod corruption;
-mod deadline;
+mod cluster;
 mod etcd_data;
 mod exit;
 mod fault;
-mod founding;
-mod frame_filter;
-mod freeing;
-mod gateway;
-mod health;
-mod held_back;
-mod http;
-mod http2;
-mod leases;
-mod listen;
-mod loops;
-mod metrics;
-mod moves;
-mod node;
-pub mod pb;
-mod peers;
-mod preload;
-mod quota;
-mod replica;
-mod room;
 mod serve;
-mod service_manager;
-mod start;
-mod tls;
 mod tools;
 
-use std::{io::Write, process::ExitCode, sync::Arc};
+use std::{process::ExitCode, sync::Arc};
 
-use cli::{CliError, SnapshotTool, Tool, WalTool};
-use config::Config;
+use oarlock_etcd_config::{CliError, Config, SnapshotTool, Tool, WalTool, member_dir, parse};
+
 use exit::{Failure, Kind};
+
+/// The messages, clients and service traits of etcd's v3 API, from `oarlock-etcd-proto`.
+pub mod pb {
+    pub use oarlock_etcd_proto::{etcdserverpb, mvccpb, oarlockpb, v3electionpb, v3lockpb};
+}
 
 /// Runs the program: parses the command line and the environment, and then serves, or runs a subcommand.
 ///
@@ -61,7 +31,7 @@ pub fn main() -> ExitCode {
     if let Err(failure) = check_line_ends() {
         return failure.report();
     }
-    let parsed = match cli::parse(std::env::args(), variables()) {
+    let parsed = match parse(std::env::args(), variables()) {
         Ok(parsed) => parsed,
         Err(CliError::Clap(error)) if !error.use_stderr() => {
             drop(error.print()); // help or version; a closed output is no error
@@ -84,6 +54,7 @@ pub fn main() -> ExitCode {
     let done = |()| ExitCode::SUCCESS;
     let result = match &parsed.cli.tool {
         None => Config::new(&parsed.cli.serve)
+            .map_err(Failure::from)
             .and_then(|config| {
                 etcd_data::check(&config)?;
                 serve::run(&config)
@@ -92,7 +63,7 @@ pub fn main() -> ExitCode {
             .map(done),
         Some(Tool::Rescue(flags)) => tools::rescue(flags)
             .map(done)
-            .map_err(|failure| failure.within(&config::member_dir(&flags.data_dir).join("wal"))),
+            .map_err(|failure| failure.within(&member_dir(&flags.data_dir).join("wal"))),
         Some(Tool::Snapshot(SnapshotTool::Save(flags))) => tools::save(flags).map(done),
         Some(Tool::Snapshot(SnapshotTool::Status(flags))) => tools::status(flags).map(done),
         Some(Tool::Snapshot(SnapshotTool::Restore(flags))) => tools::restore(flags).map(done),
@@ -149,42 +120,6 @@ fn log_filters(level: &str) -> env_logger::Builder {
     let above_error = ["dpanic", "panic", "fatal"].contains(&level);
     builder.parse_filters(if above_error { "error" } else { level });
     builder
-}
-
-impl From<CliError> for Failure {
-    fn from(error: CliError) -> Self {
-        match error {
-            CliError::Clap(error) => {
-                // People get the whole usage message, the last line for machines only its first paragraph.
-                let text = error.render().to_string();
-                let lines = text.lines().map(str::trim).take_while(|line| !line.is_empty());
-                let first = lines.collect::<Vec<_>>().join(" ");
-                Self::new(Kind::Usage, first.trim_start_matches("error: ")).words(text)
-            }
-            CliError::Shadowed { variable } => Self::new(
-                Kind::Usage,
-                format_args!(
-                    "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag"
-                ),
-            )
-            .help("either unset the environment variable or leave out the flag"),
-            CliError::ValueApart { flag } => Self::new(
-                Kind::Usage,
-                format_args!("the value of --{flag} stands apart from it"),
-            )
-            .help(format!("a boolean takes its value after =, as in --{flag}=false")),
-            CliError::NotServed { flag, reason } => Self::new(
-                Kind::Usage,
-                format_args!("{flag} is a setting of etcd's that oarlock has not got, and must not ignore"),
-            )
-            .help(reason),
-        }
-    }
-}
-
-/// Prints a text for the operator to stderr that is no log line. A closed stderr is no error.
-fn print_stderr(words: &str) {
-    drop(std::io::stderr().write_all(words.as_bytes()));
 }
 
 #[cfg(test)]

@@ -2,18 +2,16 @@
 
 use std::io::{self, Write};
 
-use oarlock_membership::StandalonePlan;
+use oarlock_etcd_config::{ForceNew, RescueFlags, TailChoice, member_dir};
+use oarlock_membership::{StandalonePlan, UncommittedTail};
 use oarlock_raftnode::{
     LogStore, WalOptions, WalStoreError, WalView,
     bootstrap::{Boot, Standalone, boot, plan_standalone},
 };
 
 use crate::{
-    cli::{RescueFlags, TailChoice},
-    config::{ForceNew, member_dir},
     exit::{Failure, Kind},
     fault,
-    start::standalone,
 };
 
 /// Turns the survivor in the given directory into a one-member cluster, even if that was done before.
@@ -39,6 +37,15 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     let closed = Box::new(store).close();
     closed.map_err(|error| fault::boot(&error.into()))?;
     print(recovered.rescued.as_ref())
+}
+
+/// Converts the flags into the library's type.
+pub(crate) fn standalone(force: ForceNew) -> Standalone {
+    let tail = match force.tail {
+        TailChoice::Keep => UncommittedTail::Keep,
+        TailChoice::Discard => UncommittedTail::Discard,
+    };
+    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false }
 }
 
 /// Prints the plan for a rescue of the member, as text and as JSON. Neither locks nor writes.

@@ -7,18 +7,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use oarlock_etcd_api::{snapshot_content, used_bytes};
+use oarlock_etcd_config::{Config, RestoreFlags, member_dir};
 use oarlock_kv::backup::{self, Checksum, Restored};
 use oarlock_membership::Cluster;
 use oarlock_raftnode::{LogStore, WalOptions, bootstrap::found_from_backup};
 
 use super::{BackupFile, refused};
 use crate::{
-    cli::{self, RestoreFlags},
-    config::{Config, member_dir},
+    cluster::founding::LEVELS,
     exit::{Failure, Kind},
     fault,
-    founding::LEVELS,
-    quota, replica,
     tools::print,
 };
 
@@ -45,7 +44,7 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
 
     let store = read(flags)?;
     let (revision, keys) = (store.revision(), store.size().keys);
-    warn_of_quota(flags, &config, quota::used(&store));
+    warn_of_quota(flags, &config, used_bytes(&store));
     target.begin()?;
     let founded = found(&config, id, &cluster.founded_at(LEVELS), store);
     let cluster_id = match founded {
@@ -72,7 +71,7 @@ fn config(flags: &RestoreFlags) -> Result<Config, Failure> {
         format!("--initial-advertise-peer-urls={}", flags.initial_advertise_peer_urls),
     ];
     words.extend(flags.initial_cluster.iter().map(|list| format!("--initial-cluster={list}")));
-    let mut serve = cli::parse(words, []).map_err(Failure::from)?.cli.serve;
+    let mut serve = oarlock_etcd_config::parse(words, []).map_err(Failure::from)?.cli.serve;
     serve.data_dir.clone_from(&flags.data_dir);
     serve.quota_backend_bytes = flags.quota_backend_bytes.unwrap_or_default();
     let config = Config::new(&serve)?;
@@ -99,7 +98,7 @@ fn check_flags(flags: &RestoreFlags, config: &Config) -> Result<(), Failure> {
 /// the etcd which wrote the backup, and of which only the file is known to fit.
 fn warn_of_quota(flags: &RestoreFlags, config: &Config, used: u64) {
     let file = fs::metadata(&flags.file).map_or(u64::MAX, |file| file.len());
-    let bound = match config.limits.quota_bytes {
+    let bound = match config.quota_bytes {
         Some(quota) if used >= quota => format!("the quota of {quota}"),
         _ if flags.quota_backend_bytes.is_none() && used > file => format!("the backup's {file}"),
         _ => return,
@@ -145,7 +144,7 @@ fn found(
     let log = WalOptions::new(&dir).create();
     let mut log = log.map_err(|error| fault::store(&error, &dir))?;
     let snapshots = log.snapshots();
-    let mut content = replica::content(store);
+    let mut content = snapshot_content(store);
     let founded = found_from_backup(&mut log, &*snapshots, id, cluster, &mut content);
     let founded = founded.map_err(|error| fault::boot(&error))?;
     Box::new(log).close().map_err(|error| fault::boot(&error.into()))?;

@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use oarlock_etcd_config::SaveFlags;
+use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
 use sha2::{Digest, Sha256};
 use tonic::{
     Status,
@@ -16,9 +18,7 @@ use tonic::{
 
 use super::{secure::Connector, status::size};
 use crate::{
-    cli::SaveFlags,
     exit::{Failure, Kind},
-    pb::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient},
     tools::print,
 };
 
@@ -214,13 +214,13 @@ impl Progress {
         let total = len.saturating_add(remaining);
         let done = (len.saturating_mul(30) / total.max(1)) as usize;
         let bar = format!("{}{}", "#".repeat(done), ".".repeat(30 - done));
-        crate::print_stderr(&format!("\r[{bar}] {} of {}  ", size(len), size(total)));
+        crate::exit::print_stderr(&format!("\r[{bar}] {} of {}  ", size(len), size(total)));
     }
 
     /// Clears the line.
     fn end(&mut self) {
         if self.shown.take().is_some() {
-            crate::print_stderr("\r\x1b[K");
+            crate::exit::print_stderr("\r\x1b[K");
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::{io, path::Path, pin::Pin, sync::Arc, task::Poll};
 
 use hyper_util::rt::TokioIo;
+use oarlock_etcd_config::SaveFlags;
 use oarlock_transport::tls::{HandshakeFault, Tls, TlsError, TlsOptions, anonymous_dialler};
 use tokio::net::TcpStream;
 use tokio_rustls::{
@@ -12,10 +13,7 @@ use tokio_rustls::{
 };
 use tonic::codegen::{Service, http::Uri};
 
-use crate::{
-    cli::SaveFlags,
-    exit::{Failure, Kind},
-};
+use crate::exit::{Failure, Kind};
 
 /// Opens connections for tonic.
 #[derive(Clone)]

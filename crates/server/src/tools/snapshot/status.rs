@@ -1,11 +1,11 @@
 //! `oarlock snapshot status`, with the output of `etcdutl snapshot status`.
 
+use oarlock_etcd_config::{Form, StatusFlags};
 use oarlock_kv::backup::{self, Status};
 use serde::Serialize;
 
 use super::{BackupFile, refused};
 use crate::{
-    cli::{Form, StatusFlags},
     exit::Failure,
     tools::{print, print_json},
 };

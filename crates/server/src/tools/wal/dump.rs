@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
+use oarlock_etcd_config::{DumpFlags, Payload};
 use oarlock_wal::{Content, Entry, Error, HardState, News, Options, Record};
 use serde::Serialize;
 
 use super::{LogDirs, describe};
 use crate::{
-    cli::{DumpFlags, Payload},
     exit::{Failure, Kind},
     fault,
 };
@@ -32,7 +32,7 @@ pub(crate) fn dump(flags: &DumpFlags) -> Result<(), Failure> {
         let error = format!("--from {from} is behind --to {to}: there is nothing between them");
         return Err(Failure::new(Kind::Usage, error));
     }
-    let dir = LogDirs::of(&flags.place)?.log;
+    let dir = LogDirs::of(&flags.location)?.log;
     let failed = |error: Error| fault::log(&error, &dir);
     let mut printer = Printer::new(flags, io::BufWriter::new(io::stdout().lock()));
     let printed = if flags.follow {

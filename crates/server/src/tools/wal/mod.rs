@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
+use oarlock_etcd_config::{LogLocation, member_dir};
 use oarlock_wal::Options;
 
 use crate::{
-    cli::LogPlace,
-    config::member_dir,
     exit::{Failure, Kind},
     tools::{print, print_json},
 };
@@ -36,8 +35,8 @@ impl LogDirs {
     ///
     /// # Errors
     /// The path is a file (exit 64).
-    fn of(place: &LogPlace) -> Result<Self, Failure> {
-        let dir = place.dir();
+    fn of(location: &LogLocation) -> Result<Self, Failure> {
+        let dir = location.dir();
         if dir.is_file() {
             let error = format!("{} is a file, not a directory", dir.display());
             let help = "give the data directory of a member, or the directory of a log: its files belong together";

@@ -2,6 +2,7 @@
 
 use std::{path::Path, process::ExitCode};
 
+use oarlock_etcd_config::RepairFlags;
 use oarlock_wal::{
     Options, RealVfs,
     repair::{ApplyOptions, DropFront, Finding, Plan, Remedy, RepairError, Weight},
@@ -10,7 +11,6 @@ use oarlock_wal::{
 
 use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
-    cli::RepairFlags,
     exit::{Failure, Kind},
     fault,
 };
@@ -30,7 +30,7 @@ const NO_REMEDY_HELP: &str = "keep the directory for inspection; if this member 
 /// No repair is possible, or only with a loss that was not accepted (exit 65); the log is in use (75); the disk failed
 /// (74).
 pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
-    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.place)?;
+    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.location)?;
     let plan = Options::new().plan_repair(&dir).map_err(|error| fault::log(&error, &dir))?;
     if flags.json {
         print_json(&plan)?;

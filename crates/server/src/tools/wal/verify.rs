@@ -7,6 +7,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use oarlock_etcd_config::VerifyFlags;
 use oarlock_wal::{
     Options,
     examine::{End, Examination, LogReport, Progress, SnapshotState},
@@ -15,7 +16,6 @@ use serde::Serialize;
 
 use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
-    cli::VerifyFlags,
     exit::{Failure, Kind},
     fault,
 };
@@ -25,14 +25,17 @@ use crate::{
 /// # Errors
 /// There is no log, or something is damaged or missing (exit 65, with file and offset).
 pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
-    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.place)?;
+    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.location)?;
     let terminal = io::stderr().is_terminal();
     let shown = AtomicU64::new(u64::MAX);
     let progress = move |progress: Progress| {
         let percent = progress.done * 100 / progress.total.max(1);
         if terminal && shown.swap(percent, Ordering::Relaxed) != percent {
             let end = if progress.done < progress.total { "" } else { "\r\x1b[K" };
-            crate::print_stderr(&format!("\r{percent:>3}% of {} MiB{end}", progress.total >> 20));
+            crate::exit::print_stderr(&format!(
+                "\r{percent:>3}% of {} MiB{end}",
+                progress.total >> 20
+            ));
         }
     };
     let found = Options::new().examine(&dir, Some(&snapshots), progress);

@@ -1,0 +1,135 @@
+//! The admission of requests: [`Admission::admit`] checks every request, and knows its [`Caller`].
+//!
+//! The batch loop and the gRPC routes call it, and the JSON gateway goes through those routes. So do each message of a
+//! stream, and the reads and writes that a lock or an election makes for its caller. A handler takes an [`Admitted`]
+//! request, which no other module can make. [`rules`] has the checks for each kind of request.
+//!
+//! The quota is checked afterwards, because that may wait for memory to be freed, and propose an alarm.
+
+mod caller;
+pub(crate) use caller::{Caller, requires_leader};
+
+mod level_0;
+
+mod rules;
+pub(crate) use rules::Rules;
+
+mod watch_limits;
+pub(crate) use watch_limits::{ConnectionWatches, WatchShare};
+
+use std::sync::OnceLock;
+
+use oarlock_kv::{Level, Shared, Store};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::{
+    error::Error,
+    limits::RequestLimits,
+    node::{Backend, Vitals},
+};
+
+/// The limit for the operations of all large transactions in progress. A single one may have more.
+const MAX_OPERATIONS: usize = 256 << 10;
+
+/// A transaction is large if it has more operations than this, and than it could have without nesting.
+const UNCOUNTED_OPERATIONS: usize = 1000;
+
+/// Decides which requests this member serves.
+pub(crate) struct Admission {
+    limits: RequestLimits,
+    store: Shared,
+    /// The operations that large transactions may still have.
+    operations: Semaphore,
+    /// The type and the remote address of each request so far.
+    #[cfg(test)]
+    pub(crate) seen: parking_lot::Mutex<Vec<(&'static str, Option<std::net::SocketAddr>)>>,
+}
+
+/// A request that has passed [`Admission::admit`].
+pub(crate) struct Admitted<'a, R> {
+    pub(crate) caller: &'a Caller,
+    pub(crate) request: R,
+    /// Counts the operations of a large transaction until this is dropped.
+    operations: Option<SemaphorePermit<'a>>,
+}
+
+/// The state of this member, read once for all requests that are admitted together.
+pub(crate) struct MemberState {
+    pub(crate) vitals: Vitals,
+    is_learner: bool,
+    /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
+    level: OnceLock<Level>,
+}
+
+impl Admission {
+    pub(crate) fn new(limits: RequestLimits, store: Shared) -> Self {
+        Self {
+            limits,
+            store,
+            operations: Semaphore::new(MAX_OPERATIONS),
+            #[cfg(test)]
+            seen: parking_lot::Mutex::default(),
+        }
+    }
+
+    /// Checks a request: first the member's role, then the leader, then the load, then the request's content. Runs on
+    /// the threads of the connections too, so it never waits.
+    ///
+    /// # Errors
+    /// The error for the client. The request has no effect.
+    pub(crate) fn admit<'a, R: Rules>(
+        &'a self,
+        member: &MemberState,
+        caller: &'a Caller,
+        request: R,
+    ) -> Result<Admitted<'a, R>, Error> {
+        #[cfg(test)]
+        self.seen
+            .lock()
+            .push((std::any::type_name::<R>(), caller.peer().map(|peer| peer.address())));
+
+        let needs = request.needs();
+        if needs.voter && member.is_learner {
+            return Err(Error::NotSupportedForLearner);
+        }
+        if needs.leader_if_asked && caller.requires_leader && member.vitals.leader == 0 {
+            return Err(Error::NoLeader);
+        }
+        let operations = self.reserve_operations(request.operations())?;
+        request.check(self, member)?;
+        Ok(Admitted { caller, request, operations })
+    }
+
+    /// Counts the operations of a large transaction until the permit is dropped. Each takes about 500 bytes while it
+    /// waits, a hundred times its size in the request.
+    pub(crate) fn reserve_operations(
+        &self,
+        count: usize,
+    ) -> Result<Option<SemaphorePermit<'_>>, Error> {
+        if count <= UNCOUNTED_OPERATIONS.max(self.limits.max_txn_ops.saturating_mul(2)) {
+            return Ok(None);
+        }
+        let permit = self.operations.try_acquire_many(count.min(MAX_OPERATIONS) as u32);
+        permit.map(Some).map_err(|_| Error::TooManyRequests)
+    }
+
+    fn level(&self, member: &MemberState) -> Level {
+        *member.level.get_or_init(|| self.store.with(Store::level))
+    }
+}
+
+impl<R> Admitted<'_, R> {
+    /// Whether this is a transaction with so many operations that they are counted.
+    pub(crate) fn is_large(&self) -> bool {
+        self.operations.is_some()
+    }
+}
+
+impl MemberState {
+    pub(crate) fn of(backend: &impl Backend) -> Self {
+        let vitals = backend.vitals();
+        let is_learner =
+            backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);
+        Self { vitals, is_learner, level: OnceLock::new() }
+    }
+}

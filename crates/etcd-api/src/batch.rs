@@ -1,0 +1,342 @@
+//! Carries out the calls of many connections together (S2).
+//!
+//! The connections of one thread put their calls into a [`CallQueue`]. One task takes all that have arrived, proposes
+//! the writes among them with one wake of the node's thread, and lets the linearizable reads share one round of
+//! messages. The replies to what was applied together arrive together, too, and each connection sends its answers in
+//! one write.
+//!
+//! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
+//! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
+
+use std::{
+    collections::HashMap,
+    future::pending,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    body::Body,
+    http::{Request, Version, header, request::Parts},
+    response::Response,
+};
+use oarlock_grpc::{CallSink, Reservation, Responder, deadline, route};
+use oarlock_kv::{Reply, ReplyPin, pb::RangeRequest};
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, time::Instant};
+use tonic::Status;
+
+use crate::{
+    admission::{Caller, ConnectionWatches, MemberState, requires_leader},
+    error::Error,
+    node::{Backend, ReplyQueue},
+    services::{Api, ClientVersion, Dispatch, Method, complete_header, mismatch},
+};
+
+/// How often the task looks for calls whose reply is overdue.
+const OVERDUE_CHECK: Duration = Duration::from_millis(500);
+/// How late it may notice a call's own deadline. Each look visits all calls that wait.
+const DEADLINE_SLACK: Duration = Duration::from_millis(10);
+/// The limit for the reads that wait for one round, in bytes. A read that is cancelled stays until its round ends,
+/// while its client can send the next. The service, which drops cancelled reads, gets those beyond the limit.
+const MAX_ROUND_BYTES: usize = 16 << 20;
+/// The memory of a waiting read beside its message, in bytes.
+const READ_OVERHEAD: usize = 1 << 10;
+type Call = oarlock_grpc::Call<CallHead>;
+
+/// What a call's path and headers say.
+pub(crate) struct CallHead {
+    method: Method,
+    /// Whether the client wants no answer from a member without a leader.
+    requires_leader: bool,
+    version: ClientVersion,
+}
+
+fn caller_of(call: &Call) -> Caller {
+    Caller::of_peer(call.peer.clone(), call.head.requires_leader)
+}
+
+/// The calls and replies that wait for the task.
+#[derive(Default)]
+pub(crate) struct CallQueue {
+    calls: Mutex<Vec<Call>>,
+    replies: Arc<ReplyQueue>,
+}
+
+impl CallSink for CallQueue {
+    type Head = CallHead;
+    type ConnectionState = ConnectionWatches;
+
+    fn select(request: &Parts) -> Option<CallHead> {
+        Some(CallHead {
+            method: Method::at(request.uri.path())?,
+            requires_leader: requires_leader(&request.headers),
+            version: ClientVersion::of(&request.headers),
+        })
+    }
+
+    fn submit(&self, calls: Vec<Call>) {
+        self.calls.lock().extend(calls);
+        self.replies.wake.notify_one();
+    }
+}
+
+/// A queue, and the task that serves its calls until the runtime ends. Calls that have to wait for something else are
+/// passed to `app`, on `workers`.
+pub(crate) fn new<B: Backend>(
+    api: Api<B>,
+    app: Router,
+    workers: Handle,
+) -> (Arc<CallQueue>, impl Future<Output = ()>) {
+    let queue = Arc::new(CallQueue::default());
+    (Arc::clone(&queue), serve(api, queue, app, workers))
+}
+
+async fn serve<B: Backend>(api: Api<B>, queue: Arc<CallQueue>, app: Router, workers: Handle) {
+    let mut batches = BatchLoop {
+        reply_timeout: api.reply_timeout(),
+        api,
+        queue: Arc::clone(&queue),
+        app,
+        workers,
+        writes: HashMap::new(),
+        next: 0,
+        reads: Vec::new(),
+        read_bytes: 0,
+        round: None,
+        responder: Responder::default(),
+        next_check: Instant::now(),
+    };
+    let mut check = pin!(tokio::time::sleep_until(batches.next_check));
+    loop {
+        tokio::select! {
+            biased;
+            confirmed = round_end(&mut batches.round) => batches.end_round(&confirmed),
+            () = check.as_mut() => batches.fail_overdue(Instant::now()),
+            () = queue.replies.wake.notified() => batches.drain_queue(),
+        }
+        if check.deadline() != batches.next_check {
+            check.as_mut().reset(batches.next_check);
+        }
+        batches.begin_round();
+    }
+}
+
+/// The state of the task.
+struct BatchLoop<B> {
+    api: Api<B>,
+    queue: Arc<CallQueue>,
+    app: Router,
+    workers: Handle,
+    /// The calls that wait for the reply to a command, by the command's number.
+    writes: HashMap<u64, PendingWrite>,
+    next: u64,
+    /// Reads that wait for the next round.
+    reads: Vec<WaitingRead>,
+    read_bytes: usize,
+    round: Option<Round>,
+    responder: Responder,
+    /// How long a call waits for its reply. The node ends each by its deadline, unless its thread is blocked (O29).
+    reply_timeout: Duration,
+    /// When to look for overdue calls.
+    next_check: Instant,
+}
+
+struct PendingWrite {
+    call: Call,
+    /// Keeps the keys of the answer, if it can have any.
+    pin: Option<ReplyPin>,
+    since: Instant,
+}
+
+/// Reads that wait until the state shows everything that was acknowledged before (O24).
+struct Round {
+    confirmed: Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>,
+    reads: Vec<WaitingRead>,
+}
+
+struct WaitingRead {
+    request: RangeRequest,
+    call: Call,
+    since: Instant,
+}
+
+/// Resolves when the round is over; never if there is none.
+async fn round_end(round: &mut Option<Round>) -> Result<(), Error> {
+    match round {
+        Some(round) => round.confirmed.as_mut().await,
+        None => pending().await,
+    }
+}
+
+impl<B: Backend> BatchLoop<B> {
+    /// Sends the replies that have arrived, and begins the calls.
+    fn drain_queue(&mut self) {
+        let state = self.api.member_state();
+        for (number, reply) in self.queue.replies.drain() {
+            let Some(PendingWrite { mut call, pin, .. }) = self.writes.remove(&number) else {
+                continue;
+            };
+            match reply {
+                Ok(reply) => self.answer_write(call, reply, pin, &state),
+                // It had no effect. The service proposes it until the next leader takes it (S3).
+                Err(Error::LeaderChanged) => self.pass_on(call),
+                Err(error) => self.responder.error(&mut call, error),
+            }
+        }
+        let calls = std::mem::take(&mut *self.queue.calls.lock());
+        if calls.is_empty() {
+            return;
+        }
+        let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
+        let is_full = self.api.is_full();
+        for mut call in calls {
+            if let Some(deadline) = call.deadline.filter(|deadline| *deadline < self.next_check) {
+                self.next_check = self.next_check.min(deadline + DEADLINE_SLACK);
+            }
+            match self.api.begin(&state, is_full, &caller_of(&call), call.head.method, &call.body) {
+                Ok(Dispatch::Write { command, pin }) => {
+                    self.next += 1;
+                    commands.push((self.next, command));
+                    self.writes.insert(self.next, PendingWrite { call, pin, since });
+                }
+                Ok(Dispatch::Read(request)) if request.serializable => {
+                    serializable.push((request, call));
+                }
+                Ok(Dispatch::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
+                    self.read_bytes += READ_OVERHEAD + call.body.len();
+                    self.reads.push(WaitingRead { request, call, since });
+                }
+                Ok(Dispatch::Read(_) | Dispatch::Service) => self.pass_on(call),
+                Err(error @ Error::NotSupportedForLearner) => {
+                    let code = call.head.version.learner_code(call.head.method.path());
+                    self.responder.error(&mut call, Status::new(code, error.to_string()));
+                }
+                Err(error) => self.responder.error(&mut call, error),
+            }
+        }
+        if !commands.is_empty() {
+            self.api.propose_many(commands, &self.queue.replies);
+        }
+        self.read(serializable, &state);
+    }
+
+    /// Answers a write that took effect. Many keys are read on a worker.
+    fn answer_write(
+        &mut self,
+        mut call: Call,
+        mut reply: Reply,
+        pin: Option<ReplyPin>,
+        state: &MemberState,
+    ) {
+        complete_header(&mut reply, state);
+        let Some(pin) = pin else { return self.send_reply(&mut call, &reply, None) };
+        let mut reply = pin.resume(reply);
+        match self.api.complete_few(&mut reply, call.peer.budget()) {
+            Ok(reservation) => self.send_reply(&mut call, &reply.finish(), reservation),
+            Err(_) => {
+                self.spawn(self.api.clone().complete_many(reply, call.peer.budget().clone()), call);
+            }
+        }
+    }
+
+    fn send_reply(&mut self, call: &mut Call, reply: &Reply, reservation: Option<Reservation>) {
+        match reply {
+            Reply::Put(response) => self.responder.send(call, response, reservation),
+            Reply::DeleteRange(response) => self.responder.send(call, response, reservation),
+            Reply::Txn(response) => self.responder.send(call, response, reservation),
+            other => self.responder.error(call, mismatch(other)),
+        }
+    }
+
+    /// Lets a worker send `response` to `call`.
+    fn spawn(&self, response: impl Future<Output = Response> + Send + 'static, call: Call) {
+        self.workers.spawn(call.respond(response));
+    }
+
+    /// Begins a round for the reads that wait, unless one is under way.
+    fn begin_round(&mut self) {
+        if self.round.is_none() && self.read_bytes > 0 {
+            self.read_bytes = 0;
+            let (api, reads) = (self.api.clone(), std::mem::take(&mut self.reads));
+            let confirmed = Box::pin(async move {
+                if api.is_state_current() { Ok(()) } else { api.read_index().await }
+            });
+            self.round = Some(Round { confirmed, reads });
+        }
+    }
+
+    fn end_round(&mut self, confirmed: &Result<(), Error>) {
+        let Some(Round { reads, .. }) = self.round.take() else { return };
+        let reads = reads.into_iter().map(|read| (read.request, read.call));
+        match confirmed {
+            Ok(()) => self.read(reads.collect(), &self.api.member_state()),
+            Err(error) => {
+                reads.for_each(|(_, mut call)| self.responder.error(&mut call, error.clone()));
+            }
+        }
+    }
+
+    /// Answers reads from the present state, which is new enough for them.
+    fn read(&mut self, reads: Vec<(RangeRequest, Call)>, state: &MemberState) {
+        if reads.len() > 1 {
+            self.api.prefetch(reads.iter().map(|(request, _)| request));
+        }
+        for (request, mut call) in reads {
+            match self.api.read_few(&request, call.peer.budget(), state) {
+                Ok(Some((response, reservation))) => {
+                    self.responder.send(&mut call, &response, reservation);
+                }
+                Ok(None) => {
+                    let budget = call.peer.budget().clone();
+                    self.spawn(self.api.clone().read_many(request, budget), call);
+                }
+                Err(error) => self.responder.error(&mut call, error),
+            }
+        }
+    }
+
+    /// Lets the service answer a call.
+    fn pass_on(&self, call: Call) {
+        let mut request = Request::post(call.head.method.path()).version(Version::HTTP_2);
+        request = request.header(header::CONTENT_TYPE, "application/grpc");
+        request = request.extension(caller_of(&call));
+        match request.body(Body::from(call.body.clone())) {
+            Ok(request) => {
+                let response = route(self.app.clone(), &call.peer, request);
+                self.spawn(async { response.await.unwrap_or_else(|never| match never {}) }, call);
+            }
+            Err(error) => {
+                log::error!(
+                    target: "oarlock_server::batch",
+                    "a request cannot be passed on: {error}; please report this"
+                );
+            }
+        }
+    }
+
+    /// Ends calls whose reply is overdue. The outcome of such a write is unknown.
+    fn fail_overdue(&mut self, now: Instant) {
+        self.next_check = now + OVERDUE_CHECK;
+        let mut fail_if_late = |call: &mut Call, since| {
+            let error = if call.deadline.is_some_and(|deadline| deadline <= now) {
+                deadline::exceeded()
+            } else if now.duration_since(since) > self.reply_timeout {
+                Error::TimedOut.into()
+            } else {
+                let due = call.deadline.map_or(self.next_check, |it| it.max(now + DEADLINE_SLACK));
+                self.next_check = self.next_check.min(due);
+                return false;
+            };
+            self.responder.error(call, error);
+            true
+        };
+        self.writes.retain(|_, write| !fail_if_late(&mut write.call, write.since));
+        // A read may wait for two rounds, and each round may take a whole request timeout.
+        for reads in self.round.iter_mut().map(|round| &mut round.reads).chain([&mut self.reads]) {
+            reads.retain_mut(|read| !fail_if_late(&mut read.call, read.since));
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The errors that clients get, with etcd's texts and codes.
+
+mod node;
+
+use oarlock_kv::{ReadError, Refusal};
+use oarlock_membership::ChangeError;
+use oarlock_raftnode::{AskError, LevelError};
+use tonic::{Code, Status};
+
+/// Why a request failed.
+///
+/// Texts and codes are those of etcd's `api/v3/v3rpc/rpctypes/error.go`, because clients compare them. Errors that etcd
+/// does not have begin with `oarlock:`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    /// The key-value state refused the request.
+    #[error(transparent)]
+    Rejected(#[from] Refusal),
+    /// A long read did not reach its end. The client has to read again.
+    #[error(transparent)]
+    ReadAgain(ReadError),
+    /// The request is larger than the server accepts.
+    #[error("etcdserver: request is too large")]
+    TooLarge,
+    /// The answer would be larger than clients accept. Nothing was done.
+    #[error("grpc: trying to send message larger than max ({bytes} vs. {max})")]
+    AnswerTooLarge {
+        /// The size of the answer in bytes, as far as it was measured.
+        bytes: usize,
+        /// The limit in bytes.
+        max: usize,
+    },
+    /// The answer to a write cannot be made.
+    #[error(
+        "oarlock: the write took effect at revision {revision}{branch}, but its answer is left out: {cause}"
+    )]
+    AnswerLost {
+        revision: i64,
+        /// Says so if the comparisons of a transaction failed.
+        branch: &'static str,
+        cause: String,
+    },
+    /// The server is overloaded. Nothing was done.
+    #[error("etcdserver: too many requests")]
+    TooManyRequests,
+    /// Keys and values exceed the quota.
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
+    /// The lease would last longer than etcd allows.
+    #[error("etcdserver: too large lease TTL")]
+    LeaseTooLong,
+    /// There is no leader. Nothing was done.
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    /// Only the leader can do this.
+    #[error("etcdserver: not leader")]
+    NotLeader,
+    /// The leader changed before the request was accepted. Nothing was done.
+    #[error("etcdserver: leader changed")]
+    LeaderChanged,
+    /// There was no answer in time. A write may have been done, or may still be done.
+    #[error("etcdserver: request timed out")]
+    TimedOut,
+    /// The new leader did not take over in time.
+    #[error("etcdserver: request timed out, leader transfer took too long")]
+    TransferTimedOut,
+    /// The member is stopping. Nothing was done.
+    #[error("etcdserver: server stopped")]
+    Stopped,
+    /// The new leader must be a voter.
+    #[error("etcdserver: bad leader transferee")]
+    BadTransferee,
+    /// A learner does not serve this request.
+    #[error("etcdserver: rpc not supported for learner")]
+    NotSupportedForLearner,
+    /// A member with this id exists.
+    #[error("etcdserver: member ID already exist")]
+    MemberExists,
+    /// No member has this id.
+    #[error("etcdserver: member not found")]
+    MemberNotFound,
+    /// Another member has these peer URLs.
+    #[error("etcdserver: Peer URLs already exists")]
+    PeerUrlExists,
+    /// The peer URLs are malformed.
+    #[error("etcdserver: given member URLs are invalid")]
+    BadUrls,
+    /// The change would leave fewer started members than a quorum.
+    #[error("etcdserver: re-configuration failed due to not enough started members")]
+    NotEnoughStarted,
+    /// The change would leave fewer connected members than a quorum.
+    #[error("etcdserver: unhealthy cluster")]
+    Unhealthy,
+    /// The member is a voter already.
+    #[error("etcdserver: can only promote a learner member")]
+    NotLearner,
+    /// The learner has not caught up.
+    #[error("etcdserver: can only promote a learner member which is in sync with leader")]
+    LearnerNotReady,
+    /// The cluster has its limit of learners.
+    #[error("etcdserver: too many learner members in cluster")]
+    TooManyLearners,
+    /// Another change of the membership is in progress. Nothing was done.
+    #[error("oarlock: another membership change is in progress, try again when it is done")]
+    ChangePending,
+    /// This member's log lost entries that it had acknowledged. The member must be removed and added again.
+    #[error("etcdserver: corrupt cluster")]
+    Corrupt,
+    /// The cluster is not at the level that the request needs. Nothing was done.
+    #[error("oarlock: {0}")]
+    Level(LevelError),
+    /// The leader's version does not answer the questions of other members. Nothing was done.
+    #[error("oarlock: {0}")]
+    LeaderTooOld(AskError),
+    /// A command got a reply of another kind. This is a bug.
+    #[error("oarlock: the answer does not fit")]
+    WrongReply,
+    /// The members refused a change of the membership, for a reason that etcd does not have.
+    #[error("oarlock: {0}")]
+    Membership(ChangeError),
+    /// A refusal whose reason arrives as text: that of raft, or of a watch.
+    #[error("oarlock: {0}")]
+    Refused(String),
+}
+
+impl Error {
+    /// The gRPC code.
+    pub(crate) fn code(&self) -> Code {
+        match self {
+            Self::Rejected(refusal) => code(*refusal),
+            Self::TooLarge | Self::BadUrls => Code::InvalidArgument,
+            Self::TooManyRequests
+            | Self::NoSpace
+            | Self::AnswerTooLarge { .. }
+            | Self::AnswerLost { .. } => Code::ResourceExhausted,
+            Self::ReadAgain(_)
+            | Self::NoLeader
+            | Self::LeaderChanged
+            | Self::TimedOut
+            | Self::Stopped
+            | Self::Unhealthy
+            | Self::ChangePending
+            | Self::LeaderTooOld(_)
+            | Self::Level(_) => Code::Unavailable,
+
+            Self::MemberNotFound => Code::NotFound,
+            Self::LeaseTooLong => Code::OutOfRange,
+            Self::Corrupt => Code::DataLoss,
+            // As in etcd. With `Unavailable`, its clients would try again, and interrupt writes again.
+            Self::TransferTimedOut => Code::Unknown,
+            Self::NotLeader
+            | Self::NotSupportedForLearner
+            | Self::BadTransferee
+            | Self::MemberExists
+            | Self::PeerUrlExists
+            | Self::NotEnoughStarted
+            | Self::NotLearner
+            | Self::LearnerNotReady
+            | Self::TooManyLearners
+            | Self::WrongReply
+            | Self::Membership(_)
+            | Self::Refused(_) => Code::FailedPrecondition,
+        }
+    }
+}
+
+/// The gRPC code of a refusal.
+fn code(refusal: Refusal) -> Code {
+    match refusal {
+        Refusal::EmptyKey
+        | Refusal::KeyNotFound
+        | Refusal::ValueProvided
+        | Refusal::LeaseProvided
+        | Refusal::TooManyOps
+        | Refusal::TooDeep
+        | Refusal::TooCostly
+        | Refusal::DuplicateKey
+        | Refusal::InvalidSortOption => Code::InvalidArgument,
+        Refusal::LeaseNotFound => Code::NotFound,
+        Refusal::LeaseExists => Code::FailedPrecondition,
+        Refusal::Compacted | Refusal::FutureRevision => Code::OutOfRange,
+        Refusal::NoSpace => Code::ResourceExhausted,
+        Refusal::Corrupt => Code::DataLoss,
+        Refusal::LevelTooLow | Refusal::OtherTerm => Code::Unavailable,
+        _ => Code::Internal, // no request leads to others
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Refused(refusal) => refusal.into(),
+            other => Self::ReadAgain(other),
+        }
+    }
+}
+
+/// etcd's errors for a change that every member refused when it was applied.
+impl From<ChangeError> for Error {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Exists { .. } => Self::MemberExists,
+            ChangeError::UrlInUse { .. } => Self::PeerUrlExists,
+            ChangeError::TooManyLearners { .. } => Self::TooManyLearners,
+            ChangeError::Unknown { .. } | ChangeError::Removed { .. } => Self::MemberNotFound,
+            ChangeError::NotLearner { .. } => Self::NotLearner,
+            ChangeError::LastVoter { .. } => Self::NotEnoughStarted,
+            other => Self::Membership(other),
+        }
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}

@@ -1,0 +1,248 @@
+//! The endpoints for probes: `/health`, and `/livez` and `/readyz` with their single checks, as in etcd.
+
+use std::time::Duration;
+
+use axum::{
+    Router,
+    extract::{RawQuery, State},
+    http::{HeaderName, StatusCode, header::CONTENT_TYPE},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use serde::Serialize;
+
+use crate::{error::Error, http::json, node::Backend, replica::quota, tasks::level_warning};
+
+/// How long a check waits for a read. Probes give up after a few seconds.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+struct Checked<B> {
+    backend: B,
+    /// The size of keys and values, in bytes, from which puts are refused.
+    quota: Option<u64>,
+}
+
+/// One check of `/livez` or `/readyz`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+/// A restart may help a member that fails one of these.
+const LIVEZ: &[Check] = &[Check::SerializableRead];
+/// A member that fails one of these gets no requests.
+const READYZ: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+
+/// The endpoints.
+pub(crate) fn routes<B: Backend>(backend: B, quota: Option<u64>) -> Router {
+    let mut routes = Router::new().route("/health", get(health::<B>));
+    for (path, checks) in [("/livez", LIVEZ), ("/readyz", READYZ)] {
+        let all = get(move |state, query| run::<B>(checks, state, query));
+        routes = routes.route(path, all);
+        for (at, check) in checks.iter().enumerate() {
+            let one = get(move |state, query| run::<B>(&checks[at..=at], state, query));
+            routes = routes.route(&format!("{path}/{}", check.name()), one);
+        }
+    }
+    routes.with_state(Checked { backend, quota })
+}
+
+/// A member is healthy if it can serve, as in etcd: no alarm is raised, there is a leader, and a linearizable read
+/// succeeds. `?serializable=true` leaves out the leader, and `?exclude=NOSPACE` that alarm.
+async fn health<B: Backend>(
+    State(Checked { backend, quota }): State<Checked<B>>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    /// As in etcd, `true` is a string.
+    #[derive(Serialize)]
+    struct Health {
+        health: &'static str,
+        reason: String,
+    }
+    let query = query.unwrap_or_default();
+    let asked = |pair: &str| query.split('&').any(|given| given == pair);
+    let alarms = quota::alarms(backend.kv(), quota, backend.vitals().member_id);
+    let mut alarms = alarms.iter().map(|alarm| alarm.alarm().as_str_name());
+    let reason = if let Some(alarm) = alarms.find(|alarm| !asked(&format!("exclude={alarm}"))) {
+        format!("ALARM {alarm}")
+    } else if asked("serializable=true") {
+        String::new()
+    } else if backend.vitals().leader == 0 {
+        "RAFT NO LEADER".to_owned()
+    } else {
+        match read(&backend).await {
+            Ok(()) => String::new(),
+            Err(error) => format!("RANGE ERROR:{error}"),
+        }
+    };
+    if reason.is_empty() {
+        json(StatusCode::OK, &Health { health: "true", reason })
+    } else {
+        json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
+    }
+}
+
+/// A linearizable read, which needs a majority.
+async fn read(backend: &impl Backend) -> Result<(), Error> {
+    let read = tokio::time::timeout(READ_TIMEOUT, backend.read_index());
+    read.await.unwrap_or(Err(Error::TimedOut))
+}
+
+/// Runs `checks`, except for those that `?exclude=` names. The answer lists them if one fails, or with `?verbose`.
+async fn run<B: Backend>(
+    checks: &'static [Check],
+    State(checked): State<Checked<B>>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    let query = query.unwrap_or_default();
+    let pairs = || query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let (mut report, mut is_healthy) = (String::new(), true);
+    for check in checks {
+        if pairs().any(|pair| pair == ("exclude", check.name())) {
+            continue;
+        }
+        match check.run(&checked).await {
+            Ok(()) => report += &format!("[+]{} ok\n", check.name()),
+            Err(reason) => {
+                is_healthy = false;
+                report += &format!("[-]{} failed: {reason}\n", check.name());
+            }
+        }
+    }
+    let is_verbose = pairs().any(|(name, _)| name == "verbose");
+    if is_healthy && !is_verbose {
+        report.clear();
+    }
+    // This is no failure: an upgrade that waits for each member to be ready would never get to the last one.
+    if checks == READYZ
+        && is_healthy
+        && let Some(reason) = level_warning::reason(&checked.backend).await
+    {
+        report += &format!("[!]{reason}\n");
+    }
+    let (status, body) = match is_healthy {
+        true => (StatusCode::OK, report + "ok\n"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, report),
+    };
+    const NO_SNIFF: (HeaderName, &str) =
+        (HeaderName::from_static("x-content-type-options"), "nosniff");
+    (status, [(CONTENT_TYPE, "text/plain; charset=utf-8"), NO_SNIFF], body).into_response()
+}
+
+/// Why a check fails, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error(transparent)]
+    Read(Error),
+    #[error("not supported for learner")]
+    Learner,
+}
+
+impl Check {
+    /// The name in the path, in the answer, and in `?exclude=`.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::DataCorruption => "data_corruption",
+            Self::SerializableRead => "serializable_read",
+            Self::LinearizableRead => "linearizable_read",
+            Self::NonLearner => "non_learner",
+        }
+    }
+
+    async fn run(self, checked: &Checked<impl Backend>) -> Result<(), CheckError> {
+        let Checked { backend, quota } = checked;
+        let id = backend.vitals().member_id;
+        match self {
+            Self::DataCorruption => {
+                let alarms = quota::alarms(backend.kv(), *quota, id);
+                let is_corrupt =
+                    alarms.iter().any(|alarm| alarm.alarm().as_str_name() == "CORRUPT");
+                if is_corrupt { Err(CheckError::Corrupt) } else { Ok(()) }
+            }
+            // Keys are in memory. A lock that is held for ever would make this hang, and the probe give up.
+            Self::SerializableRead => {
+                backend.kv().with(oarlock_kv::Store::revision);
+                Ok(())
+            }
+            Self::LinearizableRead => read(backend).await.map_err(CheckError::Read),
+            Self::NonLearner => {
+                let is_learner = backend.cluster().member(id).is_some_and(|own| own.is_learner);
+                if is_learner { Err(CheckError::Learner) } else { Ok(()) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oarlock_kv::{
+        Level, command,
+        pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
+    };
+
+    use crate::{
+        error::Error,
+        gateway::tests::client::request,
+        node::Backend,
+        services::tests::{LIMITS, Served},
+    };
+
+    async fn raise(served: &Served, alarm: AlarmType) {
+        let alarm = AlarmMember { member_id: 1, alarm: alarm.into() };
+        let change = AlarmChange { alarm: Some(alarm), raised: true };
+        let command = command::encode(Op::Alarm(change)).expect("a command");
+        served.fake.propose(command).await.expect("raised");
+    }
+
+    async fn ask(served: &Served, path: &str) -> (u16, String) {
+        let answer = request(served, "GET", path, "", "").await;
+        (answer.status, answer.body)
+    }
+
+    #[tokio::test]
+    async fn probes_learn_what_is_wrong() {
+        let served = Served::start(LIMITS).await;
+        served.fake.kv().raise(Level::History);
+        let ok = |text: &str| (200, text.to_owned());
+        let unwell = |text: &str| (503, text.to_owned());
+        assert_eq!(ask(&served, "/health").await, ok(r#"{"health":"true","reason":""}"#));
+        for path in ["/livez", "/readyz", "/readyz/linearizable_read", "/livez/serializable_read"] {
+            assert_eq!(ask(&served, path).await, ok("ok\n"), "{path}");
+        }
+        let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
+        assert_eq!(ask(&served, "/readyz?verbose").await, ok(all));
+        assert_eq!(
+            ask(&served, "/livez?verbose&exclude=unknown").await,
+            ok("[+]serializable_read ok\nok\n")
+        );
+        assert_eq!(ask(&served, "/livez/linearizable_read").await.0, 404);
+        assert_eq!(request(&served, "POST", "/livez", "", "").await.status, 405);
+
+        // Only a linearizable read needs the others.
+        let failed = "[+]data_corruption ok\n[+]serializable_read ok\n[-]linearizable_read failed: etcdserver: \
+            request timed out\n[+]non_learner ok\n";
+        served.fake.fail(Error::TimedOut);
+        assert_eq!(ask(&served, "/readyz").await, unwell(failed));
+        served.fake.fail(Error::TimedOut);
+        assert_eq!(ask(&served, "/readyz?exclude=linearizable_read").await, ok("ok\n"));
+        let health = r#"{"health":"false","reason":"RANGE ERROR:etcdserver: request timed out"}"#;
+        assert_eq!(ask(&served, "/health").await, unwell(health));
+
+        raise(&served, AlarmType::Nospace).await;
+        let health = r#"{"health":"false","reason":"ALARM NOSPACE"}"#;
+        assert_eq!(ask(&served, "/health").await, unwell(health));
+        assert_eq!(ask(&served, "/health?exclude=NOSPACE").await.0, 200);
+        assert_eq!(ask(&served, "/readyz").await.0, 200, "a full member still serves reads");
+        raise(&served, AlarmType::Corrupt).await;
+        let corrupt = "[-]data_corruption failed: alarm activated: CORRUPT\n";
+        assert_eq!(ask(&served, "/readyz/data_corruption").await, unwell(corrupt));
+        assert_eq!(ask(&served, "/livez").await.0, 200, "a restart does not help");
+    }
+}

@@ -1,0 +1,84 @@
+//! HTTP beside gRPC on the client port: health, version, metrics, status, and the JSON API.
+
+mod access;
+pub use access::{AllowList, BrowserAccess};
+
+pub(crate) mod health;
+
+use axum::{
+    Router,
+    extract::State,
+    http::{StatusCode, header::CONTENT_TYPE},
+    middleware,
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use serde::Serialize;
+
+use crate::{
+    node::Observed,
+    version::{API_VERSION, CLUSTER_VERSION},
+};
+
+/// The endpoints. `quota` is the size of keys and values, in bytes, from which puts are refused.
+pub(crate) fn routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
+    Router::new()
+        .route("/version", get(version))
+        .route("/debug/raft/status", get(raft_status::<B>))
+        .with_state(backend.clone())
+        .merge(monitoring_routes(backend, quota))
+}
+
+/// The endpoints for scrapers and probes, which are also served on ports of their own.
+pub(crate) fn monitoring_routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
+    Router::new()
+        .route("/metrics", get(metrics::<B>))
+        .with_state(backend.clone())
+        .merge(health::routes(backend, quota))
+}
+
+/// Serves gRPC and HTTP on one port. `access` applies to `http`, and to unknown paths.
+pub(crate) fn beside_grpc(grpc: Router, http: Router, access: BrowserAccess) -> Router {
+    let http = http
+        .fallback_service(grpc.clone())
+        .layer(middleware::from_fn_with_state(access, access::control));
+    grpc.reset_fallback().merge(http)
+}
+
+const JSON: &str = "application/json";
+const PROMETHEUS: &str = "text/plain; version=0.0.4";
+
+fn body(code: StatusCode, kind: &'static str, text: String) -> Response {
+    (code, [(CONTENT_TYPE, kind)], text).into_response()
+}
+
+pub(crate) fn json(code: StatusCode, value: &impl Serialize) -> Response {
+    match serde_json::to_string(value) {
+        Ok(text) => body(code, JSON, text),
+        Err(error) => body(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", error.to_string()),
+    }
+}
+
+/// The version as etcd reports it, because tools compare the numbers. `oarlock` is for people.
+async fn version() -> Response {
+    #[derive(Serialize)]
+    struct Version {
+        etcdserver: &'static str,
+        etcdcluster: &'static str,
+        oarlock: &'static str,
+    }
+    let version = Version {
+        etcdserver: API_VERSION,
+        etcdcluster: CLUSTER_VERSION,
+        oarlock: env!("CARGO_PKG_VERSION"),
+    };
+    json(StatusCode::OK, &version)
+}
+
+async fn metrics<B: Observed>(State(backend): State<B>) -> Response {
+    body(StatusCode::OK, PROMETHEUS, backend.metrics())
+}
+
+async fn raft_status<B: Observed>(State(backend): State<B>) -> Response {
+    body(StatusCode::OK, JSON, backend.debug_status().await)
+}

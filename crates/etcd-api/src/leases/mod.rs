@@ -1,0 +1,9 @@
+//! The leader's work for leases: it ends those whose time is over, and answers renewals and questions about them.
+
+mod expiry;
+pub(crate) use expiry::revoke_when_due;
+
+mod question;
+#[cfg(test)]
+pub(crate) use question::answer_member;
+pub(crate) use question::{LeaseQuestion, answer_members, ask};

@@ -1,0 +1,141 @@
+//! Questions about leases that only the leader can answer. `docs/protocol.md` describes the messages.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::{
+    sync::mpsc::UnboundedReceiver,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use crate::{error::Error, node::Backend, replica::RenewalResult};
+
+/// How long to wait before the next try, while the members elect a leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// If an answer takes longer than this, the question is repeated once. Clients count a lease from the answer, and a
+/// paused leader may have been replaced meanwhile. By default, no election is faster.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+/// How long another member waits for an answer at most.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Asks the leader about leases.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct LeaseQuestion {
+    /// Give these leases their full length again.
+    #[prost(int64, repeated, tag = "1")]
+    pub(crate) renew: Vec<i64>,
+    /// How much longer do these leases last?
+    #[prost(int64, repeated, tag = "2")]
+    pub(crate) left: Vec<i64>,
+    /// Answer when no revocation of these leases is on its way, which would end new leases with the same ids.
+    #[prost(int64, repeated, tag = "3")]
+    pub(crate) settle: Vec<i64>,
+}
+
+/// The leader's answer. If it lacks a number for some lease in the question, the member was not the leader: ask again.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct LeaseAnswer {
+    /// The seconds that each renewed lease has again; 0 if there is no such lease.
+    #[prost(int64, repeated, tag = "1")]
+    pub(crate) renewed: Vec<i64>,
+    /// Whole seconds that each lease lasts; -1 if there is no such lease.
+    #[prost(int64, repeated, tag = "2")]
+    pub(crate) left: Vec<i64>,
+}
+
+/// Asks the leader, which may be this member. Retries while there is no leader, for at most `max_wait`.
+pub(crate) async fn ask(
+    backend: &impl Backend,
+    question: &LeaseQuestion,
+    max_wait: Duration,
+) -> Result<LeaseAnswer, Error> {
+    let until = Instant::now() + max_wait;
+    let mut was_late = false;
+    loop {
+        let begun = Instant::now();
+        let error = match timeout_at(until, ask_once(backend, question)).await {
+            Ok(Ok(answer)) if was_late || begun.elapsed() < STALE_AFTER => return Ok(answer),
+            Ok(Ok(_)) => {
+                was_late = true;
+                continue;
+            }
+            Ok(Err(error)) => error,
+            Err(_) => return Err(Error::TimedOut),
+        };
+        let is_transient =
+            matches!(error, Error::NoLeader | Error::NotLeader | Error::LeaderChanged);
+        if !is_transient || Instant::now() + RETRY_PAUSE >= until {
+            return Err(if error == Error::NotLeader { Error::LeaderChanged } else { error });
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn ask_once(backend: &impl Backend, question: &LeaseQuestion) -> Result<LeaseAnswer, Error> {
+    if backend.vitals().is_leader() {
+        return answer(backend, question).await;
+    }
+    let answer = backend.ask_leader(question.encode_to_vec().into()).await?;
+    let answer = LeaseAnswer::decode(answer).unwrap_or_default();
+    let is_complete =
+        (answer.renewed.len(), answer.left.len()) == (question.renew.len(), question.left.len());
+    if is_complete { Ok(answer) } else { Err(Error::LeaderChanged) }
+}
+
+/// Answers other members until the node has ended.
+pub(crate) async fn answer_members(
+    backend: impl Backend,
+    mut questions: UnboundedReceiver<oarlock_raftnode::Question>,
+) {
+    while let Some(question) = questions.recv().await {
+        let backend = backend.clone();
+        tokio::spawn(async move {
+            // A question without an answer is reported to the member that asked.
+            if let Ok(answer) =
+                timeout(ANSWER_TIMEOUT, answer_member(&backend, question.data)).await
+            {
+                question.reply.answer(answer);
+            }
+        });
+    }
+}
+
+/// Answers another member. The answer is empty if this member cannot decode or answer the question.
+pub(crate) async fn answer_member(backend: &impl Backend, question: Bytes) -> Bytes {
+    let Ok(question) = LeaseQuestion::decode(question) else { return Bytes::new() };
+    answer(backend, &question).await.unwrap_or_default().encode_to_vec().into()
+}
+
+/// Answers if this member leads.
+async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<LeaseAnswer, Error> {
+    let leases = backend.leases();
+    leases.prolong(&question.renew);
+    let mut renewed = vec![None; question.renew.len()];
+    loop {
+        // One round serves all leases. It begins after the question arrived, so no other leader has ended these leases
+        // (T3).
+        let term = backend.confirm_leadership().await?;
+        if !leases.begin(term, backend.kv()) {
+            return Err(Error::LeaderChanged);
+        }
+        let mut ending = Vec::new();
+        for (id, renewed) in question.renew.iter().zip(&mut renewed).filter(|(_, it)| it.is_none())
+        {
+            match leases.renew(term, *id).ok_or(Error::LeaderChanged)? {
+                RenewalResult::For(ttl) => *renewed = Some(ttl),
+                RenewalResult::Ending(outcome) => ending.push(outcome),
+            }
+        }
+        let left = question.left.iter().map(|id| leases.seconds_left(term, *id));
+        let left = left.collect::<Option<_>>().ok_or(Error::LeaderChanged)?;
+        // This must follow the computation of `left`: no revocation begins for a lease that was gone by then.
+        ending.extend(question.settle.iter().filter_map(|id| leases.revocation(term, *id)));
+        if ending.is_empty() {
+            return Ok(LeaseAnswer { renewed: renewed.into_iter().flatten().collect(), left });
+        }
+        for outcome in ending {
+            let _ = outcome.await; // the sender is dropped when the outcome is known (T4)
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! The running node, for the API and the HTTP endpoints.
+
+mod backend;
+pub(crate) use backend::{Backend, Observed, Vitals};
+
+mod replies;
+pub(crate) use replies::ReplyQueue;
+
+use std::{
+    fmt,
+    future::Future,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use oarlock_grpc::RefusalCounters;
+use oarlock_kv::{Reply, Shared};
+use oarlock_membership::{Change, Cluster};
+use oarlock_raftnode::{LinkStatus, NodeHandle, ProposeError, Question, Results, Status};
+use oarlock_transport::Transport;
+use oarlock_wal::Wal;
+use serde::Serialize;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use crate::{
+    error::Error,
+    metrics::{Metrics, Reading},
+    replica::{CommandResult, LeaseDeadlines, PublishedState, Purger, quota},
+};
+
+/// The additional time after which a request fails here. Normally the node ends every request by its deadline. Only in
+/// a cluster of one, where the node thread writes to disk itself, can it be blocked.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// The pause before a write is proposed again that a leader refused because it hands over.
+const HAND_OVER_PAUSE: Duration = Duration::from_millis(10);
+
+/// The deadline of proposals that wait for their outcome: it is known at the latest when the next term has an entry.
+const LONGEST_TERM: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// A started node that runs a [`KvMachine`](crate::KvMachine), and what the API reports about.
+pub struct NodeParts {
+    /// The node.
+    pub handle: NodeHandle<CommandResult>,
+    /// Its connections to the other members.
+    pub transport: Arc<dyn Transport>,
+    /// Its log, for the metrics.
+    pub wal: Wal,
+    /// The state of its machine.
+    pub published: PublishedState,
+    /// The observer of its log.
+    pub metrics: Metrics,
+    /// The time after which the node ends a request.
+    pub request_timeout: Duration,
+    /// The questions that other members ask it while it leads.
+    pub questions: UnboundedReceiver<Question>,
+}
+
+impl fmt::Debug for NodeParts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeParts").field("id", &self.handle.id()).finish_non_exhaustive()
+    }
+}
+
+/// The running node. Clones are handles to the same node.
+#[derive(Clone)]
+pub(crate) struct Node(Arc<Inner>);
+
+struct Inner {
+    handle: NodeHandle<CommandResult>,
+    transport: Arc<dyn Transport>,
+    wal: Wal,
+    published: PublishedState,
+    metrics: Metrics,
+    /// The upper limit for waiting for the node.
+    timeout: Duration,
+}
+
+impl Node {
+    /// Also returns the questions that other members ask this one while it leads.
+    pub(crate) fn new(parts: NodeParts) -> (Self, UnboundedReceiver<Question>) {
+        let NodeParts { handle, transport, wal, published, metrics, request_timeout, questions } =
+            parts;
+        let timeout = request_timeout.saturating_add(GRACE);
+        (Self(Arc::new(Inner { handle, transport, wal, published, metrics, timeout })), questions)
+    }
+
+    /// The handle of the library.
+    pub(crate) fn handle(&self) -> &NodeHandle<CommandResult> {
+        &self.0.handle
+    }
+
+    /// Counts the clients that are refused.
+    pub(crate) fn refused_clients(&self) -> &RefusalCounters {
+        self.0.metrics.refused_clients()
+    }
+
+    /// Waits for the node's answer. If none arrives long after the deadline, the outcome of the request is unknown
+    /// (O29).
+    async fn bounded<T, E>(
+        &self,
+        answer: impl Future<Output = Result<T, E>> + Send,
+    ) -> Result<T, Error>
+    where
+        Error: From<E>,
+    {
+        match tokio::time::timeout(self.0.timeout, answer).await {
+            Ok(answer) => Ok(answer?),
+            Err(_) => Err(Error::TimedOut),
+        }
+    }
+
+    /// The complete status. Asks the node's thread, on a thread that may block.
+    async fn status(&self) -> Option<Status> {
+        let handle = self.0.handle.clone();
+        tokio::task::spawn_blocking(move || handle.status()).await.ok()
+    }
+}
+
+impl Backend for Node {
+    async fn propose(&self, command: Bytes) -> Result<Reply, Error> {
+        let outcome = async {
+            loop {
+                match self.0.handle.propose(command.clone()).await {
+                    Err(ProposeError::Transferring | ProposeError::NotLeader { .. }) => {
+                        tokio::time::sleep(HAND_OVER_PAUSE).await; // it had no effect (S3)
+                    }
+                    outcome => break outcome,
+                }
+            }
+        };
+        Ok(self.bounded(outcome).await?.output?)
+    }
+
+    fn propose_many(&self, commands: Vec<(u64, Bytes)>, replies: &Arc<ReplyQueue>) {
+        let results: Arc<dyn Results<CommandResult>> = Arc::clone(replies) as _;
+        self.0.handle.propose_many(commands, &results);
+    }
+
+    fn propose_in_term(
+        &self,
+        term: u64,
+        command: Bytes,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send {
+        let deadline = Instant::now() + LONGEST_TERM;
+        let outcome = self.0.handle.propose_in_term_by(term, command, deadline);
+        async move { Ok(outcome.await?.output?) }
+    }
+
+    async fn confirm_leadership(&self) -> Result<u64, Error> {
+        self.bounded(self.0.handle.confirm_leadership()).await
+    }
+
+    async fn ask_leader(&self, question: Bytes) -> Result<Bytes, Error> {
+        self.bounded(self.0.handle.ask_leader(question)).await
+    }
+
+    async fn read_index(&self) -> Result<(), Error> {
+        self.bounded(self.0.handle.read_index()).await.map(|_| ())
+    }
+
+    fn is_state_current(&self) -> bool {
+        self.0.handle.try_read_index().is_some()
+    }
+
+    async fn need_machine_level(&self, level: u32) -> Result<(), Error> {
+        if self.0.handle.levels().machine >= level {
+            return Ok(());
+        }
+        let (handle, timeout) = (self.0.handle.clone(), self.0.timeout);
+        let wait = move || handle.wait_machine_level(level, timeout);
+        match tokio::task::spawn_blocking(wait).await {
+            Ok(risen) => risen.map_err(Error::Level),
+            Err(_) => Err(Error::Stopped), // the runtime ends
+        }
+    }
+
+    async fn change_members(&self, change: Change) -> Result<Arc<Cluster>, Error> {
+        self.bounded(self.0.handle.change_members(change)).await
+    }
+
+    async fn update_member(&self, id: u64, peer_urls: Vec<String>) -> Result<Arc<Cluster>, Error> {
+        self.bounded(self.0.handle.update_member(id, peer_urls)).await
+    }
+
+    async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
+        self.bounded(self.0.handle.transfer_leader(to)).await
+    }
+
+    fn active_since(&self, id: u64) -> Option<Instant> {
+        self.0.transport.active_since(id)
+    }
+
+    fn vitals(&self) -> Vitals {
+        let vitals = self.0.handle.vitals();
+        Vitals {
+            cluster_id: self.0.handle.cluster().id(),
+            member_id: self.0.handle.id(),
+            term: vitals.term,
+            leader: vitals.leader,
+            committed: vitals.commit,
+            applied: vitals.applied,
+        }
+    }
+
+    async fn problems(&self) -> Vec<String> {
+        let Some(status) = self.status().await else { return Vec::new() };
+        let lost = status.quarantined.map(|lost| {
+            format!(
+                "oarlock: this member's log ends at {} and it once acknowledged {}: remove it and add it as a new one",
+                lost.last_index, lost.commit
+            )
+        });
+        let stalled = status.disk_stalled.then(|| "oarlock: the disk has stalled".to_owned());
+        // With a leader, refusals do not matter: they may be old ones, of a peer that is gone.
+        let refused = status.links.iter().filter(|_| status.leader == 0).filter_map(refusal);
+        let cluster = self.cluster();
+        let stuck = status.peers.iter().filter(|peer| peer.stuck_ms > 0).map(|peer| {
+            let name = cluster.member(peer.id).map_or("", |member| &member.name);
+            let (id, seconds) = (peer.id, peer.stuck_ms / 1000);
+            format!("oarlock: member {name} ({id:x}) has taken no entries for {seconds} s")
+        });
+        lost.into_iter().chain(stalled).chain(refused).chain(stuck).collect()
+    }
+
+    fn cluster(&self) -> Arc<Cluster> {
+        self.0.handle.cluster()
+    }
+
+    fn kv(&self) -> &Shared {
+        &self.0.published.store
+    }
+
+    fn purger(&self) -> &Purger {
+        &self.0.published.purger
+    }
+
+    fn leases(&self) -> &LeaseDeadlines {
+        &self.0.published.leases
+    }
+}
+
+/// Why this member is not connected to a peer, if either of them refused.
+fn refusal(link: &LinkStatus) -> Option<String> {
+    let refused = link.refused.as_ref()?;
+    let (id, reason) = (link.id, &refused.reason);
+    Some(if refused.by_peer {
+        format!("oarlock: member {id:x} refuses this one: {reason}")
+    } else {
+        format!("oarlock: this member refuses member {id:x}: {reason}")
+    })
+}
+
+impl Observed for Node {
+    fn metrics(&self) -> String {
+        let (used, keys, lease_count) = self.0.published.store.with(|store| {
+            (quota::used_bytes(store), store.size().keys, store.lease_count() as u64)
+        });
+        let reading = Reading {
+            id: self.0.handle.id(),
+            vitals: self.0.handle.vitals(),
+            stats: self.0.handle.stats(),
+            pending: self.0.handle.proposals_pending(),
+            cluster: &self.0.handle.cluster(),
+            levels: self.0.handle.level_status(),
+            comparison: self.0.handle.comparison(),
+            log_bytes: self.0.wal.size(),
+            log_written: self.0.wal.stats().bytes,
+            state_bytes: used,
+            keys,
+            lease_count,
+            leases: self.leases().stats(),
+            transport: self.0.transport.stats(),
+            stuck: self.0.handle.followers_stuck(),
+        };
+        self.0.metrics.text(&reading).unwrap_or_else(|error| format!("# {error}\n"))
+    }
+
+    async fn debug_status(&self) -> String {
+        #[derive(Serialize)]
+        struct Debug {
+            raft: Option<Status>,
+            kv: KvStatus,
+            transport: oarlock_transport::Stats,
+        }
+        /// Equal on all members at equal indexes, except for the history.
+        #[derive(Serialize)]
+        struct KvStatus {
+            index: u64,
+            revision: i64,
+            /// The first revision that can be read.
+            compacted: i64,
+            keys: u64,
+            bytes: u64,
+            /// The bytes of the history. Members free it at different times.
+            history_bytes: u64,
+            /// The digest of the applied entries.
+            digest: String,
+            /// The digest of the resulting state.
+            state_digest: String,
+        }
+        let kv = self.0.published.look(|store, applied| KvStatus {
+            index: applied.index,
+            revision: store.revision(),
+            compacted: store.compacted(),
+            keys: store.size().keys,
+            bytes: store.size().live_bytes,
+            history_bytes: store.size().history_bytes,
+            digest: format!("{:016x}", applied.digest),
+            state_digest: format!("{:016x}", store.digest()),
+        });
+        let debug = Debug { raft: self.status().await, kv, transport: self.0.transport.stats() };
+        serde_json::to_string_pretty(&debug)
+            .unwrap_or_else(|error| format!("{{\"error\":{:?}}}", error.to_string()))
+    }
+}

@@ -1,0 +1,239 @@
+//! Backups that are being sent to clients.
+//!
+//! A backup is written to a file in the data directory at the disk's speed, and sent from there, so that a slow client
+//! pins no history. The file is unlinked before the first write, so the system frees it when the member closes it or
+//! crashes.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read, Seek, SeekFrom, Write},
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::PathBuf,
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use oarlock_kv::{
+    ReadError, Shared,
+    backup::{Origin, SaveError},
+};
+use oarlock_wal::NoRoom;
+use parking_lot::Mutex;
+use tonic::{Code, Status};
+
+/// How many backups are written or sent at once.
+const MAX_BACKUPS: usize = 4;
+
+/// How long a client may read nothing while others want a backup.
+const IDLE_LIMIT: Duration = Duration::from_secs(30);
+
+/// The disk space in bytes that a backup leaves free: two segments of the log. A log without space ends the member.
+const MIN_FREE_BYTES: u64 = 128 << 20;
+
+/// The free space is checked whenever this many bytes were written.
+const CHECK_INTERVAL_BYTES: u64 = 16 << 20;
+
+/// The file's name between its creation and its unlinking. A crash in between leaves an empty file, which the next
+/// backup removes.
+const NAME: &str = "backup.tmp";
+
+/// The backups that are being sent. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Backups(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    dir: PathBuf,
+    slots: Mutex<Vec<Weak<BackupSlot>>>,
+}
+
+/// One of the limited slots for backups that are sent at once.
+#[derive(Debug)]
+pub(crate) struct BackupSlot(Mutex<State>);
+
+#[derive(Debug)]
+enum State {
+    Writing,
+    Sending {
+        file: Arc<File>,
+        since: Instant,
+    },
+    /// The client read nothing, and another one wanted a backup.
+    GivenUp,
+}
+
+/// Why a client gets no backup, or only a part of it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupFailure {
+    /// All slots are taken.
+    #[error("oarlock: {MAX_BACKUPS} backups are being sent already: try again later")]
+    Busy,
+    /// There is no room for the file.
+    #[error(
+        "oarlock: no room for a backup in the data directory: {0}; {left} MiB of it are left to the log",
+        left = MIN_FREE_BYTES >> 20
+    )]
+    NoRoom(NoRoom),
+    /// The file cannot be written or read.
+    #[error("oarlock: cannot keep a backup in the data directory: {0}")]
+    Io(io::Error),
+    /// The store has freed versions that the backup needed, or was replaced.
+    #[error(transparent)]
+    Again(#[from] ReadError),
+    /// The client was too slow.
+    #[error("oarlock: the backup gave way to another one, because its client had read nothing \
+        for {} s", IDLE_LIMIT.as_secs())]
+    GivenUp,
+}
+
+impl Backups {
+    /// Keeps the files in `dir`, which has to exist when the first backup is made.
+    pub(crate) fn new(dir: PathBuf) -> Self {
+        Self(Arc::new(Inner { dir, slots: Mutex::default() }))
+    }
+
+    /// Takes a slot for a backup. Dropping the slot frees it.
+    pub(crate) fn slot(&self) -> Result<Arc<BackupSlot>, BackupFailure> {
+        let mut slots = self.0.slots.lock();
+        slots.retain(|slot| slot.strong_count() > 0);
+        if slots.len() >= MAX_BACKUPS {
+            let slots_in_use: Vec<_> = slots.iter().filter_map(Weak::upgrade).collect();
+            let idle_for = slots_in_use
+                .iter()
+                .max_by_key(|slot| slot.idle_for())
+                .ok_or(BackupFailure::Busy)?;
+            if idle_for.idle_for() < IDLE_LIMIT {
+                return Err(BackupFailure::Busy);
+            }
+            *idle_for.0.lock() = State::GivenUp;
+            slots.retain(|slot| !std::ptr::eq(slot.as_ptr(), &raw const **idle_for));
+        }
+        let slot = Arc::new(BackupSlot(Mutex::new(State::Writing)));
+        slots.push(Arc::downgrade(&slot));
+        Ok(slot)
+    }
+
+    /// Writes the present state of `store` to a file, and returns the file's length. Blocks on the disk. Fails early
+    /// once `is_wanted` returns false.
+    pub(crate) fn write(
+        &self,
+        slot: &BackupSlot,
+        store: &Shared,
+        origin: Origin,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<u64, BackupFailure> {
+        let file = self.file().map_err(BackupFailure::from)?;
+        let mut file = GuardedFile { file, unchecked: CHECK_INTERVAL_BYTES, is_wanted };
+        let len = store.backup(origin).write_to(&mut file)?;
+        *slot.0.lock() = State::Sending { file: Arc::new(file.file), since: Instant::now() };
+        Ok(len)
+    }
+
+    /// A new file without a name.
+    fn file(&self) -> io::Result<File> {
+        let path = self.0.dir.join(NAME);
+        let _one_at_a_time = self.0.slots.lock();
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let file =
+            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        fs::remove_file(&path)?;
+        Ok(file)
+    }
+}
+
+impl BackupSlot {
+    /// How long the client has read nothing.
+    fn idle_for(&self) -> Duration {
+        match &*self.0.lock() {
+            State::Sending { since, .. } => since.elapsed(),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// The `len` bytes of the backup from `offset` on. Asking for them shows that the client reads.
+    pub(crate) fn read(&self, offset: u64, len: usize) -> Result<Bytes, BackupFailure> {
+        let file = match &mut *self.0.lock() {
+            State::Sending { file, since } => {
+                *since = Instant::now();
+                Arc::clone(file)
+            }
+            _ => return Err(BackupFailure::GivenUp),
+        };
+        let mut bytes = vec![0; len];
+        file.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes.into())
+    }
+}
+
+/// A file whose writes fail when the disk is nearly full, or the client has gone.
+struct GuardedFile<W> {
+    file: File,
+    /// The bytes written since the last check of the free space.
+    unchecked: u64,
+    is_wanted: W,
+}
+
+impl<W: Fn() -> bool> Write for GuardedFile<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !(self.is_wanted)() {
+            return Err(io::Error::other("nobody waits for the backup any more"));
+        }
+        if self.unchecked >= CHECK_INTERVAL_BYTES {
+            let disk = rustix::fs::fstatvfs(&self.file)?;
+            if disk.f_bavail.saturating_mul(disk.f_frsize) < MIN_FREE_BYTES + CHECK_INTERVAL_BYTES {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            self.unchecked = 0;
+        }
+        let written = self.file.write(bytes)?;
+        self.unchecked += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl<W> Read for GuardedFile<W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read(buffer)
+    }
+}
+
+impl<W> Seek for GuardedFile<W> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.file.seek(to)
+    }
+}
+
+impl From<io::Error> for BackupFailure {
+    fn from(error: io::Error) -> Self {
+        NoRoom::of(&error).map_or_else(|| Self::Io(error), Self::NoRoom)
+    }
+}
+
+impl From<SaveError> for BackupFailure {
+    fn from(error: SaveError) -> Self {
+        match error {
+            SaveError::Io(error) => error.into(),
+            SaveError::Read(error) => error.into(),
+            other => Self::Io(io::Error::other(other)),
+        }
+    }
+}
+
+impl From<BackupFailure> for Status {
+    fn from(failure: BackupFailure) -> Self {
+        let code = match failure {
+            BackupFailure::Busy | BackupFailure::NoRoom(_) => Code::ResourceExhausted,
+            BackupFailure::Io(_) => Code::Internal,
+            BackupFailure::Again(_) | BackupFailure::GivenUp => Code::Unavailable,
+        };
+        Self::new(code, failure.to_string())
+    }
+}

@@ -1,0 +1,235 @@
+//! The calls of `etcdserverpb.KV` that [`batch`](crate::batch) carries out together.
+//!
+//! Calls that need only the log or the present state begin here. The methods in [`kv`](super::kv), which may wait,
+//! handle the rest: large requests, a full store, read-only transactions, and messages that cannot be
+//! decoded.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::{Buf, Bytes};
+use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, Reservation};
+use oarlock_kv::{
+    PendingReply, Reply, ReplyPin, is_read_only,
+    pb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, command::Op},
+};
+use prost::Message;
+
+use super::{Api, kv};
+use crate::{
+    admission::{Caller, MemberState},
+    error::Error,
+    node::{Backend, ReplyQueue},
+    replica::quota,
+};
+
+/// The additional time after which a call without a reply is given up. Normally the node ends every request by its
+/// deadline.
+const GRACE: Duration = Duration::from_millis(500);
+/// The largest answer that is built while other calls wait, in bytes.
+const SMALL_ANSWER_BYTES: usize = 64 << 10;
+/// How many keys a range may visit while other calls wait.
+const FEW_KEYS: usize = 100;
+
+/// A method whose calls are carried out together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Method {
+    Range,
+    Put,
+    DeleteRange,
+    Txn,
+}
+
+impl Method {
+    const ALL: [Self; 4] = [Self::Range, Self::Put, Self::DeleteRange, Self::Txn];
+
+    /// The path of its requests.
+    pub(crate) const fn path(self) -> &'static str {
+        match self {
+            Self::Range => "/etcdserverpb.KV/Range",
+            Self::Put => "/etcdserverpb.KV/Put",
+            Self::DeleteRange => "/etcdserverpb.KV/DeleteRange",
+            Self::Txn => "/etcdserverpb.KV/Txn",
+        }
+    }
+
+    /// The method with this path.
+    pub(crate) fn at(path: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|method| method.path() == path)
+    }
+}
+
+/// Adds the ids and the term to a reply's header. The state machine does not know them.
+pub(crate) fn complete_header(reply: &mut Reply, member: &MemberState) {
+    if let Some(header) = kv::header(reply) {
+        *header = member.vitals.header(header.revision);
+    }
+}
+
+/// How an admitted call is served.
+pub(crate) enum Dispatch {
+    /// The command is to be proposed. `pin` keeps the keys of its answer.
+    Write { command: Bytes, pin: Option<ReplyPin> },
+    /// [`Api::read_few`] or [`Api::read_many`] answers the read. Unless it is serializable, the state first has to show
+    /// all writes that were acknowledged before the call (O24).
+    Read(RangeRequest),
+    /// The gRPC service handles the call.
+    Service,
+}
+
+impl<B: Backend> Api<B> {
+    /// How long a call waits for its reply.
+    pub(crate) fn reply_timeout(&self) -> Duration {
+        self.limits.request_timeout.saturating_add(GRACE)
+    }
+
+    /// Whether the quota is used up.
+    pub(crate) fn is_full(&self) -> bool {
+        quota::is_full(self.backend.kv(), self.limits.quota_bytes)
+    }
+
+    /// Decodes and admits a call whose `body` has gRPC's header, and decides how it is served.
+    ///
+    /// # Errors
+    /// The error for the client. The call has no effect.
+    pub(crate) fn begin(
+        &self,
+        member: &MemberState,
+        is_full: bool,
+        caller: &Caller,
+        method: Method,
+        body: &Bytes,
+    ) -> Result<Dispatch, Error> {
+        let mut message = body.clone();
+        message.advance(MESSAGE_HEADER.min(message.len()));
+        let op = match method {
+            Method::Range => {
+                let Ok(request) = RangeRequest::decode(message) else {
+                    return Ok(Dispatch::Service);
+                };
+                return Ok(Dispatch::Read(self.admission.admit(member, caller, request)?.request));
+            }
+            Method::Put => {
+                let Ok(request) = PutRequest::decode(message) else { return Ok(Dispatch::Service) };
+                let admitted = self.admission.admit(member, caller, request)?;
+                if is_full {
+                    return Ok(Dispatch::Service);
+                }
+                Op::Put(admitted.request)
+            }
+            Method::DeleteRange => {
+                let Ok(request) = DeleteRangeRequest::decode(message) else {
+                    return Ok(Dispatch::Service);
+                };
+                Op::DeleteRange(self.admission.admit(member, caller, request)?.request)
+            }
+            Method::Txn => {
+                let Ok(request) = TxnRequest::decode(message) else { return Ok(Dispatch::Service) };
+                let admitted = self.admission.admit(member, caller, request)?;
+                if is_full || admitted.is_large() || is_read_only(&admitted.request) {
+                    return Ok(Dispatch::Service);
+                }
+                Op::Txn(admitted.request)
+            }
+        };
+        let pin = self.backend.kv().pin_reply(&op);
+        Ok(Dispatch::Write { command: self.command(op)?, pin })
+    }
+
+    /// Reads the keys of `reply`, and returns their memory.
+    ///
+    /// # Errors
+    /// There are too many, or there is no memory for them now: use [`Api::complete_many`].
+    pub(crate) fn complete_few(
+        &self,
+        reply: &mut PendingReply,
+        budget: &ConnectionBudget,
+    ) -> Result<Option<Reservation>, NeedsWorker> {
+        if reply.measure() != Ok(true) {
+            return Err(NeedsWorker);
+        }
+        let reservation = reserve_small(budget, reply.bytes())?;
+        if reply.step() == Ok(true) { Ok(reservation) } else { Err(NeedsWorker) }
+    }
+
+    /// Proposes commands, each with a number, whose replies go to `queue`.
+    pub(crate) fn propose_many(&self, commands: Vec<(u64, Bytes)>, queue: &Arc<ReplyQueue>) {
+        self.backend.propose_many(commands, queue);
+    }
+
+    /// Resolves when the state shows everything that was acknowledged before the call (O24).
+    pub(crate) async fn read_index(&self) -> Result<(), Error> {
+        self.backend.read_index().await
+    }
+
+    /// Whether the state shows everything that was acknowledged before the call, without a round (O24).
+    pub(crate) fn is_state_current(&self) -> bool {
+        self.backend.is_state_current()
+    }
+
+    /// Looks the keys of reads up together, so that their cache misses overlap.
+    pub(crate) fn prefetch<'a>(&self, reads: impl Iterator<Item = &'a RangeRequest>) {
+        /// More would keep a command waiting for the lock, and push the first keys out of the caches.
+        const MAX_KEYS: usize = 1000;
+        let keys = reads.take(MAX_KEYS).map(|read| &read.key[..]);
+        self.backend.kv().with(|store| store.prefetch_reads(keys));
+    }
+
+    /// Answers a read of few keys from the present state. `None` if there are too many, or if there is no memory for
+    /// the answer now.
+    ///
+    /// # Errors
+    /// The error for the client.
+    pub(crate) fn read_few(
+        &self,
+        request: &RangeRequest,
+        budget: &ConnectionBudget,
+        state: &MemberState,
+    ) -> Result<Option<(RangeResponse, Option<Reservation>)>, Error> {
+        let store = self.backend.kv();
+        // So few keys are gathered faster than they are measured: long values are not copied.
+        let is_sorted = request.sort_order != 0 && request.limit > 0;
+        let few = || store.with(|it| it.measure(request, FEW_KEYS)).map(|part| part.next.is_none());
+        if !request.range_end.is_empty() && (is_sorted || !few()?) {
+            return Ok(None);
+        }
+        let reading = store.read(request)?;
+        if !reading.is_complete() {
+            return Ok(None);
+        }
+        let mut response = reading.finish();
+        let bytes = if response.kvs.is_empty() { 0 } else { response.encoded_len() };
+        let Ok(reservation) = reserve_small(budget, bytes) else { return Ok(None) };
+        response.header = response.header.map(|header| state.vitals.header(header.revision));
+        Ok(Some((response, reservation)))
+    }
+}
+
+/// An answer is not small, or there is no memory for it now.
+pub(crate) struct NeedsWorker;
+
+/// Reserves memory for an answer, if it needs any.
+fn reserve_small(
+    budget: &ConnectionBudget,
+    bytes: usize,
+) -> Result<Option<Reservation>, NeedsWorker> {
+    if bytes == 0 {
+        return Ok(None);
+    }
+    if bytes > SMALL_ANSWER_BYTES {
+        return Err(NeedsWorker);
+    }
+    budget.try_reserve(bytes).map(Some).ok_or(NeedsWorker)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_have_their_paths() {
+        for method in Method::ALL {
+            assert_eq!(Method::at(method.path()), Some(method));
+        }
+        assert_eq!(Method::at("/etcdserverpb.KV/Compact"), None);
+    }
+}

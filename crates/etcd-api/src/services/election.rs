@@ -1,0 +1,201 @@
+//! `v3electionpb.Election`: one leader at a time for each name, as long as its lease lasts.
+
+use bytes::Bytes;
+use oarlock_etcd_proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
+use oarlock_kv::{
+    pb::{
+        KeyValue, PutRequest, RangeRequest, ResponseHeader, TxnRequest, event::EventType,
+        request_op::Request as Op,
+    },
+    prefix_end,
+};
+use tonic::{Code, Response, Status, codegen::BoxStream};
+
+use super::{
+    Api, RpcResult,
+    changes::Changes,
+    lock_queue::{Enqueued, QueueKey, created_at, first, first_of, lock_status, op, prefix},
+    response_stream::{ResponseSource, ResponseStream},
+};
+use crate::{
+    admission::{Admitted, Caller},
+    node::Backend,
+};
+
+impl<B: Backend> Api<B> {
+    pub(super) async fn campaign(
+        &self,
+        admitted: Admitted<'_, CampaignRequest>,
+    ) -> RpcResult<CampaignResponse> {
+        let caller = admitted.caller;
+        let lease = self.lease_for(admitted.request.lease).await.map_err(lock_status)?;
+        let CampaignRequest { name, value, .. } = admitted.request;
+        let prefix = prefix(&name);
+        let Enqueued { queue_key, mut header, is_first, waiter } =
+            self.enqueue(caller, &prefix, lease, value).await.map_err(lock_status)?;
+        if !is_first {
+            let reached =
+                self.wait_until_first(caller, &prefix, &queue_key).await.map_err(lock_status)?;
+            header = reached.ok_or_else(not_leader)?;
+        }
+        waiter.keep_key();
+        let leader = LeaderKey { name, key: queue_key.key, rev: queue_key.created, lease };
+        Ok(Response::new(CampaignResponse { header: Some(header), leader: Some(leader) }))
+    }
+
+    pub(super) async fn proclaim(
+        &self,
+        admitted: Admitted<'_, ProclaimRequest>,
+    ) -> RpcResult<ProclaimResponse> {
+        let caller = admitted.caller;
+        let ProclaimRequest { leader, value } = admitted.request;
+        let (queue_key, lease) = leader_key(leader)?;
+        let header = self.proclaim_at(caller, &queue_key, lease, value).await?;
+        Ok(Response::new(ProclaimResponse { header: Some(header) }))
+    }
+
+    pub(super) async fn leader(
+        &self,
+        admitted: Admitted<'_, LeaderRequest>,
+    ) -> RpcResult<LeaderResponse> {
+        let first = first(&prefix(&admitted.request.name));
+        let first = self.admit(admitted.caller, first).map_err(lock_status)?;
+        let found = self.range(first).await.map_err(lock_status)?;
+        let (leader, header) = first_of(found.into_inner());
+        let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
+        Ok(Response::new(LeaderResponse { header: Some(header), kv: Some(leader) }))
+    }
+
+    pub(super) async fn observe(
+        &self,
+        admitted: Admitted<'_, LeaderRequest>,
+    ) -> RpcResult<BoxStream<LeaderResponse>> {
+        Ok(Response::new(Box::pin(ResponseStream::of(Observer {
+            api: self.clone(),
+            caller: admitted.caller.clone(),
+            prefix: prefix(&admitted.request.name),
+            revision: 0,
+            changes: None,
+            has_leader: false,
+        }))))
+    }
+
+    pub(super) async fn resign(
+        &self,
+        admitted: Admitted<'_, ResignRequest>,
+    ) -> RpcResult<ResignResponse> {
+        let caller = admitted.caller;
+        let (queue_key, _) = leader_key(admitted.request.leader)?;
+        let header = self.dequeue(caller, &queue_key).await.map_err(lock_status)?;
+        Ok(Response::new(ResignResponse { header: Some(header) }))
+    }
+}
+
+fn not_leader() -> Status {
+    Status::unknown("election: not leader")
+}
+
+/// The leader's key in the queue, and its lease.
+fn leader_key(leader: Option<LeaderKey>) -> Result<(QueueKey, i64), Status> {
+    let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
+    Ok((QueueKey { key: leader.key, created: leader.rev }, leader.lease))
+}
+
+impl<B: Backend> Api<B> {
+    /// Writes another value to the leader's key. Without a `lease`, the key keeps the one that it has.
+    async fn proclaim_at(
+        &self,
+        caller: &Caller,
+        queue_key: &QueueKey,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<ResponseHeader, Status> {
+        let key = queue_key.key.clone();
+        let put = PutRequest { key, value, lease, ignore_lease: lease == 0, ..Default::default() };
+        let txn = TxnRequest {
+            compare: vec![created_at(&queue_key.key, queue_key.created)],
+            success: vec![op(Op::RequestPut(put))],
+            failure: Vec::new(),
+        };
+        let txn = self.admit(caller, txn).map_err(lock_status)?;
+        let answer = self.txn(txn).await.map_err(lock_status)?.into_inner();
+        if answer.succeeded { Ok(answer.header.unwrap_or_default()) } else { Err(not_leader()) }
+    }
+}
+
+/// A stream of leaders and their values.
+struct Observer<B> {
+    api: Api<B>,
+    caller: Caller,
+    prefix: Bytes,
+    /// The revision that the client has been told of; 0 for the latest.
+    revision: i64,
+    /// The changes of the leader's key, or of all candidates' keys while there is no leader.
+    changes: Option<Changes<B>>,
+    has_leader: bool,
+}
+
+impl<B: Backend> ResponseSource for Observer<B> {
+    type Item = LeaderResponse;
+
+    async fn next(&mut self) -> Option<Result<LeaderResponse, Status>> {
+        loop {
+            match self.step().await {
+                Ok(None) => {}
+                Ok(Some(leader)) => {
+                    let header = Some(self.api.header_at(self.revision));
+                    return Some(Ok(LeaderResponse { header, kv: Some(leader) }));
+                }
+                Err(error) => return Some(Err(lock_status(error))),
+            }
+        }
+    }
+}
+
+impl<B: Backend> Observer<B> {
+    /// Looks for a leader, or waits for the next change. Returns the leader's key if it is new or has another value.
+    async fn step(&mut self) -> Result<Option<KeyValue>, Status> {
+        let Some(changes) = &mut self.changes else { return self.find_leader().await };
+        let Some(change) = changes.next().await? else {
+            (self.changes, self.revision) = (None, 0); // a compaction was faster
+            return Ok(None);
+        };
+        let is_put = change.r#type() == EventType::Put;
+        let key = change.kv.unwrap_or_default();
+        self.revision = key.mod_revision;
+        if self.has_leader && is_put {
+            return Ok(Some(key));
+        }
+        if self.has_leader || is_put {
+            self.changes = None;
+        }
+        Ok(None)
+    }
+
+    /// Reads the leader at the revision that was reached, so that no short-lived leader is skipped.
+    async fn find_leader(&mut self) -> Result<Option<KeyValue>, Status> {
+        let request = RangeRequest { revision: self.revision, ..first(&self.prefix) };
+        let found = match self.api.range(self.api.admit(&self.caller, request)?).await {
+            Err(error) if error.code() == Code::OutOfRange && self.revision > 0 => {
+                self.revision = 0; // compacted
+                return Ok(None);
+            }
+            found => found?.into_inner(),
+        };
+        let (leader, header) = first_of(found);
+        if self.revision == 0 {
+            self.revision = header.revision;
+        }
+        self.has_leader = leader.is_some();
+        let (key, end) = match &leader {
+            Some(leader) => (leader.key.clone(), Bytes::new()),
+            None => (self.prefix.clone(), prefix_end(&self.prefix)),
+        };
+        let next = self.revision + 1;
+        self.changes = Some(Changes::new(&self.api, &self.caller, key, end, next)?);
+        Ok(leader)
+    }
+}

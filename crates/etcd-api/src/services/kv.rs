@@ -1,0 +1,160 @@
+//! `etcdserverpb.KV`: reads and writes of keys.
+
+use bytes::Bytes;
+use oarlock_etcd_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
+use oarlock_kv::{
+    ReadError, Reply, command, is_read_only,
+    pb::{
+        Compaction, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
+        RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, command::Op, request_op,
+    },
+};
+use tonic::Response;
+
+use super::{Api, RpcResult, reads::respond};
+use crate::{admission::Admitted, error::Error, node::Backend};
+
+impl<B: Backend> Api<B> {
+    pub(super) async fn range(
+        &self,
+        admitted: Admitted<'_, RangeRequest>,
+    ) -> RpcResult<RangeResponse> {
+        let (request, budget) = (admitted.request, admitted.caller.budget());
+        if !request.serializable {
+            self.backend.read_index().await?; // O24
+        }
+        let (response, memory) = self.read_range(request, budget).await?;
+        Ok(respond(response, memory))
+    }
+
+    pub(super) async fn put(&self, admitted: Admitted<'_, PutRequest>) -> RpcResult<PutResponse> {
+        let (request, budget) = (admitted.request, admitted.caller.budget());
+        self.check_quota().await?;
+        match self.write_and_read(Op::Put(request), budget).await? {
+            (Reply::Put(response), memory) => Ok(respond(response, memory)),
+            (other, _) => Err(mismatch(&other)),
+        }
+    }
+
+    pub(super) async fn delete_range(
+        &self,
+        admitted: Admitted<'_, DeleteRangeRequest>,
+    ) -> RpcResult<DeleteRangeResponse> {
+        let (request, budget) = (admitted.request, admitted.caller.budget());
+        match self.write_and_read(Op::DeleteRange(request), budget).await? {
+            (Reply::DeleteRange(response), memory) => Ok(respond(response, memory)),
+            (other, _) => Err(mismatch(&other)),
+        }
+    }
+
+    pub(super) async fn txn(&self, admitted: Admitted<'_, TxnRequest>) -> RpcResult<TxnResponse> {
+        let (request, budget) = (admitted.request, admitted.caller.budget());
+        if !is_read_only(&request) {
+            if any(&request, &|op| matches!(op, request_op::Request::RequestPut(_))) {
+                self.check_quota().await?;
+            }
+            return match self.write_and_read(Op::Txn(request), budget).await? {
+                (Reply::Txn(response), memory) => Ok(respond(response, memory)),
+                (other, _) => Err(mismatch(&other)),
+            };
+        }
+        // A transaction that only reads needs no entry in the log.
+        if !is_serializable(&request) {
+            self.backend.read_index().await?; // O24
+        }
+        let (response, memory) = self.read_txn(&request, budget).await?;
+        Ok(respond(response, memory))
+    }
+
+    pub(super) async fn compact(
+        &self,
+        admitted: Admitted<'_, CompactionRequest>,
+    ) -> RpcResult<CompactionResponse> {
+        let CompactionRequest { revision, physical } = admitted.request;
+        self.backend.need_machine_level(1).await?;
+        let revision = match self.write(Op::Compaction(Compaction { revision })).await? {
+            Reply::Done(revision) => revision,
+            other => return Err(mismatch(&other)),
+        };
+        if physical {
+            self.backend.purger().free_all().await;
+        }
+        Ok(Response::new(CompactionResponse { header: Some(self.header_at(revision)) }))
+    }
+
+    /// The entry for `op`, unless that is too large.
+    pub(super) fn command(&self, op: Op) -> Result<Bytes, Error> {
+        let command = command::encode(op)?;
+        if command.len() > self.limits.max_request_bytes {
+            Err(Error::TooLarge)
+        } else {
+            Ok(command)
+        }
+    }
+
+    /// Replicates `op`. Answers when it is durable on a majority and applied on this member. The reply has no keys.
+    pub(super) async fn write(&self, op: Op) -> Result<Reply, Error> {
+        let mut reply = self.backend.propose(self.command(op)?).await?;
+        if let Some(header) = header(&mut reply) {
+            *header = self.header_at(header.revision);
+        }
+        Ok(reply)
+    }
+}
+
+/// Reads once more if a snapshot replaced the state meanwhile, or if the read took too long.
+pub(super) fn retry_read_once<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, Error> {
+    let answer = match read() {
+        Err(ReadError::TooSlow | ReadError::Replaced) => read(),
+        answer => answer,
+    };
+    answer.map_err(Error::from)
+}
+
+/// The header of a reply, which has only the revision.
+pub(super) fn header(reply: &mut Reply) -> Option<&mut ResponseHeader> {
+    match reply {
+        Reply::Put(response) => response.header.as_mut(),
+        Reply::DeleteRange(response) => response.header.as_mut(),
+        Reply::Txn(response) => response.header.as_mut(),
+        _ => None,
+    }
+}
+
+/// Whether the transaction accepts a stale state: it has reads, and all of them are serializable. A comparison cannot
+/// ask for that, so a transaction without reads is answered from a linearizable state. (etcd's `isTxnSerializable`
+/// allows a stale state for one without reads.)
+fn is_serializable(txn: &TxnRequest) -> bool {
+    let mut ops = txn.success.iter().chain(&txn.failure).peekable();
+    let serializable = |op: &RequestOp| match &op.request {
+        Some(request_op::Request::RequestRange(range)) => range.serializable,
+        _ => false,
+    };
+    ops.peek().is_some() && ops.all(serializable)
+}
+
+/// Whether `test` holds for any operation of the transaction, including those of nested transactions. `test` is not
+/// called for a nested transaction itself.
+fn any(txn: &TxnRequest, test: &dyn Fn(&request_op::Request) -> bool) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|RequestOp { request }| match request {
+        Some(request_op::Request::RequestTxn(nested)) => any(nested, test),
+        Some(request) => test(request),
+        None => false,
+    })
+}
+
+/// A reply of the wrong kind. This is a bug, so the client gets an internal error.
+pub(crate) fn mismatch(reply: &Reply) -> tonic::Status {
+    log::error!(
+        target: "oarlock_server::api::kv",
+        "a client is told of an internal error: its command was applied and answered with the reply of another kind; \
+         please report this: {}",
+        match reply {
+            Reply::Put(_) => "put",
+            Reply::DeleteRange(_) => "delete",
+            Reply::Txn(_) => "txn",
+            _ => "another",
+        }
+    );
+    tonic::Status::internal("oarlock: the command was answered with the reply of another kind")
+}

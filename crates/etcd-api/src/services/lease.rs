@@ -1,0 +1,292 @@
+//! `etcdserverpb.Lease`: keys that end with their owner.
+//!
+//! Grants and revocations are commands. Only the leader knows how long a lease still lasts: other members ask it.
+
+use std::{
+    collections::VecDeque,
+    hash::{BuildHasher, Hasher, RandomState},
+    pin::Pin,
+    task::Poll,
+    time::SystemTime,
+};
+
+use bytes::Bytes;
+use oarlock_etcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use oarlock_grpc::{ConnectionBudget, ResponseMemory};
+use oarlock_kv::{
+    Refusal, Reply, Store,
+    pb::{Grant, Revoke, command::Op},
+};
+use parking_lot::Mutex;
+use tokio::task::yield_now;
+use tonic::{
+    Response, Status, Streaming,
+    codegen::{BoxStream, tokio_stream::Stream},
+};
+
+use super::{
+    Api, RpcResult,
+    kv::mismatch,
+    reads::{reserve, respond},
+    response_stream::{ResponseSource, ResponseStream},
+    stream_shutdown::Ended,
+};
+use crate::{
+    admission::{Admitted, Caller},
+    error::Error,
+    leases::{LeaseQuestion, ask},
+    node::Backend,
+};
+
+/// The limit of renewals on one stream that are answered together.
+const RENEWAL_BATCH: usize = 1000;
+/// The memory that a key takes in an answer beside its bytes.
+const KEY_OVERHEAD: usize = 32;
+
+impl<B: Backend> Api<B> {
+    pub(super) async fn lease_grant(
+        &self,
+        admitted: Admitted<'_, LeaseGrantRequest>,
+    ) -> RpcResult<LeaseGrantResponse> {
+        let LeaseGrantRequest { id, ttl } = admitted.request;
+        let (revision, grant) = self.grant(id, ttl).await?;
+        Ok(Response::new(LeaseGrantResponse {
+            header: Some(self.header_at(revision)),
+            id: grant.id,
+            ttl: grant.ttl,
+            error: String::new(),
+        }))
+    }
+
+    pub(super) async fn lease_revoke(
+        &self,
+        admitted: Admitted<'_, LeaseRevokeRequest>,
+    ) -> RpcResult<LeaseRevokeResponse> {
+        self.backend.need_machine_level(1).await?;
+        let revoke = Revoke { id: admitted.request.id };
+        match self.write(Op::Revoke(revoke)).await? {
+            Reply::Done(revision) => {
+                Ok(Response::new(LeaseRevokeResponse { header: Some(self.header_at(revision)) }))
+            }
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    pub(super) async fn lease_keep_alive(
+        &self,
+        admitted: Admitted<'_, Streaming<LeaseKeepAliveRequest>>,
+    ) -> RpcResult<BoxStream<LeaseKeepAliveResponse>> {
+        Ok(Response::new(Box::pin(ResponseStream::of(KeepAlive {
+            api: self.clone(),
+            caller: admitted.caller.clone(),
+            ended: Box::pin(self.stream_shutdown.ended(admitted.caller.requires_leader)),
+            requests: admitted.request,
+            answers: VecDeque::new(),
+            failed: None,
+        }))))
+    }
+
+    pub(super) async fn lease_time_to_live(
+        &self,
+        admitted: Admitted<'_, LeaseTimeToLiveRequest>,
+    ) -> RpcResult<LeaseTimeToLiveResponse> {
+        let budget = admitted.caller.budget();
+        let LeaseTimeToLiveRequest { id, keys } = admitted.request;
+        let question = LeaseQuestion { left: vec![id], ..LeaseQuestion::default() };
+        let left = ask(&self.backend, &question, self.limits.request_timeout).await?.left;
+        // This member may lag behind the leader, which knows of a lease as soon as it is granted.
+        self.backend.read_index().await?; // O24
+        let (keys, memory) =
+            if keys { self.lease_keys(id, budget).await? } else { Default::default() };
+        let (revision, lease) = self.backend.kv().with(|store| (store.revision(), store.lease(id)));
+        let ttl = left.first().copied().filter(|_| lease.is_some()).unwrap_or(-1);
+        let response = LeaseTimeToLiveResponse {
+            header: Some(self.header_at(revision)),
+            id,
+            ttl,
+            granted_ttl: lease.filter(|_| ttl >= 0).map_or(0, |lease| lease.ttl),
+            keys,
+        };
+        Ok(respond(response, memory))
+    }
+
+    /// Lists the leases in this member's state, as in etcd.
+    pub(super) async fn lease_leases(
+        &self,
+        admitted: Admitted<'_, LeaseLeasesRequest>,
+    ) -> RpcResult<LeaseLeasesResponse> {
+        let bytes = self.backend.kv().with(Store::lease_count) * size_of::<LeaseStatus>();
+        let memory = reserve(admitted.caller.budget(), bytes).await?;
+        let (revision, leases) = self.backend.kv().with(|store| (store.revision(), store.leases()));
+        let response = LeaseLeasesResponse {
+            header: Some(self.header_at(revision)),
+            leases: leases.map(|lease| LeaseStatus { id: lease.id }).collect(),
+        };
+        Ok(respond(response, memory))
+    }
+
+    /// The keys of the lease `id`, ascending, with their memory.
+    async fn lease_keys(
+        &self,
+        id: i64,
+        budget: Option<&ConnectionBudget>,
+    ) -> Result<(Vec<Bytes>, ResponseMemory), Error> {
+        let (store, mut bytes) = (self.backend.kv(), 0);
+        for piece in store.lease_keys(id) {
+            bytes += piece.iter().map(|key| key.len() + KEY_OVERHEAD).sum::<usize>();
+            yield_now().await;
+        }
+        let (mut keys, memory) = (Vec::new(), reserve(budget, bytes).await?);
+        for piece in store.lease_keys(id) {
+            keys.extend(piece);
+            memory.note_progress();
+            yield_now().await;
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        Ok((keys, memory))
+    }
+
+    /// Grants a lease of `ttl` seconds, but at least of the shortest length. If `id` is 0, chooses an unused id.
+    /// Returns the latest revision and the grant.
+    pub(super) async fn grant(&self, id: i64, ttl: i64) -> Result<(i64, Grant), Error> {
+        self.backend.need_machine_level(1).await?;
+        self.check_quota().await?;
+        let ttl = ttl.max(self.limits.min_lease_ttl_secs);
+        if id != 0 {
+            // A former lease with this id may have been revoked by its owner, while the leader's revocation is still in
+            // flight (T4). An answer to `left` proves that the answering member was the leader.
+            let question =
+                LeaseQuestion { settle: vec![id], left: vec![id], ..LeaseQuestion::default() };
+            let answer = ask(&self.backend, &question, self.limits.request_timeout).await?;
+            if answer.left.iter().any(|seconds| *seconds >= 0) {
+                // In the log the grant could get between the owner's revocation and the leader's.
+                return Err(Refusal::LeaseExists.into());
+            }
+        }
+        loop {
+            let grant = Grant { id: if id == 0 { self.lease_ids.next() } else { id }, ttl };
+            match self.write(Op::Grant(grant)).await {
+                Err(Error::Rejected(Refusal::LeaseExists)) if id == 0 => {}
+                Ok(Reply::Done(revision)) => return Ok((revision, grant)),
+                Ok(_) => return Err(Error::WrongReply),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// Ids for leases that are granted without one. Each is higher than those that this member gave before.
+///
+/// The keys of locks and elections end with the id. So a list shows waiters in the order of the queue, as with etcd.
+#[derive(Debug, Default)]
+pub(super) struct LeaseIds {
+    last: Mutex<i64>,
+}
+
+impl LeaseIds {
+    /// The number of random bits below the time. They make equal ids rare, between members and after a clock was set
+    /// back.
+    const RANDOM_BITS: u32 = 21;
+
+    fn next(&self) -> i64 {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let random = RandomState::new().build_hasher().finish() >> (u64::BITS - Self::RANDOM_BITS);
+        // With the time in milliseconds, the sign bit stays clear until the year 2109.
+        let id = ((now.as_millis() as u64) << Self::RANDOM_BITS) | random;
+        let mut last = self.last.lock();
+        *last = last.wrapping_add(1).max((id & i64::MAX as u64).cast_signed());
+        *last
+    }
+}
+
+/// One stream of renewals.
+struct KeepAlive<B> {
+    api: Api<B>,
+    caller: Caller,
+    requests: Streaming<LeaseKeepAliveRequest>,
+    /// Resolves when the stream has to end.
+    ended: Ended,
+    /// The unsent answers of the last batch, in the order of their requests.
+    answers: VecDeque<LeaseKeepAliveResponse>,
+    /// The error that ended the stream of requests. It is reported after the answers.
+    failed: Option<Status>,
+}
+
+impl<B: Backend> ResponseSource for KeepAlive<B> {
+    type Item = LeaseKeepAliveResponse;
+
+    async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Status>> {
+        if self.answers.is_empty() {
+            let made = tokio::select! {
+                biased;
+                error = &mut self.ended => Err(error.into()),
+                made = renew_next(&self.api, &self.caller, &mut self.requests, &mut self.failed) => made,
+            };
+            match made {
+                Ok(answers) => self.answers = answers,
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        self.answers.pop_front().map(Ok)
+    }
+}
+
+/// Renews the leases of the next requests. Returns no answers once the client has closed its sending side.
+async fn renew_next<B: Backend>(
+    api: &Api<B>,
+    caller: &Caller,
+    requests: &mut Streaming<LeaseKeepAliveRequest>,
+    failed: &mut Option<Status>,
+) -> Result<VecDeque<LeaseKeepAliveResponse>, Status> {
+    let renew = next_ids(api, caller, requests, failed).await?;
+    if renew.is_empty() {
+        return Ok(VecDeque::new());
+    }
+    // The revision is from before the renewal, so that no success seems to come after the lease's end.
+    let header = api.header();
+    let question = LeaseQuestion { renew, ..LeaseQuestion::default() };
+    let ttls = ask(&api.backend, &question, api.limits.request_timeout).await?.renewed;
+    let answer = |(id, ttl)| LeaseKeepAliveResponse { header, id, ttl };
+    Ok(question.renew.into_iter().zip(ttls).map(answer).collect())
+}
+
+/// The leases of the next request, and of those that have arrived with it. None if the client has closed its sending
+/// side.
+async fn next_ids<B: Backend>(
+    api: &Api<B>,
+    caller: &Caller,
+    requests: &mut Streaming<LeaseKeepAliveRequest>,
+    failed: &mut Option<Status>,
+) -> Result<Vec<i64>, Status> {
+    if let Some(error) = failed.take() {
+        return Err(error);
+    }
+    let Some(first) = requests.message().await? else { return Ok(Vec::new()) };
+    let member = api.member_state();
+    let admit = |request: LeaseKeepAliveRequest| {
+        Ok::<_, Status>(api.admission.admit(&member, caller, request)?.request.id)
+    };
+    let mut ids = vec![admit(first)?];
+    while ids.len() < RENEWAL_BATCH {
+        let next = |cx: &mut std::task::Context<'_>| {
+            Poll::Ready(match Pin::new(&mut *requests).poll_next(cx) {
+                Poll::Ready(Some(next)) => Some(next),
+                Poll::Ready(None) | Poll::Pending => None,
+            })
+        };
+        match std::future::poll_fn(next).await.map(|next| admit(next?)) {
+            Some(Ok(id)) => ids.push(id),
+            Some(Err(error)) => {
+                *failed = Some(error);
+                break;
+            }
+            None => break,
+        }
+    }
+    Ok(ids)
+}

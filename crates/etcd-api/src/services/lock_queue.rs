@@ -1,0 +1,268 @@
+//! The queue of keys behind locks and elections.
+//!
+//! Each waiter writes its own key below a common prefix, attached to its lease. The oldest key holds the lock. The
+//! package `concurrency` of etcd's Go client uses the same keys, so its users and those of these services exclude each
+//! other.
+
+use bytes::Bytes;
+use oarlock_kv::{
+    pb::{
+        Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp,
+        ResponseHeader, TxnRequest, TxnResponse,
+        compare::{CompareTarget, TargetUnion},
+        event::EventType,
+        range_request::{SortOrder, SortTarget},
+        request_op::Request as Op,
+        response_op::Response as OpResponse,
+    },
+    prefix_end,
+};
+use tonic::{Code, Status};
+
+use super::{Api, changes::Changes, stream_shutdown::Cleanup};
+use crate::{admission::Caller, error::Error, node::Backend};
+
+/// The length in seconds of the lease that is granted to a caller without one. That lease is not kept alive.
+const DEFAULT_LEASE_TTL_SECS: i64 = 60;
+/// How long to wait before the next try to remove a waiter that has gone.
+const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// A waiter's key in the queue.
+#[derive(Clone, Debug)]
+pub(super) struct QueueKey {
+    pub(super) key: Bytes,
+    /// The key's create revision. The lowest one is first in the queue.
+    pub(super) created: i64,
+}
+
+/// The result of entering the queue.
+pub(super) struct Enqueued<B: Backend> {
+    pub(super) queue_key: QueueKey,
+    pub(super) header: ResponseHeader,
+    /// Whether the caller is first in the queue already.
+    pub(super) is_first: bool,
+    pub(super) waiter: Waiter<B>,
+}
+
+impl<B: Backend> Api<B> {
+    /// The lease `id`, or a new one for 0.
+    pub(super) async fn lease_for(&self, id: i64) -> Result<i64, Error> {
+        if id == 0 { Ok(self.grant(0, DEFAULT_LEASE_TTL_SECS).await?.1.id) } else { Ok(id) }
+    }
+
+    /// Writes the key of `lease` below `prefix`. An existing key keeps its position in the queue, and gets the `value`.
+    pub(super) async fn enqueue(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Enqueued<B>, Status> {
+        let (api, caller, prefix) = (self.clone(), caller.clone(), prefix.clone());
+        let cleanup = self.stream_shutdown.cleanup();
+        let write = async move {
+            let _until_there_is_a_waiter = cleanup;
+            api.write_queue_key(&caller, &prefix, lease, value).await
+        };
+        // The task continues if the call is cancelled. Its `Waiter` is then dropped, which deletes the key.
+        tokio::spawn(write).await.map_err(|_| Status::from(Error::Stopped))?
+    }
+
+    async fn write_queue_key(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Enqueued<B>, Status> {
+        let key = key_of(prefix, lease);
+        let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
+        let own = RangeRequest { key: key.clone(), ..Default::default() };
+        // Writes an existing key too, because the waiter of an earlier call may be about to delete it.
+        let ops = [Op::RequestPut(put), Op::RequestRange(own), Op::RequestRange(first(prefix))];
+        let txn = TxnRequest { success: ops.map(op).into(), ..Default::default() };
+        let answer = self.txn(self.admit(caller, txn)?).await?.into_inner();
+        let [own, first] = [1, 2].map(|at| key_in(&answer, at));
+        let own = own.unwrap_or_default();
+        let is_first = first.is_none_or(|first| first.create_revision == own.create_revision);
+        let queue_key = QueueKey { key, created: own.create_revision };
+        let mut waiter = Waiter::new(self, caller, written_at(&queue_key.key, own.mod_revision));
+        if is_first && own.version > 1 {
+            waiter.waits = None; // another call has got the lock with this lease
+        }
+        Ok(Enqueued { queue_key, header: answer.header.unwrap_or_default(), is_first, waiter })
+    }
+
+    /// Waits until every key below `prefix` that is older than `queue_key` is gone. Returns the header of the last
+    /// read, or `None` if `queue_key` is gone too, because its lease has ended.
+    pub(super) async fn wait_until_first(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        queue_key: &QueueKey,
+    ) -> Result<Option<ResponseHeader>, Status> {
+        // Each waiter watches only its predecessor, so that a release wakes only one waiter.
+        let before = RangeRequest {
+            sort_order: SortOrder::Descend.into(),
+            max_create_revision: queue_key.created - 1,
+            keys_only: true,
+            ..first(prefix)
+        };
+        loop {
+            let found = self.range(self.admit(caller, before.clone())?).await?.into_inner();
+            let (Some(before), header) = first_of(found) else { break };
+            let next = header.revision + 1;
+            let mut changes = Changes::new(self, caller, before.key, Bytes::new(), next)?;
+            while let Some(change) = changes.next().await?
+                && change.r#type() != EventType::Delete
+            {}
+        }
+        let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
+        let (own, header) = first_of(self.range(self.admit(caller, own)?).await?.into_inner());
+        Ok(own.filter(|own| own.create_revision == queue_key.created).map(|_| header))
+    }
+
+    /// Deletes `queue_key`, if it is still the one that was enqueued.
+    pub(super) async fn dequeue(
+        &self,
+        caller: &Caller,
+        queue_key: &QueueKey,
+    ) -> Result<ResponseHeader, Status> {
+        self.delete_if(caller, created_at(&queue_key.key, queue_key.created)).await
+    }
+
+    /// Deletes the key of `condition`, if that holds.
+    async fn delete_if(
+        &self,
+        caller: &Caller,
+        condition: Compare,
+    ) -> Result<ResponseHeader, Status> {
+        let delete = DeleteRangeRequest { key: condition.key.clone(), ..Default::default() };
+        let txn = TxnRequest {
+            compare: vec![condition],
+            success: vec![op(Op::RequestDeleteRange(delete))],
+            failure: Vec::new(),
+        };
+        let answer = self.txn(self.admit(caller, txn)?).await?.into_inner();
+        Ok(answer.header.unwrap_or_default())
+    }
+}
+
+/// A guard that deletes a waiter's key if the call ends while it waits. Otherwise the key would block the queue.
+///
+/// The deletion may be delayed, while the client calls again and gets the lock with the same key. So the key is deleted
+/// only if no later call has written it.
+pub(super) struct Waiter<B: Backend> {
+    api: Api<B>,
+    /// The caller, and the condition for deleting the key. `None` if the key is to stay.
+    waits: Option<(Caller, Compare)>,
+    cleanup: Cleanup,
+}
+
+impl<B: Backend> Waiter<B> {
+    fn new(api: &Api<B>, caller: &Caller, unless_called_again: Compare) -> Self {
+        // The caller's connection may be closed by the time that the key is deleted.
+        let caller = caller.detached();
+        Self {
+            api: api.clone(),
+            waits: Some((caller, unless_called_again)),
+            cleanup: api.stream_shutdown.cleanup(),
+        }
+    }
+
+    /// Ends the guard without deleting the key.
+    pub(super) fn keep_key(mut self) {
+        self.waits = None;
+    }
+}
+
+impl<B: Backend> Drop for Waiter<B> {
+    fn drop(&mut self) {
+        let Some((caller, condition)) = self.waits.take() else { return };
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let (api, cleanup) = (self.api.clone(), self.cleanup.clone());
+        runtime.spawn(async move {
+            let _until_it_is_deleted = cleanup;
+            while let Err(error) = api.delete_if(&caller, condition.clone()).await {
+                if error.message() == Error::Stopped.to_string() {
+                    return; // the key ends with its lease
+                }
+                log::debug!(
+                    target: "oarlock_server::api::turns",
+                    "cannot delete the key of a waiter that has gone yet: {error}"
+                );
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        });
+    }
+}
+
+/// The prefix of the keys for `name`.
+pub(super) fn prefix(name: &[u8]) -> Bytes {
+    [name, b"/"].concat().into()
+}
+
+/// The oldest key below `prefix`.
+pub(super) fn first(prefix: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..Default::default()
+    }
+}
+
+/// The key of `lease` below `prefix`, as Go prints the number.
+fn key_of(prefix: &Bytes, lease: i64) -> Bytes {
+    let sign = if lease < 0 { "-" } else { "" };
+    [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
+}
+
+/// Holds if `key` was created at `revision`.
+pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
+    Compare {
+        key: key.clone(),
+        target: CompareTarget::Create.into(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+        ..Default::default()
+    }
+}
+
+/// Holds if `key` was written last at `revision`.
+fn written_at(key: &Bytes, revision: i64) -> Compare {
+    Compare {
+        key: key.clone(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    }
+}
+
+pub(super) fn op(request: Op) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+/// The first key that the operation `at` of a transaction has read.
+fn key_in(answer: &TxnResponse, at: usize) -> Option<KeyValue> {
+    match &answer.responses.get(at)?.response {
+        Some(OpResponse::ResponseRange(range)) => range.kvs.first().cloned(),
+        _ => None,
+    }
+}
+
+/// The first key that was read.
+pub(super) fn first_of(found: RangeResponse) -> (Option<KeyValue>, ResponseHeader) {
+    (found.kvs.into_iter().next(), found.header.unwrap_or_default())
+}
+
+/// The status for an error of a lock or an election. Its code is `Unknown`, as in etcd. Only `Unavailable` is kept, so
+/// that the client tries another member.
+pub(super) fn lock_status(error: impl Into<Status>) -> Status {
+    let error = error.into();
+    match error.code() {
+        Code::Unavailable => error,
+        _ => Status::unknown(error.message()),
+    }
+}

@@ -1,0 +1,185 @@
+//! The bodies of long answers over gRPC. That of a `Range` is made as fast as its client reads (K7).
+//!
+//! tonic encodes a message at once. For a long list, that copies all values and occupies a core that writes need.
+//! The bytes here are the same as tonic's. This module does not know the connection.
+
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use axum::{
+    body::{Body, HttpBody},
+    http::{HeaderValue, header::CONTENT_TYPE},
+    response::Response,
+};
+use bytes::{BufMut, Bytes};
+use hyper::body::Frame;
+use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, ResponseMemory, trailers};
+use oarlock_kv::{Level, Listing, PendingReply, ReadError, Reply, Store, pb::RangeRequest};
+use prost::Message;
+use tonic::{Code, Status};
+
+use super::{
+    Api,
+    reads::{check_size, reserve},
+    throttle::ReadThrottle,
+};
+use crate::{error::Error, node::Backend};
+
+/// The longest answer that is made completely before its first byte is sent, in bytes. Such an answer cannot break off.
+/// A longer one reserves this much for the pieces that are on their way.
+pub(super) const MAX_BUFFERED_BYTES: usize = 4 << 20;
+
+impl<B: Backend> Api<B> {
+    /// Answers a read for which [`Api::read_few`] returned `None`. This may take long, so it belongs on a worker.
+    pub(crate) async fn read_many(
+        self,
+        request: RangeRequest,
+        budget: ConnectionBudget,
+    ) -> Response {
+        into_http(match self.list(&request, &budget).await {
+            Ok(Some(answer)) => Ok(answer),
+            Ok(None) => {
+                let answer = self.read_range(request, Some(&budget)).await;
+                answer.and_then(|(message, memory)| Ok((RangeBody::whole(&message)?, memory)))
+            }
+            Err(error) => Err(error),
+        })
+    }
+
+    /// Answers a write whose keys [`Api::complete_few`] did not read. This belongs on a worker, too.
+    pub(crate) async fn complete_many(
+        self,
+        reply: PendingReply,
+        budget: ConnectionBudget,
+    ) -> Response {
+        let answer = self.read_after_write(reply, Some(&budget)).await;
+        into_http(answer.and_then(|(reply, memory)| {
+            let body = match &reply {
+                Reply::Put(message) => RangeBody::whole(message),
+                Reply::DeleteRange(message) => RangeBody::whole(message),
+                Reply::Txn(message) => RangeBody::whole(message),
+                _ => Err(Error::WrongReply),
+            };
+            Ok((body?, memory))
+        }))
+    }
+
+    /// `None` if the answer has to be made in another way: it is sorted, or the read has lost its revision.
+    async fn list(
+        &self,
+        request: &RangeRequest,
+        budget: &ConnectionBudget,
+    ) -> Result<Option<(RangeBody, ResponseMemory)>, Error> {
+        let Some(listing) = self.measure(request).await? else { return Ok(None) };
+        let len = listing.remaining();
+        let mut body = RangeBody::of_length(len)?;
+        let memory = reserve(Some(budget), len.min(MAX_BUFFERED_BYTES)).await?;
+        let ahead = if len <= MAX_BUFFERED_BYTES { usize::MAX } else { 1 };
+        for piece in body.listing.insert(listing).take(ahead) {
+            let Ok(piece) = piece else { return Ok(None) };
+            body.ready.extend((!piece.is_empty()).then_some(piece));
+            tokio::task::yield_now().await;
+        }
+        body.listing.take_if(|listing| listing.remaining() == 0); // releases the pin
+        Ok(Some((body, memory)))
+    }
+
+    async fn measure(&self, request: &RangeRequest) -> Result<Option<Listing>, Error> {
+        let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
+        // At level 0 every write compacts, so slow clients would often lose their revision.
+        if store.with(Store::level) == Level::Latest {
+            return Ok(None);
+        }
+        let Some(mut measuring) = store.list(request)? else { return Ok(None) };
+        while measuring.step() == Ok(false) {
+            throttle.after_piece(store).await;
+        }
+        Ok(measuring.finish(self.header_at(0)).ok())
+    }
+}
+
+fn into_http(answer: Result<(RangeBody, ResponseMemory), Error>) -> Response {
+    match answer {
+        Ok((body, memory)) => grpc_response(Body::new(body), memory),
+        Err(error) => Status::from(error).into_http(),
+    }
+}
+
+/// The response with a `body` of gRPC's messages and trailers.
+pub(super) fn grpc_response(body: Body, memory: ResponseMemory) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response.extensions_mut().insert(memory);
+    response
+}
+
+/// Appends gRPC's header of a message of `bytes`.
+pub(super) fn put_header(bytes: usize, to: &mut Vec<u8>) -> Result<(), Error> {
+    check_size(bytes)?;
+    to.put_u8(0); // not compressed
+    to.put_u32(bytes as u32);
+    Ok(())
+}
+
+/// The parts of an answer that were not sent yet, in their order.
+struct RangeBody {
+    ready: VecDeque<Bytes>,
+    listing: Option<Listing>,
+    status: Option<Status>,
+}
+
+impl RangeBody {
+    /// A body that has only gRPC's header for a message of `bytes`.
+    fn of_length(bytes: usize) -> Result<Self, Error> {
+        let mut head = Vec::with_capacity(MESSAGE_HEADER);
+        put_header(bytes, &mut head)?;
+        Ok(Self {
+            ready: [head.into()].into(),
+            listing: None,
+            status: Some(Status::new(Code::Ok, "")),
+        })
+    }
+
+    /// Encodes `message` at once, because its values would keep whole pages of the store in memory (K6).
+    fn whole(message: &impl Message) -> Result<Self, Error> {
+        let mut body = Self::of_length(message.encoded_len())?;
+        body.ready.push_back(message.encode_to_vec().into());
+        Ok(body)
+    }
+
+    fn next_piece(&mut self) -> Option<Result<Bytes, ReadError>> {
+        self.ready.pop_front().map(Ok).or_else(|| self.listing.as_mut()?.next())
+    }
+}
+
+impl HttpBody for RangeBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let status = match self.next_piece() {
+            Some(Ok(piece)) if piece.is_empty() => {
+                cx.waker().wake_by_ref(); // other tasks have their turn
+                return Poll::Pending;
+            }
+            Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
+            Some(Err(error)) => {
+                // Go's clients show no status that arrives within a message.
+                log::warn!(
+                    target: "oarlock_server::api::range_body",
+                    "a long list broke off, which its client may report as \"unexpected EOF\": {error}"
+                );
+                self.status.take().map(|_| Error::from(error).into())
+            }
+            None => self.status.take(),
+        };
+        Poll::Ready(status.map(|status| Ok(trailers(&status))))
+    }
+}

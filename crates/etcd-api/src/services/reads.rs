@@ -1,0 +1,149 @@
+//! Reads the keys of an answer: measures them, waits for their memory, and only then gathers them (K8).
+
+use oarlock_grpc::{ConnectionBudget, ResponseMemory};
+use oarlock_kv::{
+    PendingReply, ReadError, Reply,
+    pb::{
+        RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, command::Op,
+        request_op::Request, response_op,
+    },
+};
+use tonic::Response;
+
+use super::{Api, throttle::ReadThrottle};
+use crate::{error::Error, node::Backend};
+
+/// The largest answer that etcd's clients accept, in bytes (`defaultMaxCallRecvMsgSize` in their `options.go`).
+pub(super) const MAX_ANSWER_BYTES: usize = i32::MAX as usize;
+
+pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
+    if bytes > MAX_ANSWER_BYTES {
+        Err(Error::AnswerTooLarge { bytes, max: MAX_ANSWER_BYTES })
+    } else {
+        Ok(())
+    }
+}
+
+/// Waits until there is memory for an answer of `bytes`.
+pub(super) async fn reserve(
+    budget: Option<&ConnectionBudget>,
+    bytes: usize,
+) -> Result<ResponseMemory, Error> {
+    check_size(bytes)?;
+    Ok(match budget.filter(|_| bytes > 0) {
+        Some(budget) => budget.reserve(bytes).await.into(),
+        None => ResponseMemory::default(),
+    })
+}
+
+/// A response that keeps its memory reserved until it is sent.
+pub(super) fn respond<T>(message: T, memory: ResponseMemory) -> Response<T> {
+    let mut response = Response::new(message);
+    response.extensions_mut().insert(memory);
+    response
+}
+
+impl<B: Backend> Api<B> {
+    /// As [`write`](Self::write), with the keys that `op` asks for.
+    pub(super) async fn write_and_read(
+        &self,
+        op: Op,
+        budget: Option<&ConnectionBudget>,
+    ) -> Result<(Reply, ResponseMemory), Error> {
+        let pin = self.backend.kv().pin_reply(&op);
+        let reply = self.write(op).await?;
+        match pin {
+            Some(pin) => self.read_after_write(pin.resume(reply), budget).await,
+            None => Ok((reply, ResponseMemory::default())),
+        }
+    }
+
+    /// Completes the reply to a command that took effect.
+    pub(super) async fn read_after_write(
+        &self,
+        reply: PendingReply,
+        budget: Option<&ConnectionBudget>,
+    ) -> Result<(Reply, ResponseMemory), Error> {
+        let effect = reply.changed().map(|reply| {
+            let has_failed = matches!(reply, Reply::Txn(txn) if !txn.succeeded);
+            (reply.revision(), if has_failed { " by its failure branch" } else { "" })
+        });
+        let read = self.read_keys(reply, budget, &mut ReadThrottle::default()).await;
+        read.map_err(|cause| {
+            let Some((revision, branch)) = effect else { return cause };
+            let cause = match cause {
+                Error::ReadAgain(_) => "the history that it needs has been freed".to_owned(),
+                cause => cause.to_string(),
+            };
+            Error::AnswerLost { revision, branch, cause }
+        })
+    }
+
+    /// Answers a checked transaction that only reads, from the present state, which must be new enough for it (O24).
+    pub(super) async fn read_txn(
+        &self,
+        request: &TxnRequest,
+        budget: Option<&ConnectionBudget>,
+    ) -> Result<(TxnResponse, ResponseMemory), Error> {
+        let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
+        let mut is_repeated = false;
+        loop {
+            let read = async {
+                let mut comparing = store.compare(request)?;
+                while !comparing.step()? {
+                    throttle.after_piece(store).await;
+                }
+                self.read_keys(comparing.finish()?, budget, &mut throttle).await
+            };
+            match read.await {
+                Ok((Reply::Txn(mut response), memory)) => {
+                    response.header = response.header.map(|it| self.header_at(it.revision));
+                    return Ok((response, memory));
+                }
+                Ok(_) => return Err(Error::WrongReply),
+                Err(Error::ReadAgain(ReadError::TooSlow | ReadError::Replaced)) if !is_repeated => {
+                    is_repeated = true;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// As [`read_txn`](Self::read_txn), for a range.
+    pub(super) async fn read_range(
+        &self,
+        request: RangeRequest,
+        budget: Option<&ConnectionBudget>,
+    ) -> Result<(RangeResponse, ResponseMemory), Error> {
+        // Outside of a transaction, a negative revision means the latest one.
+        let request = RangeRequest { revision: request.revision.max(0), ..request };
+        let success = vec![RequestOp { request: Some(Request::RequestRange(request)) }];
+        let txn = TxnRequest { success, ..Default::default() };
+        let (mut answer, memory) = self.read_txn(&txn, budget).await?;
+        match answer.responses.pop().and_then(|op| op.response) {
+            Some(response_op::Response::ResponseRange(range)) => {
+                Ok((RangeResponse { header: answer.header, ..range }, memory))
+            }
+            _ => Err(Error::WrongReply),
+        }
+    }
+
+    async fn read_keys(
+        &self,
+        mut reply: PendingReply,
+        budget: Option<&ConnectionBudget>,
+        throttle: &mut ReadThrottle,
+    ) -> Result<(Reply, ResponseMemory), Error> {
+        let store = self.backend.kv();
+        while !reply.measure()? {
+            check_size(reply.bytes())?;
+            throttle.after_piece(store).await;
+        }
+        let memory = reserve(budget, reply.bytes()).await?;
+        while !reply.step()? {
+            memory.note_progress();
+            throttle.after_piece(store).await;
+        }
+        Ok((reply.finish(), memory))
+    }
+}

@@ -1,0 +1,117 @@
+//! `etcdserverpb.Maintenance/Snapshot`: a backup as a stream, in the form that `etcdctl snapshot save` writes to its
+//! file.
+
+use std::{sync::Arc, time::Instant};
+
+use oarlock_etcd_proto::etcdserverpb::SnapshotResponse;
+use oarlock_kv::backup::{Member, Origin};
+use tokio::sync::mpsc;
+use tonic::{Status, codegen::tokio_stream::wrappers::ReceiverStream};
+
+use super::{
+    Api,
+    backups::{BackupFailure, BackupSlot},
+};
+use crate::{admission::Caller, error::Error, node::Backend, version::CLUSTER_VERSION};
+
+/// Bytes of a part, as in etcd.
+const PART_BYTES: usize = 32 << 10;
+/// Bytes that are read at once: those of several parts.
+const READ_BYTES: usize = 8 * PART_BYTES;
+/// Bytes of the checksum at the end.
+const CHECKSUM_BYTES: u64 = 32;
+
+/// The parts of one backup.
+pub(crate) type Parts = ReceiverStream<Result<SnapshotResponse, Status>>;
+
+impl<B: Backend> Api<B> {
+    /// Begins to send a backup of this member's applied state. The member need not be the leader.
+    pub(super) fn send_snapshot(&self, caller: &Caller) -> Result<Parts, Status> {
+        let slot = self.backups.slot()?;
+        let (parts, sent) = mpsc::channel(1);
+        let ended = self.stream_shutdown.ended(caller.requires_leader);
+        let api = self.clone();
+        tokio::spawn(async move {
+            let error = tokio::select! {
+                biased;
+                () = parts.closed() => return, // the client is gone
+                error = ended => Status::from(error),
+                result = api.send_parts(&slot, &parts) => match result {
+                    Ok(()) => return,
+                    Err(error) => error,
+                },
+            };
+            log::warn!(
+                target: "oarlock_server::api::snapshot",
+                "a backup was not sent: {}", error.message()
+            );
+            parts.send(Err(error)).await.ok();
+        });
+        Ok(ReceiverStream::new(sent))
+    }
+
+    async fn send_parts(
+        &self,
+        slot: &Arc<BackupSlot>,
+        parts: &mpsc::Sender<Result<SnapshotResponse, Status>>,
+    ) -> Result<(), Status> {
+        let begun = Instant::now();
+        let (api, into, wanted) = (self.clone(), Arc::clone(slot), parts.clone());
+        let write = move || {
+            let is_wanted = || !wanted.is_closed();
+            api.backups.write(&into, api.backend.kv(), api.origin(), is_wanted)
+        };
+        let len = run_blocking(write).await?;
+        log::info!(
+            target: "oarlock_server::api::snapshot",
+            "a backup of {len} bytes was written in {:?}, and is being sent",
+            begun.elapsed()
+        );
+        let (mut at, data) = (0, len - CHECKSUM_BYTES);
+        while at < len {
+            let end = if at < data { data.min(at + READ_BYTES as u64) } else { len };
+            let from = Arc::clone(slot);
+            let mut piece = run_blocking(move || from.read(at, (end - at) as usize)).await?;
+            while !piece.is_empty() {
+                let blob = piece.split_to(PART_BYTES.min(piece.len()));
+                at += blob.len() as u64;
+                let remaining_bytes = data.saturating_sub(at);
+                let part = SnapshotResponse { remaining_bytes, blob, ..Default::default() };
+                if parts.send(Ok(part)).await.is_err() {
+                    return Ok(()); // the client is gone
+                }
+            }
+        }
+        log::info!(
+            target: "oarlock_server::api::snapshot",
+            "the backup was sent in {:?}", begun.elapsed()
+        );
+        Ok(())
+    }
+
+    /// What the backup says about this cluster.
+    fn origin(&self) -> Origin {
+        let (vitals, cluster) = (self.backend.vitals(), self.backend.cluster());
+        let mut origin = Origin::new(CLUSTER_VERSION);
+        for member in cluster.members() {
+            let mut saved = Member::new(member.id, &member.name);
+            saved.peer_urls.clone_from(&member.peer_urls);
+            saved.client_urls.clone_from(&member.client_urls);
+            saved.is_learner = member.is_learner;
+            origin.members.push(saved);
+        }
+        origin.removed = cluster.removed().iter().copied().collect();
+        (origin.index, origin.term) = (vitals.applied, vitals.term);
+        origin
+    }
+}
+
+/// Runs `work`, which may wait for the disk, on tokio's blocking pool.
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, BackupFailure> + Send + 'static,
+) -> Result<T, Status> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => Ok(result?),
+        Err(_) => Err(Error::Stopped.into()), // the runtime ends
+    }
+}

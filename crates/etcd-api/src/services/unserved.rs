@@ -1,0 +1,114 @@
+//! Replaces answers that tonic creates itself by those of etcd: unserved methods get `UNIMPLEMENTED` with an
+//! explanation, and too large messages get grpc-go's text.
+
+use axum::{
+    extract::Request,
+    http::{HeaderName, HeaderValue, Method, StatusCode, Version, header::CONTENT_TYPE},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use oarlock_grpc::is_grpc;
+use oarlock_kv::Refusal;
+
+use super::ClientVersion;
+use crate::error::Error;
+
+/// The gRPC status code `UNIMPLEMENTED`.
+const UNIMPLEMENTED: &str = "12";
+
+/// The answer to HTTP requests for anything else than what this text lists.
+const NO_PAGE: &str = "404 page not found: there are /health, /livez, /readyz, /version, /metrics, and etcd's JSON API \
+    below /v3/ unless it is switched off\n";
+
+/// Whether a request is gRPC. A browser can send the content type, but not HTTP/2 without TLS.
+pub(crate) fn speaks_grpc(request: &Request) -> bool {
+    request.version() == Version::HTTP_2
+        && request.method() == Method::POST
+        && is_grpc(request.headers())
+}
+
+/// Adds an explanation to every answer with `UNIMPLEMENTED`. tonic answers unknown methods with the code only, and
+/// users should learn that this server has no users yet.
+pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
+    if !speaks_grpc(&request) {
+        // A browser gets a plain HTTP answer, and nothing is done: no rule for host names has been applied.
+        return (StatusCode::NOT_FOUND, NO_PAGE).into_response();
+    }
+    let path = request.uri().path().to_owned();
+    let version = ClientVersion::of(request.headers());
+    let mut response = next.run(request).await;
+    let learner = || Error::NotSupportedForLearner.to_string().replace(' ', "%20");
+    if response.headers().get(GRPC_MESSAGE).is_some_and(|message| *message == learner()) {
+        response.headers_mut().insert(GRPC_STATUS, i32::from(version.learner_code(&path)).into());
+    }
+    let unserved =
+        response.headers().get("grpc-status").is_some_and(|status| status == UNIMPLEMENTED);
+    if !is_grpc(response.headers()) {
+        // For an unknown service, axum answers "not found", which a gRPC client cannot read.
+        response = ([(CONTENT_TYPE, "application/grpc"), (GRPC_STATUS, UNIMPLEMENTED)], ())
+            .into_response();
+    } else if !unserved || response.headers().contains_key(GRPC_MESSAGE) {
+        return reword(response);
+    }
+    if path == "/etcdserverpb.Auth/Authenticate" {
+        // With this code and text, etcd's clients that were given a password continue without one.
+        response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(FAILED_PRECONDITION));
+    }
+    response.headers_mut().insert(GRPC_MESSAGE, HeaderValue::from_static(reason(&path)));
+    response
+}
+
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+
+/// The gRPC status code `INVALID_ARGUMENT`.
+const INVALID_ARGUMENT: &str = "3";
+
+/// The gRPC status code `FAILED_PRECONDITION`.
+const FAILED_PRECONDITION: &str = "9";
+
+/// The gRPC status code `RESOURCE_EXHAUSTED`.
+const RESOURCE_EXHAUSTED: &str = "8";
+
+/// Gives two of tonic's errors, for messages that never reach a method, the codes and texts that clients expect.
+fn reword(mut response: Response) -> Response {
+    let message = response.headers().get(GRPC_MESSAGE).and_then(|message| message.to_str().ok());
+    let reworded = message.and_then(|message| {
+        if message.ends_with("recursion%20limit%20reached") {
+            return Some((INVALID_ARGUMENT, Refusal::TooDeep.to_string().replace(' ', "%20")));
+        }
+        too_large(message).map(|text| (RESOURCE_EXHAUSTED, text))
+    });
+    if let Some((code, text)) = reworded
+        && let Ok(text) = HeaderValue::try_from(text)
+    {
+        response.headers_mut().insert(GRPC_MESSAGE, text);
+        response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(code));
+    }
+    response
+}
+
+/// grpc-go's text for a message beyond the limit (`recvMsg` in its `rpc_util.go`), which etcd's clients know. tonic
+/// uses `OUT_OF_RANGE`, which is etcd's code for revisions.
+fn too_large(message: &str) -> Option<String> {
+    let numbers =
+        message.strip_prefix("Error,%20decoded%20message%20length%20too%20large:")?.split("%20");
+    // Spaces are escaped as %20, so a number is a word that consists of digits.
+    let numbers: Vec<u64> = numbers.filter_map(|word| word.parse().ok()).collect();
+    let [found, limit] = numbers[..] else { return None };
+    Some(format!("grpc:%20received%20message%20larger%20than%20max%20({found}%20vs.%20{limit})"))
+}
+
+/// Why a method is not served. The texts contain only characters that `grpc-message` allows unescaped.
+fn reason(path: &str) -> &'static str {
+    match path {
+        "/etcdserverpb.Maintenance/Downgrade" => {
+            "oarlock: going back is not prepared by a request, but by --max-levels before the upgrade"
+        }
+        "/etcdserverpb.Auth/Authenticate" => "etcdserver: authentication is not enabled",
+        _ if path.starts_with("/etcdserverpb.Auth/") => {
+            "oarlock: users and roles are not served yet"
+        }
+        _ => "oarlock: there is no such method",
+    }
+}

@@ -1,0 +1,280 @@
+//! `etcdserverpb.Watch`: clients follow the changes of keys.
+//!
+//! [`oarlock_kv::watch`] decides what is sent and when. Here it is connected to a gRPC stream. No task runs beside the
+//! stream, so nothing is left when its client is gone.
+
+use std::{
+    future::{pending, ready},
+    hash::{BuildHasher, Hasher, RandomState},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use axum::{body::Body, extract, response::Response};
+use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use oarlock_grpc::{ResponseMemory, trailers};
+use oarlock_kv::{
+    pb::{WatchRequest, WatchResponse, watch_request::RequestUnion},
+    watch::{Next, Settings},
+};
+use prost::Message;
+use tokio::sync::Notify;
+use tonic::{
+    Status, Streaming,
+    codec::{Codec, CompressionEncoding},
+};
+use tonic_prost::ProstCodec;
+
+use super::{
+    Api,
+    range_body::{grpc_response, put_header},
+    response_stream::{ResponseSource, ResponseStream},
+    stream_shutdown::Ended,
+};
+use crate::{
+    admission::{Caller, WatchShare},
+    error::Error,
+    node::Backend,
+};
+
+pub(super) const PATH: &str = "/etcdserverpb.Watch/Watch";
+
+/// Responses of up to this many bytes are made before their memory is reserved, and share a frame of about this size.
+const SMALL_RESPONSE_BYTES: usize = 16 << 10;
+
+/// How long a stream gathers new events after a response with events. Otherwise a watch of busy keys would wake three
+/// threads, and compete for the store's lock, for nearly every write.
+pub(super) const COALESCE_WINDOW: Duration = Duration::from_millis(1);
+
+impl<B: Backend> Api<B> {
+    /// Answers a call of [`PATH`]. tonic would keep the buffer of the largest response for as long as the stream lasts.
+    pub(super) fn watch(&self, request: extract::Request) -> Response {
+        let (head, body) = request.into_parts();
+        let (encoding, is_supported) =
+            match head.headers.get("grpc-encoding").map(|name| name.as_bytes()) {
+                None | Some(b"identity") => (None, true),
+                Some(b"gzip") => (Some(CompressionEncoding::Gzip), true),
+                Some(_) => (None, false),
+            };
+        let decoder = ProstCodec::<WatchResponse, WatchRequest>::default().decoder();
+        let requests =
+            Streaming::new_request(decoder, body, encoding, Some(self.limits.max_message_bytes()));
+        let caller = Caller::of_request(&head.headers, head.extensions);
+        let requests = match self.admit(&caller, requests) {
+            Ok(admitted) => admitted.request,
+            Err(error) => return Status::from(error).into_http(),
+        };
+        if !is_supported {
+            return Status::unimplemented("oarlock: compress with gzip, or not").into_http();
+        }
+        let session = Session { requests: Some(requests), ..self.session(&caller) };
+        let memory = session.memory.clone();
+        grpc_response(Body::new(StreamBody::new(ResponseStream::of(Frames(Some(session))))), memory)
+    }
+
+    /// A stream without watches, on behalf of `caller`.
+    pub(super) fn session(&self, caller: &Caller) -> Session<B> {
+        let settings = Settings::default()
+            .progress_interval(with_jitter(self.limits.watch_progress_interval))
+            .fragment_bytes(self.limits.max_message_bytes());
+        let woken = Arc::new(Notify::new());
+        let wake = Arc::clone(&woken);
+        Session {
+            api: self.clone(),
+            share: caller.watches().share(&settings),
+            watches: self.backend.kv().watch(settings, move || wake.notify_one()),
+            woken,
+            caller: caller.clone(),
+            ended: Box::pin(self.stream_shutdown.ended(caller.requires_leader)),
+            requests: None,
+            begun: Instant::now(),
+            memory: ResponseMemory::default(),
+            has_fragments: false,
+            last_events: None,
+        }
+    }
+}
+
+/// Adds up to a tenth to `interval`, as in etcd, to spread the progress notifications of clients that connect together.
+fn with_jitter(interval: Duration) -> Duration {
+    let random = RandomState::new().build_hasher().finish();
+    interval + interval * (random % 100) as u32 / 1000
+}
+
+/// One stream of a client.
+pub(super) struct Session<B> {
+    api: Api<B>,
+    watches: oarlock_kv::watch::Stream,
+    /// The stream's share of its connection's limits.
+    share: WatchShare,
+    /// Notified when `watches` may have something to send.
+    woken: Arc<Notify>,
+    /// `None` once the client has closed its sending side. It still gets changes.
+    requests: Option<Streaming<WatchRequest>>,
+    caller: Caller,
+    /// Resolves when the stream has to end.
+    ended: Ended,
+    begun: Instant,
+    /// The memory of the last response.
+    memory: ResponseMemory,
+    /// Whether the last response was a fragment. The others are in memory already.
+    has_fragments: bool,
+    /// When the last response with events was made.
+    last_events: Option<Instant>,
+}
+
+impl<B: Backend> Session<B> {
+    /// The next response. An error ends the stream. The caller has passed the last response on.
+    pub(super) async fn next(&mut self) -> Result<WatchResponse, Status> {
+        if !self.has_fragments {
+            self.memory.set(None);
+        }
+        let mut reserved = None;
+        loop {
+            // Requests come first: otherwise a client could not cancel a watch whose keys change all the time. But they
+            // wait for a response that has its memory.
+            let takes_requests = self.watches.has_room() && reserved.is_none();
+            tokio::select! {
+                biased;
+                error = &mut self.ended => return Err(error.into()),
+                request = next_request(&mut self.requests), if takes_requests => {
+                    self.receive(request?)?;
+                    continue;
+                }
+                () = ready(()) => {}
+            }
+            let bytes = reserved.unwrap_or_else(|| self.unreserved());
+            match self.watches.next_within(self.begun.elapsed(), bytes) {
+                Next::Response(response) => return Ok(self.complete(response)),
+                Next::Needs(bytes) => {
+                    self.reserve(bytes).await?;
+                    reserved = Some(bytes);
+                    continue;
+                }
+                _ => self.memory.note_progress(),
+            }
+            let due = self.watches.next_progress().map(|due| self.begun + due);
+            tokio::select! {
+                error = &mut self.ended => return Err(error.into()),
+                request = next_request(&mut self.requests), if takes_requests => {
+                    self.receive(request?)?;
+                }
+                // A long history is read in pieces, and others have their turn between them.
+                () = self.woken.notified() => self.gather().await,
+                () = wait_until(due) => {}
+            }
+        }
+    }
+
+    /// Lets other tasks run. A stream that has just sent events waits for more, to send them in one response.
+    async fn gather(&mut self) {
+        match self.last_events.take().filter(|last| last.elapsed() < COALESCE_WINDOW) {
+            Some(last) => tokio::time::sleep_until((last + COALESCE_WINDOW).into()).await,
+            None => tokio::task::yield_now().await,
+        }
+    }
+
+    /// Admits a message of the stream, and acts on it. An error ends the stream.
+    pub(super) fn receive(&mut self, request: WatchRequest) -> Result<(), Error> {
+        let request = self.api.admit(&self.caller, request)?.request;
+        match &request.request_union {
+            Some(RequestUnion::CreateRequest(create)) if !self.share.has_room(create) => {
+                self.watches
+                    .refuse("oarlock: too many watches on one connection: open another one");
+            }
+            _ => self.watches.receive(&request),
+        }
+        self.share.set(self.watches.watches(), self.watches.key_bytes());
+        Ok(())
+    }
+
+    /// How many bytes of events may be made before they are reserved: none while the connection waits for memory.
+    fn unreserved(&self) -> usize {
+        let has_memory =
+            self.caller.budget().is_none_or(|it| it.try_reserve(SMALL_RESPONSE_BYTES).is_some());
+        if has_memory { SMALL_RESPONSE_BYTES } else { 0 }
+    }
+
+    /// Fills in the header.
+    fn complete(&mut self, mut response: WatchResponse) -> WatchResponse {
+        response.header = response.header.map(|header| self.api.header_at(header.revision));
+        self.last_events = (!response.events.is_empty()).then(Instant::now);
+        self.has_fragments = response.fragment;
+        response
+    }
+
+    /// Waits until there is memory for `bytes`.
+    async fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
+        let Some(budget) = self.caller.budget() else { return Ok(()) };
+        self.memory.set(None);
+        tokio::select! {
+            biased;
+            reservation = budget.reserve(bytes) => self.memory.set(Some(reservation)),
+            error = &mut self.ended => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// The next response as gRPC sends it. A small one takes further small ones along that are ready.
+    async fn next_frame(&mut self) -> Result<Bytes, Status> {
+        let (mut response, mut frame) = (self.next().await?, Vec::new());
+        let is_small = self.memory.get().is_none();
+        let most = if is_small { self.unreserved() } else { 0 };
+        loop {
+            let len = response.encoded_len();
+            put_header(len, &mut frame)?;
+            frame.reserve(len);
+            response.encode_raw(&mut frame);
+            if frame.len() >= most {
+                break;
+            }
+            let Next::Response(next) =
+                self.watches.next_within(self.begun.elapsed(), SMALL_RESPONSE_BYTES)
+            else {
+                break;
+            };
+            response = self.complete(next);
+        }
+        self.memory.note_progress();
+        if is_small {
+            self.reserve(frame.len()).await?;
+        }
+        Ok(frame.into())
+    }
+}
+
+/// The body of the answer. `None` after its trailers.
+struct Frames<B>(Option<Session<B>>);
+
+impl<B: Backend> ResponseSource for Frames<B> {
+    type Item = Frame<Bytes>;
+
+    async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
+        let frame = self.0.as_mut()?.next_frame().await;
+        self.0.take_if(|_| frame.is_err());
+        Some(Ok(frame.map_or_else(|status| trailers(&status), Frame::data)))
+    }
+}
+
+/// The client's next request. Never resolves once the client has closed its sending side.
+async fn next_request(
+    requests: &mut Option<Streaming<WatchRequest>>,
+) -> Result<WatchRequest, Status> {
+    if let Some(stream) = requests
+        && let Some(request) = stream.message().await.transpose()
+    {
+        return request;
+    }
+    *requests = None;
+    pending().await
+}
+
+/// Sleeps until `time`, or for ever if it is `None`.
+async fn wait_until(time: Option<Instant>) {
+    match time {
+        Some(time) => tokio::time::sleep_until(time.into()).await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,6 @@
+//! Background tasks that no request starts.
+
+pub(crate) mod compaction;
+pub(crate) mod corruption;
+pub(crate) mod level_warning;
+pub(crate) mod quota_warning;

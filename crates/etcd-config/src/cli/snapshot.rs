@@ -1,0 +1,126 @@
+//! The command line of `oarlock snapshot`, with the flags of `etcdctl` and `etcdutl`.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{ArgAction::Set, Args, Subcommand, ValueEnum};
+
+use super::go;
+
+/// Backups, in etcd's format: from an oarlock or an etcd, and for either.
+#[derive(Debug, Subcommand)]
+pub enum SnapshotTool {
+    /// Save a backup of a running member to a file.
+    ///
+    /// The file appears under its name when it is complete and on the disk, and replaces one that is there.
+    Save(SaveFlags),
+    /// Check a backup, and print its hash, revision, number of keys, and size.
+    Status(StatusFlags),
+    /// Write the data directory of a new member that begins with a backup.
+    ///
+    /// Run this for each founding member of the new cluster, with the same backup, --initial-cluster and
+    /// --initial-cluster-token. Then start each member with the same flags. The members of the cluster from which the
+    /// backup was taken are not part of the new one.
+    Restore(RestoreFlags),
+}
+
+/// The flags of `oarlock snapshot save`.
+#[derive(Debug, Args)]
+pub struct SaveFlags {
+    /// The file for the backup.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The client URL of the member to save. Give only one, because a backup holds one member's state.
+    #[arg(long, value_name = "URL", env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
+    pub endpoints: String,
+    /// The CAs of the member's certificate.
+    #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT")]
+    pub cacert: Option<PathBuf>,
+    /// A certificate to show to the member.
+    #[arg(long, value_name = "FILE", env = "ETCDCTL_CERT")]
+    pub cert: Option<PathBuf>,
+    /// The key of --cert.
+    #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY")]
+    pub key: Option<PathBuf>,
+    /// Do not check the member's certificate. Anybody could send the backup then.
+    #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", num_args = 0..=1, require_equals = true)]
+    #[arg(value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    pub insecure_skip_tls_verify: bool,
+    /// Give up after this time [default: never].
+    #[arg(long, value_name = "TIME", value_parser = go::duration)]
+    pub command_timeout: Option<Duration>,
+}
+
+/// The flags of `oarlock snapshot status`.
+#[derive(Debug, Args)]
+pub struct StatusFlags {
+    /// The backup.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// How to print.
+    #[arg(
+        long,
+        short,
+        value_enum,
+        value_name = "FORM",
+        env = "ETCDCTL_WRITE_OUT",
+        default_value = "simple"
+    )]
+    pub write_out: Form,
+}
+
+/// See [`StatusFlags::write_out`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Form {
+    /// The values, separated by commas.
+    Simple,
+    /// One JSON object.
+    Json,
+    /// A table.
+    Table,
+}
+
+/// The flags of `oarlock snapshot restore`.
+#[derive(Debug, Args)]
+pub struct RestoreFlags {
+    /// The backup.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The data directory to write; it must be empty or absent [default: <name>.oarlock].
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// The directory of the log. It can only be the one in the data directory.
+    #[arg(long, value_name = "DIR")]
+    pub wal_dir: Option<PathBuf>,
+    /// Human-readable name of this member.
+    #[arg(long, default_value = "default")]
+    pub name: String,
+    /// The founding members: name=url,... [default: <name>=<initial-advertise-peer-urls>].
+    #[arg(long, value_name = "MEMBERS")]
+    pub initial_cluster: Option<String>,
+    /// Part of the ids of cluster and members. Choose another one for each restore.
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    pub initial_cluster_token: String,
+    /// URLs at which the other members reach this one.
+    #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
+    pub initial_advertise_peer_urls: String,
+    /// The quota with which the member will be started. The restore warns if the state does not fit.
+    #[arg(long, value_name = "BYTES", allow_negative_numbers = true)]
+    pub quota_backend_bytes: Option<i64>,
+    /// Accept a file without a checksum: a database that was copied from the data directory of a stopped etcd.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    pub skip_hash_check: bool,
+    /// Add this number to the backup's latest revision. Needs --mark-compacted.
+    ///
+    /// Choose more revisions than were made since the backup. Clients that keep a copy of the keys, such as Kubernetes'
+    /// controllers, then read all keys again. Without this flag they can miss changes.
+    #[arg(long, value_name = "N", value_parser = go::number::<u64>, default_value_t = 0)]
+    pub bump_revision: u64,
+    /// Let all revisions before the new latest one count as compacted, which needs --bump-revision.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    pub mark_compacted: bool,
+    /// Has no effect: the data is not mapped.
+    #[arg(long, value_name = "BYTES", hide = true)]
+    pub initial_memory_map_size: Option<String>,
+}

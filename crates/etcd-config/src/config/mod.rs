@@ -1,0 +1,625 @@
+//! The server's configuration: checked flags, with all defaults.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use oarlock_membership::{Levels, parse_initial_cluster, same_urls};
+
+use crate::{
+    cli::{ServeFlags, TailChoice, go},
+    error::{ConfigError, invalid},
+};
+
+mod certificates;
+pub use certificates::Certificates;
+
+mod self_signed;
+
+mod urls;
+pub use urls::ListenUrl;
+use urls::{check_tls, dialable, hosts, listen, urls};
+mod warnings;
+
+/// The default number of entries kept behind a snapshot, as in etcd.
+const DEFAULT_CATCHUP_ENTRIES: u64 = 5_000;
+/// The default limit for keys and values in bytes, as in etcd.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+/// The default interval of progress notifications, as in etcd.
+const DEFAULT_PROGRESS: Duration = Duration::from_secs(600);
+
+/// The shortest interval of progress notifications, as in etcd.
+const SHORTEST_PROGRESS: Duration = Duration::from_millis(100);
+
+/// The upper limit of the election timeout in milliseconds, as in etcd.
+const MAX_ELECTION_TIMEOUT_MS: u64 = 50_000;
+
+/// Whether to found a cluster or to join one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InitialState {
+    /// Found the cluster of `--initial-cluster`.
+    New,
+    /// Join a running cluster that has added this member.
+    Existing,
+}
+
+/// The order to turn this member into a one-member cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForceNew {
+    /// What to do with entries that are not known to be committed.
+    pub tail: TailChoice,
+    /// Whether the cluster keeps its id.
+    pub keep_cluster_id: bool,
+    /// Whether the plan is only shown.
+    pub dry_run: bool,
+}
+
+/// How much history automatic compaction keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// The default: an hour, and more or less by the space that this quota in bytes leaves.
+    WithinQuota(u64),
+    /// Everything, until a client compacts.
+    All,
+    /// The history of this period.
+    Time(Duration),
+    /// This number of revisions before the latest.
+    Revisions(i64),
+}
+
+/// The checked configuration.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This member's name.
+    pub name: String,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Where etcd would keep its data with these flags, if no directory was given.
+    pub etcd_default_dir: Option<PathBuf>,
+    /// Where the other members are served.
+    pub listen_peer: Vec<ListenUrl>,
+    /// Where clients are served.
+    pub listen_client: Vec<ListenUrl>,
+    /// Where only health and metrics are served.
+    pub listen_metrics: Vec<ListenUrl>,
+    /// The URLs at which the other members reach this one.
+    pub advertise_peer: Vec<String>,
+    /// The peer URLs that were given explicitly. The default says nothing about the identity of this member.
+    pub claimed_peer: Vec<String>,
+    /// The URLs at which clients reach this member.
+    pub advertise_client: Vec<String>,
+    /// The name and the peer URLs of each founding member.
+    pub initial_cluster: Vec<(String, Vec<String>)>,
+    /// The name or id, and the new peer URLs, of each member that has moved.
+    pub moved_members: Vec<(String, Vec<String>)>,
+    /// What a member without data does.
+    pub initial_state: InitialState,
+    /// Part of the ids of a new cluster and its members.
+    pub token: String,
+    /// The time between heartbeats.
+    pub heartbeat: Duration,
+    /// The election timeout, in heartbeats.
+    pub election_ticks: u32,
+    /// Whether a part of the first election timeout is skipped.
+    pub initial_tick_advance: bool,
+    /// Whether a member checks that it could win before it starts an election.
+    pub pre_vote: bool,
+    /// The applied entries between two snapshots.
+    pub snapshot_count: u64,
+    /// The entries that are kept behind a snapshot for slow members.
+    pub snapshot_catchup: u64,
+    /// The highest levels that this member reads.
+    pub max_levels: Levels,
+    /// How many learners there may be after an addition.
+    pub max_learners: u64,
+    /// The largest request, in bytes.
+    pub max_request_bytes: usize,
+    /// The longest list of operations in a transaction.
+    pub max_txn_ops: usize,
+    /// The size of the state from which puts are refused; `None` for no limit.
+    pub quota_bytes: Option<u64>,
+    /// Whether to refuse changes of the membership that would endanger the quorum.
+    pub strict_reconfig_check: bool,
+    /// The interval of progress notifications for idle watches that ask for them.
+    pub watch_progress_interval: Duration,
+    /// The shortest lease that is granted.
+    pub min_lease_ttl_secs: i64,
+    /// How long a request may wait for a leader.
+    pub request_timeout: Duration,
+    /// How much history is kept.
+    pub retention: Retention,
+    /// The interval at which the members' states are compared. Zero means never.
+    pub corrupt_check: Duration,
+    /// Whether the API is served as JSON, too.
+    pub json_gateway: bool,
+    /// The origins whose pages may read answers; empty for all.
+    pub cors_origins: Vec<String>,
+    /// The host names to which HTTP answers; empty for all.
+    pub host_whitelist: Vec<String>,
+    /// The order for a rescue, if there is one.
+    pub force_new: Option<ForceNew>,
+    /// Whether writes are acknowledged without waiting for the disk.
+    pub unsafe_no_fsync: bool,
+    /// The certificates of the ports for clients and metrics.
+    pub client_certificates: Option<Certificates>,
+    /// The certificates for connections between members.
+    pub peer_certificates: Option<Certificates>,
+}
+
+impl Config {
+    /// Checks `flags`.
+    ///
+    /// # Errors
+    /// A flag is not valid, or contradicts another. The message names it.
+    pub fn new(flags: &ServeFlags) -> Result<Self, ConfigError> {
+        let given = |flag: &str| flags.given.iter().any(|known| known == flag);
+        if flags.name.is_empty() {
+            return Err(invalid("--name must not be empty"));
+        }
+        if given("listen-client-urls") && !given("advertise-client-urls") {
+            return Err(invalid(
+                "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+            ));
+        }
+        check_times(flags.heartbeat_interval, flags.election_timeout)?;
+        if flags.snapshot_count == 0 {
+            return Err(invalid("--snapshot-count must be more than 0"));
+        }
+        if flags.max_request_bytes == 0 || flags.max_request_bytes > 512 << 20 {
+            return Err(invalid("--max-request-bytes must be between 1 and 512 MiB"));
+        }
+        let data_dir =
+            flags.data_dir.clone().unwrap_or_else(|| format!("{}.oarlock", flags.name).into());
+        let advertise_peer =
+            urls("--initial-advertise-peer-urls", &flags.initial_advertise_peer_urls)?;
+        dialable("--initial-advertise-peer-urls", &advertise_peer)?;
+        let initial_cluster = match &flags.initial_cluster {
+            Some(list) => parse_initial_cluster(list)
+                .map_err(|error| invalid(format!("--initial-cluster: {error}")))?,
+            None => vec![(flags.name.clone(), advertise_peer.clone())],
+        };
+        for (_, urls) in &initial_cluster {
+            dialable("--initial-cluster", urls)?;
+        }
+        let listen_peer = listen("--listen-peer-urls", &flags.listen_peer_urls)?;
+        let listen_client = listen("--listen-client-urls", &flags.listen_client_urls)?;
+        let listen_metrics = match flags.listen_metrics_urls.as_str() {
+            "" => Vec::new(),
+            list => listen("--listen-metrics-urls", list)?,
+        };
+        let advertise_client = urls("--advertise-client-urls", &flags.advertise_client_urls)?;
+        let client_hosts = hosts(listen_client.iter().chain(&listen_metrics), &advertise_client);
+        let client_certificates = Certificates::for_clients(&flags.tls, &data_dir, client_hosts)?;
+        let peer_hosts = hosts(&listen_peer, &advertise_peer);
+        let mut secure_peer = advertise_peer.clone();
+        secure_peer.retain(|url| url.starts_with("https:"));
+        let peer_certificates =
+            Certificates::for_members(&flags.tls, &data_dir, peer_hosts, hosts([], &secure_peer))?;
+        let clients = client_certificates.as_ref();
+        check_tls(&listen_peer, peer_certificates.as_ref(), "--peer-cert-file, --peer-key-file")?;
+        check_tls(&listen_client, clients, "--cert-file, --key-file")?;
+        check_tls(&listen_metrics, clients, "--cert-file, --key-file")?;
+        Ok(Self {
+            listen_peer,
+            listen_client,
+            listen_metrics,
+            advertise_client,
+            claimed_peer: match given("initial-advertise-peer-urls") {
+                true => advertise_peer.clone(),
+                false => Vec::new(),
+            },
+            advertise_peer,
+            initial_cluster,
+            moved_members: moved_members(flags, peer_certificates.is_some())?,
+            initial_state: match flags.initial_cluster_state.as_str() {
+                "new" => InitialState::New,
+                "existing" => InitialState::Existing,
+                other => {
+                    return Err(invalid(format!(
+                        "unexpected --initial-cluster-state {other:?}: new or existing"
+                    )));
+                }
+            },
+            token: flags.initial_cluster_token.clone(),
+            heartbeat: Duration::from_millis(flags.heartbeat_interval),
+            // The result fits, because it is at most LONGEST_ELECTION.
+            election_ticks: u32::try_from(flags.election_timeout / flags.heartbeat_interval)
+                .unwrap_or(u32::MAX),
+            initial_tick_advance: flags.initial_election_tick_advance,
+            pre_vote: flags.pre_vote,
+            snapshot_count: flags.snapshot_count,
+            snapshot_catchup: flags
+                .snapshot_catchup_entries
+                .unwrap_or(DEFAULT_CATCHUP_ENTRIES.min(flags.snapshot_count)),
+            max_levels: flags.max_levels.unwrap_or(Levels::ALL),
+            max_learners: flags.max_learners,
+
+            max_request_bytes: flags.max_request_bytes,
+            max_txn_ops: flags.max_txn_ops,
+            quota_bytes: quota(flags),
+            strict_reconfig_check: flags.strict_reconfig_check,
+
+            watch_progress_interval: match flags.watch_progress_notify_interval {
+                Duration::ZERO => DEFAULT_PROGRESS,
+                interval => interval.max(SHORTEST_PROGRESS),
+            },
+            min_lease_ttl_secs: min_lease_ttl_secs(
+                flags.heartbeat_interval,
+                flags.election_timeout,
+            ),
+            request_timeout: Duration::from_millis(5000 + 2 * flags.election_timeout),
+            retention: retention(flags)?,
+            corrupt_check: flags.corrupt_check_time,
+            json_gateway: flags.enable_grpc_gateway,
+            cors_origins: cors_origins(&flags.cors)?,
+            host_whitelist: allow_list(&flags.host_whitelist),
+            force_new: force_new(flags)?,
+            unsafe_no_fsync: flags.unsafe_no_fsync,
+            etcd_default_dir: match flags.data_dir {
+                Some(_) => None,
+                None => Some(format!("{}.etcd", flags.name).into()),
+            },
+            name: flags.name.clone(),
+            data_dir,
+            client_certificates,
+            peer_certificates,
+        })
+    }
+
+    /// The election timeout, rounded down to whole heartbeats.
+    pub fn election_timeout(&self) -> Duration {
+        self.heartbeat * self.election_ticks
+    }
+
+    /// The directory of log and snapshots, as in etcd.
+    pub fn member_dir(&self) -> PathBuf {
+        member_dir(&self.data_dir)
+    }
+
+    /// Makes the checks that matter only for a member without data: the initial cluster must contain this member with
+    /// the URLs that it advertises (etcd's `VerifyBootstrap` and `VerifyJoinExisting`).
+    ///
+    /// # Errors
+    /// The member is not listed, or with other URLs.
+    pub fn check_initial(&self) -> Result<(), ConfigError> {
+        let Some((_, listed)) = self.initial_cluster.iter().find(|(name, _)| *name == self.name)
+        else {
+            return Err(invalid(format!(
+                "could not find the local name {:?} in --initial-cluster",
+                self.name
+            ))
+            .help(
+                "list this member as name=peer-url, or give --name the name it has in the list",
+            ));
+        };
+        if !same_urls(listed, &self.advertise_peer) {
+            return Err(invalid(format!(
+                "--initial-cluster has {}={} but --initial-advertise-peer-urls is {}",
+                self.name,
+                listed.join(","),
+                self.advertise_peer.join(",")
+            ))
+            .help("make the two agree: they are how the other members reach this one"));
+        }
+        Ok(())
+    }
+
+    /// Checks that this member can dial the URLs of the initial cluster. A start needs that, but a restore does not.
+    ///
+    /// # Errors
+    /// A URL needs a certificate that this member lacks.
+    pub fn check_can_dial(&self) -> Result<(), ConfigError> {
+        let urls = self.initial_cluster.iter().flat_map(|(_, urls)| urls);
+        if let Some(url) = urls.into_iter().find(|url| url.starts_with("https://"))
+            && self.peer_certificates.is_none()
+        {
+            return Err(invalid(format!(
+                "--initial-cluster has {url}, which nobody can dial without --peer-cert-file and --peer-key-file"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The warnings to log at the start.
+    pub fn warnings(&self) -> Vec<String> {
+        warnings::warnings(self)
+    }
+
+    /// Whether clients that are given no endpoint find the server.
+    pub fn has_default_client_url(&self) -> bool {
+        self.listen_client
+            .iter()
+            .any(|listen| listen.address == SocketAddr::from(([127, 0, 0, 1], 2379)))
+    }
+
+    /// The peer URLs of the other founding members.
+    pub fn other_peer_urls(&self) -> Vec<String> {
+        let others = self.initial_cluster.iter().filter(|(name, _)| *name != self.name);
+        others.flat_map(|(_, urls)| urls.clone()).collect()
+    }
+}
+
+/// The directory of log and snapshots within a data directory.
+pub fn member_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join("member")
+}
+
+/// Reads `--moved-members`. A URL that cannot be dialled would make the transport refuse the listed ones with it.
+fn moved_members(
+    flags: &ServeFlags,
+    has_tls: bool,
+) -> Result<Vec<(String, Vec<String>)>, ConfigError> {
+    const FLAG: &str = "--moved-members";
+    let Some(list) = &flags.moved_members else { return Ok(Vec::new()) };
+    let moved = parse_initial_cluster(list)
+        .map_err(|_| invalid(format!("{FLAG}: {list:?} is not of the form name=url,...")))?;
+    for (_, listed) in &moved {
+        dialable(FLAG, &urls(FLAG, &listed.join(","))?)?;
+        if !has_tls && listed.iter().any(|url| url.starts_with("https://")) {
+            return Err(invalid(format!(
+                "{FLAG}: https needs --peer-cert-file and --peer-key-file"
+            )));
+        }
+    }
+    Ok(moved)
+}
+
+/// The shortest lease in seconds: one and a half election timeouts in whole heartbeats, as in etcd. A lease that is
+/// kept alive then outlives an election.
+fn min_lease_ttl_secs(heartbeat: u64, election: u64) -> i64 {
+    let ticks = 3 * (election / heartbeat) / 2;
+    i64::try_from((ticks * heartbeat).div_ceil(1000)).unwrap_or(i64::MAX)
+}
+
+fn check_times(heartbeat: u64, election: u64) -> Result<(), ConfigError> {
+    if heartbeat == 0 {
+        Err(invalid("--heartbeat-interval must be more than 0 ms"))
+    } else if election > MAX_ELECTION_TIMEOUT_MS {
+        Err(invalid(format!(
+            "--election-timeout[{election}ms] is too long, and should be set to at most {MAX_ELECTION_TIMEOUT_MS}ms"
+        )))
+    } else if election < heartbeat.saturating_mul(5) {
+        Err(invalid(format!(
+            "--election-timeout[{election}ms] should be at least 5 times as long as --heartbeat-interval[{heartbeat}ms]"
+        )))
+    } else {
+        Ok(())
+    }
+}
+
+/// The quota in bytes; `None` for no limit.
+fn quota(flags: &ServeFlags) -> Option<u64> {
+    match flags.quota_backend_bytes {
+        0 => Some(DEFAULT_QUOTA_BYTES),
+        bytes => u64::try_from(bytes).ok(),
+    }
+}
+
+/// How much history is kept. As in etcd, a number alone means hours, or revisions in the mode `revision`.
+fn retention(flags: &ServeFlags) -> Result<Retention, ConfigError> {
+    let by_revision = match flags.auto_compaction_mode.as_str() {
+        "periodic" => false,
+        "revision" => true,
+        other => {
+            return Err(invalid(format!(
+                "unexpected --auto-compaction-mode {other:?}: periodic or revision"
+            )));
+        }
+    };
+    let Some(kept) = flags.auto_compaction_retention.as_deref().filter(|kept| !kept.is_empty())
+    else {
+        return Ok(Retention::WithinQuota(quota(flags).unwrap_or(DEFAULT_QUOTA_BYTES)));
+    };
+    let refused = |reason: &dyn std::fmt::Display| {
+        invalid(format!("--auto-compaction-retention={kept}: {reason}"))
+    };
+    if by_revision {
+        return match kept.parse() {
+            Ok(0) => Ok(Retention::All),
+            Ok(revisions @ 1..) => Ok(Retention::Revisions(revisions)),
+            _ => Err(refused(&"a number of revisions is expected, 0 or more")),
+        };
+    }
+    let time = match kept.parse::<u32>() {
+        Ok(hours) => Duration::from_secs(3600 * u64::from(hours)),
+        Err(_) => go::duration(kept).map_err(|error| refused(&error))?,
+    };
+    Ok(if time.is_zero() { Retention::All } else { Retention::Time(time) })
+}
+
+/// Reads names that are separated by commas. `*` allows all names, as an empty list does.
+fn allow_list(list: &str) -> Vec<String> {
+    let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
+    let names: Vec<_> = names.map(str::to_owned).collect();
+    if names.iter().any(|name| name == "*") { Vec::new() } else { names }
+}
+
+/// Reads `--cors`. An origin needs a scheme, because a browser sends `https://example.com`, never `example.com`.
+fn cors_origins(list: &str) -> Result<Vec<String>, ConfigError> {
+    let origins = allow_list(list);
+    let is_origin = |name: &str| name.starts_with("http://") || name.starts_with("https://");
+    if let Some(name) = origins.iter().find(|name| !is_origin(name)) {
+        return Err(invalid(format!("--cors: {name:?} is no origin such as https://example.com")));
+    }
+    Ok(origins)
+}
+
+fn force_new(flags: &ServeFlags) -> Result<Option<ForceNew>, ConfigError> {
+    let plan = &flags.plan;
+    if !flags.force_new_cluster {
+        let stray = [
+            ("--uncommitted-tail", plan.uncommitted_tail.is_some()),
+            ("--keep-cluster-id", plan.keep_cluster_id),
+            ("--dry-run", plan.dry_run),
+        ];
+        return match stray.iter().find(|(_, set)| *set) {
+            Some((flag, _)) => {
+                Err(invalid(format!("{flag} has a meaning only together with --force-new-cluster")))
+            }
+            None => Ok(None),
+        };
+    }
+    Ok(Some(ForceNew {
+        tail: plan.uncommitted_tail.unwrap_or(TailChoice::Keep),
+        keep_cluster_id: plan.keep_cluster_id,
+        dry_run: plan.dry_run,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ErrorKind, cli};
+
+    fn config(line: &str) -> Result<Config, ConfigError> {
+        let args = std::iter::once("oarlock").chain(line.split_whitespace()).map(String::from);
+        Config::new(&cli::parse(args, []).expect(line).cli.serve)
+    }
+
+    #[test]
+    fn an_advertised_url_without_tls_is_warned_of_if_no_port_serves_it() {
+        for (scheme, count) in [("http", 1), ("https", 0)] {
+            let listen = "--auto-tls --listen-client-urls https://127.0.0.1:1";
+            let line = format!("{listen} --advertise-client-urls {scheme}://127.0.0.1:1");
+            assert_eq!(config(&line).expect("allowed").warnings().len(), count, "{scheme}");
+        }
+    }
+
+    #[test]
+    fn defaults_are_etcds() {
+        let config = config("").expect("defaults");
+        assert_eq!(config.data_dir, PathBuf::from("default.oarlock"));
+        assert_eq!(config.listen_client[0].address, "127.0.0.1:2379".parse().expect("address"));
+        assert_eq!(config.advertise_peer, ["http://localhost:2380"]);
+        assert_eq!(
+            config.initial_cluster,
+            [("default".to_owned(), vec!["http://localhost:2380".to_owned()])]
+        );
+        assert_eq!((config.heartbeat, config.election_ticks), (Duration::from_millis(100), 10));
+        assert_eq!((config.snapshot_count, config.snapshot_catchup), (10_000, 5_000));
+        assert_eq!(config.quota_bytes, Some(2 << 30));
+        assert!(config.has_default_client_url() && config.pre_vote && config.force_new.is_none());
+        config.check_initial().expect("alone");
+    }
+
+    #[test]
+    fn a_star_allows_all_names() {
+        assert_eq!(allow_list("db.example, 127.0.0.1,::1"), ["db.example", "127.0.0.1", "::1"]);
+        assert!(allow_list("db.example,*").is_empty() && allow_list("").is_empty());
+    }
+
+    #[test]
+    fn defaults_follow_other_flags() {
+        let config =
+            config("--name n --snapshot-count 1000 --quota-backend-bytes=-1").expect("valid");
+        assert_eq!(config.data_dir, PathBuf::from("n.oarlock"));
+        assert_eq!((config.snapshot_catchup, config.quota_bytes), (1_000, None));
+    }
+
+    #[test]
+    fn retention_is_a_time_or_a_number_of_revisions() {
+        let minutes = |minutes: u64| Retention::Time(Duration::from_secs(60 * minutes));
+        for (line, expected) in [
+            ("", Retention::WithinQuota(2 << 30)),
+            ("--quota-backend-bytes=1000", Retention::WithinQuota(1000)),
+            ("--auto-compaction-retention=0", Retention::All),
+            ("--auto-compaction-retention=0s", Retention::All),
+            ("--auto-compaction-retention=2", minutes(120)),
+            ("--auto-compaction-retention=5m", minutes(5)),
+            ("--auto-compaction-mode=revision --auto-compaction-retention=0", Retention::All),
+            (
+                "--auto-compaction-mode=revision --auto-compaction-retention=1000",
+                Retention::Revisions(1000),
+            ),
+        ] {
+            assert_eq!(config(line).expect(line).retention, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_work_is_refused_by_name() {
+        let cases = [
+            ("--heartbeat-interval 0", "--heartbeat-interval must be more than 0 ms"),
+            (
+                "--election-timeout 400",
+                "should be at least 5 times as long as --heartbeat-interval[100ms]",
+            ),
+            ("--election-timeout 50001", "is too long"),
+            ("--initial-cluster-state old", "unexpected --initial-cluster-state \"old\""),
+            ("--initial-cluster a", "--initial-cluster: \"a\""),
+            ("--listen-peer-urls http://example.com:1", "expected an IP address or localhost"),
+            ("--listen-peer-urls https://127.0.0.1:1", "--peer-key-file) must be provided"),
+            ("--listen-peer-urls http://127.0.0.1", "--listen-peer-urls: the URL"),
+            ("--listen-client-urls http://127.0.0.1:1", "--advertise-client-urls is required"),
+            (
+                "--uncommitted-tail keep",
+                "--uncommitted-tail has a meaning only together with --force-new-cluster",
+            ),
+            ("--moved-members a", "--moved-members: \"a\" is not of the form"),
+            ("--moved-members a=http://h", "--moved-members: the URL"),
+            ("--moved-members a=https://h:1", "https needs --peer-cert-file"),
+            ("--dry-run", "--dry-run has a meaning only"),
+            ("--snapshot-count 0", "--snapshot-count"),
+            ("--auto-compaction-mode never", "unexpected --auto-compaction-mode"),
+            (
+                "--auto-compaction-retention 5x",
+                "--auto-compaction-retention=5x: a time is expected",
+            ),
+            (
+                "--auto-compaction-mode revision --auto-compaction-retention 5m",
+                "a number of revisions is expected",
+            ),
+            ("--max-request-bytes 0", "--max-request-bytes"),
+            (
+                "--listen-metrics-urls https://127.0.0.1:1",
+                "must be provided for https://127.0.0.1:1",
+            ),
+            ("--cors https://a.example,b.example", "--cors: \"b.example\" is no origin"),
+        ];
+        for (line, text) in cases {
+            let failure = config(line).expect_err(line);
+            assert_eq!(failure.kind, ErrorKind::Invalid, "{line}");
+            assert!(failure.message.contains(text), "{line}: {}", failure.message);
+        }
+    }
+
+    #[test]
+    fn a_founder_has_to_be_in_its_own_list() {
+        let cases = [
+            ("--initial-cluster other=http://localhost:2380", "could not find the local name"),
+            (
+                "--initial-cluster default=http://localhost:9",
+                "--initial-advertise-peer-urls is http://localhost:2380",
+            ),
+        ];
+        for (line, text) in cases {
+            let failure = config(line).expect("in itself valid").check_initial().expect_err(line);
+            assert!(failure.message.contains(text), "{}", failure.message);
+        }
+        let spelled = "--initial-cluster default=http://[::1]:2380 --initial-advertise-peer-urls http://[0:0::1]:2380";
+        config(spelled).expect("in itself valid").check_initial().expect("one address");
+
+        let secure = "--initial-cluster default=http://localhost:2380,b=https://localhost:9";
+        let secure = config(secure).expect("in itself valid");
+        secure.check_initial().expect("a restore dials nobody");
+        let failure = secure.check_can_dial().expect_err("it has no certificate");
+        assert!(failure.message.contains("without --peer-cert-file"), "{}", failure.message);
+    }
+
+    #[test]
+    fn forcing_keeps_the_tail_unless_told_otherwise() {
+        let force = config("--force-new-cluster").expect("valid").force_new.expect("set");
+        assert_eq!(
+            force,
+            ForceNew { tail: TailChoice::Keep, keep_cluster_id: false, dry_run: false }
+        );
+        let line = "--force-new-cluster --uncommitted-tail=discard --keep-cluster-id --dry-run";
+        let force = config(line).expect("valid").force_new.expect("set");
+        assert_eq!(
+            force,
+            ForceNew { tail: TailChoice::Discard, keep_cluster_id: true, dry_run: true }
+        );
+    }
+}

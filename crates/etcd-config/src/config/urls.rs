@@ -1,0 +1,103 @@
+//! URLs in flags.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use oarlock_membership::check_peer_url;
+use oarlock_transport::check_peer_urls;
+
+use super::Certificates;
+use crate::error::{ConfigError, invalid};
+
+/// A URL for clients or members, and its address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListenUrl {
+    /// As the flag has it.
+    pub url: String,
+    /// The address to bind to.
+    pub address: SocketAddr,
+    /// Whether it begins with `https`.
+    pub is_secure: bool,
+}
+
+/// Parses a list of URLs, and checks each.
+pub(super) fn urls(flag: &str, list: &str) -> Result<Vec<String>, ConfigError> {
+    let urls: Vec<String> =
+        list.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty()).collect();
+    if urls.is_empty() {
+        return Err(invalid(format!("{flag} must name at least one URL")));
+    }
+    for url in &urls {
+        check_peer_url(url).map_err(|fault| invalid(format!("{flag}: the URL {url:?} {fault}")))?;
+    }
+    Ok(urls)
+}
+
+/// Refuses URLs that are valid peer URLs, but that this transport cannot dial. Invalid URLs are reported elsewhere.
+pub(super) fn dialable(flag: &str, urls: &[String]) -> Result<(), ConfigError> {
+    let mut good = urls.iter().filter(|url| check_peer_url(url).is_ok());
+    good.try_for_each(|url| {
+        check_peer_urls(0, std::slice::from_ref(url))
+            .map_err(|error| invalid(format!("{flag}: {error}")))
+    })
+}
+
+/// Checks URLs to listen on, and resolves them.
+pub(super) fn listen(flag: &str, list: &str) -> Result<Vec<ListenUrl>, ConfigError> {
+    let resolve = |url: String| {
+        let (is_secure, host_port) = split(&url);
+        let localhost = host_port.starts_with("localhost:");
+        if !localhost && host_port.parse::<SocketAddr>().is_err() {
+            return Err(invalid(format!(
+                "{flag}: expected an IP address or localhost in the URL to bind to, not {url}"
+            )));
+        }
+        let addresses = host_port
+            .to_socket_addrs()
+            .map_err(|error| invalid(format!("{flag}: {url}: {error}")))?;
+        // For localhost, prefers the IPv4 address, because people and scripts use "http://127.0.0.1".
+        let address = addresses.min_by_key(SocketAddr::is_ipv6);
+        let address = address.ok_or_else(|| invalid(format!("{flag}: {url} has no address")))?;
+        Ok(ListenUrl { address, is_secure, url })
+    };
+    urls(flag, list)?.into_iter().map(resolve).collect()
+}
+
+/// Refuses `https` without certificates, which come from these flags.
+pub(super) fn check_tls(
+    urls: &[ListenUrl],
+    certificates: Option<&Certificates>,
+    flags: &str,
+) -> Result<(), ConfigError> {
+    match urls.iter().find(|url| url.is_secure && certificates.is_none()) {
+        Some(ListenUrl { url, .. }) => {
+            Err(invalid(format!("TLS key/cert ({flags}) must be provided for {url}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The hosts in these URLs, each once.
+pub(super) fn hosts<'a>(
+    listen: impl IntoIterator<Item = &'a ListenUrl>,
+    advertised: &[String],
+) -> Vec<String> {
+    let mut hosts = Vec::new();
+    let listen = listen.into_iter().map(|listen| &listen.url);
+    for url in listen.chain(advertised) {
+        let (_, host_port) = split(url);
+        let (host, _) = host_port.rsplit_once(':').unwrap_or((host_port, ""));
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        if !hosts.contains(&host) {
+            hosts.push(host);
+        }
+    }
+    hosts
+}
+
+/// Whether a checked URL begins with `https`, and what follows the scheme.
+fn split(url: &str) -> (bool, &str) {
+    match url.split_once("://") {
+        Some((scheme, rest)) => (scheme == "https", rest),
+        None => (false, url),
+    }
+}

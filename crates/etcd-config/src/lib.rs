@@ -1,0 +1,20 @@
+//! The command line of the server `oarlock`: etcd's flags and environment variables, and the subcommands.
+//!
+//! [`parse`] reads them, and [`Config::new`] checks them against each other and fills in the defaults.
+//!
+//! This crate does not know how a member starts and stops, or exit codes. It promises no stable API.
+#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+
+mod cli;
+pub use cli::{
+    Cli, CliError, DumpFlags, Form, LogLocation, Parsed, Payload, PlanFlags, RepairFlags,
+    RescueFlags, RestoreFlags, SaveFlags, ServeFlags, SnapshotTool, StatusFlags, TailChoice,
+    TlsFlags, Tool, VerifyFlags, WalTool, parse,
+};
+
+mod config;
+pub use config::{Certificates, Config, ForceNew, InitialState, ListenUrl, Retention, member_dir};
+
+mod error;
+pub use error::{ConfigError, ErrorKind};

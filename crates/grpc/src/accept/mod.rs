@@ -1,0 +1,18 @@
+//! Accepts connections, with or without TLS, and limits their number. Nothing here knows HTTP or gRPC.
+
+mod half_open;
+
+mod plain;
+pub(crate) use plain::PlainListener;
+
+mod refusals;
+pub use refusals::RefusalCounters;
+
+mod slots;
+pub use slots::{ConnectionSlots, TooFewFiles};
+
+mod socket;
+pub(crate) use socket::Socket;
+
+mod tls;
+pub(crate) use tls::{Acceptor, TlsListener};

@@ -1,0 +1,112 @@
+//! Accepts clients without TLS, and sets the TCP options of every connection.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use axum::serve::Listener;
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::{
+    slots::ConnectionSlots,
+    socket::{Socket, Stream},
+};
+
+/// The time without traffic after which TCP checks whether the client's machine is reachable.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long that machine may take to answer.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How many probes are sent in that time.
+const KEEPALIVE_PROBES: u32 = 4;
+/// How long sent data may stay unacknowledged. The system treats a client that vanished and one that stopped reading
+/// alike.
+#[cfg(target_os = "linux")]
+const USER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Accepts clients on one address. When all slots are taken, new connections wait in the system's queue.
+pub(crate) struct PlainListener {
+    listener: TcpListener,
+    slots: ConnectionSlots,
+}
+
+impl PlainListener {
+    /// # Errors
+    /// The system's error, if the socket cannot be made asynchronous.
+    pub(crate) fn new(listener: std::net::TcpListener, slots: ConnectionSlots) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        Ok(Self { listener: TcpListener::from_std(listener)?, slots })
+    }
+}
+
+impl Listener for PlainListener {
+    type Io = Socket;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        let slot = self.slots.take().await;
+        let (stream, address) = Listener::accept(&mut self.listener).await;
+        prepare(&stream, address);
+        (Socket::new(Stream::Plain(stream), slot), address)
+    }
+
+    fn local_addr(&self) -> io::Result<Self::Addr> {
+        self.listener.local_addr()
+    }
+}
+
+/// Sets the options of a new connection.
+pub(super) fn prepare(stream: &TcpStream, address: SocketAddr) {
+    // An answer is often one small frame, and must not wait for another one.
+    drop(stream.set_nodelay(true));
+    if let Err(error) = set_keepalive(stream) {
+        log::debug!(
+            target: "oarlock_server::clients",
+            "no keepalive for the client at {address}, so its loss will not be noticed: {error}"
+        );
+    }
+}
+
+/// Makes the system close the connection within half a minute after a client vanished, so that its slot, its requests
+/// and their answers are freed.
+///
+/// This uses TCP's keepalive instead of HTTP/2's, which etcd uses (after two hours): the client's machine answers, even
+/// if the client itself is busy or its network slow.
+fn set_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_TIMEOUT / KEEPALIVE_PROBES)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    #[cfg(target_os = "linux")]
+    sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT.as_millis() as u32)?;
+    sockopt::set_socket_keepalive(stream, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_that_vanishes_is_noticed() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("bound");
+        let mut clients = PlainListener::new(listener, ConnectionSlots::new(2)).expect("listens");
+        let _client = TcpStream::connect(address).await.expect("connects");
+        let slot = clients.slots.0.available_permits();
+        let (io, _) = clients.accept().await;
+        assert_eq!(clients.slots.0.available_permits(), slot - 1);
+        drop(io);
+        assert_eq!(clients.slots.0.available_permits(), slot);
+
+        let (listener, mut accepted) = (clients.listener, None);
+        let _client = TcpStream::connect(address).await.expect("connects");
+        while accepted.is_none() {
+            accepted = listener.accept().await.ok();
+        }
+        let (stream, _) = accepted.expect("accepted");
+        set_keepalive(&stream).expect("the system can");
+        assert!(sockopt::socket_keepalive(&stream).expect("asks"));
+        assert_eq!(sockopt::tcp_keepidle(&stream).expect("asks"), KEEPALIVE_INTERVAL);
+        assert_eq!(sockopt::tcp_keepcnt(&stream).expect("asks"), KEEPALIVE_PROBES);
+        #[cfg(target_os = "linux")]
+        assert_eq!(sockopt::tcp_user_timeout(&stream), Ok(USER_TIMEOUT.as_millis() as u32));
+        assert!(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT <= Duration::from_secs(30));
+    }
+}

@@ -1,0 +1,65 @@
+//! Limits the number of connections, by the files that the process may open.
+
+use std::sync::Arc;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Open files that are reserved for the log, snapshots and peers, as in etcd (`reservedInternalFDNum`). If the log
+/// cannot open its next segment, the member ends.
+const RESERVED_FILES: u64 = 150;
+
+/// The limit of open files leaves none for clients.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("this process may have {limit} files open, and needs more than {RESERVED_FILES}")]
+pub struct TooFewFiles {
+    limit: u64,
+}
+
+/// The limit of simultaneous client connections, over all addresses.
+#[derive(Clone, Debug)]
+pub struct ConnectionSlots(pub(super) Arc<Semaphore>);
+
+impl ConnectionSlots {
+    /// The limit of open files of this process, without the reserved ones. First raises the soft limit to the hard one,
+    /// as Go's runtime does for etcd.
+    ///
+    /// # Errors
+    /// The limit leaves no file for clients .
+    pub fn of_this_process() -> Result<Self, TooFewFiles> {
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let raised = Rlimit { current: maximum, maximum };
+        let limit = match setrlimit(Resource::Nofile, raised) {
+            Ok(()) => maximum,
+            Err(error) => {
+                log::debug!(
+                    target: "oarlock_server::clients",
+                    "cannot raise the limit of open files from {current:?} to {maximum:?}: {error}"
+                );
+                current
+            }
+        };
+        let Some(limit) = limit else { return Ok(Self::new(u64::MAX)) };
+        match limit.checked_sub(RESERVED_FILES) {
+            Some(slots @ 1..) => Ok(Self::new(slots)),
+            _ => Err(TooFewFiles { limit }),
+        }
+    }
+
+    /// A limit of `slots` connections.
+    pub fn new(slots: u64) -> Self {
+        let slots = usize::try_from(slots).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        Self(Arc::new(Semaphore::new(slots)))
+    }
+
+    /// Removes slots, to use their files for another purpose: at most `wanted`, and at most a quarter of the free ones.
+    /// Returns their number.
+    pub fn set_aside(&self, wanted: usize) -> usize {
+        self.0.forget_permits(wanted.min(self.0.available_permits() / 4))
+    }
+
+    /// Waits for a slot. `None` means a closed semaphore, which never happens.
+    pub(super) async fn take(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0).acquire_owned().await.ok()
+    }
+}

@@ -1,0 +1,211 @@
+//! Accepts clients with TLS.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use axum::serve::Listener;
+use oarlock_transport::{
+    Accepts,
+    tls::{HandshakeFault, Tls},
+};
+use tokio::{
+    io::AsyncWriteExt,
+    net::{TcpListener, TcpStream},
+    runtime::Handle,
+    task::JoinSet,
+    time::timeout,
+};
+use tokio_rustls::TlsAcceptor;
+
+use super::{
+    RefusalCounters,
+    half_open::{Full, HalfOpen},
+    plain::prepare,
+    slots::ConnectionSlots,
+    socket::{Socket, Stream},
+};
+
+/// How long a handshake may take, including the wait for a connection slot, as in etcd.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a refused client may take to close its side.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The largest number of handshakes in progress at one address. Each takes a file, and up to 64 KiB.
+const MAX_HALF_OPEN: usize = 2048;
+/// The first byte of a connection with TLS: a record with a handshake message (RFC 8446, 5.1). No HTTP begins so.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// Accepts clients on one address, and lets them in after their handshake.
+///
+/// Each handshake runs in a task of its own. A connection takes a client's slot only after its handshake.
+pub(crate) struct TlsListener {
+    listener: TcpListener,
+    acceptor: Arc<Acceptor>,
+    half_open: HalfOpen,
+    handshakes: JoinSet<Option<(Socket, SocketAddr)>>,
+    workers: Handle,
+}
+
+/// The settings and limits that all handshakes at one address share.
+pub(crate) struct Acceptor {
+    accepts: Accepts,
+    tls: Tls,
+    slots: ConnectionSlots,
+    refusals: RefusalCounters,
+    /// The limit of handshakes in progress, for each thread that accepts.
+    handshakes: usize,
+}
+
+/// Why a client is not let in.
+#[derive(Debug)]
+enum HandshakeError {
+    /// The connection broke, or belongs to a probe that only checks whether the port is open.
+    Gone(io::Error),
+    /// The handshake failed. The socket still has to be closed, if there is one.
+    Insecure(HandshakeFault, Option<TcpStream>),
+}
+
+impl TlsListener {
+    /// Accepts clients beside other threads on the same address. Handshakes run on `workers`.
+    ///
+    /// # Errors
+    /// The system's error, if the socket cannot be made asynchronous.
+    pub(crate) fn new(
+        listener: std::net::TcpListener,
+        acceptor: Arc<Acceptor>,
+        workers: Handle,
+    ) -> io::Result<Self> {
+        let half_open = HalfOpen::new(acceptor.handshakes);
+        listener.set_nonblocking(true)?;
+        Ok(Self {
+            listener: TcpListener::from_std(listener)?,
+            acceptor,
+            half_open,
+            handshakes: JoinSet::new(),
+            workers,
+        })
+    }
+
+    fn begin(&mut self, stream: TcpStream, address: SocketAddr) {
+        let refusals = &self.acceptor.refusals;
+        match self.half_open.evict_for(address) {
+            Ok(None) => {}
+            Ok(Some(idle)) => {
+                refusals.add("replaced", idle, &"others wait, and its handshake made no progress");
+            }
+            Err(Full) => {
+                refusals.add("busy", address, &"too many handshakes are in progress");
+                return;
+            }
+        }
+        let acceptor = Arc::clone(&self.acceptor);
+        let handshake = async move { acceptor.accept(stream, address).await };
+        let handshake = self.handshakes.spawn_on(handshake, &self.workers);
+        self.half_open.insert(address, handshake);
+    }
+}
+
+impl Listener for TlsListener {
+    type Io = Socket;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        loop {
+            tokio::select! {
+                Some(ended) = self.handshakes.join_next_with_id() => {
+                    self.half_open.remove(match &ended {
+                        Ok((id, _)) => *id,
+                        Err(error) => error.id(),
+                    });
+                    if let Ok((_, Some(client))) = ended {
+                        return client;
+                    }
+                }
+                (stream, address) = Listener::accept(&mut self.listener) => self.begin(stream, address),
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<Self::Addr> {
+        self.listener.local_addr()
+    }
+}
+
+impl Acceptor {
+    /// The acceptor for an address at which `threads` threads accept clients. Takes the files for handshakes out of
+    /// `slots`.
+    pub(crate) fn new(
+        accepts: Accepts,
+        tls: Tls,
+        slots: ConnectionSlots,
+        refusals: RefusalCounters,
+        threads: usize,
+    ) -> Self {
+        let handshakes = slots.set_aside(MAX_HALF_OPEN) / threads.max(1);
+        Self { accepts, tls, slots, refusals, handshakes }
+    }
+
+    async fn accept(&self, stream: TcpStream, address: SocketAddr) -> Option<(Socket, SocketAddr)> {
+        prepare(&stream, address);
+        let entered = timeout(HANDSHAKE_TIMEOUT, async {
+            let stream = self.handshake(stream).await?;
+            Ok((stream, self.slots.take().await))
+        });
+        match entered.await {
+            Ok(Ok((stream, slot))) => return Some((Socket::new(stream, slot), address)),
+            Ok(Err(HandshakeError::Insecure(fault, socket))) => {
+                self.refusals.add(fault.label(), address, &fault);
+                if let Some(socket) = socket {
+                    let _ = timeout(CLOSE_TIMEOUT, close(socket)).await;
+                }
+            }
+            Ok(Err(HandshakeError::Gone(error))) => {
+                log::debug!(
+                    target: "oarlock_server::tls::listener",
+                    "the client at {address} has gone during the handshake: {error}"
+                );
+            }
+            Err(_) => {
+                let reason =
+                    format_args!("its handshake took more than {} s", HANDSHAKE_TIMEOUT.as_secs());
+                self.refusals.add("timeout", address, &reason);
+            }
+        }
+        None
+    }
+
+    async fn handshake(&self, stream: TcpStream) -> Result<Stream, HandshakeError> {
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Err(HandshakeError::Gone(io::ErrorKind::UnexpectedEof.into()));
+        }
+        if first != [TLS_HANDSHAKE] {
+            return match self.accepts {
+                Accepts::Either => Ok(Stream::Plain(stream)),
+                _ => Err(HandshakeError::Insecure(HandshakeFault::NotTls, None)),
+            };
+        }
+        let tls = self.tls.clone();
+        // Looking at the files may take long. An error means that the runtime ends.
+        drop(tokio::task::spawn_blocking(move || tls.refresh()).await);
+        let acceptor = TlsAcceptor::from(self.tls.acceptor());
+        let accepted = acceptor.accept(stream).into_fallible().await;
+        accepted.map(|stream| Stream::Tls(Box::new(stream))).map_err(|(error, socket)| {
+            match HandshakeFault::of_io(&error) {
+                Some(fault) => HandshakeError::Insecure(fault, Some(socket)),
+                None => HandshakeError::Gone(error),
+            }
+        })
+    }
+}
+
+/// Closes a connection so that the client can read the TLS alert. If input were left unread, the system would drop the
+/// sent data.
+async fn close(mut socket: TcpStream) -> io::Result<()> {
+    socket.shutdown().await?;
+    tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        Self::Gone(error)
+    }
+}

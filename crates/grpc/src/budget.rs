@@ -1,0 +1,356 @@
+//! Limits the memory for answers that are being sent to clients.
+//!
+//! An answer stays in memory until its client has read all of it, and a client may request many and read none. So each
+//! answer reserves memory before it is built: first from its connection's own part, then from the common part. If there
+//! is none, the answer waits. While an answer waits for the common part, connections that hold some of it and have not
+//! read for a while are closed, the longest silent one first.
+//!
+//! This module does not depend on the kind of answer, or on how it is sent.
+
+use std::{
+    future::Future,
+    pin::pin,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+/// The limits. An answer that is larger than a limit waits until it is the only one, and may then exceed it.
+#[derive(Clone, Copy, Debug)]
+pub struct BudgetLimits {
+    /// The memory that each connection has for itself, in KiB. So small answers never wait for clients that do not
+    /// read.
+    pub own_kib: u32,
+    /// The part of the common memory that one connection may hold, in KiB.
+    pub connection_kib: u32,
+    /// The common memory in KiB.
+    pub common_kib: u32,
+    /// How long a connection may read nothing while others wait.
+    pub stall_timeout: Duration,
+}
+
+impl Default for BudgetLimits {
+    fn default() -> Self {
+        Self {
+            own_kib: 64,
+            connection_kib: 32 << 10,
+            common_kib: 128 << 10,
+            // Longer than a typical burst of packet loss on a slow network.
+            stall_timeout: Duration::from_secs(3),
+        }
+    }
+}
+
+/// The memory for responses that all connections share.
+#[derive(Clone, Debug)]
+pub(crate) struct ResponseBudget(Arc<CommonPool>);
+
+#[derive(Debug)]
+struct CommonPool {
+    limits: BudgetLimits,
+    free: Arc<Semaphore>,
+    connections: Mutex<Vec<Weak<ConnectionPool>>>,
+}
+
+/// One connection's share of the memory for responses.
+#[derive(Clone, Debug)]
+pub struct ConnectionBudget(Arc<ConnectionPool>);
+
+#[derive(Debug)]
+struct ConnectionPool {
+    common: Arc<CommonPool>,
+    own: Arc<Semaphore>,
+    free: Arc<Semaphore>,
+    /// The part of the common memory that the connection holds, in KiB.
+    reserved_kib: AtomicUsize,
+    /// When the connection last read something, or began to hold common memory.
+    last_read: Mutex<Instant>,
+    is_evicted: AtomicBool,
+    eviction: Notify,
+}
+
+/// Memory that is reserved for an answer until this is dropped.
+#[derive(Debug)]
+pub struct Reservation {
+    share: Arc<ConnectionPool>,
+    /// The part that belongs to the common memory, in KiB.
+    common_kib: u32,
+    _permits: [Option<OwnedSemaphorePermit>; 2],
+}
+
+/// Why a connection was closed: it held memory for which others waited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Eviction {
+    /// The memory that it held, in KiB.
+    pub(crate) reserved_kib: usize,
+    /// How long it had read nothing.
+    pub(crate) stalled_for: Duration,
+}
+
+impl ResponseBudget {
+    pub(crate) fn new(limits: BudgetLimits) -> Self {
+        let free = Arc::new(Semaphore::new(limits.common_kib as usize));
+        Self(Arc::new(CommonPool { limits, free, connections: Mutex::default() }))
+    }
+
+    /// The share for a new connection.
+    pub(crate) fn connection(&self) -> ConnectionBudget {
+        let BudgetLimits { own_kib, connection_kib, .. } = self.0.limits;
+        let share = Arc::new(ConnectionPool {
+            common: Arc::clone(&self.0),
+            own: Arc::new(Semaphore::new(own_kib as usize)),
+            free: Arc::new(Semaphore::new(connection_kib as usize)),
+            reserved_kib: AtomicUsize::new(0),
+            last_read: Mutex::new(Instant::now()),
+            is_evicted: AtomicBool::new(false),
+            eviction: Notify::new(),
+        });
+        let mut connections = self.0.connections.lock();
+        if connections.len() == connections.capacity() {
+            // Removes closed connections before the list grows.
+            connections.retain(|connection| connection.strong_count() > 0);
+        }
+        connections.push(Arc::downgrade(&share));
+        drop(connections);
+        ConnectionBudget(share)
+    }
+}
+
+impl CommonPool {
+    /// Closes the connection that has read nothing for the longest time, if that exceeds the stall timeout.
+    fn evict_one(&self) {
+        let connections = self.connections.lock();
+        let holding = connections.iter().filter_map(Weak::upgrade).filter(|share| {
+            share.reserved_kib.load(Ordering::Relaxed) > 0
+                && !share.is_evicted.load(Ordering::Relaxed)
+        });
+        let stalls = holding.map(|share| {
+            let stalled_for = share.last_read.lock().elapsed();
+            (stalled_for, share)
+        });
+        let longest = stalls.max_by_key(|(stalled_for, _)| *stalled_for);
+        if let Some((_, share)) = longest.filter(|(time, _)| *time >= self.limits.stall_timeout) {
+            share.is_evicted.store(true, Ordering::Relaxed);
+            share.eviction.notify_one();
+        }
+    }
+}
+
+impl ConnectionBudget {
+    /// Reserves memory for an answer of about `bytes`, if it is available at once.
+    #[inline]
+    pub fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        let ConnectionPool { common, own, free, .. } = &*self.0;
+        let kib = kib(bytes);
+        if let Ok(permit) = Arc::clone(own).try_acquire_many_owned(kib) {
+            return Some(self.reservation(0, [Some(permit), None]));
+        }
+        let share =
+            Arc::clone(free).try_acquire_many_owned(kib.min(common.limits.connection_kib)).ok()?;
+        let common_kib = kib.min(common.limits.common_kib);
+        let permit = Arc::clone(&common.free).try_acquire_many_owned(common_kib).ok()?;
+        Some(self.reservation(common_kib, [Some(share), Some(permit)]))
+    }
+
+    /// Waits for memory for an answer of about `bytes`, after the earlier answers of this connection, and then after
+    /// those of others.
+    ///
+    /// This takes as long as clients do not read. Drop the future if the client no longer wants the answer.
+    pub async fn reserve(&self, bytes: usize) -> Reservation {
+        if let Some(reservation) = self.try_reserve(bytes) {
+            return reservation;
+        }
+        let ConnectionPool { common, free, .. } = &*self.0;
+        let kib = kib(bytes);
+        // The semaphores are never closed, so each wait ends with a permit.
+        let share =
+            Arc::clone(free).acquire_many_owned(kib.min(common.limits.connection_kib)).await.ok();
+        let common_kib = kib.min(common.limits.common_kib);
+        let mut permit = pin!(Arc::clone(&common.free).acquire_many_owned(common_kib));
+        let permit = loop {
+            match tokio::time::timeout(common.limits.stall_timeout / 4, &mut permit).await {
+                Ok(permit) => break permit.ok(),
+                Err(_) => common.evict_one(),
+            }
+        };
+        self.reservation(common_kib, [share, permit])
+    }
+
+    fn reservation(
+        &self,
+        common_kib: u32,
+        permits: [Option<OwnedSemaphorePermit>; 2],
+    ) -> Reservation {
+        if common_kib > 0
+            && self.0.reserved_kib.fetch_add(common_kib as usize, Ordering::Relaxed) == 0
+        {
+            *self.0.last_read.lock() = Instant::now();
+        }
+        Reservation { share: Arc::clone(&self.0), common_kib, _permits: permits }
+    }
+
+    /// Resolves when the connection has to be closed, because others wait for the memory that it holds.
+    pub(crate) fn evicted(&self) -> impl Future<Output = Eviction> + use<> {
+        let share = Arc::clone(&self.0);
+        async move {
+            share.eviction.notified().await;
+            let stalled_for = share.last_read.lock().elapsed();
+            Eviction { reserved_kib: share.reserved_kib.load(Ordering::Relaxed), stalled_for }
+        }
+    }
+}
+
+impl Reservation {
+    /// Records that the client has read a part of the answer.
+    pub(crate) fn note_read(&self) {
+        if self.common_kib > 0 {
+            *self.share.last_read.lock() = Instant::now();
+        }
+    }
+}
+
+/// The memory of the message that the body of an answer is sending, if it needs any. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct ResponseMemory(Arc<Mutex<Option<Arc<Reservation>>>>);
+
+impl From<Reservation> for ResponseMemory {
+    fn from(reservation: Reservation) -> Self {
+        Self(Arc::new(Mutex::new(Some(Arc::new(reservation)))))
+    }
+}
+
+impl ResponseMemory {
+    /// Begins the next message of a stream. Pieces of the former one keep its memory until they are sent.
+    pub fn set(&self, reservation: Option<Reservation>) {
+        *self.0.lock() = reservation.map(Arc::new);
+    }
+
+    /// The reservation of the present message.
+    pub fn get(&self) -> Option<Arc<Reservation>> {
+        self.0.lock().clone()
+    }
+
+    /// Records that the server is still making the message, so the client is not the one that is late.
+    pub fn note_progress(&self) {
+        self.get().inspect(|reservation| reservation.note_read());
+    }
+}
+
+/// A piece of an answer. It is dropped when it was sent.
+pub(crate) struct ReservedChunk {
+    bytes: Bytes,
+    reservation: Arc<Reservation>,
+}
+
+impl ReservedChunk {
+    pub(crate) const fn new(bytes: Bytes, reservation: Arc<Reservation>) -> Self {
+        Self { bytes, reservation }
+    }
+}
+
+impl AsRef<[u8]> for ReservedChunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for ReservedChunk {
+    fn drop(&mut self) {
+        self.reservation.note_read();
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.share.reserved_kib.fetch_sub(self.common_kib as usize, Ordering::Relaxed);
+    }
+}
+
+#[inline]
+fn kib(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: BudgetLimits = BudgetLimits {
+        own_kib: 1,
+        connection_kib: 10,
+        common_kib: 20,
+        stall_timeout: Duration::from_millis(100),
+    };
+    const KIB: usize = 1 << 10;
+
+    /// Whether the future is still waiting after all tasks have run.
+    async fn waits(reservation: impl Future<Output = Reservation>) -> bool {
+        tokio::time::timeout(Duration::from_millis(20), reservation).await.is_err()
+    }
+
+    #[tokio::test]
+    async fn a_connection_has_its_share_and_waits_for_more() {
+        let budget = ResponseBudget::new(LIMITS);
+        let (one, other) = (budget.connection(), budget.connection());
+        let first = one.reserve(8 * KIB).await;
+        assert!(waits(one.reserve(3 * KIB)).await);
+        let _small = one.reserve(KIB).await; // from its own part
+        let _others = other.reserve(10 * KIB).await;
+        drop(first);
+        let all = one.reserve(100 * KIB);
+        assert!(waits(all).await, "the other holds some");
+        drop(_others);
+        let _alone = one.reserve(100 * KIB).await;
+        assert!(waits(other.reserve(2 * KIB)).await);
+    }
+
+    #[tokio::test]
+    async fn who_does_not_read_is_closed_when_others_wait() {
+        let budget = ResponseBudget::new(LIMITS);
+        let [silent, reader, third] = [(); 3].map(|()| budget.connection());
+        let unread = silent.reserve(10 * KIB).await;
+        let read = Arc::new(reader.reserve(10 * KIB).await);
+        let reading = {
+            let read = Arc::clone(&read);
+            tokio::spawn(async move {
+                loop {
+                    read.note_read();
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            })
+        };
+        tokio::time::sleep(2 * LIMITS.stall_timeout).await;
+        let evicted = |connection: &ConnectionBudget| {
+            let evicted = connection.evicted();
+            async move { tokio::time::timeout(Duration::from_millis(1), evicted).await.ok() }
+        };
+        assert_eq!(evicted(&silent).await, None, "nobody waits");
+        let waiting = tokio::spawn({
+            let third = third.clone();
+            async move { third.reserve(5 * KIB).await }
+        });
+        let eviction = silent.evicted().await;
+        assert_eq!(eviction.reserved_kib, 10);
+        assert!(eviction.stalled_for >= LIMITS.stall_timeout);
+        drop(unread);
+        let _reservation = waiting.await.expect("no panic");
+        assert_eq!(evicted(&reader).await, None);
+        reading.abort();
+    }
+
+    #[tokio::test]
+    async fn connections_that_are_gone_are_forgotten() {
+        let budget = ResponseBudget::new(LIMITS);
+        for _ in 0..1000 {
+            drop(budget.connection().reserve(5 * KIB).await);
+        }
+        assert!(budget.0.connections.lock().len() < 10);
+        assert_eq!(budget.0.free.available_permits(), 20);
+    }
+}

@@ -1,0 +1,253 @@
+//! An HTTP/2 connection, whose unary calls are carried out together with those of others.
+//!
+//! The connection is one task on the thread that serves connections. It collects the messages of calls that
+//! the [`CallSink`] has chosen, and passes every other request to the services on other threads.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use axum::http::{HeaderName, Method, Request, request::Parts};
+use bytes::{Bytes, BytesMut};
+use h2::{
+    RecvStream,
+    server::{Builder, Connection, Handshake, SendResponse},
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{Call, CallSink, Service, exchange::respond_with, request_body::RequestBody, route};
+use crate::{
+    deadline,
+    framing::{MESSAGE_HEADER, is_grpc},
+    peer::Peer,
+};
+
+/// The limit of simultaneous requests on a connection. etcd has none, and clients rely on that: requests beyond the
+/// limit wait without a notice, for instance a health check behind writes. Each request takes some KiB until it is
+/// answered.
+const MAX_STREAMS: u32 = 10_000;
+/// How much a client may send on one request before the server has taken it, in bytes.
+const STREAM_WINDOW: u32 = 512 << 10;
+/// The same for the connection. It is larger, so that streams which the server does not read stop no other request.
+const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
+/// The limit for the headers of a request, in bytes. Proxies allow about as much.
+const MAX_HEADER_BYTES: u32 = 64 << 10;
+/// The size from which the connection waits until the client has read, in bytes.
+const MAX_UNSENT_BYTES: usize = 400 << 10;
+/// The largest message of a call that is carried out together with others, in bytes.
+const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// The limit of calls whose messages are collected at the same time, because each wake of the connection polls all of
+/// them. Further calls go to the services.
+const MAX_PARTIAL_CALLS: usize = 128;
+/// The allowance for small DATA frames that were not taken yet, in bytes; beyond it `h2` ends the connection. `h2`
+/// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`). Go's client sends each renewal in a frame of
+/// 15 bytes, and this lets seven such streams fill their windows.
+const SMALL_FRAME_BUDGET_BYTES: usize = 64 << 20;
+
+// A name that is given as text would be parsed for each request.
+static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
+/// An HTTP/2 connection. The future ends with it.
+pub(super) struct Http2<T, S: CallSink> {
+    state: State<T>,
+    service: Service<S>,
+    peer: Peer,
+    connection_state: S::ConnectionState,
+    /// Calls whose messages have not arrived completely.
+    arriving: Vec<PartialCall<S::Head>>,
+    /// Calls whose messages are complete; empty between two polls.
+    arrived: Vec<Call<S::Head>>,
+}
+
+enum State<T> {
+    Handshake(Pin<Box<Handshake<T, Bytes>>>),
+    Open(Box<Connection<T, Bytes>>),
+    /// The server began to stop before the connection was open.
+    Closed,
+}
+
+struct PartialCall<H> {
+    head: H,
+    parts: Box<Parts>,
+    body: RecvStream,
+    data: BytesMut,
+    respond: SendResponse<Bytes>,
+}
+
+impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
+    pub(super) fn new(io: T, service: Service<S>, peer: Peer) -> Self {
+        let mut builder = Builder::new();
+        builder
+            .max_concurrent_streams(MAX_STREAMS)
+            // The limit of requests that are cancelled before the server handles them. A client may cancel all of its
+            // requests.
+            .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+            // Frames that were on their way when the server ended a stream are no error.
+            .max_concurrent_reset_streams(MAX_STREAMS as usize)
+            // `h2` counts refused streams over the life of the connection, which may be years.
+            .max_local_error_reset_streams(None)
+            .initial_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .data_frame_budget(SMALL_FRAME_BUDGET_BYTES)
+            .max_header_list_size(MAX_HEADER_BYTES)
+            .max_send_buffer_size(MAX_UNSENT_BYTES);
+        let state = State::Handshake(Box::pin(builder.handshake(io)));
+        let (connection_state, arriving) = (S::ConnectionState::default(), Vec::new());
+        Self { state, service, peer, connection_state, arriving, arrived: Vec::new() }
+    }
+
+    /// Accepts no more requests. The connection ends when those in progress are answered.
+    pub(super) fn graceful_shutdown(&mut self) {
+        match &mut self.state {
+            State::Open(connection) => connection.graceful_shutdown(),
+            state => *state = State::Closed,
+        }
+    }
+
+    /// Handles a new request.
+    fn begin(
+        &mut self,
+        request: Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+        cx: &mut Context<'_>,
+    ) {
+        let (parts, body) = request.into_parts();
+        match (&self.service.calls, select::<S>(&parts)) {
+            (Some(_), Some(head)) => {
+                let (parts, data) = (Box::new(parts), BytesMut::new());
+                let arriving = PartialCall { head, parts, body, data, respond };
+                self.collect(arriving, cx);
+            }
+            _ => self.pass_on(parts, RequestBody::new(Bytes::new(), body), respond),
+        }
+    }
+
+    /// Takes what has arrived of a call's message.
+    fn collect(&mut self, mut call: PartialCall<S::Head>, cx: &mut Context<'_>) {
+        let body = match call.read(cx) {
+            Read::All(body) => body,
+            Read::Part if self.arriving.len() < MAX_PARTIAL_CALLS => {
+                return self.arriving.push(call);
+            }
+            Read::Part => {
+                let upload = RequestBody::new(call.data.freeze(), call.body);
+                return self.pass_on(*call.parts, upload, call.respond);
+            }
+            Read::ForService(data) => {
+                return self.pass_on(*call.parts, RequestBody::new(data, call.body), call.respond);
+            }
+            Read::Cancelled => return,
+        };
+        let PartialCall { head, parts, respond, .. } = call;
+        let (deadline, peer) = (deadline::of(&parts.headers), self.peer.clone());
+        self.arrived.push(Call { head, deadline, body, peer, stream: respond });
+    }
+
+    /// Lets the connection read and write, and handles the requests. Ready when the connection has ended.
+    fn accept(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        let earlier = std::mem::take(&mut self.arriving);
+        loop {
+            let State::Open(connection) = &mut self.state else { return Poll::Ready(Ok(())) };
+            match connection.poll_accept(cx)? {
+                Poll::Ready(Some((request, respond))) => self.begin(request, respond, cx),
+                Poll::Ready(None) => return Poll::Ready(Ok(())),
+                Poll::Pending => break,
+            }
+        }
+        earlier.into_iter().for_each(|call| self.collect(call, cx));
+        Poll::Pending
+    }
+
+    /// Lets the services answer a request.
+    fn pass_on(&self, parts: Parts, body: RequestBody, respond: SendResponse<Bytes>) {
+        let body = body.announced_by(&parts.headers);
+        let mut request = Request::from_parts(parts, axum::body::Body::new(body));
+        request.extensions_mut().insert(self.connection_state.clone());
+        let response = route(self.service.app.clone(), &self.peer, request);
+        self.service.workers.spawn(respond_with(response, respond));
+    }
+}
+
+impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Future for Http2<T, S> {
+    type Output = Result<(), h2::Error>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.get_mut();
+        if let State::Handshake(handshake) = &mut this.state {
+            match handshake.as_mut().poll(cx)? {
+                Poll::Ready(connection) => this.state = State::Open(Box::new(connection)),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        let ended = this.accept(cx);
+        if let Some(sink) = &this.service.calls
+            && !this.arrived.is_empty()
+        {
+            sink.submit(std::mem::take(&mut this.arrived));
+        }
+        ended
+    }
+}
+
+/// The head of a call that may be carried out together with others.
+fn select<S: CallSink>(parts: &Parts) -> Option<S::Head> {
+    let head = S::select(parts)?;
+    let is_plain = parts.headers.get(&GRPC_ENCODING).is_none_or(|name| name == "identity");
+    (parts.method == Method::POST && is_grpc(&parts.headers) && is_plain).then_some(head)
+}
+
+/// How much of a call's message has arrived.
+enum Read {
+    /// The whole message.
+    All(Bytes),
+    Part,
+    /// The bytes so far of a large or malformed message, which the service has to handle.
+    ForService(Bytes),
+    Cancelled,
+}
+
+impl<H> PartialCall<H> {
+    fn read(&mut self, cx: &mut Context<'_>) -> Read {
+        loop {
+            if self.body.is_end_stream() {
+                let data = std::mem::take(&mut self.data).freeze();
+                let is_whole = expected(&data) == Some(data.len());
+                return if is_whole { Read::All(data) } else { Read::ForService(data) };
+            }
+            let data = match self.body.poll_data(cx) {
+                Poll::Pending => return Read::Part,
+                Poll::Ready(Some(Ok(data))) => data,
+                Poll::Ready(Some(Err(_))) => return Read::Cancelled,
+                // Trailers follow, which no client sends.
+                Poll::Ready(None) => {
+                    return Read::ForService(std::mem::take(&mut self.data).freeze());
+                }
+            };
+            // An error means that the stream has ended.
+            let _ = self.body.flow_control().release_capacity(data.len());
+            if self.data.is_empty()
+                && self.body.is_end_stream()
+                && expected(&data) == Some(data.len())
+            {
+                return Read::All(data); // the common case
+            }
+            self.data.extend_from_slice(&data);
+            let may_be_whole =
+                |expected| expected <= MAX_MESSAGE_BYTES && self.data.len() <= expected;
+            if self.data.len() >= MESSAGE_HEADER && !expected(&self.data).is_some_and(may_be_whole)
+            {
+                return Read::ForService(std::mem::take(&mut self.data).freeze());
+            }
+        }
+    }
+}
+
+/// The length of a message and its header, if it is not compressed.
+#[inline]
+fn expected(data: &[u8]) -> Option<usize> {
+    match *data.first_chunk::<MESSAGE_HEADER>()? {
+        [0, len @ ..] => Some(MESSAGE_HEADER + u32::from_be_bytes(len) as usize),
+        _ => None,
+    }
+}

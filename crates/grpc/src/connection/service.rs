@@ -1,0 +1,122 @@
+//! Passes a request to the routes, and keeps the memory of its response reserved until that is sent.
+
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use axum::{
+    Router,
+    body::{Body, Bytes, HttpBody},
+    extract::Request,
+    response::Response,
+};
+use hyper::body::{Frame, SizeHint};
+use tokio::runtime::Handle;
+use tonic::codegen::Service as _;
+
+use crate::{
+    budget::{ReservedChunk, ResponseMemory},
+    peer::Peer,
+};
+
+/// The size of the pieces in which an answer is sent, in bytes. Each piece that is sent shows that the client reads.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// What one thread serves on a port.
+#[derive(Debug)]
+pub struct Service<S> {
+    /// The routes of all requests.
+    pub app: Router,
+    /// Takes the calls that are carried out together; `None` on a port that has none.
+    pub calls: Option<Arc<S>>,
+    /// The thread that serves the connections.
+    pub thread: Handle,
+    /// The runtime for long work, which must not block that thread.
+    pub workers: Handle,
+}
+
+impl<S> Clone for Service<S> {
+    fn clone(&self) -> Self {
+        let Self { app, calls, thread, workers } = self;
+        Self {
+            app: app.clone(),
+            calls: calls.clone(),
+            thread: thread.clone(),
+            workers: workers.clone(),
+        }
+    }
+}
+
+/// Answers one request, whose extensions get its [`Peer`]. The handler puts a [`ResponseMemory`] for its answer into
+/// those of the response.
+pub fn route(
+    mut app: Router,
+    peer: &Peer,
+    mut request: Request,
+) -> impl Future<Output = Result<Response, Infallible>> + use<> {
+    request.extensions_mut().insert(peer.clone());
+    async move { app.call(request).await.map(hold_until_sent) }
+}
+
+/// Moves the [`ResponseMemory`] in the extensions of `response`, if there is one, into its body.
+pub(super) fn hold_until_sent(mut response: Response) -> Response {
+    match response.extensions_mut().remove::<ResponseMemory>() {
+        Some(memory) => {
+            response.map(|inner| Body::new(ReservedBody { inner, rest: Bytes::new(), memory }))
+        }
+        None => response,
+    }
+}
+
+/// The body of an answer. It holds the reserved memory until the last byte was given to the system.
+struct ReservedBody {
+    inner: Body,
+    /// The part that was taken from `inner` and not sent yet.
+    rest: Bytes,
+    memory: ResponseMemory,
+}
+
+impl HttpBody for ReservedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = &mut *self;
+        if this.rest.is_empty() {
+            let frame = match ready!(Pin::new(&mut this.inner).poll_frame(cx)) {
+                Some(Ok(frame)) => frame,
+                other => return Poll::Ready(other),
+            };
+            match frame.into_data() {
+                Ok(data) => this.rest = data,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            }
+        }
+        // The last piece takes `rest` itself: an empty remainder would keep the whole buffer.
+        let mut piece = match this.rest.len() {
+            ..=CHUNK_BYTES => std::mem::take(&mut this.rest),
+            _ => this.rest.split_to(CHUNK_BYTES),
+        };
+        if let Some(reservation) = this.memory.get() {
+            piece = Bytes::from_owner(ReservedChunk::new(piece, reservation));
+        }
+        Poll::Ready(Some(Ok(Frame::data(piece))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let exact = self.inner.size_hint().exact();
+        exact.map_or_else(SizeHint::default, |len| {
+            SizeHint::with_exact(len + self.rest.len() as u64)
+        })
+    }
+}

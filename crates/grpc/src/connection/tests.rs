@@ -1,0 +1,174 @@
+//! Tests with different kinds of clients, over sockets.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::{
+    Extension, Router, body::Bytes, http::request::Parts, response::Response, routing::get,
+};
+use h2::{
+    RecvStream,
+    client::{ResponseFuture, SendRequest},
+};
+use tokio::{net::TcpStream, runtime::Handle};
+
+use super::*;
+use crate::{
+    accept::{ConnectionSlots, PlainListener},
+    budget::{BudgetLimits, ResponseMemory},
+};
+
+const BOUND: Duration = Duration::from_secs(20);
+/// The size of an answer to `/large`, in bytes.
+const LARGE: usize = 1 << 20;
+
+/// The number of answers that are being built or sent.
+static BUILT: AtomicUsize = AtomicUsize::new(0);
+
+struct Counted(Vec<u8>);
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        BUILT.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+async fn large(Extension(peer): Extension<Peer>) -> Response {
+    let reservation = ResponseMemory::from(peer.budget().reserve(LARGE).await);
+    BUILT.fetch_add(1, Ordering::Relaxed);
+    let mut response = Response::new(Body::from(Bytes::from_owner(Counted(vec![7; LARGE]))));
+    response.extensions_mut().insert(reservation);
+    response
+}
+
+pub(crate) enum NoCalls {}
+
+impl CallSink for NoCalls {
+    type Head = ();
+    type ConnectionState = ();
+
+    fn select(_: &Parts) -> Option<()> {
+        None
+    }
+
+    fn submit(&self, _: Vec<Call<()>>) {}
+}
+
+/// Starts a server, and returns its address.
+async fn served(limits: BudgetLimits) -> SocketAddr {
+    let app = Router::new()
+        .route("/status", get(|| async { "well" }))
+        .route("/wait", get(std::future::pending::<String>))
+        .route("/large", get(large));
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    let listener = PlainListener::new(listener, ConnectionSlots::new(100)).expect("listens");
+    let (stop, stopping) = watch::channel(false);
+    tokio::spawn(async move {
+        let service = Service::<NoCalls> {
+            app,
+            calls: None,
+            thread: Handle::current(),
+            workers: Handle::current(),
+        };
+        serve(listener, service, ResponseBudget::new(limits), stopping).await;
+        drop(stop);
+    });
+    address
+}
+
+/// A connection whose answers are read only when the test reads them.
+async fn connect(address: SocketAddr) -> SendRequest<Bytes> {
+    let socket = TcpStream::connect(address).await.expect("listens");
+    socket.set_nodelay(true).expect("a socket");
+    let (client, connection) = h2::client::handshake(socket).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    client
+}
+
+async fn ask(client: &SendRequest<Bytes>, path: &str) -> ResponseFuture {
+    let request = Request::get(format!("http://server{path}")).body(()).expect("a request");
+    let mut client = client.clone().ready().await.expect("the connection lives");
+    client.send_request(request, true).expect("the connection lives").0
+}
+
+async fn read(body: &mut RecvStream) -> usize {
+    let mut read = 0;
+    while let Some(data) = body.data().await {
+        let len = data.expect("the connection lives").len();
+        read += len;
+        body.flow_control().release_capacity(len).expect("received");
+    }
+    read
+}
+
+async fn bounded<T>(what: &str, done: impl Future<Output = T>) -> T {
+    tokio::time::timeout(BOUND, done).await.unwrap_or_else(|_| panic!("in vain: {what}"))
+}
+
+#[tokio::test]
+async fn requests_that_wait_hold_up_nobody() {
+    let client = connect(served(BudgetLimits::default()).await).await;
+    let mut waiting = Vec::new();
+    for _ in 0..2000 {
+        waiting.push(bounded("a request", ask(&client, "/wait")).await);
+    }
+    let status = bounded("a request", ask(&client, "/status")).await;
+    assert!(bounded("an answer", status).await.expect("answered").status().is_success());
+}
+
+#[tokio::test]
+async fn a_client_may_cancel_all_that_it_asked() {
+    let client = connect(served(BudgetLimits::default()).await).await;
+    for round in 0..5 {
+        let mut asked = Vec::new();
+        for _ in 0..1000 {
+            asked.push(ask(&client, if round % 2 == 0 { "/wait" } else { "/status" }).await);
+        }
+        drop(asked); // dropping the requests cancels them, most before the server has handled them
+    }
+    let status = bounded("a request", ask(&client, "/status")).await;
+    assert!(bounded("an answer", status).await.expect("answered").status().is_success());
+}
+
+#[tokio::test]
+async fn answers_that_nobody_reads_are_bounded_and_give_way() {
+    let limits = BudgetLimits {
+        own_kib: 1,
+        connection_kib: 4 << 10,
+        common_kib: 8 << 10,
+        stall_timeout: Duration::from_millis(300),
+    };
+    let address = served(limits).await;
+    let mut silent = Vec::new();
+    for _ in 0..4 {
+        let client = connect(address).await;
+        for _ in 0..20 {
+            silent.push((client.clone(), ask(&client, "/large").await));
+        }
+    }
+    let full = async {
+        while BUILT.load(Ordering::Relaxed) < 8 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    bounded("the room to fill", full).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert_eq!(BUILT.load(Ordering::Relaxed), 8, "answers of 1 MiB in 8 MiB");
+
+    // A client that reads gets all answers although the others fill the memory. Each time, one of the others is closed.
+    let reader = connect(address).await;
+    let begun = Instant::now();
+    for _ in 0..20 {
+        let answer = bounded("an answer", ask(&reader, "/large").await).await;
+        let mut body = answer.expect("served").into_body();
+        assert_eq!(bounded("the body", read(&mut body)).await, LARGE);
+        assert!(BUILT.load(Ordering::Relaxed) <= 9);
+    }
+    assert!(begun.elapsed() < BOUND);
+}

@@ -1,0 +1,44 @@
+//! The client at the other end of a connection.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use crate::budget::ConnectionBudget;
+
+/// The sender of a request. All requests of a connection share one, so a clone allocates nothing.
+#[derive(Clone, Debug)]
+pub struct Peer(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    address: SocketAddr,
+    certificate_name: Option<String>,
+    budget: ConnectionBudget,
+}
+
+impl Peer {
+    pub(crate) fn new(
+        address: SocketAddr,
+        certificate_name: Option<String>,
+        budget: ConnectionBudget,
+    ) -> Self {
+        Self(Arc::new(Inner { address, certificate_name, budget }))
+    }
+
+    /// The remote address of the connection.
+    #[inline]
+    pub fn address(&self) -> SocketAddr {
+        self.0.address
+    }
+
+    /// The common name in the client's certificate, if the handshake has verified one.
+    #[inline]
+    pub fn certificate_name(&self) -> Option<&str> {
+        self.0.certificate_name.as_deref()
+    }
+
+    /// The memory for responses on this connection.
+    #[inline]
+    pub fn budget(&self) -> &ConnectionBudget {
+        &self.0.budget
+    }
+}

@@ -1,0 +1,85 @@
+//! Members whose peer URLs are not those that the cluster lists (M8).
+
+use std::{thread, time::Duration};
+
+use oarlock_etcd_api::CommandResult;
+use oarlock_membership::{Cluster, Member};
+use oarlock_raftnode::{NodeHandle, Observer};
+
+/// The URLs that `--moved-members` has for a member, by its id in hexadecimal or by its name.
+pub(crate) fn new_urls(moved: &[(String, Vec<String>)], member: &Member) -> Vec<String> {
+    let by_id = moved.iter().find(|(key, _)| u64::from_str_radix(key, 16) == Ok(member.id));
+    let found = by_id.or_else(|| moved.iter().find(|(key, _)| *key == member.name));
+    found.map(|(_, urls)| urls.clone()).unwrap_or_default()
+}
+
+/// The names and ids in `--moved-members` that stand for no member of `cluster`.
+fn unknown<'a>(moved: &'a [(String, Vec<String>)], cluster: &Cluster) -> Vec<&'a str> {
+    let is_known = |entry| {
+        cluster.members().any(|member| !new_urls(std::slice::from_ref(entry), member).is_empty())
+    };
+    moved.iter().filter(|entry| !is_known(entry)).map(|(key, _)| key.as_str()).collect()
+}
+
+/// Warns of entries of `--moved-members` that have no effect, once the log is applied up to `commit`. They are no
+/// error: later entries may add or name the member.
+pub(crate) fn warn_of_unknown(
+    moved: &[(String, Vec<String>)],
+    node: &NodeHandle<CommandResult>,
+    commit: u64,
+) {
+    if moved.is_empty() {
+        return;
+    }
+    let (moved, node) = (moved.to_vec(), node.clone());
+    let warn = move || {
+        let is_applied = node.wait_applied(commit, Duration::from_secs(600));
+        let cluster = node.cluster();
+        let unknown = unknown(&moved, &cluster);
+        if is_applied && !unknown.is_empty() {
+            let known = cluster.members().map(|it| format!("{:x} {:?}", it.id, it.name));
+            let known = known.collect::<Vec<_>>().join(", ");
+            log::warn!(
+                target: "oarlock_server::moves",
+                "--moved-members: {unknown:?} is no member's name or id; the members are {known}"
+            );
+        }
+    };
+    drop(thread::Builder::new().name("oarlock-moves".into()).spawn(warn));
+}
+
+/// Words the node's warning in terms of flags and commands.
+pub(crate) struct Advice;
+
+impl Observer for Advice {
+    fn peer_urls_differ(&self, listed: &Member, configured: &[String]) {
+        let (id, old, new) = (listed.id, listed.peer_urls.join(","), configured.join(","));
+        log::warn!(
+            target: "oarlock_server::moves",
+            "--initial-advertise-peer-urls is {new}, but the peer URL in force for this member is {old}. To change \
+             it, run `etcdctl member update {id:x} --peer-urls={new}`. If that fails because most members have moved, \
+             first start each with --moved-members NAME=URL,..."
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_named_by_its_id_or_its_name() {
+        let moved = oarlock_membership::parse_initial_cluster("m1=http://a:1,0b=http://b:1");
+        let moved = moved.expect("a valid list");
+        let urls = |id, name: &str| {
+            new_urls(&moved, &Member { id, name: name.into(), ..Member::default() })
+        };
+        assert_eq!(urls(1, "m1"), ["http://a:1"]);
+        assert_eq!(urls(0xb, "m1"), ["http://b:1"]);
+        assert_eq!(urls(2, ""), [""; 0]);
+        let (mut cluster, peer_urls) = (Cluster::new(1), vec!["http://h:1".into()]);
+        let member = Member { id: 0xb, peer_urls, ..Member::default() };
+        cluster.apply(&oarlock_membership::Change::AddVoter(member)).expect("the first");
+        assert_eq!(unknown(&moved, &cluster), ["m1"]);
+    }
+}

@@ -1,0 +1,247 @@
+//! Starts a node from flags and a data directory.
+
+use std::{
+    fs::DirBuilder,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::Path,
+    sync::Arc,
+};
+
+use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload};
+use oarlock_etcd_config::{Config, InitialState};
+use oarlock_grpc::Port;
+use oarlock_membership::Cluster;
+use oarlock_raftnode::{
+    NodeBuilder, WalOptions, WalStore, WalView,
+    bootstrap::{Boot, Recovered, boot, is_initialised},
+};
+use oarlock_transport::{Identity, TcpOptions, TcpTransport};
+use oarlock_wal::{PacedVfs, Vfs, Wal};
+use tokio::sync::mpsc::unbounded_channel;
+
+use crate::{
+    cluster::{founding, moved_members, peers},
+    exit::{Failure, Kind},
+    fault, tools,
+};
+
+/// Starts the node for `config`: founds or joins a cluster, continues with existing data, or makes a rescue. `None` if
+/// only the plan of a rescue was requested.
+///
+/// # Errors
+/// What prevents the start. Nothing is written before the flags are checked and the peers have answered.
+pub(crate) fn start(
+    config: &Config,
+    peer_listeners: Vec<Port>,
+) -> Result<Option<NodeParts>, Failure> {
+    let metrics = Metrics::new(config.quota_bytes)
+        .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
+    let dir = config.member_dir();
+    let vfs = PacedVfs::spawn()
+        .map_err(|error| Failure::new(Kind::Io, error).context("cannot start a thread"))?;
+    let vfs: Arc<dyn Vfs> = Arc::new(vfs);
+    let options = || {
+        WalOptions::new(&dir)
+            .vfs(Arc::clone(&vfs))
+            .unsafe_no_fsync(config.unsafe_no_fsync)
+            .observer(Arc::new(metrics.clone()))
+    };
+    if config.unsafe_no_fsync {
+        log::warn!(
+            target: "oarlock_server::start",
+            "--unsafe-no-fsync: acknowledged writes WILL be lost with the power; never for data that you need"
+        );
+    }
+    check_data_dir(&config.data_dir)?;
+    tools::unfinished(&config.data_dir)?;
+    let network = peers::options(config)?;
+    let opened = |result: Result<WalStore, _>| result.map_err(|error| fault::store(&error, &dir));
+    let exists = options().exists().map_err(|error| fault::store(&error, &dir))?;
+    if let Some(force) = config.force_new.filter(|force| force.dry_run) {
+        let view = || WalView::open(&dir).map_err(|error| fault::store(&error, &dir));
+        let view = if exists { Some(view()?) } else { None };
+        let initialised = view.as_ref().map_or(Ok(false), |view| is_initialised(view));
+        return match view {
+            Some(view) if initialised.map_err(|error| fault::boot(&error.into()))? => {
+                tools::show_plan(&view, tools::standalone(force)).map(|()| None)
+            }
+            _ => boot_first(config, &network).map(|_| None), // reports that there is no data to rescue
+        };
+    }
+    let preload = exists.then(|| Preload::begin(&dir.join("snap"))).flatten();
+    let found = exists.then(|| opened(options().open())).transpose()?;
+    // A crash between the first file and the first record leaves a log without an owner.
+    let initialised = found.as_ref().map_or(Ok(false), |store| is_initialised(store));
+    let initialised = initialised.map_err(|error| fault::boot(&error.into()))?;
+    let boot_as = if initialised { boot_again(config) } else { boot_first(config, &network)? };
+    let mut store = match found {
+        Some(store) => store,
+        None => {
+            make_data_dir(&config.data_dir)?;
+            opened(options().create())?
+        }
+    };
+    report_recovery(store.wal());
+    let snapshots = store.snapshots();
+    let recovered = boot(&mut store, &*snapshots, &boot_as).map_err(|error| fault::boot(&error))?;
+    let machine = KvMachine::with_preload(preload.filter(|_| recovered.snapshot.is_some()));
+    run(config, machine, recovered, store, (peer_listeners, network), metrics).map(Some)
+}
+
+/// With existing data, the initial-* flags are ignored, as in etcd. Only an order for a rescue counts.
+fn boot_again(config: &Config) -> Boot {
+    match config.force_new {
+        Some(force) => Boot::Standalone(tools::standalone(force)),
+        None => Boot::Restart,
+    }
+}
+
+/// Without data: founds a cluster or joins one, after asking the other members.
+fn boot_first(config: &Config, network: &TcpOptions) -> Result<Boot, Failure> {
+    if config.force_new.is_some() {
+        let error = format_args!(
+            "--force-new-cluster, but there is no data in {}",
+            config.data_dir.display()
+        );
+        return Err(Failure::new(Kind::Usage, error).help("give the --data-dir of the survivor"));
+    }
+    config.check_initial()?;
+    config.check_can_dial()?;
+    match config.initial_state {
+        InitialState::New => {
+            let cluster = Cluster::from_initial(&config.token, &config.initial_cluster)
+                .map_err(|error| Failure::from_error(Kind::Usage, &error))?;
+            let own = cluster.member_by_name(&config.name);
+            let id = own
+                .ok_or_else(|| {
+                    Failure::new(Kind::Internal, "a listed member is not in the cluster")
+                })?
+                .id;
+            let answers = peers::ask_founders(config, network);
+            let cluster = founding::cluster(&cluster, id, config.max_levels, answers)?;
+            Ok(Boot::New { id, cluster })
+        }
+        InitialState::Existing => {
+            let (own, cluster) = peers::join(config, network)?;
+            Ok(Boot::Join { id: own.id, cluster })
+        }
+    }
+}
+
+/// Refuses a file or a dangling link, because no directory can be created there.
+fn check_data_dir(dir: &Path) -> Result<(), Failure> {
+    if dir.symlink_metadata().is_err() || dir.is_dir() {
+        return Ok(());
+    }
+    Err(Failure::new(Kind::Usage, format_args!("--data-dir {} is no directory", dir.display()))
+        .at(dir, None)
+        .help("if it is a link, mount what it leads to; if it is a file, choose another directory"))
+}
+
+/// Creates the data directory with access for its owner only, as etcd does. Logs a warning if an existing one is open
+/// to others.
+fn make_data_dir(dir: &Path) -> Result<(), Failure> {
+    let failed = |error: std::io::Error| {
+        Failure::new(Kind::Io, format_args!("cannot use {} as --data-dir: {error}", dir.display()))
+            .at(dir, None)
+            .help("choose a directory that the user of oarlock may write to")
+    };
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+    let mode = std::fs::metadata(dir).map_err(failed)?.permissions().mode();
+    if mode & 0o077 != 0 {
+        let mode = mode & 0o777;
+        log::warn!(
+            target: "oarlock_server::start",
+            "others can enter {} (mode {mode:o}); 700 is recommended", dir.display()
+        );
+    }
+    Ok(())
+}
+
+/// Logs what opening the log found and repaired.
+fn report_recovery(wal: &Wal) {
+    let recovery = wal.recovery();
+    if let Some(torn) = &recovery.torn {
+        let aside = torn.set_aside.first();
+        let aside =
+            aside.map_or_else(String::new, |path| format!(" and kept in {}", path.display()));
+        log::warn!(
+            target: "oarlock_server::start",
+            "the last run ended in a write of which nothing is known to have been durable: {} bytes at offset {} of \
+             segment {} are cut off{aside}",
+            torn.bytes,
+            torn.offset,
+            torn.segment
+        );
+    }
+    for (segment, offset) in &recovery.damaged_headers {
+        log::warn!(
+            target: "oarlock_server::start",
+            "the copy at offset {offset} of segment {segment}'s header does not read back: look at the disk"
+        );
+    }
+}
+
+fn run(
+    config: &Config,
+    machine: KvMachine,
+    recovered: Recovered,
+    store: WalStore,
+    (peer_listeners, network): (Vec<Port>, TcpOptions),
+    metrics: Metrics,
+) -> Result<NodeParts, Failure> {
+    let published = machine.published();
+    let (wal, snapshots) = (store.wal().clone(), store.snapshots());
+    let identity = Identity::new(recovered.id, recovered.cluster.id())
+        .incarnation(recovered.incarnation)
+        .urls(config.advertise_peer.iter().cloned());
+    let listeners = peer_listeners.into_iter().map(|open| (open.listener, open.accepts)).collect();
+    let transport = TcpTransport::with_listeners(identity, listeners, network)
+        .map_err(|error| Failure::from_error(Kind::Io, &error))?;
+    let transport = Arc::new(transport);
+
+    let node_config = node_config(config);
+    let request_timeout = node_config.effective_request_timeout();
+    let commit = recovered.hard_state.commit;
+    let builder = NodeBuilder::new(node_config, recovered, Box::new(store), snapshots);
+    // The node bounds the questions that wait for an answer.
+    let (asked, questions) = unbounded_channel();
+    let moved = config.moved_members.clone();
+    let started = builder
+        .publish(&config.name, config.advertise_client.clone())
+        .peer_urls(&config.claimed_peer)
+        .moved_members(move |member| moved_members::new_urls(&moved, member))
+        .observer(Arc::new(moved_members::Advice))
+        .answer_questions(move |question| drop(asked.send(question)))
+        .start(machine, |handler| {
+            transport.start(handler)?;
+            Ok(Arc::clone(&transport))
+        })
+        .map_err(|error| fault::start(&error))?;
+    moved_members::warn_of_unknown(&config.moved_members, &started, commit);
+    Ok(NodeParts {
+        handle: started,
+        transport,
+        wal,
+        published,
+        metrics,
+        request_timeout,
+        questions,
+    })
+}
+
+fn node_config(config: &Config) -> oarlock_raftnode::Config {
+    oarlock_raftnode::Config::new()
+        .heartbeat_interval(config.heartbeat)
+        .election_ticks(config.election_ticks)
+        .pre_vote(config.pre_vote)
+        .initial_tick_advance(config.initial_tick_advance)
+        .max_request_bytes(config.max_request_bytes)
+        .snapshot_count(config.snapshot_count)
+        .small_state_bytes(4 << 20) // 10,000 entries can take a quarter of a second
+        .snapshot_catchup_entries(config.snapshot_catchup)
+        .shared_passes(true)
+        .max_levels(config.max_levels)
+        .max_learners(config.max_learners)
+        .comparison_interval(config.corrupt_check)
+}
