@@ -134,7 +134,7 @@ impl Rules for pb::TxnRequest {
 
     fn check(&self, admission: &Admission, member: &MemberState) -> Result<(), Error> {
         check_txn(self, admission.limits.max_txn_ops)?;
-        if admission.level(member) == Level::Latest {
+        if admission.level(member) < Level::History {
             level_0::check_txn(self, admission.limits.max_txn_ops)?;
         }
         if !is_read_only(self) {

@@ -197,7 +197,7 @@ impl SnapshotView for View {
 ///
 /// Level 0 has the first release's FNV-1a, which takes longer than applying an entry of 1 KiB. Later levels have XXH3.
 fn chain(level: Level, digest: u64, index: u64, data: &[u8]) -> u64 {
-    if level > Level::Latest {
+    if level >= Level::History {
         return Xxh3::oneshot(
             [digest, index, Xxh3::oneshot(data)].map(u64::to_le_bytes).as_flattened(),
         );

@@ -39,7 +39,7 @@ pub(crate) fn is_full(store: &Shared, quota: Option<u64>) -> bool {
 ///
 /// At level 0 no command raises them: each member has one of its own while it is full.
 pub(crate) fn alarms(store: &Shared, quota: Option<u64>, member_id: u64) -> Vec<AlarmMember> {
-    if store.with(Store::level) > Level::Latest {
+    if store.with(Store::level) >= Level::History {
         return store.with(|store| store.alarms().collect());
     }
     let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };

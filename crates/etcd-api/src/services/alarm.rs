@@ -17,7 +17,7 @@ impl<B: Backend> Api<B> {
         request: AlarmRequest,
     ) -> RpcResult<AlarmResponse> {
         let action = request.action();
-        if self.backend.kv().with(Store::level) == Level::Latest {
+        if self.backend.kv().with(Store::level) < Level::History {
             return self.alarms_at_level_0(action);
         }
         if action == AlarmAction::Get {
@@ -71,7 +71,7 @@ impl<B: Backend> Api<B> {
         let member_id = self.backend.vitals().member_id;
         let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
         // One request raises the alarm. Others that come meanwhile only need the answer.
-        if store.with(Store::level) > Level::Latest
+        if store.with(Store::level) >= Level::History
             && !self.alarms().contains(&alarm)
             && let Ok(_raising) = self.raising.try_lock()
         {

@@ -91,7 +91,7 @@ impl<B: Backend> Api<B> {
     async fn measure(&self, request: &RangeRequest) -> Result<Option<Listing>, Error> {
         let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
         // At level 0 every write compacts, so slow clients would often lose their revision.
-        if store.with(Store::level) == Level::Latest {
+        if store.with(Store::level) < Level::History {
             return Ok(None);
         }
         let Some(mut measuring) = store.list(request)? else { return Ok(None) };

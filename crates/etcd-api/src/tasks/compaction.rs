@@ -146,7 +146,7 @@ async fn measure_history(store: &Shared, purger: &Purger) -> Option<HistorySize>
     store.with(|store| {
         let size = store.size();
         let history_bytes = size.history_bytes.saturating_sub(size.pinned_bytes);
-        (store.level() > Level::Latest).then(|| HistorySize {
+        (store.level() >= Level::History).then(|| HistorySize {
             revision: store.revision(),
             compacted: store.compacted(),
             history_bytes,

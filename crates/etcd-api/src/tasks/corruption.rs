@@ -61,7 +61,7 @@ fn missing(backend: &impl Backend, difference: &Difference) -> Vec<AlarmMember> 
     };
     let alarm = |member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() };
     backend.kv().with(|store| {
-        if store.level() == Level::Latest {
+        if store.level() < Level::History {
             return Vec::new();
         }
         let raised: Vec<AlarmMember> = store.alarms().collect();
