@@ -6,6 +6,10 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
+#[allow(
+    rustdoc::invalid_html_tags,
+    reason = "the comments are the text of --help, with <name> in it"
+)]
 mod cli;
 pub use cli::{
     Cli, CliError, DumpFlags, Form, LogLocation, Parsed, Payload, PlanFlags, RepairFlags,

@@ -1,6 +1,6 @@
 //! The calls of `etcdserverpb.KV` that [`batch`](crate::batch) carries out together.
 //!
-//! Calls that need only the log or the present state begin here. The methods in [`kv`](super::kv), which may wait,
+//! Calls that need only the log or the present state begin here. The methods in [`kv`], which may wait,
 //! handle the rest: large requests, a full store, read-only transactions, and messages that cannot be
 //! decoded.
 

@@ -46,7 +46,7 @@ async fn call(served: &Served, connection: &Connection, method: &schema::Method,
             None
         }
     };
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 #[tokio::test]
