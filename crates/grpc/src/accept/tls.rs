@@ -59,8 +59,10 @@ pub(crate) struct Acceptor {
 enum HandshakeError {
     /// The connection broke, or belongs to a probe that only checks whether the port is open.
     Gone(io::Error),
-    /// The handshake failed. The socket still has to be closed, if there is one.
-    Insecure(HandshakeFault, Option<TcpStream>),
+    /// The client does not speak TLS. The socket stays open until the refusal is counted and logged.
+    PlainText(TcpStream),
+    /// The handshake failed. The socket still has to be closed.
+    Insecure(HandshakeFault, TcpStream),
 }
 
 impl TlsListener {
@@ -151,11 +153,14 @@ impl Acceptor {
         });
         match entered.await {
             Ok(Ok((stream, slot))) => return Some((Socket::new(stream, slot), address)),
+            Ok(Err(HandshakeError::PlainText(socket))) => {
+                let fault = HandshakeFault::NotTls;
+                self.refusals.add(fault.label(), address, &fault);
+                drop(socket);
+            }
             Ok(Err(HandshakeError::Insecure(fault, socket))) => {
                 self.refusals.add(fault.label(), address, &fault);
-                if let Some(socket) = socket {
-                    let _ = timeout(CLOSE_TIMEOUT, close(socket)).await;
-                }
+                let _ = timeout(CLOSE_TIMEOUT, close(socket)).await;
             }
             Ok(Err(HandshakeError::Gone(error))) => {
                 log::debug!(
@@ -180,7 +185,7 @@ impl Acceptor {
         if first != [TLS_HANDSHAKE] {
             return match self.accepts {
                 Accepts::Either => Ok(Stream::Plain(stream)),
-                _ => Err(HandshakeError::Insecure(HandshakeFault::NotTls, None)),
+                _ => Err(HandshakeError::PlainText(stream)),
             };
         }
         let tls = self.tls.clone();
@@ -190,7 +195,7 @@ impl Acceptor {
         let accepted = acceptor.accept(stream).into_fallible().await;
         accepted.map(|stream| Stream::Tls(Box::new(stream))).map_err(|(error, socket)| {
             match HandshakeFault::of_io(&error) {
-                Some(fault) => HandshakeError::Insecure(fault, Some(socket)),
+                Some(fault) => HandshakeError::Insecure(fault, socket),
                 None => HandshakeError::Gone(error),
             }
         })
