@@ -3,6 +3,10 @@
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
+#[doc(hidden)]
+#[expect(missing_debug_implementations, reason = "the types of a front end need not have one")]
+pub mod harness;
+
 #[cfg(feature = "wal")]
 pub mod sim;
 

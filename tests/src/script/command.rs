@@ -4,9 +4,9 @@ use oarlock_raftnode::membership::record::ConfChangeTransition;
 use oarlock_raftnode::membership::{Change, ChangeEntry, UncommittedTail};
 
 use oarlock_raftnode::Levels;
+use oarlock_sim::harness::new_member;
 
 use super::net::Link;
-use super::world::member;
 
 /// One command. Ids are small numbers; `all` stands for every node that runs.
 pub(super) enum Command {
@@ -299,8 +299,8 @@ fn change(verb: &str, words: &mut Words<'_>) -> Result<ChangeEntry, String> {
     while let Some(kind) = words.rest.next() {
         let id = words.number()?;
         changes.push(match kind {
-            "add-voter" => Change::AddVoter(member(id)),
-            "add-learner" => Change::AddLearner(member(id)),
+            "add-voter" => Change::AddVoter(new_member(id)),
+            "add-learner" => Change::AddLearner(new_member(id)),
             "promote" => Change::Promote(id),
             "remove" => Change::Remove(id),
             other => return Err(format!("`{other}` is no change")),

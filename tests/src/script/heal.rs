@@ -1,7 +1,6 @@
 //! The end of a random schedule: all faults stop, and all members must reach the same state.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use oarlock_raftnode::Role;
 use oarlock_raftnode::bootstrap::Boot;
@@ -15,11 +14,11 @@ impl Simulation {
     /// Stops all faults, and runs until there is a leader, all members have the same state, and no read is waiting.
     pub(super) fn converge(&mut self) -> Result<(), String> {
         self.note("everything heals".into());
-        self.world.net.heal(None);
-        self.world.slow_reads = false;
+        self.world.env.net.heal(None);
+        self.world.env.slow_reads = false;
         self.upgrade_all();
-        for id in self.world.running() {
-            self.world.act(id, |core| core.handle_disk_stall(false));
+        for id in self.world.cluster.running() {
+            self.world.act(id, |node| node.core.handle_disk_stall(false));
         }
         let mut proposed = false;
         for round in 0..HEALING_ROUNDS {
@@ -30,11 +29,12 @@ impl Simulation {
             self.world.run(1);
             self.check()?;
             // A removed member may still act as a leader, but members that know of its removal ignore it.
-            let leads =
-                |id: &u64| self.knows_newest_term(*id) && !self.world.witness.was_removed(*id);
+            let leads = |id: &u64| {
+                self.knows_newest_term(*id) && !self.world.cluster.witness.was_removed(*id)
+            };
             let Some(leader) = self.leader().filter(leads) else {
                 self.join_any();
-                if self.world.twins.are_enabled() {
+                if self.world.env.twins.are_enabled() {
                     self.elect(round);
                 }
                 continue;
@@ -44,18 +44,18 @@ impl Simulation {
             }
             if !proposed {
                 proposed = true;
-                self.world.step(leader, |node, env| node.propose(&["last"], None, env));
+                self.world.propose(leader, &["last".into()], None);
                 continue;
             }
             if self.is_converged(leader) {
                 return self.twins_agree();
             }
         }
-        if self.is_stranded() {
+        if self.world.cluster.is_stranded() {
             self.result.stranded += 1;
             return self.twins_agree();
         }
-        for id in self.world.running() {
+        for id in self.world.cluster.running() {
             self.world.show_status(id);
             self.world.show_held(id);
         }
@@ -66,41 +66,20 @@ impl Simulation {
     /// Starts a member that has never run, and that an active node lists. An operator would start it also while there
     /// is no leader, and the election may need its vote.
     fn join_any(&mut self) {
-        let driven = |id: &u64| self.world.life(*id).is_some_and(|life| life.core.is_driven());
-        let knowing: Vec<u64> = self.world.running().into_iter().filter(driven).collect();
+        let driven =
+            |id: &u64| self.world.cluster.node(*id).is_some_and(|node| node.core.is_driven());
+        let knowing: Vec<u64> = self.world.cluster.running().into_iter().filter(driven).collect();
         let _ = knowing.into_iter().any(|via| self.join_missing(via)); // one in each round is enough
-    }
-
-    /// Whether no active node can be elected, because it needs the votes of removed members that have stopped. This
-    /// happens if the messages that announced the commit of their removal were lost (O19 has the way out).
-    ///
-    /// Only the committed log decides whether a member was removed. If any other member stops or does not start, the
-    /// schedule fails. A removed member that does not know of its removal still votes, and so counts as present.
-    fn is_stranded(&self) -> bool {
-        let driven = |id: u64| self.world.life(id).is_some_and(|life| life.core.is_driven());
-        let is_there = |id: &&u64| driven(**id) || !self.world.witness.was_removed(**id);
-        let lacks = |half: &BTreeSet<u64>| {
-            !half.is_empty() && 2 * half.iter().filter(is_there).count() <= half.len()
-        };
-        let cannot_be_elected = |id: &u64| {
-            self.world.life(*id).is_some_and(|life| {
-                let configuration = life.core.configuration();
-                lacks(configuration.voters()) || lacks(configuration.voters_outgoing())
-            })
-        };
-        // Removed members cannot win: the members that know of the removal ignore their requests for votes.
-        let is_left = |id: &u64| driven(*id) && !self.world.witness.was_removed(*id);
-        let left: Vec<u64> = self.world.running().into_iter().filter(is_left).collect();
-        !left.is_empty() && left.iter().all(cannot_be_elected)
     }
 
     /// Whether no current member has a later term than the leader. Removed members may have one.
     fn knows_newest_term(&self, leader: u64) -> bool {
-        let Some(leading) = self.world.life(leader) else { return false };
+        let Some(leading) = self.world.cluster.node(leader) else { return false };
         let newest = leading.core.vitals().term;
         let members = leading.core.configuration().ids();
-        let knows =
-            |id: &u64| self.world.life(*id).is_none_or(|life| life.core.vitals().term <= newest);
+        let knows = |id: &u64| {
+            self.world.cluster.node(*id).is_none_or(|node| node.core.vitals().term <= newest)
+        };
         members.iter().all(knows)
     }
 
@@ -108,12 +87,12 @@ impl Simulation {
     /// newest logs that know that they do not lead come first, but such a node may have been removed without knowing
     /// it. Each node tries twice, because another may be a term ahead.
     fn elect(&mut self, round: usize) {
-        let mut running = self.world.running();
+        let mut running = self.world.cluster.running();
         running.sort_by_key(|id| {
-            self.world.life(*id).map(|life| {
-                let leads = life.core.vitals().role == Role::Leader;
-                let votes = life.core.configuration().voters().contains(id);
-                Reverse((votes, !leads, life.log.term(life.log.last()), life.log.last()))
+            self.world.cluster.node(*id).map(|node| {
+                let leads = node.core.vitals().role == Role::Leader;
+                let votes = node.core.configuration().voters().contains(id);
+                Reverse((votes, !leads, node.log.term(node.log.last()), node.log.last()))
             })
         });
         if let Some(id) = running.get(round / 2 % running.len().max(1)) {
@@ -123,10 +102,10 @@ impl Simulation {
 
     /// Checks that the cluster has committed every entry that a twin committed.
     fn twins_agree(&self) -> Result<(), String> {
-        let witness = &self.world.witness;
+        let witness = &self.world.cluster.witness;
         let differs =
             |(_, index, term): &(u64, u64, u64)| witness.committed_term(*index) != Some(*term);
-        match self.world.twins.committed().find(differs) {
+        match self.world.env.twins.committed().find(differs) {
             Some((id, index, term)) => Err(format!(
                 "beside {id} a synchronous loop committed {term}/{index}, and the cluster has {:?}",
                 witness.committed_term(index)
@@ -136,17 +115,17 @@ impl Simulation {
     }
 
     fn is_converged(&self, leader: u64) -> bool {
-        let Some(leading) = self.world.life(leader) else { return false };
+        let Some(leading) = self.world.cluster.node(leader) else { return false };
         let log = leading.log.last();
         // A joint configuration may still list a removed member that never ran. It has no state to compare.
         let mut ids = leading.core.configuration().ids();
-        ids.retain(|id| self.world.nodes.contains_key(id));
+        ids.retain(|id| self.world.cluster.members.contains_key(id));
         ids.iter().all(|id| {
-            self.world.life(*id).is_some_and(|life| {
-                life.machine.applied.1 == log
-                    && life.machine.digest == leading.machine.digest
+            self.world.cluster.node(*id).is_some_and(|node| {
+                node.applied().index == log
+                    && node.machine.state.digest == leading.machine.state.digest
                     // Followers with twins get no ticks, so they never repeat a lost read.
-                    && (life.pending_reads() == 0 || self.world.twins.are_enabled())
+                    && (!node.has_pending_reads() || self.world.env.twins.are_enabled())
             })
         })
     }

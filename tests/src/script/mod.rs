@@ -1,9 +1,8 @@
 //! Scripted and random schedules of several cores in one thread.
 //!
 //! A scenario is a file of commands, each followed by its output (the format is described in
-//! `tests/scenarios/README.md`). The nodes are `oarlock_raftnode::core::Core` with its held messages, log view, boot
-//! and stores in memory; only threads, clocks and sockets are missing. A script says who writes, syncs, reports,
-//! applies, sends and crashes, and when.
+//! `tests/scenarios/README.md`). The nodes are those of `oarlock_sim::harness`, on stores in memory. A script says
+//! which node writes, syncs, reports, applies, sends and crashes, and when.
 //!
 //! Whatever a script does, the same invariants are checked after each of its commands: one leader per term, log
 //! matching, committed entries are on a majority of disks and never change, no message is sent before the state that it
@@ -20,11 +19,9 @@
 //! # Ok::<(), String>(())
 //! ```
 
-mod end;
-mod life;
-mod machine;
 mod net;
 mod node;
+mod steps;
 mod trace;
 mod twin;
 mod world;

@@ -2,39 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
-
-/// A message in flight, as bytes: it passes the same encoder and decoder as on a real wire.
-#[derive(Clone)]
-pub(super) struct Packet {
-    /// The kind of message, as the metrics name it: `append`, `vote`, `forward`, ...
-    pub(super) label: &'static str,
-    /// The message as the trace prints it.
-    pub(super) text: String,
-    pub(super) head: Bytes,
-    pub(super) payloads: Vec<Bytes>,
-    /// For a snapshot: its index and its content.
-    pub(super) content: Option<(u64, Bytes)>,
-}
+use oarlock_sim::harness::Transmission;
 
 /// A direction between two nodes.
 pub(super) type Link = (u64, u64);
 
 #[derive(Default)]
 pub(super) struct Net {
-    queues: BTreeMap<Link, VecDeque<Packet>>,
+    queues: BTreeMap<Link, VecDeque<Transmission>>,
     cut: BTreeSet<Link>,
     /// The pairs of nodes that have completed a handshake, the lower id first.
     connections: BTreeSet<Link>,
     /// Packets that are held back until `resume`.
-    delayed: Vec<(Link, Packet)>,
+    delayed: Vec<Transmission>,
     /// Snapshots that were lost; their senders have to be told (O10).
     pub(super) lost_snapshots: Vec<Link>,
 }
 
 impl Net {
     /// Sends; lost if the link is cut.
-    pub(super) fn send(&mut self, link: Link, packet: Packet) {
+    pub(super) fn send(&mut self, packet: Transmission) {
+        let link = (packet.from, packet.to);
         if self.cut.contains(&link) {
             self.lose(link, &packet);
         } else {
@@ -42,14 +30,14 @@ impl Net {
         }
     }
 
-    fn lose(&mut self, link: Link, packet: &Packet) {
-        if packet.content.is_some() {
+    fn lose(&mut self, link: Link, packet: &Transmission) {
+        if packet.snapshot_index().is_some() {
             self.lost_snapshots.push(link);
         }
     }
 
     /// Takes the first packet, or the first with this label.
-    pub(super) fn take(&mut self, link: Link, label: Option<&str>) -> Option<Packet> {
+    pub(super) fn take(&mut self, link: Link, label: Option<&str>) -> Option<Transmission> {
         let queue = self.queues.get_mut(&link)?;
         let place =
             queue.iter().position(|packet| label.is_none_or(|label| packet.label == label))?;
@@ -57,14 +45,14 @@ impl Net {
     }
 
     /// Loses the first packet, or the first with this label.
-    pub(super) fn lose_one(&mut self, link: Link, label: Option<&str>) -> Option<Packet> {
+    pub(super) fn lose_one(&mut self, link: Link, label: Option<&str>) -> Option<Transmission> {
         let packet = self.take(link, label)?;
         self.lose(link, &packet);
         Some(packet)
     }
 
     /// Puts a second copy of the first packet, or of the first with this label, behind it.
-    pub(super) fn duplicate(&mut self, link: Link, label: Option<&str>) -> Option<Packet> {
+    pub(super) fn duplicate(&mut self, link: Link, label: Option<&str>) -> Option<Transmission> {
         let queue = self.queues.get_mut(&link)?;
         let place =
             queue.iter().position(|packet| label.is_none_or(|label| packet.label == label))?;
@@ -77,19 +65,19 @@ impl Net {
     pub(super) fn delay(&mut self, link: Link, label: Option<&str>) -> bool {
         let packet = self.take(link, label);
         let found = packet.is_some();
-        self.delayed.extend(packet.map(|packet| (link, packet)));
+        self.delayed.extend(packet);
         found
     }
 
     /// Sends the delayed packets.
     pub(super) fn resume(&mut self) {
-        for (link, packet) in std::mem::take(&mut self.delayed) {
-            self.send(link, packet);
+        for packet in std::mem::take(&mut self.delayed) {
+            self.send(packet);
         }
     }
 
     /// Lets the packet at `from` overtake all before it.
-    pub(super) fn overtake(&mut self, link: Link, from: usize) -> Option<&Packet> {
+    pub(super) fn overtake(&mut self, link: Link, from: usize) -> Option<&Transmission> {
         let queue = self.queues.get_mut(&link)?;
         let packet = queue.remove(from)?;
         queue.push_front(packet);
@@ -138,16 +126,7 @@ impl Net {
         self.queues.get(&link).map_or(0, VecDeque::len)
     }
 
-    /// The oldest snapshot that is on its way from a node.
-    pub(super) fn oldest_snapshot(&self, from: u64) -> Option<u64> {
-        let queued =
-            self.queues.iter().flat_map(|(link, queue)| queue.iter().map(|packet| (*link, packet)));
-        let all = queued.chain(self.delayed.iter().map(|(link, packet)| (*link, packet)));
-        let own = all.filter(|(link, _)| link.0 == from);
-        own.filter_map(|(_, packet)| packet.content.as_ref()).map(|(index, _)| *index).min()
-    }
-
-    pub(super) fn packets(&self, link: Link) -> impl Iterator<Item = &Packet> {
+    pub(super) fn packets(&self, link: Link) -> impl Iterator<Item = &Transmission> {
         self.queues.get(&link).into_iter().flatten()
     }
 }

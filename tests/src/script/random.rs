@@ -11,12 +11,11 @@ use oarlock_raftnode::membership::record::ConfChangeTransition;
 use oarlock_raftnode::membership::{Change, ChangeEntry, Configuration};
 use oarlock_raftnode::testing::witness::text;
 use oarlock_raftnode::{Config, Levels, Role};
+use oarlock_sim::harness::{Job, Write, new_member};
 
-use super::life::Life;
-use super::node::Node;
 use super::shrink::shrink;
 use super::twin::Twins;
-use super::world::{World, member};
+use super::world::World;
 
 /// How many of the last lines a failure shows.
 const SHOWN_LINES: usize = 60;
@@ -100,7 +99,7 @@ fn run(seed: u64, steps: &[u64], detail_from: usize) -> Result<Simulated, (usize
     let mut done = 0;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         for step in steps {
-            simulation.world.trace.detail = done >= detail_from;
+            simulation.world.env.trace.detail = done >= detail_from;
             simulation.rng = Rng::with_seed(step_seed(seed, *step));
             simulation.step();
             done += 1;
@@ -111,9 +110,9 @@ fn run(seed: u64, steps: &[u64], detail_from: usize) -> Result<Simulated, (usize
     let error = match outcome {
         Ok(Ok(())) => {
             simulation.result.trace = simulation.hasher.finish();
-            simulation.result.committed = simulation.world.witness.committed();
-            simulation.result.equal = simulation.world.twins.equal;
-            simulation.result.behind = simulation.world.twins.behind;
+            simulation.result.committed = simulation.world.cluster.witness.committed();
+            simulation.result.equal = simulation.world.env.twins.equal;
+            simulation.result.behind = simulation.world.env.twins.behind;
             return Ok(simulation.result);
         }
         Ok(Err(error)) => error,
@@ -176,7 +175,7 @@ impl Simulation {
         let (election_ticks, pre_vote) = (rng.u32(5..=8), rng.u8(..4) > 0);
         let with_twins = seed.is_multiple_of(3);
         if with_twins {
-            world.twins = Twins::new(election_ticks as usize, pre_vote);
+            world.env.twins = Twins::new(election_ticks as usize, pre_vote);
         }
         world.config = Config::new()
             .election_ticks(election_ticks)
@@ -189,7 +188,7 @@ impl Simulation {
             .max_apply_bytes(1 << rng.u32(5..=12))
             .max_uncommitted_bytes(1 << 12)
             .snapshot_catchup_entries(rng.u64(..4));
-        world.slow_reads = rng.bool();
+        world.env.slow_reads = rng.bool();
         let founders: Vec<u64> = (1..=rng.u64(1..=5)).collect();
         let (highest_id, postpone_one_in) = (founders.len() as u64, rng.u8(1..=3));
         // A separate generator, so that versions do not change the other choices of a seed.
@@ -209,18 +208,18 @@ impl Simulation {
             postpone_one_in,
         };
         if let Err(error) = simulation.world.found(&founders) {
-            simulation.world.witness.violation(error);
+            simulation.world.cluster.witness.violation(error);
         }
         simulation
     }
 
     pub(super) fn note(&mut self, what: String) {
-        self.world.trace.lines.push(format!("-- {what}"));
+        self.world.env.trace.lines.push(format!("-- {what}"));
     }
 
     /// Takes the new lines of the trace, hashes them, and counts their events.
     pub(super) fn drain(&mut self) {
-        for line in self.world.trace.lines.drain(..) {
+        for line in self.world.env.trace.lines.drain(..) {
             line.hash(&mut self.hasher);
             let counts: [(&str, &mut u64); 7] = [
                 (": leader of term", &mut self.result.elections),
@@ -243,21 +242,12 @@ impl Simulation {
 
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.drain();
-        let violations = self.world.witness.take_violations();
-        if !violations.is_empty() {
-            return Err(violations.join("; "));
-        }
-        for id in self.world.running() {
-            let Some(life) = self.world.life(id) else { continue };
-            if !life.core.is_driven() && !life.core.is_removed() {
-                return Err(format!("{id} is in quarantine, and its disk was never lost"));
-            }
-        }
-        Ok(())
+        let violations = self.world.cluster.witness.take_violations();
+        if violations.is_empty() { Ok(()) } else { Err(violations.join("; ")) }
     }
 
     fn some_running(&mut self) -> Option<u64> {
-        let running = self.world.running();
+        let running = self.world.cluster.running();
         self.rng.choice(running)
     }
 
@@ -267,13 +257,8 @@ impl Simulation {
     }
 
     pub(super) fn leader(&self) -> Option<u64> {
-        let leads = |id: &u64| {
-            self.world.life(*id).is_some_and(|life| {
-                life.core.is_driven() && life.core.vitals().role == Role::Leader
-            })
-        };
-        let newest = |id: &u64| self.world.life(*id).map_or(0, |life| life.core.vitals().term);
-        self.world.running().into_iter().filter(leads).max_by_key(newest)
+        let leaders = self.world.cluster.nodes().filter(|node| node.leads());
+        leaders.max_by_key(|node| node.core.vitals().term).map(|node| node.id)
     }
 
     /// Takes one random step. The width of each range is its probability, in thousandths.
@@ -288,18 +273,16 @@ impl Simulation {
             520..640 => {
                 if let Some(id) = self.some_running() {
                     let (count, reported) = (self.rng.usize(1..=4), self.rng.bool());
-                    self.world.step(id, |node, env| {
-                        node.sync(count, env);
-                        if reported {
-                            node.report(false, env);
-                        }
-                    });
+                    self.world.sync(id, count);
+                    if reported {
+                        self.world.report(id, false);
+                    }
                 }
             }
             640..710 => {
                 if let Some(id) = self.some_running() {
                     let together = self.rng.bool();
-                    self.world.step(id, |node, env| node.report(together, env));
+                    self.world.report(id, together);
                 }
                 self.fetch();
             }
@@ -313,9 +296,9 @@ impl Simulation {
             870..885 => {
                 if let Some(id) = self.some_running() {
                     if self.rng.bool() {
-                        self.world.step(id, |node, env| node.read(env));
+                        self.world.read(id);
                     } else {
-                        self.world.step(id, |node, env| node.confirm_leadership(env));
+                        self.world.confirm_leadership(id);
                     }
                 }
             }
@@ -324,9 +307,7 @@ impl Simulation {
             902..917 => {
                 if let Some(id) = self.leader_or_some() {
                     self.note(format!("snapshot {id}"));
-                    if let Some(Err(error)) = self.world.step(id, |node, env| node.snapshot(env)) {
-                        self.world.witness.violation(error);
-                    }
+                    self.world.step(id, |node, cx| node.take_snapshot(cx));
                 }
             }
             917..935 => self.compact(),
@@ -336,13 +317,13 @@ impl Simulation {
             985..989 => self.cut(),
             989..993 => {
                 self.note("heal".into());
-                self.world.net.heal(None);
+                self.world.env.net.heal(None);
             }
             993..996 => {
                 if let (Some(leader), Some(to)) = (self.leader(), self.some_running()) {
                     self.note(format!("transfer {leader} {to}"));
                     // Refused unless `to` votes.
-                    self.world.step(leader, |node, env| drop(node.transfer(to, env)));
+                    let _ = self.world.transfer(leader, to);
                 }
             }
             996..998 => {
@@ -352,16 +333,16 @@ impl Simulation {
             }
             998 => {
                 if let Some(id) = self.some_running() {
-                    self.world.step(id, |node, env| node.publish(&format!("m{id}"), env));
+                    self.world.publish(id, &format!("m{id}"));
                 }
             }
             _ => {
                 // A twin's disk never stalls.
-                if !self.world.twins.are_enabled()
+                if !self.world.env.twins.are_enabled()
                     && let Some(id) = self.some_running()
                 {
                     let stalled = self.rng.bool();
-                    self.world.act(id, |core| core.handle_disk_stall(stalled));
+                    self.world.act(id, |node| node.core.handle_disk_stall(stalled));
                 }
             }
         }
@@ -369,44 +350,46 @@ impl Simulation {
 
     /// Advances a random pending read of a log: makes it, or reports it if it was made.
     fn fetch(&mut self) {
-        let running = self.world.running().into_iter();
-        let read =
-            running.filter(|id| self.world.life(*id).is_some_and(|life| !life.fetches.is_empty()));
-        let Some(id) = self.rng.choice(read.collect::<Vec<_>>()) else { return };
-        let waiting = self.world.life(id).map_or(0, |life| life.fetches.len());
-        if waiting > 0 {
-            self.result.fetches += 1;
-            let place = self.rng.usize(..waiting);
-            self.world.step(id, |node, env| node.fetch(place, env));
-        }
+        let pending = self
+            .world
+            .cluster
+            .nodes()
+            .map(|node| (node.id, node.fetches.len(), node.fetched.len()));
+        let pending: Vec<_> = pending.filter(|(_, unmade, made)| unmade + made > 0).collect();
+        let Some((id, unmade, made)) = self.rng.choice(pending) else { return };
+        self.result.fetches += 1;
+        let place = self.rng.usize(..unmade + made);
+        self.world
+            .step(id, |node, _| Ok(node.make_fetch(place) || node.report_fetch(place - unmade)?));
     }
 
     /// Ticks a node. Nodes with twins never time out, so they sometimes campaign instead.
     fn tick(&mut self, id: u64) {
-        let leads = self.world.life(id).is_some_and(|life| life.core.vitals().role == Role::Leader);
-        if self.world.twins.are_enabled() && !leads && self.rng.u8(..24) == 0 {
+        let leads =
+            self.world.cluster.node(id).is_some_and(|node| node.core.vitals().role == Role::Leader);
+        if self.world.env.twins.are_enabled() && !leads && self.rng.u8(..24) == 0 {
             return self.campaign(id);
         }
-        self.world.step(id, Node::tick);
+        self.world.tick(id);
     }
 
     pub(super) fn campaign(&mut self, id: u64) {
         self.note(format!("campaign {id}"));
-        self.world.step(id, Node::campaign);
+        self.world.campaign(id);
     }
 
     fn deliver(&mut self) {
-        let Some(link) = self.rng.choice(self.world.net.busy()) else { return };
+        let Some(link) = self.rng.choice(self.world.env.net.busy()) else { return };
         if self.rng.u8(..8) == 0 {
-            let place = self.rng.usize(..self.world.net.len(link));
-            self.world.net.overtake(link, place);
+            let place = self.rng.usize(..self.world.env.net.len(link));
+            self.world.env.net.overtake(link, place);
         }
         for _ in 0..self.rng.usize(1..=4) {
             self.world.deliver(link, None);
         }
         if self.installs(link.1) && self.rng.bool() {
             let synced = self.rng.usize(..=2);
-            self.world.step(link.1, |node, env| node.sync(synced, env));
+            self.world.sync(link.1, synced);
             self.cut_power(link.1);
         } else if self.rng.u8(..self.postpone_one_in) > 0 {
             // The messages are written, applied and answered at once.
@@ -415,17 +398,17 @@ impl Simulation {
     }
 
     fn lose(&mut self) {
-        let Some(link) = self.rng.choice(self.world.net.busy()) else { return };
-        self.world.net.lose_one(link, None);
+        let Some(link) = self.rng.choice(self.world.env.net.busy()) else { return };
+        self.world.env.net.lose_one(link, None);
         self.world.report_lost_snapshots();
         if self.rng.bool() {
-            self.world.act(link.0, |core| core.handle_unreachable(link.1));
+            self.world.act(link.0, |node| node.unreachable(link.1));
         }
     }
 
     fn duplicate(&mut self) {
-        let Some(link) = self.rng.choice(self.world.net.busy()) else { return };
-        self.world.net.duplicate(link, None);
+        let Some(link) = self.rng.choice(self.world.env.net.busy()) else { return };
+        self.world.env.net.duplicate(link, None);
     }
 
     fn propose(&mut self) {
@@ -436,26 +419,23 @@ impl Simulation {
                 format!("w{}", self.next_word)
             })
             .collect();
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let vitals = self.world.life(id).map(|life| life.core.vitals());
+        let vitals = self.world.cluster.node(id).map(|node| node.core.vitals());
         let term = vitals.filter(|_| self.rng.u8(..3) == 0).map(|vitals| vitals.term);
-        self.world.step(id, |node, env| node.propose(&words, term, env));
+        self.world.propose(id, &words, term);
     }
 
     fn compact(&mut self) {
         let Some(id) = self.leader_or_some() else { return };
         // Either as the node thread does, or to any index, also one that the core must not go to.
-        let last = self.world.life(id).map_or(0, |life| life.log.last());
+        let last = self.world.cluster.node(id).map_or(0, |node| node.log.last());
         let index = self.rng.bool().then(|| self.rng.u64(..=last));
         self.note(format!("compact {id} {index:?}"));
-        if let Some(Err(error)) = self.world.compact(id, index) {
-            self.world.witness.violation(error);
-        }
+        self.world.compact(id, index);
     }
 
     /// Cuts the power of one node, or of several at once.
     fn crash(&mut self) {
-        let mut running = self.world.running();
+        let mut running = self.world.cluster.running();
         self.rng.shuffle(&mut running);
         let count = if self.rng.u8(..4) == 0 { self.rng.usize(1..=MAX_ID as usize) } else { 1 };
         running.into_iter().take(count).for_each(|id| self.cut_power(id));
@@ -469,8 +449,12 @@ impl Simulation {
         self.result.crashes += 1;
     }
 
+    /// Whether a node is installing a snapshot, from its mark on.
     fn installs(&self, id: u64) -> bool {
-        self.world.life(id).is_some_and(Life::installs)
+        self.world.cluster.node(id).is_some_and(|node| {
+            node.writes.iter().any(Write::installs)
+                || node.jobs.iter().any(|job| matches!(job, Job::Restore(_)))
+        })
     }
 
     /// Starts a node that is down, or a member that was added and has never run.
@@ -505,7 +489,7 @@ impl Simulation {
             .collect();
         for id in older {
             self.world.reads.insert(id, newest);
-            if self.world.life(id).is_some() {
+            if self.world.cluster.node(id).is_some() {
                 self.note(format!("upgrade {id}"));
                 self.world.crash(id, 0);
             }
@@ -514,19 +498,20 @@ impl Simulation {
 
     /// Starts a member that `via` knows and that has never run.
     pub(super) fn join_missing(&mut self, via: u64) -> bool {
-        let Some(life) = self.world.life(via) else { return false };
-        let members = life.core.cluster().members();
-        let missing = members.map(|member| member.id).find(|id| !self.world.nodes.contains_key(id));
+        let Some(node) = self.world.cluster.node(via) else { return false };
+        let members = node.core.cluster().members();
+        let missing =
+            members.map(|member| member.id).find(|id| !self.world.cluster.members.contains_key(id));
         let Some(id) = missing else { return false };
         self.note(format!("join {id} {via}"));
         if let Err(error) = self.world.join(id, via) {
-            self.world.witness.violation(error);
+            self.world.cluster.witness.violation(error);
         }
         true
     }
 
     fn cut(&mut self) {
-        let ids: Vec<u64> = self.world.nodes.keys().copied().collect();
+        let ids: Vec<u64> = self.world.cluster.ids();
         let (Some(one), Some(other)) = (self.rng.choice(&ids), self.rng.choice(&ids)) else {
             return;
         };
@@ -537,19 +522,19 @@ impl Simulation {
         };
         self.note(format!("cut {links:?}"));
         for link in links {
-            self.world.net.cut(link);
+            self.world.env.net.cut(link);
         }
         self.world.report_lost_snapshots();
     }
 
     fn change(&mut self) {
         let Some(on) = self.some_running() else { return };
-        let Some(life) = self.world.life(on) else { return };
-        let configuration = life.core.configuration().clone();
+        let Some(node) = self.world.cluster.node(on) else { return };
+        let configuration = node.core.configuration().clone();
         if configuration.is_joint() && !configuration.auto_leave() {
             self.note(format!("leave-joint {on}"));
             let leave = ChangeEntry::leave_joint();
-            self.world.step(on, |node, env| node.change(leave, env));
+            self.world.change(on, leave);
             return;
         }
         let mut changes: Vec<Change> = Vec::new();
@@ -567,7 +552,7 @@ impl Simulation {
             _ => ChangeEntry::joint(changes, ConfChangeTransition::Auto),
         };
         self.note(format!("{on}: {}", text::change(&change)));
-        self.world.step(on, |node, env| node.change(change, env));
+        self.world.change(on, change);
     }
 
     fn one_change(&mut self, configuration: &Configuration) -> Option<Change> {
@@ -576,11 +561,11 @@ impl Simulation {
         match self.rng.u8(..6) {
             0 | 1 if self.highest_id < MAX_ID => {
                 self.highest_id += 1;
-                Some(Change::AddLearner(member(self.highest_id)))
+                Some(Change::AddLearner(new_member(self.highest_id)))
             }
             2 if self.highest_id < MAX_ID => {
                 self.highest_id += 1;
-                Some(Change::AddVoter(member(self.highest_id)))
+                Some(Change::AddVoter(new_member(self.highest_id)))
             }
             3 | 4 if !learners.is_empty() => self.rng.choice(learners).map(Change::Promote),
             5 if voters.len() > 2 => self.rng.choice(voters).map(Change::Remove),

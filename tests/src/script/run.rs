@@ -5,7 +5,6 @@ use oarlock_raftnode::{Config, SnapshotStore};
 
 use super::command::{Command, Fault, Links, Who};
 use super::net::Link;
-use super::node::Node;
 use super::world::World;
 
 /// A conversation between nodes, one command at a time.
@@ -15,7 +14,9 @@ pub struct Script {
 
 impl std::fmt::Debug for Script {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Script").field("nodes", &self.world.nodes.len()).finish_non_exhaustive()
+        f.debug_struct("Script")
+            .field("nodes", &self.world.cluster.members.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -44,11 +45,11 @@ impl Script {
             world.work();
         }
         let mut output = String::new();
-        for line in world.trace.lines.drain(..) {
+        for line in world.env.trace.lines.drain(..) {
             output += &line;
             output.push('\n');
         }
-        let violations = world.witness.take_violations();
+        let violations = world.cluster.witness.take_violations();
         if violations.is_empty() {
             return Ok(output);
         }
@@ -73,11 +74,11 @@ impl Script {
             Command::Nodes(ids) => world.found(&ids)?,
             Command::Join { id, via } => world.join(id, via)?,
             Command::Auto(on) => world.auto = on,
-            Command::Detail(on) => world.trace.detail = on,
+            Command::Detail(on) => world.env.trace.detail = on,
             Command::Tick { who, ticks } => {
                 for id in self.who(who) {
                     for _ in 0..ticks {
-                        self.world.step(id, Node::tick);
+                        self.world.tick(id);
                     }
                 }
             }
@@ -86,45 +87,28 @@ impl Script {
             Command::Work(Who::All) => world.work(),
             Command::Work(Who::One(id)) => while world.work_on(id) {},
             Command::Elect(id) => {
-                world.trace.mute_roles = true;
+                world.env.trace.mute_roles = true;
                 let elected = world.elect(id);
-                world.trace.mute_roles = false;
+                world.env.trace.mute_roles = false;
                 elected?;
-                let term = world.life(id).map_or(0, |life| life.core.vitals().term);
-                world.trace.say(id, format!("leads term {term}"));
+                let term = world.cluster.node(id).map_or(0, |node| node.core.vitals().term);
+                world.env.trace.say(id, format!("leads term {term}"));
             }
-            Command::Campaign(id) => {
-                world.step(id, Node::campaign);
-            }
+            Command::Campaign(id) => world.campaign(id),
             Command::Transfer { from, to } => {
-                let begun = world.step(from, |node, env| node.transfer(to, env));
-                if let Some(Err(error)) = begun {
-                    world.trace.say(from, format!("does not transfer: {error}"));
+                if let Err(error) = world.transfer(from, to) {
+                    world.env.trace.say(from, format!("does not transfer: {error}"));
                 }
             }
-            Command::Propose { on, words } => {
-                let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                world.step(on, |node, env| node.propose(&words, None, env));
-            }
-            Command::ProposeInTerm { on, term, words } => {
-                let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                world.step(on, |node, env| node.propose(&words, Some(term), env));
-            }
-            Command::Publish { on, name } => {
-                world.step(on, |node, env| node.publish(&name, env));
-            }
-            Command::Change { on, change } => {
-                world.step(on, |node, env| node.change(change, env));
-            }
-            Command::Read(id) => {
-                world.step(id, |node, env| node.read(env));
-            }
-            Command::Confirm(id) => {
-                world.step(id, |node, env| node.confirm_leadership(env));
-            }
+            Command::Propose { on, words } => world.propose(on, &words, None),
+            Command::ProposeInTerm { on, term, words } => world.propose(on, &words, Some(term)),
+            Command::Publish { on, name } => world.publish(on, &name),
+            Command::Change { on, change } => world.change(on, change),
+            Command::Read(id) => world.read(id),
+            Command::Confirm(id) => world.confirm_leadership(id),
             Command::Deliver { links, count, label } => {
                 for link in self.links(links) {
-                    let count = count.min(self.world.net.len(link));
+                    let count = count.min(self.world.env.net.len(link));
                     for _ in 0..count {
                         if !self.world.deliver(link, label.as_deref()) {
                             return Err(format!("nothing like it on {}->{}", link.0, link.1));
@@ -134,55 +118,51 @@ impl Script {
             }
             Command::Drop { links, count, label } => {
                 for link in self.links(links) {
-                    for _ in 0..count.min(self.world.net.len(link)) {
-                        self.world.net.lose_one(link, label.as_deref());
+                    for _ in 0..count.min(self.world.env.net.len(link)) {
+                        self.world.env.net.lose_one(link, label.as_deref());
                     }
                 }
                 self.world.report_lost_snapshots();
             }
             Command::Duplicate { link, label } => {
-                world.net.duplicate(link, label.as_deref()).ok_or("nothing to duplicate")?;
+                world.env.net.duplicate(link, label.as_deref()).ok_or("nothing to duplicate")?;
             }
             Command::Delay { link, label } => {
-                if !world.net.delay(link, label.as_deref()) {
+                if !world.env.net.delay(link, label.as_deref()) {
                     return Err(format!("nothing to delay on {}->{}", link.0, link.1));
                 }
             }
-            Command::Resume => world.net.resume(),
+            Command::Resume => world.env.net.resume(),
             Command::Overtake { link, place } => {
-                world.net.overtake(link, place).ok_or("nothing to overtake with")?;
+                world.env.net.overtake(link, place).ok_or("nothing to overtake with")?;
             }
             Command::Cut(links) => {
                 for link in self.all_links(links) {
-                    self.world.net.cut(link);
+                    self.world.env.net.cut(link);
                 }
                 self.world.report_lost_snapshots();
             }
-            Command::Heal(None) => world.net.heal(None),
+            Command::Heal(None) => world.env.net.heal(None),
             Command::Heal(Some(links)) => {
                 for link in self.all_links(links) {
-                    self.world.net.heal(Some(link));
+                    self.world.env.net.heal(Some(link));
                 }
             }
-            Command::Unreachable { on, peer } => {
-                world.act(on, |core| core.handle_unreachable(peer));
-            }
+            Command::Unreachable { on, peer } => world.act(on, |node| node.unreachable(peer)),
             Command::Persist { who, count } => {
                 for id in self.who(who) {
-                    self.world.step(id, |node, env| {
-                        node.sync(count, env);
-                        node.report(false, env);
-                    });
+                    self.world.sync(id, count);
+                    self.world.report(id, false);
                 }
             }
             Command::Sync { who, count } => {
                 for id in self.who(who) {
-                    self.world.step(id, |node, env| node.sync(count, env));
+                    self.world.sync(id, count);
                 }
             }
             Command::Report { who, together } => {
                 for id in self.who(who) {
-                    self.world.step(id, |node, env| node.report(together, env));
+                    self.world.report(id, together);
                 }
             }
             Command::Apply { who, count } => {
@@ -191,31 +171,29 @@ impl Script {
                 }
             }
             Command::Snapshot(id) => {
-                world.step(id, |node, env| node.snapshot(env)).transpose()?;
+                world.step(id, |node, cx| node.take_snapshot(cx));
             }
             Command::Compact { on, index } => {
-                if let Some(index) = world.compact(on, index).transpose()? {
-                    world.trace.say(on, format!("log begins after {index}"));
+                if let Some(index) = world.compact(on, index) {
+                    world.env.trace.say(on, format!("log begins after {index}"));
                 }
             }
             Command::Stall { on, stalled } => {
-                world.act(on, |core| core.handle_disk_stall(stalled));
+                world.act(on, |node| node.core.handle_disk_stall(stalled))
             }
             Command::Fail { on, what } => {
-                if let Some(node) = world.nodes.get(&on) {
+                if let Some(member) = world.cluster.members.get(&on) {
                     match what {
-                        Fault::Write => node.store.fail_next_append(),
-                        Fault::Sync => node.store.fail_next_sync(),
+                        Fault::Write => member.host.store.fail_next_append(),
+                        Fault::Sync => member.host.store.fail_next_sync(),
                     }
                 }
             }
-            Command::HandOver(id) => match world.step(id, Node::hand_over).flatten() {
-                Some(to) => world.trace.say(id, format!("hands over to {to}")),
-                None => world.trace.say(id, "has nobody to hand over to"),
+            Command::HandOver(id) => match world.hand_over(id) {
+                Some(to) => world.env.trace.say(id, format!("hands over to {to}")),
+                None => world.env.trace.say(id, "has nobody to hand over to"),
             },
-            Command::Stop(id) => {
-                world.step(id, Node::stop);
-            }
+            Command::Stop(id) => world.stop(id),
             Command::Crash { who, kept } => {
                 for id in self.who(who) {
                     self.world.crash(id, kept);
@@ -224,22 +202,22 @@ impl Script {
             Command::Restart(who) => {
                 let ids = match who {
                     Who::One(id) => vec![id],
-                    Who::All => world.nodes.keys().copied().collect(),
+                    Who::All => world.cluster.ids(),
                 };
                 for id in ids {
-                    if self.world.life(id).is_none() {
+                    if self.world.cluster.node(id).is_none() {
                         self.world.start(id, &Boot::Restart);
                     }
                 }
             }
             Command::Wipe(id) => {
-                if let Some(node) = world.nodes.get_mut(&id) {
-                    node.wipe();
+                if let Some(member) = world.cluster.members.get_mut(&id) {
+                    member.wipe();
                 }
             }
             Command::LoseSnapshots(id) => {
-                if let Some(node) = world.nodes.get(&id) {
-                    node.snapshots.purge(u64::MAX).map_err(|error| error.to_string())?;
+                if let Some(member) = world.cluster.members.get(&id) {
+                    member.host.snapshots.purge(u64::MAX).map_err(|error| error.to_string())?;
                 }
             }
             Command::Rescue { id, tail } => world.rescue(id, tail),
@@ -257,7 +235,7 @@ impl Script {
     fn show(&mut self, who: Who, show: fn(&mut World, u64)) {
         let ids = match who {
             Who::One(id) => vec![id],
-            Who::All => self.world.nodes.keys().copied().collect(),
+            Who::All => self.world.cluster.ids(),
         };
         for id in ids {
             show(&mut self.world, id);
@@ -267,13 +245,13 @@ impl Script {
     fn who(&self, who: Who) -> Vec<u64> {
         match who {
             Who::One(id) => vec![id],
-            Who::All => self.world.running(),
+            Who::All => self.world.cluster.running(),
         }
     }
 
     /// The selected links. Of several, only those with packets in flight.
     fn links(&self, links: Links) -> Vec<Link> {
-        let busy = self.world.net.busy();
+        let busy = self.world.env.net.busy();
         match links {
             Links::One(link) => vec![link],
             Links::Of(id) => busy.into_iter().filter(|link| link.0 == id || link.1 == id).collect(),
@@ -283,21 +261,12 @@ impl Script {
 
     /// The selected links, with or without packets.
     fn all_links(&self, links: Links) -> Vec<Link> {
-        let ids: Vec<u64> = self.world.nodes.keys().copied().collect();
+        let ids: Vec<u64> = self.world.cluster.ids();
         let pairs = |id: u64| ids.iter().flat_map(move |other| [(id, *other), (*other, id)]);
         match links {
             Links::One(link) => vec![link],
             Links::Of(id) => pairs(id).filter(|link| link.0 != link.1).collect(),
             Links::All => ids.iter().flat_map(|id| pairs(*id)).collect(),
-        }
-    }
-}
-
-impl World {
-    /// Reports lost snapshots to their senders (O10).
-    pub(super) fn report_lost_snapshots(&mut self) {
-        while let Some((from, to)) = self.net.lost_snapshots.pop() {
-            self.snapshot_sent(from, to, false);
         }
     }
 }

@@ -18,7 +18,7 @@ use oarlock_raftnode::raft::storage::MemStorage;
 use oarlock_raftnode::raft::{Config, RawNode, StateRole};
 use oarlock_raftnode::{Role, Vitals, convert};
 
-use super::life::Life;
+use super::node::Node;
 
 struct Twin {
     raw: RawNode<MemStorage>,
@@ -42,9 +42,9 @@ pub(super) struct Twins {
 
 impl Twin {
     /// Starts a twin as a follower, from the core's log in memory and from `state`.
-    fn of(config: &Config, life: &Life, state: HardState) -> Result<Self, String> {
+    fn of(config: &Config, node: &Node, state: HardState) -> Result<Self, String> {
         let store = MemStorage::new();
-        let (index, term) = life.log.before();
+        let (index, term) = node.log.before();
         let mut log = store.wl();
         if index > 0 {
             let mut snapshot = Snapshot::default();
@@ -52,11 +52,11 @@ impl Twin {
             (metadata.index, metadata.term) = (index, term);
             log.apply_snapshot(snapshot).map_err(|error| error.to_string())?;
         }
-        log.append(&life.log.from(0)).map_err(|error| error.to_string())?;
-        log.set_conf_state(life.core.conf_state());
+        log.append(&node.log.from(0)).map_err(|error| error.to_string())?;
+        log.set_conf_state(node.core.conf_state());
         log.set_hardstate(state);
         drop(log);
-        let config = Config { applied: life.core.applied(), ..config.clone() };
+        let config = Config { applied: node.core.applied(), ..config.clone() };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&config, store.clone(), &logger);
         Ok(Self { raw: raw.map_err(|error| error.to_string())?, store, commit_at_conf_change: 0 })
@@ -122,21 +122,22 @@ impl Twins {
     }
 
     /// A core has started.
-    pub(super) fn started(&mut self, id: u64, life: &Life) {
-        let status = life.core.status();
+    pub(super) fn started(&mut self, node: &Node) {
+        let status = node.core.status();
         let state = HardState {
             term: status.term,
             vote: status.vote,
             commit: status.commit,
             ..HardState::default()
         };
-        self.begin(id, life, state);
+        self.begin(node, state);
     }
 
-    fn begin(&mut self, id: u64, life: &Life, state: HardState) {
+    fn begin(&mut self, node: &Node, state: HardState) {
+        let id = node.id;
         let Some(config) = &self.config else { return };
         let config = Config { id, ..config.clone() };
-        let twin = Twin::of(&config, life, state).unwrap_or_else(|error| panic!("{id}: {error}"));
+        let twin = Twin::of(&config, node, state).unwrap_or_else(|error| panic!("{id}: {error}"));
         self.twins.insert(id, twin);
         self.run(id);
     }
@@ -162,14 +163,15 @@ impl Twins {
     }
 
     /// A core has taken a message.
-    pub(super) fn stepped(&mut self, id: u64, life: &Life, message: Message) {
+    pub(super) fn stepped(&mut self, node: &Node, message: Message) {
+        let id = node.id;
         let Some(twin) = self.twins.get(&id) else { return };
         let raft = &twin.raw.raft;
-        if raft.state == StateRole::Leader && life.core.vitals().role != Role::Leader {
+        if raft.state == StateRole::Leader && node.core.vitals().role != Role::Leader {
             // This message deposed the core. raft-rs tells the next leader its commit index, and the twin's may be
             // higher, so the two would diverge. The twin therefore restarts with the core's commit index.
-            let (term, vote, commit) = (raft.term, raft.vote, life.commit);
-            self.begin(id, life, HardState { term, vote, commit, ..HardState::default() });
+            let (term, vote, commit) = (raft.term, raft.vote, node.observed_commit);
+            self.begin(node, HardState { term, vote, commit, ..HardState::default() });
         }
         self.act(id, |raw| drop(raw.step(message))); // the core ignores these errors too
     }
@@ -231,26 +233,27 @@ impl Twins {
     }
 
     /// Compares a core with its twin. The error describes a forbidden difference.
-    pub(super) fn compare(&mut self, id: u64, life: &Life) -> Result<(), String> {
-        if !life.core.is_driven() {
+    pub(super) fn compare(&mut self, node: &Node) -> Result<(), String> {
+        let id = node.id;
+        if !node.core.is_driven() {
             self.ended(id);
         }
         let Some(twin) = self.twins.get(&id) else { return Ok(()) };
         let raft = &twin.raw.raft;
-        let vitals = life.core.vitals();
+        let vitals = node.core.vitals();
         let matched: BTreeMap<u64, u64> = match raft.state {
             StateRole::Leader => raft.prs().iter().map(|(id, held)| (*id, held.matched)).collect(),
             _ => BTreeMap::new(),
         };
         let mut peers = matched;
         peers.remove(&id);
-        let last = life.core.log_bounds().1;
-        let ours = (vitals.term, vitals.role, vitals.leader, last, life.core.matched_peers());
+        let last = node.core.log_bounds().1;
+        let ours = (vitals.term, vitals.role, vitals.leader, last, node.core.matched_peers());
         let log = &raft.raft_log;
         let theirs = (raft.term, raft.state.into(), raft.leader_id, log.last_index(), peers);
         if ours != theirs {
             return Err(format!(
-                "{id}: term, role, leader, last index and what followers hold are {ours:?}, \
+                "term, role, leader, last index and what followers hold are {ours:?}, \
                  in a synchronous loop {theirs:?}"
             ));
         }
@@ -259,10 +262,10 @@ impl Twins {
         let in_this_term = log.term(theirs).is_ok_and(|term| term == raft.term);
         let after_conf_change = theirs > twin.commit_at_conf_change;
         let leads = vitals.role == Role::Leader;
-        let idle = life.writes.is_empty() && life.unreported.is_empty();
+        let idle = node.unreported().next().is_none();
         let must_be_equal = !leads || (idle && in_this_term && after_conf_change);
         if ours > theirs || (must_be_equal && ours != theirs) {
-            return Err(format!("{id} has committed {ours}, a synchronous loop {theirs}"));
+            return Err(format!("has committed {ours}, a synchronous loop {theirs}"));
         }
         self.equal += u64::from(leads && must_be_equal);
         self.behind += u64::from(ours < theirs);

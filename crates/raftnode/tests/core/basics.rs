@@ -22,7 +22,7 @@ fn a_leader_replicates_and_everybody_applies() {
     for id in 1..=3 {
         sim.tick(1);
         sim.settle();
-        assert_eq!(sim.node(id).lines, ["a", "b"], "node {id}");
+        assert_eq!(sim.lines(id), ["a", "b"], "node {id}");
     }
 }
 
@@ -41,9 +41,9 @@ fn a_deposed_leader_s_tail_gives_way_and_is_handed_to_the_new_leader() {
         sim.settle();
     }
     for id in 1..=3 {
-        assert_eq!(sim.node(id).lines, ["kept", "late"], "node {id}");
+        assert_eq!(sim.lines(id), ["kept", "late"], "node {id}");
     }
-    assert!(sim.node(1).refused.is_empty());
+    assert!(sim.reports(1).refused.is_empty());
 }
 
 /// O7, O16: a follower's messages wait for its sync.
@@ -52,9 +52,7 @@ fn a_follower_answers_only_when_its_entries_are_durable() {
     let mut sim = elected(3);
     sim.net.clear();
     sim.propose(1, "a");
-    for (from, to, packet) in std::mem::take(&mut sim.net) {
-        sim.deliver(from, to, packet);
-    }
+    sim.deliver_all();
     assert!(sim.net.is_empty(), "it spoke before it wrote: {:?}", sim.net);
     sim.write(2);
     assert!(sim.net.is_empty(), "it spoke before it synced: {:?}", sim.net);
@@ -66,22 +64,19 @@ fn a_follower_answers_only_when_its_entries_are_durable() {
 #[test]
 fn a_leader_sends_before_it_writes_and_applies_after() {
     let mut sim = elected(3);
-    let before = sim.node(1).lines.len();
+    let before = sim.lines(1).len();
     sim.propose(1, "a");
     assert!(sim.net.iter().any(|(from, _, _)| *from == 1), "it waited for its own disk");
     for _ in 0..6 {
-        for (from, to, packet) in std::mem::take(&mut sim.net) {
-            sim.deliver(from, to, packet);
-        }
+        sim.deliver_all();
         for follower in [2, 3] {
-            while sim.write(follower) {}
-            sim.sync(follower);
+            sim.persist(follower);
         }
     }
     while sim.apply(1) {}
-    assert_eq!(sim.node(1).lines.len(), before, "applied what its own disk does not hold");
+    assert_eq!(sim.lines(1).len(), before, "applied what its own disk does not hold");
     sim.settle();
-    assert_eq!(sim.node(1).lines.len(), before + 1);
+    assert_eq!(sim.lines(1).len(), before + 1);
 }
 
 /// O15: the only voter wins its election alone, so its term may not be durable when it has its first message for a
@@ -99,16 +94,16 @@ fn a_lone_voter_s_first_messages_wait_for_its_term() {
     sim.crash(1, 0);
     while sim.apply(1) {}
     sim.settle();
-    sim.nodes.get_mut(&1).expect("it").early.clear();
+    sim.node_mut(1).process.early.clear();
     sim.core(1).handle_campaign();
     sim.poll(1);
     assert_eq!(sim.node(1).core.vitals().role, Role::Leader);
-    assert!(sim.node(1).early.is_empty(), "it spoke in a term that a crash could still undo");
+    assert!(sim.reports(1).early.is_empty(), "it spoke in a term that a crash could still undo");
     sim.settle();
     sim.propose(1, "a");
-    assert!(!sim.node(1).early.is_empty(), "with a durable term it need not wait");
+    assert!(!sim.reports(1).early.is_empty(), "with a durable term it need not wait");
     sim.settle();
-    assert_eq!(sim.node(JOINER).lines, ["a"]);
+    assert_eq!(sim.lines(JOINER), ["a"]);
 }
 
 #[test]
@@ -120,20 +115,20 @@ fn a_lone_voter_elects_itself_with_the_first_tick() {
     assert_eq!(sim.leader(), Some(1));
     sim.propose(1, "a");
     sim.settle();
-    assert_eq!(sim.node(1).lines, ["a"]);
+    assert_eq!(sim.lines(1), ["a"]);
 }
 
 #[test]
 fn a_follower_forwards_once_and_learns_the_place() {
     let mut sim = elected(3);
     sim.propose(2, "a");
-    assert_eq!(sim.node(2).forwards, 1);
+    assert_eq!(sim.reports(2).forwards, 1);
     sim.settle();
     sim.tick(1);
     sim.settle();
-    assert_eq!(sim.node(2).lines, ["a"]);
-    assert_eq!(sim.node(2).forwards, 1);
-    assert!(sim.node(2).refused.is_empty());
+    assert_eq!(sim.lines(2), ["a"]);
+    assert_eq!(sim.reports(2).forwards, 1);
+    assert!(sim.reports(2).refused.is_empty());
 }
 
 /// O22: the network may duplicate a forwarded proposal. It is appended once, and applied once even if it is appended
@@ -156,7 +151,7 @@ fn a_doubled_forward_takes_effect_once() {
     sim.tick(3);
     sim.settle();
     for id in 1..=3 {
-        assert_eq!(sim.node(id).lines, ["a"], "node {id}");
+        assert_eq!(sim.lines(id), ["a"], "node {id}");
     }
 }
 
@@ -178,11 +173,11 @@ fn a_change_doubled_while_it_waits_is_answered_once() {
     sim.tick(1);
     sim.settle();
     assert!(
-        matches!(sim.node(2).changed[..], [(of, Ok(()))] if of == id),
+        matches!(sim.reports(2).changed[..], [(of, Ok(()))] if of == id),
         "{:?}",
-        sim.node(2).changed
+        sim.reports(2).changed
     );
-    assert!(sim.node(2).refused.is_empty());
+    assert!(sim.reports(2).refused.is_empty());
 }
 
 #[test]
@@ -193,7 +188,7 @@ fn a_refusal_after_an_acceptance_is_not_believed() {
     let (term, reason) = (sim.node(2).core.vitals().term, ForwardRefusal::Busy);
     sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
     sim.settle();
-    assert!(sim.node(2).refused.is_empty());
+    assert!(sim.reports(2).refused.is_empty());
 }
 
 /// O22, O29: the next leader appends a proposal that was lost with the previous one. A late copy of the first forward
@@ -209,9 +204,9 @@ fn what_was_forwarded_to_a_leader_that_died_is_handed_to_the_next() {
         sim.tick(3);
         sim.settle();
     }
-    assert!(sim.node(2).refused.is_empty());
+    assert!(sim.reports(2).refused.is_empty());
     for id in 2..=3 {
-        assert_eq!(sim.node(id).lines, ["a"], "node {id}");
+        assert_eq!(sim.lines(id), ["a"], "node {id}");
     }
     let last = sim.core(3).log_bounds().1;
     sim.deliver(from, 3, packet);
@@ -236,14 +231,14 @@ fn what_a_deposed_leader_refuses_is_handed_to_the_next() {
             sim.deliver(from, to, packet);
         }
     }
-    assert_eq!(sim.node(2).forwards, 1, "not again to whom has refused");
-    assert!(sim.node(2).refused.is_empty());
+    assert_eq!(sim.reports(2).forwards, 1, "not again to whom has refused");
+    assert!(sim.reports(2).refused.is_empty());
     for _ in 0..3 {
         sim.tick(3);
         sim.settle();
     }
-    assert_eq!(sim.node(2).forwards, 2);
-    assert_eq!(sim.node(2).lines, ["a"]);
+    assert_eq!(sim.reports(2).forwards, 2);
+    assert_eq!(sim.lines(2), ["a"]);
 }
 
 #[test]
@@ -251,12 +246,12 @@ fn proposals_wait_for_a_leader() {
     let mut sim = Sim::new(3, 1);
     sim.settle();
     sim.propose(2, "early");
-    assert!(sim.node(2).refused.is_empty());
+    assert!(sim.reports(2).refused.is_empty());
     sim.elect(3);
     sim.settle();
     sim.tick(3);
     sim.settle();
-    assert_eq!(sim.node(2).lines, ["early"]);
+    assert_eq!(sim.lines(2), ["early"]);
 }
 
 #[test]
@@ -282,7 +277,7 @@ fn a_joiner_learns_is_promoted_and_removed() {
         sim.tick(1);
         sim.settle();
     }
-    assert_eq!(sim.node(JOINER).lines, ["a"]);
+    assert_eq!(sim.lines(JOINER), ["a"]);
     assert!(!sim.node(JOINER).core.configuration().voters().contains(&JOINER));
     sim.change(1, ChangeEntry::new(Change::Promote(JOINER)));
     sim.settle();
@@ -291,9 +286,9 @@ fn a_joiner_learns_is_promoted_and_removed() {
     assert!(sim.node(JOINER).core.configuration().voters().contains(&JOINER));
     sim.change(1, ChangeEntry::new(Change::Remove(JOINER)));
     sim.settle();
-    assert!(sim.node(JOINER).removed, "O19");
-    assert!(sim.node(1).changed.iter().all(|(_, result)| result.is_ok()));
-    assert_eq!(sim.node(1).changed.len(), 3);
+    assert!(sim.reports(JOINER).removed, "O19");
+    assert!(sim.reports(1).changed.iter().all(|(_, result)| result.is_ok()));
+    assert_eq!(sim.reports(1).changed.len(), 3);
 }
 
 #[test]
@@ -301,9 +296,9 @@ fn two_changes_at_once_one_of_them_waits_or_is_refused_as_pending() {
     let mut sim = elected(3);
     let first = sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     let second = sim.change(1, ChangeEntry::new(Change::Remove(3)));
-    assert_eq!(sim.node(1).refused, [(second, ProposeError::ConfChangePending)]);
+    assert_eq!(sim.reports(1).refused, [(second, ProposeError::ConfChangePending)]);
     sim.settle();
-    let (id, result) = &sim.node(1).changed[0];
+    let (id, result) = &sim.reports(1).changed[0];
     assert_eq!((*id, result.is_ok()), (first, true));
     assert!(sim.core(1).cluster().member(3).is_some(), "it had no effect");
 }
@@ -313,12 +308,11 @@ fn two_changes_at_once_one_of_them_waits_or_is_refused_as_pending() {
 fn a_change_right_after_a_committed_one_is_not_refused() {
     let mut sim = elected(1);
     sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
-    while sim.write(1) {}
-    sim.sync(1);
+    sim.persist(1);
     let second = sim.change(1, ChangeEntry::new(Change::Remove(JOINER)));
     sim.settle();
-    assert!(sim.node(1).refused.is_empty());
-    assert!(sim.node(1).changed.iter().any(|(id, result)| *id == second && result.is_ok()));
+    assert!(sim.reports(1).refused.is_empty());
+    assert!(sim.reports(1).changed.iter().any(|(id, result)| *id == second && result.is_ok()));
 }
 
 #[test]
@@ -328,7 +322,7 @@ fn a_change_that_makes_no_sense_is_refused_on_every_member_alike() {
     sim.settle();
     sim.tick(1);
     sim.settle();
-    let (_, result) = &sim.node(2).changed[0];
+    let (_, result) = &sim.reports(2).changed[0];
     assert!(
         matches!(result, Err(ChangeMembersError::Refused(ChangeError::NotLearner { id: 3 }))),
         "{result:?}"
@@ -336,7 +330,7 @@ fn a_change_that_makes_no_sense_is_refused_on_every_member_alike() {
     // The refused change does not block the next one.
     sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
     sim.settle();
-    assert!(sim.node(1).changed.iter().all(|(_, result)| result.is_ok()));
+    assert!(sim.reports(1).changed.iter().all(|(_, result)| result.is_ok()));
 }
 
 #[test]
@@ -349,18 +343,20 @@ fn a_joint_change_is_answered_when_it_is_left_again() {
         let packets = std::mem::take(&mut sim.net);
         packets.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
         for id in [1, 2, 3] {
-            while sim.write(id) {}
-            sim.sync(id);
+            sim.persist(id);
             sim.apply(id);
         }
         let joint = sim.node(1).core.configuration().is_joint();
         was_joint |= joint;
-        assert!(!joint || sim.node(1).changed.is_empty(), "answered while the change is half made");
+        assert!(
+            !joint || sim.reports(1).changed.is_empty(),
+            "answered while the change is half made"
+        );
     }
     assert!(was_joint);
     sim.settle();
-    assert_eq!(sim.node(1).changed.len(), 1);
-    assert_eq!(sim.node(1).changed[0].0, id);
+    assert_eq!(sim.reports(1).changed.len(), 1);
+    assert_eq!(sim.reports(1).changed[0].0, id);
     assert!(!sim.node(1).core.configuration().is_joint());
     sim.tick(1);
     sim.settle();
@@ -388,8 +384,7 @@ fn what_a_follower_says_waits_until_a_conf_change_is_applied() {
             sim.deliver(from, to, packet);
         }
     }
-    while sim.write(2) {}
-    sim.sync(2);
+    sim.persist(2);
     assert!(!sim.net.iter().any(|(from, ..)| *from == 2), "it spoke first: {:?}", sim.net);
     sim.apply(2);
     assert!(sim.net.iter().any(|(from, ..)| *from == 2));
@@ -443,13 +438,13 @@ fn a_lone_voter_whose_disk_stalls_refuses_and_stays() {
     sim.core(1).handle_disk_stall(true);
     let id = sim.propose(1, "a");
     assert!(
-        matches!(&sim.node(1).refused[..], [(refused, ProposeError::Busy(_))] if *refused == id)
+        matches!(&sim.reports(1).refused[..], [(refused, ProposeError::Busy(_))] if *refused == id)
     );
     assert_eq!(sim.leader(), Some(1));
     sim.core(1).handle_disk_stall(false);
     sim.propose(1, "b");
     sim.settle();
-    assert_eq!(sim.node(1).lines, ["b"]);
+    assert_eq!(sim.lines(1), ["b"]);
 }
 
 /// A wiped disk under the old id: raft-rs would panic on the leader's first heartbeat.
@@ -463,12 +458,13 @@ fn a_node_whose_log_was_lost_goes_into_quarantine() {
     sim.tick(1);
     sim.settle();
     let new = oarlock_raftnode::bootstrap::Boot::New { id: 3, cluster: sim.founders.clone() };
-    sim.boot(3, Default::default(), Default::default(), &new);
+    sim.member(3).wipe();
+    sim.boot(3, &new);
     for _ in 0..3 {
         sim.tick(1);
         sim.settle();
     }
-    assert!(sim.node(3).quarantined);
+    assert!(sim.reports(3).quarantined);
     let quarantine = sim.node(3).core.status().quarantined.expect("it says so");
     assert!(quarantine.commit > quarantine.last_index);
     let mut vote =
@@ -480,7 +476,7 @@ fn a_node_whose_log_was_lost_goes_into_quarantine() {
     );
     sim.propose(1, "go on");
     sim.settle();
-    assert_eq!(sim.node(1).lines.last().map(String::as_str), Some("go on"));
+    assert_eq!(sim.lines(1).last().map(String::as_str), Some("go on"));
 }
 
 #[test]
@@ -509,7 +505,7 @@ fn the_same_seed_gives_the_same_election() {
             }
             sim.settle();
         }
-        sim.nodes.values().map(|node| node.roles.clone()).collect::<Vec<_>>()
+        sim.cluster.nodes().map(|node| node.process.roles.clone()).collect::<Vec<_>>()
     };
     assert_eq!(run(11), run(11));
     let different = (0..20).map(run).collect::<Vec<_>>();
@@ -544,8 +540,7 @@ fn what_is_committed_is_not_handed_on_again_wherever_it_stands() {
                 }
             }
             for id in 1..=3 {
-                while sim.write(id) {}
-                sim.sync(id);
+                sim.persist(id);
                 while sim.apply(id) {}
             }
         }
@@ -561,14 +556,14 @@ fn what_is_committed_is_not_handed_on_again_wherever_it_stands() {
         sim.tick(2);
         run_without_replies(&mut sim);
     }
-    assert_eq!(sim.node(1).lines, ["first", "second"], "both were handed on when they were lost");
-    assert_eq!(sim.node(1).forwards, 2);
+    assert_eq!(sim.lines(1), ["first", "second"], "both were handed on when they were lost");
+    assert_eq!(sim.reports(1).forwards, 2);
     sim.elect(3);
     sim.propose(3, "third");
     for _ in 0..3 {
         sim.tick(3);
         sim.settle();
     }
-    assert_eq!(sim.node(1).lines, ["first", "second", "third"]);
-    assert_eq!(sim.node(1).forwards, 2, "and nothing after a later term was committed");
+    assert_eq!(sim.lines(1), ["first", "second", "third"]);
+    assert_eq!(sim.reports(1).forwards, 2, "and nothing after a later term was committed");
 }

@@ -57,8 +57,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
                             let _ = sim.core(2).handle_message(from, *message);
                             if sim.node(2).core.vitals().commit < vitals.commit {
                                 sim.poll(2);
-                                while sim.write(2) {}
-                                sim.sync(2);
+                                sim.persist(2);
                             }
                         }
                         packet => sim.deliver(from, to, packet),

@@ -9,8 +9,7 @@ use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::membership::{Change, ChangeEntry};
 use oarlock_raftnode::raft::eraftpb::{Entry, MessageType};
 use oarlock_raftnode::{
-    Applied, Config, Fetch, LogError, LogReader, LogStore, NodeEnd, NodeError, Pending,
-    ProposeError, Role,
+    Applied, Config, Fetch, LogError, LogReader, NodeEnd, NodeError, Pending, ProposeError, Role,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -41,12 +40,10 @@ fn behind(count: u64, away: &[u64]) -> Sim {
 /// Does all work except reads, until `until` returns a value.
 fn without_reads<T>(sim: &mut Sim, mut until: impl FnMut(&mut Sim) -> Option<T>) -> Option<T> {
     for _ in 0..100 {
-        for id in sim.nodes.keys().copied().collect::<Vec<_>>() {
+        for id in sim.cluster.running() {
             while sim.write(id) || sim.sync(id) || sim.apply(id) {}
         }
-        for (from, to, packet) in std::mem::take(&mut sim.net) {
-            sim.deliver(from, to, packet);
-        }
+        sim.deliver_all();
         if let Some(found) = until(sim) {
             return Some(found);
         }
@@ -56,7 +53,7 @@ fn without_reads<T>(sim: &mut Sim, mut until: impl FnMut(&mut Sim) -> Option<T>)
 
 fn first_fetch(sim: &mut Sim) -> Fetch {
     let fetch = |sim: &mut Sim| {
-        let fetches = &mut sim.nodes.get_mut(&1).expect("a node").fetches;
+        let fetches = &mut sim.node_mut(1).fetches;
         let at = fetches.iter().position(|fetch| !fetch.is_to_apply())?;
         fetches.remove(at)
     };
@@ -64,7 +61,7 @@ fn first_fetch(sim: &mut Sim) -> Fetch {
 }
 
 fn read(sim: &Sim, fetch: &Fetch) -> Result<Vec<Entry>, LogError> {
-    fetch.read(&*sim.node(1).store.reader())
+    sim.node(1).read_log(fetch)
 }
 
 fn answer(sim: &mut Sim, fetch: Fetch, entries: Result<Vec<Entry>, LogError>) {
@@ -72,7 +69,7 @@ fn answer(sim: &mut Sim, fetch: Fetch, entries: Result<Vec<Entry>, LogError>) {
     sim.poll(1);
 }
 
-/// The receiver and the first index of each append from member 1 that is in flight.
+/// The receiver and the first index of each append from member 1 that is in flight, by receiver.
 fn appends(sim: &Sim) -> Vec<(u64, u64)> {
     let append = |packet: &Packet| match packet {
         Packet::Raft(message) if message.get_msg_type() == MessageType::MsgAppend => {
@@ -81,7 +78,10 @@ fn appends(sim: &Sim) -> Vec<(u64, u64)> {
         _ => None,
     };
     let sent = sim.net.iter().filter(|(from, _, _)| *from == 1);
-    sent.filter_map(|(_, to, packet)| Some((*to, append(packet)?))).collect()
+    let mut appends: Vec<_> =
+        sent.filter_map(|(_, to, packet)| Some((*to, append(packet)?))).collect();
+    appends.sort_by_key(|(to, _)| *to);
+    appends
 }
 
 /// Checks that every member ends up with `MANY + extra` lines.
@@ -92,8 +92,8 @@ fn assert_all_applied(sim: &mut Sim, extra: usize) {
         sim.tick(leader);
     }
     sim.settle();
-    for (id, node) in &sim.nodes {
-        assert_eq!(node.lines.len(), MANY + extra, "node {id}");
+    for id in sim.cluster.running() {
+        assert_eq!(sim.lines(id).len(), MANY + extra, "node {id}");
     }
 }
 
@@ -176,7 +176,7 @@ fn what_was_read_before_it_was_overwritten_is_not_sent() {
         sim.settle();
     }
     sim.elect(1);
-    assert!(sim.node(1).lines.iter().any(|line| line.starts_with("kept")), "it follows");
+    assert!(sim.lines(1).iter().any(|line| line.starts_with("kept")), "it follows");
 
     sim.cut.clear();
     sim.tick(1);
@@ -188,8 +188,8 @@ fn what_was_read_before_it_was_overwritten_is_not_sent() {
         sim.settle();
         sim.tick(1);
     }
-    for (id, node) in &sim.nodes {
-        assert_eq!(node.lines, sim.node(1).lines, "node {id}");
+    for id in sim.cluster.running() {
+        assert_eq!(sim.lines(id), sim.lines(1), "node {id}");
     }
 }
 
@@ -270,10 +270,9 @@ fn restarted() -> Sim {
 fn what_is_to_be_applied_is_read_a_piece_at_a_time() {
     let mut sim = restarted();
     let (mut pieces, mut next) = (0, 1);
-    while sim.node(1).lines.len() < MANY {
+    while sim.lines(1).len() < MANY {
         assert_eq!(sim.node(1).fetches.len(), 1, "after {next}");
-        let fetch = sim.nodes.get_mut(&1).and_then(|node| node.fetches.pop_front());
-        let fetch = fetch.expect("counted");
+        let fetch = sim.node_mut(1).fetches.pop_front().expect("counted");
         assert!(fetch.is_to_apply());
         assert_eq!(fetch.range().start, next);
         sim.tick(1);
@@ -289,14 +288,13 @@ fn what_is_to_be_applied_is_read_a_piece_at_a_time() {
     sim.elect(1);
     sim.propose(1, "more");
     sim.settle();
-    assert_eq!(sim.node(1).lines.len(), MANY + 1);
+    assert_eq!(sim.lines(1).len(), MANY + 1);
 }
 
 #[test]
 fn nothing_is_read_for_apply_while_it_is_held() {
     let mut sim = restarted();
-    let fetch = sim.nodes.get_mut(&1).and_then(|node| node.fetches.pop_front());
-    let fetch = fetch.expect("something is to be read");
+    let fetch = sim.node_mut(1).fetches.pop_front().expect("something is to be read");
     let entries = read(&sim, &fetch);
     let core = sim.core(1);
     core.hold_apply(true);

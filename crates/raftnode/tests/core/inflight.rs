@@ -172,12 +172,12 @@ impl SlowFollower {
     fn catches_up_within(&mut self, ticks: u32) {
         for _ in 0..ticks {
             self.arrive_all();
-            if self.sim.node(3).lines.len() == self.proposed {
+            if self.sim.lines(3).len() == self.proposed {
                 return;
             }
             self.tick();
         }
-        let (have, peer) = (self.sim.node(3).lines.len(), self.peer());
+        let (have, peer) = (self.sim.lines(3).len(), self.peer());
         panic!("seed {}: it has {have} of {}: {peer:?}", self.seed, self.proposed);
     }
 }
@@ -188,7 +188,7 @@ fn what_is_under_way_to_a_slow_follower_is_bounded_in_bytes() {
     for _ in 0..40 {
         slow.propose(1, ENTRY_LEN);
     }
-    assert_eq!(slow.sim.node(2).lines.len(), 40, "the others do not wait for it");
+    assert_eq!(slow.sim.lines(2).len(), 40, "the others do not wait for it");
     assert!(slow.bytes() >= BUDGET, "the budget is not used: {} bytes", slow.bytes());
     let peer = slow.peer().expect("a follower");
     let messages = slow.lane.iter().filter(|message| !message.entries.is_empty()).count();
@@ -204,7 +204,7 @@ fn what_is_under_way_to_a_slow_follower_is_bounded_in_bytes() {
 fn many_proposals_at_once_keep_the_bound() {
     let mut slow = SlowFollower::new(2, small);
     slow.propose(100, ENTRY_LEN);
-    assert_eq!(slow.sim.node(2).lines.len(), 100);
+    assert_eq!(slow.sim.lines(2).len(), 100);
     assert!(slow.bytes() >= BUDGET);
     slow.catches_up_within(1);
 }
@@ -267,7 +267,7 @@ fn answered_heartbeats_do_not_let_more_through() {
         assert!(slow.bytes() < 2 * before, "seed {seed}: {} bytes", slow.bytes());
         let peer = slow.peer().expect("a follower");
         assert_eq!(peer.inflight_bytes, slow.bytes(), "seed {seed}");
-        assert_eq!(slow.sim.node(2).lines.len(), 100);
+        assert_eq!(slow.sim.lines(2).len(), 100);
         slow.catches_up_within(2);
     }
 }
@@ -293,7 +293,7 @@ fn a_probe_takes_its_entries_along_once() {
             slow.tick();
         }
         slow.arrive_all();
-        assert_eq!(slow.sim.node(3).lines.len(), 10, "seed {seed}: it waits for a heartbeat");
+        assert_eq!(slow.sim.lines(3).len(), 10, "seed {seed}: it waits for a heartbeat");
     }
 }
 

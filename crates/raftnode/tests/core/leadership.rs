@@ -25,7 +25,7 @@ fn leadership_is_not_offered_to_a_member_that_does_not_answer() {
     assert_eq!(sim.core(1).handle_transfer(3), Err(TransferError::Unreachable { to: 3 }));
     sim.propose(1, "a");
     sim.settle();
-    assert_eq!(sim.node(1).lines, ["a"], "writes are stopped");
+    assert_eq!(sim.lines(1), ["a"], "writes are stopped");
     assert_eq!(sim.core(1).handle_transfer(2), Ok(()));
     sim.settle();
     assert_eq!(sim.node(2).core.vitals().role, Role::Leader);
@@ -51,16 +51,16 @@ fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
         }
     };
     timeouts(&mut sim, 4, true);
-    assert_eq!(sim.node(1).stuck, [], "too early");
+    assert_eq!(sim.reports(1).stuck, [], "too early");
     timeouts(&mut sim, 2, true);
     let since = Duration::from_secs(5);
-    assert_eq!(sim.node(1).stuck, [(3, Some(since))], "nobody is told");
+    assert_eq!(sim.reports(1).stuck, [(3, Some(since))], "nobody is told");
     let stuck = |sim: &Sim| -> Vec<bool> {
         sim.node(1).core.status().peers.iter().map(|peer| peer.stuck_ms >= 5000).collect()
     };
     assert_eq!(stuck(&sim), [false, false, true]);
     timeouts(&mut sim, 2, false);
-    assert_eq!(sim.node(1).stuck, [(3, Some(since)), (3, None)]);
+    assert_eq!(sim.reports(1).stuck, [(3, Some(since)), (3, None)]);
     assert_eq!(stuck(&sim), [false; 3]);
 }
 
@@ -68,13 +68,13 @@ fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
 #[test]
 fn the_same_leader_elected_again_is_a_change_of_leader() {
     let mut sim = elected(3);
-    assert_eq!(sim.node(1).leader_changes, 1);
+    assert_eq!(sim.reports(1).leader_changes, 1);
     sim.cut = vec![2, 3];
     (0..3).for_each(|_| an_election_timeout(&mut sim, &[1]));
     assert_eq!(sim.node(1).core.vitals().leader, 0, "it has no majority");
     sim.cut.clear();
     sim.elect(1);
-    assert_eq!(sim.node(1).leader_changes, 2);
+    assert_eq!(sim.reports(1).leader_changes, 2);
 }
 
 /// O7 for a member that has just stopped leading. The change was committed while it led, so its messages did not wait
@@ -94,8 +94,7 @@ fn a_former_leader_says_nothing_before_a_committed_change_is_applied() {
     vote.set_msg_type(MessageType::MsgRequestVote);
     vote.set_context("CampaignTransfer".into());
     sim.deliver(3, 1, Packet::Raft(Box::new(vote)));
-    while sim.write(1) {}
-    sim.sync(1);
+    sim.persist(1);
     let votes = |sim: &Sim| {
         let is_vote = |(from, _, packet): &&(u64, u64, Packet)| {
             matches!(packet, Packet::Raft(message)

@@ -12,10 +12,9 @@ const MAX_FORWARDS: u64 = 512;
 
 /// Lets every member write, sync and apply.
 fn work(sim: &mut Sim) {
-    for id in sim.nodes.keys().copied().collect::<Vec<_>>() {
+    for id in sim.cluster.running() {
         sim.poll(id);
-        while sim.write(id) {}
-        sim.sync(id);
+        sim.persist(id);
         while sim.apply(id) {}
     }
 }
@@ -56,7 +55,7 @@ fn forwarded_to_the_same_leader_again() -> (Sim, ProposalId, u64) {
     sim.elect(3);
     sim.elect(1);
     sim.cut.clear();
-    until(&mut sim, |sim| sim.node(2).forwards == 2);
+    until(&mut sim, |sim| sim.reports(2).forwards == 2);
     (sim, id, term)
 }
 
@@ -67,8 +66,8 @@ fn a_refusal_of_an_earlier_term_ends_nothing() {
     let reason = ForwardRefusal::Busy;
     sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(2).lines, ["a"]);
-    assert_eq!(sim.node(2).refused, [], "refused for certain, and applied");
+    assert_eq!(sim.lines(2), ["a"]);
+    assert_eq!(sim.reports(2).refused, [], "refused for certain, and applied");
 }
 
 #[test]
@@ -78,7 +77,7 @@ fn a_leader_that_did_not_lead_in_an_earlier_term_is_asked_in_this_one() {
     sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
     sim.propose(2, "b");
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(2).lines, ["a", "b"]);
+    assert_eq!(sim.lines(2), ["a", "b"]);
 }
 
 /// Once an entry of a later term is committed, nothing of an earlier one can follow it.
@@ -94,7 +93,7 @@ fn the_whole_tail_of_a_deposed_leader_is_handed_on_at_once() {
     sim.elect(2);
     sim.cut.clear();
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(1).lines, ["b", "c"]);
+    assert_eq!(sim.lines(1), ["b", "c"]);
 }
 
 /// The deposed leader's own log has one proposal at an index, and the next leader's answer names that index for
@@ -116,7 +115,7 @@ fn of_two_proposals_at_one_place_both_arrive() {
         sim.deliver(from, to, packet); // before anything more is known to be committed
     }
     run_heartbeats(&mut sim);
-    let mut lines = sim.node(1).lines.clone();
+    let mut lines = sim.lines(1).to_vec();
     lines.sort();
     assert_eq!(lines, ["a", "b", "c"]);
 }
@@ -132,7 +131,7 @@ fn catch_up_by_snapshot(sim: &mut Sim) {
     sim.cut.clear();
     sim.core(1).handle_unreachable(3);
     run_heartbeats(sim);
-    assert!(sim.node(3).lines.len() >= 4);
+    assert!(sim.lines(3).len() >= 4);
     assert_eq!(sim.node(3).core.status().snapshot_index, sim.node(1).core.status().snapshot_index);
 }
 
@@ -140,19 +139,17 @@ fn catch_up_by_snapshot(sim: &mut Sim) {
 fn a_snapshot_tells_which_proposals_are_in_it() {
     let mut sim = elected(3);
     let arrived = sim.propose(3, "arrived");
-    for (from, to, packet) in std::mem::take(&mut sim.net) {
-        sim.deliver(from, to, packet);
-    }
+    sim.deliver_all();
     sim.net.retain(|(_, to, _)| *to != 3);
     sim.propose(3, "lost");
     sim.net.retain(|(from, ..)| *from != 3);
     catch_up_by_snapshot(&mut sim);
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
-    assert_eq!(sim.node(3).refused, [(arrived, unknown)], "or it waits for its deadline");
+    assert_eq!(sim.reports(3).refused, [(arrived, unknown)], "or it waits for its deadline");
     sim.elect(2);
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(3).lines.last().map(String::as_str), Some("lost"), "it is handed on");
-    assert_eq!(sim.node(3).refused.len(), 1);
+    assert_eq!(sim.lines(3).last().map(String::as_str), Some("lost"), "it is handed on");
+    assert_eq!(sim.reports(3).refused.len(), 1);
 }
 
 /// A slow state machine restores a snapshot while later entries are committed. These are of a later term, and do not
@@ -162,14 +159,10 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     let mut sim = elected(3);
     let accepted = sim.propose(3, "accepted");
     for _ in 0..2 {
-        for (from, to, packet) in std::mem::take(&mut sim.net) {
-            sim.deliver(from, to, packet); // the forward, then its answer
-        }
+        sim.deliver_all(); // the forward, then its answer
     }
     let unanswered = sim.propose(3, "unanswered");
-    for (from, to, packet) in std::mem::take(&mut sim.net) {
-        sim.deliver(from, to, packet);
-    }
+    sim.deliver_all();
     sim.cut = vec![3];
     sim.elect(2);
     for n in 0..4 {
@@ -189,8 +182,8 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     run_heartbeats(&mut sim);
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
     let expected = [(accepted, unknown.clone()), (unanswered, unknown)];
-    assert_eq!(sim.node(3).refused, expected, "they took effect");
-    assert_eq!(sim.node(3).forwards, 2, "what took effect is proposed again");
+    assert_eq!(sim.reports(3).refused, expected, "they took effect");
+    assert_eq!(sim.reports(3).forwards, 2, "what took effect is proposed again");
 }
 
 /// O8: a joint change is answered when it is left again, also if it was left in a snapshot.
@@ -200,9 +193,9 @@ fn a_joint_change_that_a_snapshot_ends_is_answered() {
     let joint = vec![Change::Remove(4), Change::Remove(5)];
     let id = sim.change(3, ChangeEntry::joint(joint, ConfChangeTransition::Auto));
     until(&mut sim, |sim| sim.node(3).core.configuration().is_joint());
-    assert!(sim.node(3).changed.is_empty());
+    assert!(sim.reports(3).changed.is_empty());
     catch_up_by_snapshot(&mut sim);
-    assert!(matches!(sim.node(3).changed[..], [(of, Ok(()))] if of == id), "nobody was told");
+    assert!(matches!(sim.reports(3).changed[..], [(of, Ok(()))] if of == id), "nobody was told");
 }
 
 /// The leader's inbox is bounded, and drops further proposals without an answer.
@@ -212,12 +205,12 @@ fn a_follower_forwards_as_the_leader_answers() {
     for n in 0..2000 {
         sim.propose(2, &format!("{n}"));
     }
-    assert_eq!(sim.node(2).forwards, MAX_FORWARDS, "all at once");
+    assert_eq!(sim.reports(2).forwards, MAX_FORWARDS, "all at once");
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(2).forwards, 2000);
+    assert_eq!(sim.reports(2).forwards, 2000);
     let lines: Vec<String> = (0..2000).map(|n| format!("{n}")).collect();
-    assert_eq!(sim.node(2).lines, lines, "in their order");
-    assert_eq!(sim.node(2).refused, []);
+    assert_eq!(sim.lines(2), lines, "in their order");
+    assert_eq!(sim.reports(2).refused, []);
 }
 
 #[test]
@@ -229,7 +222,7 @@ fn what_was_lost_on_the_way_does_not_hold_up_the_rest() {
     sim.net.clear();
     sim.propose(2, "late");
     wait_for_an_answer(&mut sim);
-    let lines = &sim.node(2).lines;
+    let lines = sim.lines(2);
     let late = lines.iter().position(|line| line == "late").expect("it is held up");
     assert!(late < 300, "{late} of those that were lost went first");
     assert_eq!(lines.len() as u64, MAX_FORWARDS + 1, "what was lost is sent again");
@@ -247,7 +240,7 @@ fn wait_for_an_answer(sim: &mut Sim) {
 /// How many entries hold this text, whether or not they took effect.
 fn appended(sim: &Sim, text: &str) -> usize {
     let holds = |data: &[u8]| data.windows(text.len()).any(|part| part == text.as_bytes());
-    sim.history.values().filter(|(_, data)| holds(data)).count()
+    sim.history().iter().filter(|entry| holds(&entry.data)).count()
 }
 
 /// After a partition a follower may hear its leader before its own lane to the leader is connected. That lane drops
@@ -262,9 +255,9 @@ fn a_forward_that_was_lost_is_sent_again_in_its_term() {
     sim.poll(2);
     sim.net.clear();
     wait_for_an_answer(&mut sim);
-    assert_eq!(sim.node(2).lines, ["a write"], "it is forgotten");
-    assert!(matches!(sim.node(2).changed[..], [(_, Ok(()))]), "the conf change is forgotten");
-    assert!(matches!(sim.node(2).reads[..], [(7, _)]), "the read is forgotten");
+    assert_eq!(sim.lines(2), ["a write"], "it is forgotten");
+    assert!(matches!(sim.reports(2).changed[..], [(_, Ok(()))]), "the conf change is forgotten");
+    assert!(matches!(sim.reports(2).reads[..], [(7, _)]), "the read is forgotten");
     assert_eq!(sim.node(2).core.vitals().term, term);
 }
 
@@ -276,12 +269,12 @@ fn a_forward_that_is_sent_again_is_appended_once() {
     sim.change(2, ChangeEntry::new(Change::Remove(3)));
     let slow = std::mem::take(&mut sim.net);
     wait_for_an_answer(&mut sim);
-    assert!(sim.node(2).forwards >= 4, "nothing is sent again");
+    assert!(sim.reports(2).forwards >= 4, "nothing is sent again");
     slow.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
     wait_for_an_answer(&mut sim);
     assert_eq!(appended(&sim, "a write"), 1);
-    assert!(matches!(sim.node(2).changed[..], [(_, Ok(()))]));
-    assert_eq!(sim.node(2).refused, []);
+    assert!(matches!(sim.reports(2).changed[..], [(_, Ok(()))]));
+    assert_eq!(sim.reports(2).refused, []);
 }
 
 /// The leader remembers a limited number of forwards, so it may refuse one copy after it has appended another (O29).
@@ -293,13 +286,13 @@ fn the_refusal_of_a_copy_is_no_certain_failure() {
         let id = sim.propose(2, "a");
         sim.net.clear();
         (0..5).for_each(|_| sim.tick(2));
-        assert_eq!(sim.node(2).forwards, 2, "sent again");
+        assert_eq!(sim.reports(2).forwards, 2, "sent again");
         sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
         sim.poll(2);
         assert_eq!(sim.core(2).cancel(&[id]), [], "it counts as never handed on");
         let unknown = ProposeError::OutcomeUnknown(Unknown::Repeated);
         let refused: &[_] = if reason == ForwardRefusal::Busy { &[(id, unknown)] } else { &[] };
-        assert_eq!(sim.node(2).refused, refused, "{reason:?}");
+        assert_eq!(sim.reports(2).refused, refused, "{reason:?}");
     }
 }
 
@@ -318,7 +311,7 @@ fn what_a_deposed_leader_refuses_keeps_its_order() {
     forwards.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
     sim.propose(2, "d");
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(2).lines, ["a", "b", "c", "d"], "in another order");
+    assert_eq!(sim.lines(2), ["a", "b", "c", "d"], "in another order");
 }
 
 /// Each follower gets one message for a commit: with the next proposal if there is one in the same pass, else without
@@ -328,9 +321,7 @@ fn a_new_commit_index_goes_with_the_next_append_or_alone() {
     for proposals in [0, 1] {
         let mut sim = elected(3);
         sim.propose(1, "a");
-        for (from, to, append) in std::mem::take(&mut sim.net) {
-            sim.deliver(from, to, append);
-        }
+        sim.deliver_all();
         work(&mut sim);
         for (from, _, packet) in std::mem::take(&mut sim.net) {
             let Packet::Raft(answer) = packet else { panic!("{packet:?}") };

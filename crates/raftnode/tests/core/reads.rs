@@ -12,7 +12,7 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it() {
     for id in 1..=3 {
         sim.core(id).handle_read(u64::from(id == 1) + 40);
         sim.settle();
-        let (token, index) = sim.node(id).reads[0];
+        let (token, index) = sim.reports(id).reads[0];
         assert_eq!(token, u64::from(id == 1) + 40);
         assert!(index >= 5, "three founders, the term's first entry, and ours: {index}");
     }
@@ -28,8 +28,7 @@ fn a_follower_and_its_leader_confirm_a_read_alone_only_if_they_are_a_majority() 
         for _ in 0..10 {
             for id in [1, 2] {
                 sim.poll(id);
-                while sim.write(id) {}
-                sim.sync(id);
+                sim.persist(id);
             }
             for (from, to, packet) in std::mem::take(&mut sim.net) {
                 let is_heartbeat = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeat;
@@ -39,7 +38,7 @@ fn a_follower_and_its_leader_confirm_a_read_alone_only_if_they_are_a_majority() 
                 }
             }
         }
-        assert_eq!(!sim.node(2).reads.is_empty(), is_confirmed, "two of {members} members");
+        assert_eq!(!sim.reports(2).reads.is_empty(), is_confirmed, "two of {members} members");
         assert_eq!(heartbeats == 0, is_confirmed, "heartbeats among {members} members");
     }
 }
@@ -57,8 +56,7 @@ fn a_read_does_not_join_a_round_that_has_begun() {
     };
     while !sim.net.iter().any(|(_, _, packet)| is_answer(packet)) {
         for id in 1..=3 {
-            while sim.write(id) {}
-            sim.sync(id);
+            sim.persist(id);
         }
         let (from, to, packet) = sim.net.pop_front().expect("the round goes on");
         sim.deliver(from, to, packet);
@@ -73,7 +71,7 @@ fn a_read_does_not_join_a_round_that_has_begun() {
     sim.deliver(from, to, answer);
     sim.settle();
     let index_of =
-        |token| sim.node(2).reads.iter().find(|read| read.0 == token).expect("confirmed").1;
+        |token| sim.reports(2).reads.iter().find(|read| read.0 == token).expect("confirmed").1;
     assert!(index_of(1) < written);
     assert!(index_of(2) >= written, "stale read: {} of {written}", index_of(2));
 }
@@ -88,7 +86,7 @@ fn a_read_that_was_lost_is_asked_again_and_an_isolated_leader_confirms_none() {
         sim.tick(2);
     }
     sim.settle();
-    assert_eq!(sim.node(2).reads.len(), 1);
+    assert_eq!(sim.reports(2).reads.len(), 1);
     assert!(sim.node(2).core.read_retries() >= 1);
 
     sim.cut = vec![1];
@@ -97,5 +95,5 @@ fn a_read_that_was_lost_is_asked_again_and_an_isolated_leader_confirms_none() {
         sim.tick(1);
         sim.settle();
     }
-    assert!(sim.node(1).reads.is_empty(), "stale read");
+    assert!(sim.reports(1).reads.is_empty(), "stale read");
 }

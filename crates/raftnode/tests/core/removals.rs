@@ -15,9 +15,7 @@ fn committed_removal() -> Sim {
     let before = sim.core(1).vitals().commit;
     sim.change(1, ChangeEntry::new(Change::Remove(2)));
     sim.deliver_and_write();
-    for (from, to, packet) in std::mem::take(&mut sim.net) {
-        sim.deliver(from, to, packet);
-    }
+    sim.deliver_all();
     assert_eq!(sim.core(1).vitals().commit, before + 1);
     sim
 }
@@ -26,10 +24,10 @@ fn committed_removal() -> Sim {
 fn a_removal_is_answered_only_when_its_commit_is_durable() {
     let mut sim = committed_removal();
     while sim.apply(1) {}
-    assert!(sim.node(1).changed.is_empty(), "answered before the commit is durable");
+    assert!(sim.reports(1).changed.is_empty(), "answered before the commit is durable");
     sim.settle();
-    assert!(matches!(sim.node(1).changed[..], [(_, Ok(()))]));
-    assert!(sim.node(2).removed, "the removed member was not told");
+    assert!(matches!(sim.reports(1).changed[..], [(_, Ok(()))]));
+    assert!(sim.reports(2).removed, "the removed member was not told");
 }
 
 #[test]
@@ -41,11 +39,8 @@ fn no_message_tells_of_a_removal_before_its_commit_is_durable() {
     sim.core(2).handle_read(1);
     sim.poll(2);
     for _ in 0..4 {
-        for (from, to, packet) in std::mem::take(&mut sim.net) {
-            sim.deliver(from, to, packet);
-        }
-        while sim.write(2) {}
-        sim.sync(2);
+        sim.deliver_all();
+        sim.persist(2);
     }
     assert_eq!(sim.core(2).vitals().commit, before, "told before the commit is durable");
     assert_eq!(sim.core(2).durable_index(), before + 2, "appends wait for the leader's disk");
@@ -58,8 +53,8 @@ fn a_leader_hands_over_before_it_is_removed() {
         let id = sim.change(caller, ChangeEntry::new(Change::Remove(1)));
         sim.settle(); // no tick passes, so no election timeout either
         assert_eq!(sim.leader(), Some(2), "no successor");
-        assert!(matches!(sim.node(caller).changed[..], [(answered, Ok(()))] if answered == id));
-        assert!(sim.node(1).removed);
+        assert!(matches!(sim.reports(caller).changed[..], [(answered, Ok(()))] if answered == id));
+        assert!(sim.reports(1).removed);
     }
 }
 
@@ -70,7 +65,7 @@ fn the_successor_of_a_removed_leader_is_a_voter_that_stays() {
     sim.change(1, ChangeEntry::joint(changes, ConfChangeTransition::Implicit));
     sim.settle();
     assert_eq!(sim.leader(), Some(3));
-    assert_eq!(sim.node(3).leader_changes, 2, "member 2 has led in between");
+    assert_eq!(sim.reports(3).leader_changes, 2, "member 2 has led in between");
 }
 
 #[test]
@@ -82,10 +77,10 @@ fn a_removal_that_found_no_successor_tries_another_the_next_time() {
         sim.tick(1);
         sim.settle();
     }
-    assert_eq!(sim.node(1).refused, [(id, ProposeError::Busy(Busy::NoSuccessor))]);
+    assert_eq!(sim.reports(1).refused, [(id, ProposeError::Busy(Busy::NoSuccessor))]);
     sim.change(1, ChangeEntry::new(Change::Remove(1)));
     sim.settle();
-    assert!(sim.node(1).removed);
+    assert!(sim.reports(1).removed);
 }
 
 /// A member is moved to another machine: the new one is promoted, and the old one is removed at once.
@@ -107,7 +102,7 @@ fn a_successor_that_still_applies_its_promotion_is_asked_again() {
     sim.settle();
     sim.tick(1);
     sim.settle();
-    assert!(sim.node(1).removed, "the successor was asked only once");
+    assert!(sim.reports(1).removed, "the successor was asked only once");
 }
 
 /// Member 2 is elected with its own removal in its log, and commits it. Member 4 is cut off, and lacks that entry.
@@ -120,7 +115,7 @@ fn removed_as_leader() -> Sim {
     assert_eq!(sim.core(1).last_words(), [], "it leads");
     sim.core(1).handle_transfer(2).expect("member 2 is active");
     sim.settle();
-    assert!(sim.node(2).removed && sim.core(2).vitals().role == Role::Leader);
+    assert!(sim.reports(2).removed && sim.core(2).vitals().role == Role::Leader);
     sim
 }
 
@@ -130,12 +125,12 @@ fn a_leader_that_removes_itself_stops_and_the_rest_elect_another() {
     let mut sim = removed_as_leader();
     sim.core(2).advance_ticks(100);
     sim.settle();
-    sim.nodes.remove(&2);
+    sim.member(2).node = None;
     sim.elect(1);
     sim.propose(1, "a");
     sim.settle();
     assert_eq!(sim.node(3).core.configuration().voters().len(), 3);
-    assert_eq!(sim.node(1).lines, ["a"]);
+    assert_eq!(sim.lines(1), ["a"]);
 }
 
 /// O19: until it stops, the leader repeats the commit index to members that hold the removal and may not know that it

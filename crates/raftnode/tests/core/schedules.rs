@@ -1,14 +1,13 @@
 //! Random schedules of three cores: late, duplicated and lost messages, crashes, slow disks and slow readers.
 //!
 //! Every proposal gets a true result, none takes effect twice, and every read sees all entries that were applied before
-//! it (O22, O24, O29). `Sim` itself checks that no two members differ.
+//! it (O22, O24, O29). The witness checks the invariants of Raft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use oarlock_raftnode::membership::ProposalId;
-use oarlock_raftnode::raft::eraftpb::MessageType;
-use oarlock_raftnode::{Config, Payload, ProposeError, Role};
+use oarlock_raftnode::{Config, Payload, ProposeError};
 
 use crate::support::sim::{Packet, Sim};
 
@@ -28,7 +27,6 @@ struct Schedule {
     /// The unanswered reads by token: the member, and the highest index that any member had applied at the time.
     reads: BTreeMap<u64, (u64, u64)>,
     tokens: u64,
-    leaders: BTreeMap<u64, u64>,
 }
 
 impl Schedule {
@@ -36,9 +34,8 @@ impl Schedule {
         let mut sim = Sim::with_cache(3, seed, cache, configure);
         sim.slow_reads = true;
         let (open, failed, reads) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        let (rng, bound, leaders) =
-            (fastrand::Rng::with_seed(seed), BTreeMap::new(), BTreeMap::new());
-        Self { sim, rng, lines: 0, open, failed, bound, reads, tokens: 0, leaders }
+        let (rng, bound) = (fastrand::Rng::with_seed(seed), BTreeMap::new());
+        Self { sim, rng, lines: 0, open, failed, bound, reads, tokens: 0 }
     }
 
     fn step(&mut self) {
@@ -49,7 +46,7 @@ impl Schedule {
             8..35 => self.deliver(),
             35..50 => drop(self.sim.write(id)),
             50..62 => drop(self.sim.sync(id)),
-            62..76 => drop(self.sim.apply(id)),
+            62..76 => drop(self.sim.apply_batch(id, 2 * other)),
             76..83 => self.sim.tick(id),
             83..85 => drop(self.sim.read(id, 0)),
             85..87 => drop(self.sim.report(id, 0)),
@@ -87,10 +84,7 @@ impl Schedule {
         let Some(newest) = self.sim.net.len().checked_sub(1) else { return };
         let at = if self.rng.u32(..4) == 0 { self.rng.usize(..=newest) } else { 0 };
         let Some((from, to, packet)) = self.sim.net.remove(at) else { return };
-        let is_snapshot = match &packet {
-            Packet::Raft(message) => message.get_msg_type() == MessageType::MsgSnapshot,
-            _ => false,
-        };
+        let is_snapshot = matches!(packet, Packet::Snapshot(..));
         match self.rng.u32(..40) {
             0 => return,
             1 if !is_snapshot => self.sim.net.push_back((from, to, packet.clone())),
@@ -101,7 +95,7 @@ impl Schedule {
 
     fn read(&mut self, id: u64) {
         self.tokens += 1;
-        let applied = self.sim.history.keys().last().copied().unwrap_or(0);
+        let applied = self.sim.cluster.witness.applied();
         self.reads.insert(self.tokens, (id, applied));
         self.sim.core(id).handle_read(self.tokens);
     }
@@ -121,7 +115,8 @@ impl Schedule {
     }
 
     fn check_results(&mut self) {
-        for (id, node) in &mut self.sim.nodes {
+        for id in &self.sim.cluster.running() {
+            let node = &mut self.sim.node_mut(*id).process;
             for (proposal, error) in node.refused.drain(..) {
                 assert_eq!(
                     self.open.remove(&proposal),
@@ -135,14 +130,6 @@ impl Schedule {
             for (token, index) in node.reads.drain(..) {
                 let (_, applied) = self.reads.remove(&token).expect("it is answered once");
                 assert!(index >= applied, "{id} reads at {index}, {applied} was applied before");
-            }
-            for (term, role) in node.roles.drain(..) {
-                let leader = if role == Role::Leader {
-                    *self.leaders.entry(term).or_insert(*id)
-                } else {
-                    *id
-                };
-                assert_eq!(leader, *id, "two lead term {term}");
             }
             assert!(!node.quarantined, "{id} lost entries");
         }
@@ -163,8 +150,8 @@ impl Schedule {
         }
         self.check_results();
         let mut applied = BTreeSet::new();
-        for (term, data) in self.sim.history.values() {
-            let payload = Payload::decode(&data.clone().into());
+        for entry in self.sim.history() {
+            let (term, payload) = (&entry.term, Payload::of(entry));
             let Some(id) = payload.ok().and_then(|payload| payload.id()) else { continue };
             let bound = self.bound.get(&id);
             assert!(bound.is_none_or(|bound| bound == term), "{id:?} counts in {term}: {bound:?}");
@@ -178,13 +165,13 @@ impl Schedule {
             wrongly_refused.is_empty(),
             "refused for certain, and applied: {wrongly_refused:?}"
         );
-        let lines = &self.sim.node(1).lines;
+        let lines = self.sim.lines(1);
         assert_eq!(
             lines.iter().collect::<BTreeSet<_>>().len(),
             lines.len(),
             "some took effect twice"
         );
-        assert!((2..=3).all(|id| self.sim.node(id).lines == *lines), "somebody is behind");
+        assert!((2..=3).all(|id| self.sim.lines(id) == lines), "somebody is behind");
     }
 }
 

@@ -37,14 +37,11 @@ fn a_follower_behind_the_log_catches_up_by_snapshot() {
         sim.tick(1);
         sim.settle();
     }
-    assert_eq!(sim.node(3).lines.len(), 11);
-    assert_eq!(sim.node(3).lines, sim.node(1).lines);
+    assert_eq!(sim.lines(3).len(), 11);
+    assert_eq!(sim.lines(3), sim.lines(1));
     sim.crash(3, 0);
     sim.settle();
-    assert!(
-        sim.node(3).lines.len() >= 10,
-        "the installed snapshot was durable before it was used (O5)"
-    );
+    assert!(sim.lines(3).len() >= 10, "the installed snapshot was durable before it was used (O5)");
 }
 
 /// Three members, the last of which has just received a snapshot that is not in its log yet. The leader has no report
@@ -59,8 +56,8 @@ fn begins_to_install(mut sim: Sim) -> Sim {
     for _ in 0..20 {
         for (from, to, packet) in std::mem::take(&mut sim.net) {
             match packet {
-                Packet::Raft(message) if message.get_msg_type() == MessageType::MsgSnapshot => {
-                    assert!(sim.deliver_snapshot(from, to, *message), "it was asked for");
+                Packet::Snapshot(..) => {
+                    assert!(sim.receive(from, to, packet), "it was asked for");
                 }
                 packet => sim.deliver(from, to, packet),
             }
@@ -69,8 +66,7 @@ fn begins_to_install(mut sim: Sim) -> Sim {
         if sim.node(3).core.vitals().commit >= 10 {
             return sim;
         }
-        while sim.write(3) {}
-        sim.sync(3);
+        sim.persist(3);
         sim.apply(3);
         sim.tick(1);
     }
@@ -79,8 +75,7 @@ fn begins_to_install(mut sim: Sim) -> Sim {
 
 fn others_work(sim: &mut Sim) {
     for id in [1, 2] {
-        while sim.write(id) {}
-        sim.sync(id);
+        sim.persist(id);
         sim.apply(id);
     }
 }
@@ -94,7 +89,7 @@ fn ticks_pause_while_a_snapshot_is_installed() {
     assert_eq!(sim.node(3).core.ticks_skipped(), before + 100);
     assert_eq!(sim.node(3).core.vitals().role, Role::Follower);
     sim.settle();
-    assert_eq!(sim.node(3).lines.len(), 10);
+    assert_eq!(sim.lines(3).len(), 10);
     assert_eq!(
         sim.node(3).core.vitals().role,
         Role::Follower,
@@ -117,7 +112,7 @@ fn a_log_that_gives_way_to_a_snapshot_is_no_older_copy() {
     core.handle_acknowledged(term, acknowledged, acknowledged);
     assert!(core.is_driven(), "a healthy member is to be replaced");
     sim.settle();
-    assert_eq!(sim.node(3).lines, sim.node(1).lines);
+    assert_eq!(sim.lines(3), sim.lines(1));
 }
 
 /// O17: raft-rs would adopt the second snapshot's configuration, and earlier conf changes would then be applied a
@@ -130,7 +125,7 @@ fn no_second_snapshot_is_taken_while_one_is_installed() {
     for _ in 0..20 {
         for (from, to, packet) in std::mem::take(&mut sim.net) {
             match packet {
-                Packet::Raft(message)
+                Packet::Snapshot(message, _)
                     if message.get_snapshot().get_metadata().index
                         > sim.node(3).core.vitals().commit =>
                 {
@@ -162,7 +157,7 @@ fn no_second_snapshot_is_taken_while_one_is_installed() {
         sim.tick(1);
     }
     assert_eq!(sim.node(3).core.conf_state(), sim.node(1).core.conf_state());
-    assert_eq!(sim.node(3).lines, sim.node(1).lines);
+    assert_eq!(sim.lines(3), sim.lines(1));
 }
 
 /// O9: a snapshot must not cover entries that are not durable in the log.

@@ -25,18 +25,18 @@ fn a_proposal_for_a_term_is_appended_by_its_leader_or_refused_at_once() {
     let mut sim = elected(3);
     let term = sim.core(1).leads_in().expect("it leads");
     let elsewhere = sim.propose_in_term(2, term, "of a follower");
-    assert_eq!(sim.node(2).refused, [(elsewhere, refusal(term, 1))]);
+    assert_eq!(sim.reports(2).refused, [(elsewhere, refusal(term, 1))]);
     let early = sim.propose_in_term(1, term + 1, "of a later term");
     let late = sim.propose_in_term(1, term - 1, "of an earlier term");
     let expected = [(early, refusal(term + 1, 1)), (late, refusal(term - 1, 1))];
-    assert_eq!(sim.node(1).refused, expected);
+    assert_eq!(sim.reports(1).refused, expected);
     sim.propose_in_term(1, term, "a");
     run_heartbeats(&mut sim);
     for id in 1..=3 {
-        assert_eq!(sim.node(id).lines, ["a"]);
+        assert_eq!(sim.lines(id), ["a"]);
     }
-    let (entered, _) = sim.history.last_key_value().expect("something was applied").1;
-    assert_eq!((*entered, sim.node(2).forwards), (term, 0));
+    let entered = sim.history().last().expect("something was applied").term;
+    assert_eq!((entered, sim.reports(2).forwards), (term, 0));
 }
 
 /// The proposal's outcome is unknown while the old leader is cut off. Then the log shows that the next leader did not
@@ -50,11 +50,11 @@ fn what_the_next_leader_did_not_keep_has_failed_for_certain() {
     sim.propose(1, "b");
     sim.settle();
     sim.elect(2);
-    assert_eq!(sim.node(1).refused, [], "nobody can know yet");
+    assert_eq!(sim.reports(1).refused, [], "nobody can know yet");
     sim.cut.clear();
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(1).refused, [(bound, refusal(term, 2))]);
-    assert_eq!(sim.node(1).lines, ["b"], "only what is not bound to a term is proposed again");
+    assert_eq!(sim.reports(1).refused, [(bound, refusal(term, 2))]);
+    assert_eq!(sim.lines(1), ["b"], "only what is not bound to a term is proposed again");
 }
 
 /// The proposal was appended in its term. It does not matter which leader commits it.
@@ -66,15 +66,15 @@ fn what_the_next_leader_kept_counts() {
     sim.deliver_and_write(); // the followers hold the entry
     sim.cut = vec![1];
     sim.net.clear();
-    assert_eq!(sim.node(1).lines.len(), 0, "it is not committed");
+    assert_eq!(sim.lines(1).len(), 0, "it is not committed");
     sim.elect(2);
     sim.cut.clear();
     run_heartbeats(&mut sim);
     for id in 1..=3 {
-        assert_eq!(sim.node(id).lines, ["a"]);
+        assert_eq!(sim.lines(id), ["a"]);
     }
-    assert_eq!(sim.node(1).refused, []);
-    assert!(sim.history.values().any(|(entered, data)| *entered == term && data.ends_with(b"a")));
+    assert_eq!(sim.reports(1).refused, []);
+    assert!(sim.history().iter().any(|entry| entry.term == term && entry.data.ends_with(b"a")));
 }
 
 /// The former leader gets a snapshot instead of the entries. The snapshot's window shows which proposals it holds.
@@ -94,9 +94,9 @@ fn a_snapshot_tells_that_a_proposal_for_a_term_was_not_kept() {
     sim.settle();
     sim.cut.clear();
     (0..3).for_each(|_| run_heartbeats(&mut sim));
-    assert_eq!(sim.node(1).lines.len(), 8);
+    assert_eq!(sim.lines(1).len(), 8);
     assert!(sim.core(1).log_bounds().0 > 5, "it got the entries");
-    assert_eq!(sim.node(1).refused, [(bound, refusal(term, 2))]);
+    assert_eq!(sim.reports(1).refused, [(bound, refusal(term, 2))]);
 }
 
 /// During a transfer, only proposals that are not bound to a term wait for the next leader.
@@ -107,10 +107,10 @@ fn a_proposal_for_a_term_does_not_wait_for_a_transfer() {
     sim.core(1).handle_transfer(2).expect("2 answers");
     let bound = sim.propose_in_term(1, term, "a");
     sim.propose(1, "b");
-    assert_eq!(sim.node(1).refused, [(bound, ProposeError::Transferring)]);
+    assert_eq!(sim.reports(1).refused, [(bound, ProposeError::Transferring)]);
     sim.settle();
     run_heartbeats(&mut sim);
-    assert_eq!(sim.node(1).lines, ["b"]);
+    assert_eq!(sim.lines(1), ["b"]);
 }
 
 #[test]

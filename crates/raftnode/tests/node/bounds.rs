@@ -109,7 +109,8 @@ fn conf_changes_that_wait_are_bounded() {
     for n in 0..MAX_WAITING + SURPLUS as u64 {
         sim.change(1, ChangeEntry::new(Change::AddLearner(member(10 + n)))); // there is no leader
     }
-    let refused: Vec<&ProposeError> = sim.node(1).refused.iter().map(|(_, error)| error).collect();
+    let refused: Vec<&ProposeError> =
+        sim.reports(1).refused.iter().map(|(_, error)| error).collect();
     assert_eq!(refused, [&busy(Busy::Requests); SURPLUS]);
 }
 
@@ -136,7 +137,7 @@ fn rounds_of_reads_that_others_ask_for_are_bounded() {
     sim.settle(); // heartbeats are answered
     sim.core(2).handle_read(1);
     sim.settle();
-    assert_eq!(sim.node(2).reads.len(), 1, "there is room again");
+    assert_eq!(sim.reports(2).reads.len(), 1, "there is room again");
 }
 
 /// Without a majority, every request ends by its deadline, with an error that says whether its outcome is known.

@@ -1,55 +1,30 @@
-//! Several cores wired by hand: every write, sync, delivery and apply is a step that the test chooses.
+//! Several cores on the harness of `oarlock-sim`: the test chooses every write, sync, delivery and apply.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{Read, Write};
 use std::time::Duration;
 
-use oarlock_raftnode::bootstrap::{Boot, boot, forget_promises};
-use oarlock_raftnode::core::{
-    Core, Effects, Event, Held, MembersApplied, Persist, Restore, StepError,
-};
-use oarlock_raftnode::membership::{Change, ChangeRequest, Cluster, EntryKind, Member, ProposalId};
-use oarlock_raftnode::raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use oarlock_raftnode::wire::{Forward, ForwardKind, ForwardReply};
-use oarlock_raftnode::{
-    ChangeMembersError, Config, Fetch, LogBatch, LogError, LogStore, MemSnapshots, MemStore,
-    Payload, ProposeError, Role, SnapshotHead, SnapshotMark, SnapshotStore, Verdict, Window,
+use oarlock_raftnode::bootstrap::Boot;
+use oarlock_raftnode::core::{Core, Effects, Event};
+use oarlock_raftnode::membership::{ChangeRequest, Cluster, ProposalId};
+use oarlock_raftnode::raft::eraftpb::{Entry, Message};
+use oarlock_raftnode::{ChangeMembersError, Config, MemStore, ProposeError, Role};
+pub(crate) use oarlock_sim::harness::Packet;
+use oarlock_sim::harness::{
+    self, Activity, Context, Error, MemDisk, Member, Node, Process, Proposal, Words, is_accepted,
 };
 
 /// Few bytes in memory, so that entries are read back from the log too.
 const SMALL_CACHE_BYTES: u64 = 1024;
 
-/// A message on the network.
-#[derive(Clone, Debug)]
-pub(crate) enum Packet {
-    Raft(Box<Message>),
-    Forward(Forward),
-    Reply(ForwardReply),
-}
+/// The entries before its snapshot that a member keeps.
+const CATCH_UP_ENTRIES: u64 = 2;
 
-#[derive(Debug)]
-enum Job {
-    Entries(Vec<Entry>),
-    Restore(Restore),
-}
-
-pub(crate) struct SimNode {
-    pub(crate) core: Core,
-    pub(crate) store: MemStore,
-    pub(crate) snapshots: MemSnapshots,
-    incarnation: u64,
-    sequence: u64,
-    held: Held,
-    /// The unsynced persist stages in order, each with whether it was appended to the store.
-    writes: VecDeque<(Persist, bool)>,
-    jobs: VecDeque<Job>,
-    window: Window,
-    members: MembersApplied,
-    applied: (u64, u64),
-    /// What the state machine holds.
-    pub(crate) lines: Vec<String>,
+/// What a node has reported since its start.
+#[derive(Default)]
+pub(crate) struct Reports {
     pub(crate) refused: Vec<(ProposalId, ProposeError)>,
     pub(crate) changed: Vec<(ProposalId, Result<(), ChangeMembersError>)>,
+    /// Confirmed reads: the token and the index.
     pub(crate) reads: Vec<(u64, u64)>,
     pub(crate) forwards: u64,
     pub(crate) roles: Vec<(u64, Role)>,
@@ -63,10 +38,57 @@ pub(crate) struct SimNode {
     pub(crate) promises: Vec<(u64, bool)>,
     /// Messages that left before the write of their own Ready was durable.
     pub(crate) early: Vec<Message>,
-    /// Reads that are under way.
-    pub(crate) fetches: VecDeque<Fetch>,
-    /// Reads that were made and are not reported yet.
-    pub(crate) fetched: VecDeque<(Fetch, Result<Vec<Entry>, LogError>)>,
+}
+
+/// The part of [`Sim`] that a step uses.
+pub(crate) struct Env {
+    sent: Vec<(u64, u64, Packet)>,
+    slow_reads: bool,
+}
+
+impl Process for Reports {
+    type Machine = Words;
+    type Store = MemStore;
+    type Host = MemDisk;
+    type Env = Env;
+
+    fn notify(node: &mut Node<Self>, cx: &mut Context<'_, Self>, activity: Activity<'_, Self>) {
+        let reports = &mut node.process;
+        match activity {
+            Activity::Ready(Effects { now, .. }) => {
+                if let Some(role) = now.role {
+                    reports.roles.push((role.vitals.term, role.vitals.role));
+                    reports.leader_changes += u64::from(role.new_leader);
+                }
+                if let Some(reads) = &now.reads {
+                    reports.reads.extend(reads.tokens.iter().map(|token| (*token, reads.index)));
+                }
+                reports.early.extend(now.messages.iter().cloned());
+            }
+            Activity::Sent(sent) => {
+                reports.forwards += u64::from(matches!(sent.packet, Packet::Forward(_)));
+                cx.env.sent.push((sent.from, sent.to, sent.packet));
+            }
+            Activity::Event(event) => match event {
+                Event::Refused { id, error } => reports.refused.push((id, error)),
+                Event::Members { id, result } => reports.changed.push((id, result.map(drop))),
+                Event::Quarantined(_) => reports.quarantined = true,
+                Event::Removed => reports.removed = true,
+                Event::FollowerStuck { id, since } => reports.stuck.push((id, since)),
+                Event::Promise { by, enough, .. } => reports.promises.push((by, enough)),
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    fn digest(node: &mut Node<Self>, _: &mut Env) -> Result<u64, Error> {
+        Ok(node.machine.state.digest)
+    }
+
+    fn defers_fetches(env: &Env) -> bool {
+        env.slow_reads
+    }
 }
 
 /// Cores, disks, and a network that delivers nothing by itself.
@@ -77,26 +99,26 @@ pub(crate) struct Sim {
     /// Configurations that replace `config` for single members, from their next start on.
     pub(crate) configs: BTreeMap<u64, Config>,
     pub(crate) founders: Cluster,
-    pub(crate) nodes: BTreeMap<u64, SimNode>,
+    pub(crate) cluster: harness::Cluster<Reports>,
     pub(crate) net: VecDeque<(u64, u64, Packet)>,
     /// The members that are cut off: they neither send nor receive.
     pub(crate) cut: Vec<u64>,
-    /// Every entry that was ever applied anywhere, by index: none may change (no divergence, nothing lost).
-    pub(crate) history: BTreeMap<u64, (u64, Vec<u8>)>,
-    snapshot_catchup: u64,
     /// Whether starting members make their promises durable.
     pub(crate) writes_promises: bool,
     /// Reads wait until they are [made](Sim::read).
     pub(crate) slow_reads: bool,
 }
 
-pub(crate) fn founders(count: u64) -> Cluster {
-    let mut cluster = Cluster::new(99);
-    for id in 1..=count {
-        let member = Member { id, peer_urls: vec![format!("http://m{id}:1")], ..Member::default() };
-        cluster.apply(&Change::AddVoter(member)).expect("new");
+/// The witness fails a test at its end, so that the test's own assertions speak first.
+impl Drop for Sim {
+    fn drop(&mut self) {
+        let violations = self.cluster.witness.take_violations();
+        assert!(violations.is_empty() || std::thread::panicking(), "{violations:#?}");
     }
-    cluster
+}
+
+pub(crate) fn founders(count: u64) -> Cluster {
+    harness::founders(99, 1..=count).expect("the ids differ")
 }
 
 /// So many members, the first of which leads.
@@ -127,370 +149,173 @@ impl Sim {
         cache: u64,
         configure: impl FnOnce(Config) -> Config,
     ) -> Self {
-        let config = configure(Config::new().seed(seed));
-        let founders = founders(count);
         let mut sim = Self {
-            config,
+            config: configure(Config::new().seed(seed)),
             cache,
             configs: BTreeMap::new(),
-            founders,
-            nodes: BTreeMap::new(),
+            founders: founders(count),
+            cluster: harness::Cluster::default(),
             net: VecDeque::new(),
             cut: Vec::new(),
-            history: BTreeMap::new(),
-            snapshot_catchup: 2,
             writes_promises: true,
             slow_reads: false,
         };
-        for id in 1..=count {
-            let cluster = sim.founders.clone();
-            sim.boot(id, MemStore::new(), MemSnapshots::new(), &Boot::New { id, cluster });
-        }
+        sim.cluster.found(&sim.founders);
+        (1..=count).for_each(|id| sim.boot(id, &Boot::New { id, cluster: sim.founders.clone() }));
         sim
     }
 
-    pub(crate) fn boot(&mut self, id: u64, store: MemStore, snapshots: MemSnapshots, how: &Boot) {
-        let mut log = store.clone();
+    pub(crate) fn boot(&mut self, id: u64, how: &Boot) {
         let config = self.configs.get(&id).unwrap_or(&self.config);
-        let mut recovered = boot(&mut log, &snapshots, how).expect("it boots");
+        let member =
+            self.cluster.members.entry(id).or_insert_with(|| Member::new(MemDisk::default()));
+        let mut options = member.host.options(Reports::default(), config.clone(), self.cache);
+        let booted = self.cluster.boot(id, &mut options.store, &*options.snapshots, how);
+        let mut recovered = booted.expect("it boots");
         if self.writes_promises {
-            recovered.promise(&mut log, config).expect("it writes");
+            recovered.promise(&mut options.store, config).expect("it writes");
         }
-        let view = recovered.view(store.reader(), self.cache).expect("it reads");
-        let core = Core::new(config, &recovered, view).expect("it starts");
-        let mut lines = Vec::new();
-        if let Some(id) = recovered.snapshot_id() {
-            let mut source = snapshots.open(id).expect("it is there");
-            SnapshotHead::read_from(&mut source.content).expect("whole");
-            lines = read_lines(&mut source.content);
-        }
-        let members = MembersApplied {
-            cluster: core.cluster().clone(),
-            conf_state: core.conf_state(),
-            births: core.births().clone(),
-            changed: false,
-        };
-        let node = SimNode {
-            incarnation: recovered.incarnation,
-            sequence: 0,
-            held: Held::default(),
-            writes: VecDeque::new(),
-            jobs: VecDeque::new(),
-            window: recovered.window.clone(),
-            members,
-            applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
-            lines,
-            refused: Vec::new(),
-            changed: Vec::new(),
-            reads: Vec::new(),
-            forwards: 0,
-            roles: Vec::new(),
-            leader_changes: 0,
-            stuck: Vec::new(),
-            quarantined: false,
-            removed: false,
-            promises: Vec::new(),
-            early: Vec::new(),
-            fetches: VecDeque::new(),
-            fetched: VecDeque::new(),
-            core,
-            store,
-            snapshots,
-        };
-        self.nodes.insert(id, node);
+        let env = &mut Env { sent: Vec::new(), slow_reads: self.slow_reads };
+        self.cluster.start(&recovered, options, env).expect("it starts");
     }
 
-    pub(crate) fn node(&self, id: u64) -> &SimNode {
-        &self.nodes[&id]
+    pub(crate) fn member(&mut self, id: u64) -> &mut Member<Reports> {
+        self.cluster.members.get_mut(&id).expect("a member")
+    }
+
+    pub(crate) fn node(&self, id: u64) -> &Node<Reports> {
+        self.cluster.node(id).expect("a node")
+    }
+
+    pub(crate) fn node_mut(&mut self, id: u64) -> &mut Node<Reports> {
+        self.cluster.node_mut(id).expect("a node")
     }
 
     pub(crate) fn core(&mut self, id: u64) -> &mut Core {
-        &mut self.nodes.get_mut(&id).expect("a node").core
+        &mut self.node_mut(id).core
     }
 
-    /// Queues the core's effects, without writing, applying or delivering them.
+    pub(crate) fn reports(&self, id: u64) -> &Reports {
+        &self.node(id).process
+    }
+
+    /// What the state machine holds.
+    pub(crate) fn lines(&self, id: u64) -> &[String] {
+        &self.node(id).machine.state.words
+    }
+
+    /// Every entry that was applied anywhere.
+    pub(crate) fn history(&self) -> &[Entry] {
+        &self.cluster.witness.ledger()[..self.cluster.witness.applied() as usize]
+    }
+
+    /// Lets a member take a step, and queues the core's effects, without writing, applying or delivering them.
+    fn step<T>(
+        &mut self,
+        id: u64,
+        step: impl FnOnce(&mut Node<Reports>, &mut Context<'_, Reports>) -> Result<T, Error>,
+    ) -> T {
+        let mut env = Env { sent: Vec::new(), slow_reads: self.slow_reads };
+        let done = self.cluster.step(id, &mut env, |node, cx| {
+            let done = step(node, cx)?;
+            node.poll(cx).map(|()| done)
+        });
+        self.net.extend(env.sent);
+        done.expect("a node").unwrap_or_else(|error| panic!("node {id}: {error}"))
+    }
+
     pub(crate) fn poll(&mut self, id: u64) {
-        loop {
-            let node = self.nodes.get_mut(&id).expect("a node");
-            while let Some(stage) = node.core.poll_apply() {
-                node.jobs.push_back(Job::Entries(stage.entries));
-            }
-            let effects = node.core.poll_effects().expect("the log reads");
-            self.events(id);
-            let Some(effects) = effects else {
-                let node = self.nodes.get_mut(&id).expect("a node");
-                if self.slow_reads {
-                    node.fetches.extend(std::iter::from_fn(|| node.core.poll_fetch()));
-                } else if node.core.fetch_inline().expect("the log reads") {
-                    continue;
-                }
-                break;
-            };
-            self.carry_out(id, effects);
-        }
-    }
-
-    fn carry_out(&mut self, id: u64, effects: Effects) {
-        let Effects { now, persist, after_persist, apply } = effects;
-        let node = self.nodes.get_mut(&id).expect("a node");
-        if let Some(role) = now.role {
-            node.roles.push((role.vitals.term, role.vitals.role));
-            node.leader_changes += u64::from(role.new_leader);
-        }
-        if let Some(reads) = now.reads {
-            node.reads.extend(reads.tokens.iter().map(|token| (*token, reads.index)));
-        }
-        node.early.extend(now.messages.iter().cloned());
-        node.held.hold(after_persist);
-        if !apply.entries.is_empty() {
-            node.jobs.push_back(Job::Entries(apply.entries));
-        }
-        node.writes.push_back((persist, false));
-        self.send(id, now.messages);
-    }
-
-    fn send(&mut self, from: u64, messages: Vec<Message>) {
-        let gone = self.nodes[&from].core.gone();
-        for message in oarlock_raftnode::core::prune_messages(messages, gone) {
-            self.net.push_back((from, message.to, Packet::Raft(message.into())));
-        }
-    }
-
-    fn events(&mut self, id: u64) {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        while let Some(event) = node.core.poll_event() {
-            match event {
-                Event::Refused { id, error } => node.refused.push((id, error)),
-                Event::Forward { to, forward } => {
-                    node.forwards += 1;
-                    self.net.push_back((id, to, Packet::Forward(forward)));
-                }
-                Event::ForwardReply { to, reply } => {
-                    self.net.push_back((id, to, Packet::Reply(reply)));
-                }
-                Event::Members { id, result } => node.changed.push((id, result.map(drop))),
-                Event::Quarantined(_) => node.quarantined = true,
-                Event::Removed => node.removed = true,
-                Event::FollowerStuck { id, since } => node.stuck.push((id, since)),
-                Event::Promise { by, enough, .. } => node.promises.push((by, enough)),
-                Event::PromisesKept { longest } => {
-                    forget_promises(&mut node.store, longest).expect("it writes");
-                }
-                Event::Disagreement { index, reason } => {
-                    panic!("node {id}, entry {index}: {reason}")
-                }
-                _ => {}
-            }
-        }
+        self.step(id, |_, _| Ok(()));
     }
 
     /// Appends the oldest persist stage that is not in the store yet.
     pub(crate) fn write(&mut self, id: u64) -> bool {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        let Some((persist, written)) = node.writes.iter_mut().find(|(_, written)| !written) else {
-            return false;
-        };
-        *written = true;
-        let batch = LogBatch {
-            install: persist.install.clone(),
-            entries: &persist.entries,
-            hard_state: persist.hard_state.clone(),
-            ..LogBatch::default()
-        };
-        if !batch.is_empty() {
-            node.store.append(&batch).expect("there is room");
-        }
-        true
+        !self.node(id).writes.is_empty()
+            && self.step(id, |node, cx| node.append(1, cx).map(|()| true))
     }
 
     /// Syncs the store, and reports what that made durable.
     pub(crate) fn sync(&mut self, id: u64) -> bool {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        let written = node.writes.iter().take_while(|(_, written)| *written).count();
-        let Some((last, _)) = node.writes.drain(..written).next_back() else { return false };
-        node.store.sync().expect("the disk works");
-        node.core.handle_persisted(last.number);
-        self.release(id);
-        self.poll(id);
-        true
+        !self.node(id).appended.is_empty()
+            && self.step(id, |node, cx| sync(node, cx).map(|()| true))
     }
 
     /// Makes one of the reads that are under way, without reporting it.
     pub(crate) fn read(&mut self, id: u64, at: usize) -> bool {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        let Some(fetch) = node.fetches.remove(at) else { return false };
-        let entries = fetch.read(&*node.store.reader());
-        node.fetched.push_back((fetch, entries));
-        true
+        self.node_mut(id).make_fetch(at)
     }
 
     /// Reports a finished read to the core.
     pub(crate) fn report(&mut self, id: u64, at: usize) -> bool {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        let Some((fetch, entries)) = node.fetched.remove(at) else { return false };
-        node.core.handle_fetched(fetch, entries).expect("the log reads");
-        self.poll(id);
-        true
+        at < self.node(id).fetched.len() && self.step(id, |node, _| node.report_fetch(at))
     }
 
-    fn release(&mut self, id: u64) {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        let mut messages = Vec::new();
-        for stage in node.held.release(node.core.acknowledged(), node.core.change_applied()) {
-            node.jobs.extend(stage.restore.map(Job::Restore));
-            messages.extend(stage.messages);
-        }
-        self.send(id, messages);
-    }
-
-    /// Does the oldest job of the state machine.
+    /// Does the oldest job of the state machine: a restore, or a batch of the entries that wait.
     pub(crate) fn apply(&mut self, id: u64) -> bool {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        let Some(job) = node.jobs.pop_front() else { return false };
-        match job {
-            Job::Entries(entries) => {
-                for entry in entries {
-                    self.apply_entry(id, &entry);
+        self.apply_batch(id, u64::MAX)
+    }
+
+    /// As [`apply`](Self::apply), with at most `entries` in the batch.
+    pub(crate) fn apply_batch(&mut self, id: u64, entries: u64) -> bool {
+        let last = self.node(id).applied().index.saturating_add(entries);
+        !self.node(id).jobs.is_empty()
+            && self.step(id, |node, cx| {
+                if let Some(index) = node.apply(last, cx)? {
+                    node.core.handle_applied(index);
                 }
-                let node = self.nodes.get_mut(&id).expect("a node");
-                node.core.handle_applied(node.applied.0);
-            }
-            Job::Restore(Restore { mark, head: announcement }) => {
-                let mut source =
-                    node.snapshots.open(mark.id()).expect("it was stored before it was stepped");
-                let head = SnapshotHead::read_from(&mut source.content).expect("whole");
-                assert!(mark.index > node.applied.0, "node {id} goes back");
-                node.lines = read_lines(&mut source.content);
-                node.applied = (mark.index, mark.term);
-                node.window = head.window.clone();
-                node.members = MembersApplied {
-                    cluster: head.cluster.clone().into(),
-                    conf_state: mark.conf_state.clone(),
-                    births: head.births.clone(),
-                    changed: true,
-                };
-                node.core.handle_restored(mark, head, announcement);
-            }
-        }
-        self.poll(id);
-        true
+                Ok(true)
+            })
     }
 
-    fn apply_entry(&mut self, id: u64, entry: &Entry) {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        assert_eq!(entry.index, node.applied.0 + 1, "node {id} has a gap");
-        node.applied = (entry.index, entry.term);
-        let seen = (entry.term, entry.data.to_vec());
-        let known = self.history.entry(entry.index).or_insert_with(|| seen.clone());
-        assert_eq!(*known, seen, "node {id} diverges at index {}", entry.index);
-        if entry.get_entry_type() != EntryType::EntryNormal {
-            node.members = node.core.handle_change_committed(entry);
-            self.events(id);
-            return self.release(id);
-        }
-        let payload = Payload::of(entry).expect("ours");
-        if payload.id().is_some_and(|id| node.window.accept(id) != Verdict::First) {
-            return;
-        }
-        match payload {
-            Payload::Application { data, .. } => {
-                node.lines.push(String::from_utf8(data.to_vec()).expect("text"));
-            }
-            Payload::Attributes { id: proposal, update } => {
-                node.members =
-                    node.core.handle_attributes_committed(entry.index, proposal, &update);
-                self.events(id);
-            }
-            _ => {}
-        }
-    }
-
-    /// Takes a snapshot of a node's state and compacts its log.
+    /// Takes a snapshot of a node's state and compacts its log. The mark comes after all writes that wait.
     pub(crate) fn snapshot(&mut self, id: u64) {
-        let catchup = self.snapshot_catchup;
-        let node = self.nodes.get_mut(&id).expect("a node");
-        let (index, term) = node.applied;
-        let offered = node.core.status().snapshot_index;
-        if index <= offered || node.members.conf_state.get_voters().is_empty() {
-            return;
-        }
-        let mark = SnapshotMark { index, term, conf_state: node.members.conf_state.clone() };
-        let head = SnapshotHead {
-            mark: mark.clone(),
-            cluster: (*node.members.cluster).clone(),
-            window: node.window.clone(),
-            births: node.members.births.clone(),
-        };
-        let mut sink = node.snapshots.create(mark.id()).expect("created");
-        head.write_to(&mut sink).expect("written");
-        node.lines.iter().try_for_each(|line| writeln!(sink, "{line}")).expect("written");
-        let len = sink.commit().expect("committed");
-        // The mark goes through the same queue as the writes; here it comes after all of them.
-        while self.write(id) {}
-        let node = self.nodes.get_mut(&id).expect("a node");
-        node.store
-            .append(&LogBatch { compact: Some(mark.clone()), ..LogBatch::default() })
-            .expect("room");
-        self.sync(id);
-        let node = self.nodes.get_mut(&id).expect("a node");
-        node.store.sync().expect("the disk works");
-        node.core.handle_snapshot_ready(mark.clone(), head.announce(len));
-        if index > catchup {
-            let compacted = node.core.handle_compact(index - catchup).expect("it reads");
-            node.store.release(compacted + 1).expect("covered by the mark");
-        }
-        self.poll(id);
+        self.step(id, |node, cx| {
+            if node.take_snapshot(cx)? {
+                node.append(usize::MAX, cx)?;
+                sync(node, cx)?;
+                node.compact_to(node.applied().index.saturating_sub(CATCH_UP_ENTRIES), cx)?;
+            }
+            Ok(())
+        });
     }
 
-    /// Delivers a packet.
+    /// Delivers a packet. The sender of a snapshot hears how that ended.
     pub(crate) fn deliver(&mut self, from: u64, to: u64, packet: Packet) {
-        let lost =
-            self.cut.contains(&from) || self.cut.contains(&to) || !self.nodes.contains_key(&to);
-        match packet {
-            Packet::Raft(message) if message.get_msg_type() == MessageType::MsgSnapshot => {
-                let accepted = !lost && self.deliver_snapshot(from, to, *message);
-                if let Some(sender) = self.nodes.get_mut(&from) {
-                    sender.core.handle_snapshot_sent(to, accepted);
-                    self.poll(from);
-                }
-                return;
-            }
-            _ if lost => return,
-            Packet::Raft(message) => {
-                let _ = self.core(to).handle_message(from, *message);
-            }
-            Packet::Forward(forward) => self.core(to).handle_forward(from, forward),
-            Packet::Reply(reply) => self.core(to).handle_forward_reply(from, &reply),
+        let is_lost =
+            self.cut.contains(&from) || self.cut.contains(&to) || self.cluster.node(to).is_none();
+        let is_snapshot = matches!(packet, Packet::Snapshot(..));
+        let is_accepted = !is_lost && self.receive(from, to, packet);
+        if let Some(sender) = self.cluster.node_mut(from).filter(|_| is_snapshot) {
+            sender.snapshot_sent(to, is_accepted);
+            self.poll(from);
         }
-        self.poll(to);
+    }
+
+    /// Delivers a packet without a report to its sender; whether it was accepted.
+    pub(crate) fn receive(&mut self, from: u64, to: u64, packet: Packet) -> bool {
+        is_accepted(&self.step(to, |node, cx| node.receive(from, packet, cx)))
+    }
+
+    /// Delivers what is on the network; whether there was anything.
+    pub(crate) fn deliver_all(&mut self) -> bool {
+        let packets = std::mem::take(&mut self.net);
+        let any = !packets.is_empty();
+        packets.into_iter().for_each(|(from, to, packet)| self.deliver(from, to, packet));
+        any
+    }
+
+    /// Writes and syncs all that waits; whether there was anything.
+    pub(crate) fn persist(&mut self, id: u64) -> bool {
+        while self.write(id) {}
+        self.sync(id)
     }
 
     /// Delivers what is on the network, and has everybody write and sync, but nobody apply.
     pub(crate) fn deliver_and_write(&mut self) {
-        for (from, to, packet) in std::mem::take(&mut self.net) {
-            self.deliver(from, to, packet);
+        self.deliver_all();
+        for id in self.cluster.running() {
+            self.persist(id);
         }
-        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            while self.write(id) {}
-            self.sync(id);
-        }
-    }
-
-    /// Delivers a snapshot without a report to its sender; whether it was accepted.
-    pub(crate) fn deliver_snapshot(&mut self, from: u64, to: u64, message: Message) -> bool {
-        let metadata = message.get_snapshot().get_metadata();
-        let id =
-            SnapshotMark { index: metadata.index, term: metadata.term, ..SnapshotMark::default() }
-                .id();
-        let Some(sender) = self.nodes.get(&from) else { return false };
-        let Ok(mut source) = sender.snapshots.open(id) else { return false };
-        let receiver = self.nodes.get_mut(&to).expect("checked");
-        let mut sink = receiver.snapshots.create(id).expect("created");
-        std::io::copy(&mut source.content, &mut sink).expect("copied");
-        sink.commit().expect("committed");
-        let taken = receiver.core.handle_snapshot(from, message);
-        self.poll(to);
-        matches!(taken, Ok(()) | Err(StepError::Stale))
     }
 
     pub(crate) fn tick(&mut self, id: u64) {
@@ -500,37 +325,27 @@ impl Sim {
 
     /// Power loss, of which `kept` unsynced batches survive all the same; and a restart.
     pub(crate) fn crash(&mut self, id: u64, kept: usize) {
-        let node = &self.nodes[&id];
-        let store = node.store.crash_keeping(kept);
-        let snapshots = node.snapshots.clone();
-        self.boot(id, store, snapshots, &Boot::Restart);
+        self.member(id).crash(kept);
+        self.boot(id, &Boot::Restart);
         self.poll(id);
     }
 
     /// Writes, syncs, applies and delivers until nothing is left to do.
     pub(crate) fn settle(&mut self) {
-        for round in 0.. {
-            assert!(round < 10_000, "it never settles");
+        for _ in 0..10_000 {
             let mut busy = false;
-            for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            for id in self.cluster.running() {
                 self.poll(id);
-                while self.write(id) {
-                    busy = true;
-                }
-                busy |= self.sync(id);
-                busy |= self.apply(id);
+                busy |= self.persist(id) | self.apply(id);
                 while self.read(id, 0) || self.report(id, 0) {
                     busy = true;
                 }
             }
-            for (from, to, packet) in std::mem::take(&mut self.net) {
-                busy = true;
-                self.deliver(from, to, packet);
-            }
-            if !busy {
+            if !(self.deliver_all() || busy) {
                 return;
             }
         }
+        panic!("it never settles");
     }
 
     /// Lets `id` win an election.
@@ -542,78 +357,50 @@ impl Sim {
             }
             if let Some(leader) = self.leader().filter(|leader| !self.cut.contains(leader)) {
                 let _ = self.core(leader).handle_transfer(id);
-                self.settle();
-                continue;
+            } else {
+                // Past the lease in which others would not vote, whoever led before.
+                for other in self.cluster.running().into_iter().filter(|other| *other != id) {
+                    self.core(other).advance_ticks(1);
+                }
+                self.core(id).handle_campaign();
             }
-            // Past the lease in which others would not vote, whoever led before.
-            let others: Vec<u64> =
-                self.nodes.keys().copied().filter(|other| *other != id).collect();
-            for other in others {
-                self.core(other).advance_ticks(1);
-            }
-            self.core(id).handle_campaign();
             self.settle();
         }
         panic!("{id} does not win: {:?}", self.core(id).vitals());
     }
 
-    pub(crate) fn leader(&mut self) -> Option<u64> {
-        self.nodes
-            .iter()
-            .find(|(_, node)| node.core.vitals().role == Role::Leader)
-            .map(|(id, _)| *id)
-    }
-
-    pub(crate) fn next_id(&mut self, id: u64) -> ProposalId {
-        let node = self.nodes.get_mut(&id).expect("a node");
-        node.sequence += 1;
-        ProposalId { origin: id, incarnation: node.incarnation, sequence: node.sequence }
+    pub(crate) fn leader(&self) -> Option<u64> {
+        self.cluster
+            .nodes()
+            .find(|node| node.core.vitals().role == Role::Leader)
+            .map(|node| node.id)
     }
 
     pub(crate) fn propose(&mut self, at: u64, line: &str) -> ProposalId {
-        let id = self.next_id(at);
-        let data = Payload::Application { id, data: line.to_string().into() }.encode();
-        self.core(at).handle_propose(vec![Forward {
-            id,
-            kind: ForwardKind::Normal,
-            data,
-            term: 0,
-        }]);
-        self.poll(at);
-        id
+        self.step(at, |node, cx| Ok(node.propose_command(line.to_owned().into(), None, cx.witness)))
     }
 
     /// Proposes a line that counts only if that node appends it as the leader of `term`.
     pub(crate) fn propose_in_term(&mut self, at: u64, term: u64, line: &str) -> ProposalId {
-        let id = self.next_id(at);
-        let data = Payload::Application { id, data: line.to_string().into() }.encode();
-        let forward = Forward { id, kind: ForwardKind::Normal, data, term };
-        self.core(at).handle_propose_in_term(forward);
-        self.poll(at);
-        id
+        self.step(at, |node, cx| {
+            Ok(node.propose_command(line.to_owned().into(), Some(term), cx.witness))
+        })
     }
 
     pub(crate) fn change(&mut self, at: u64, change: impl Into<ChangeRequest>) -> ProposalId {
-        let id = self.next_id(at);
-        let (kind, data) = change.into().proposed_by(id).encode();
-        let kind = match kind {
-            EntryKind::ConfChange => ForwardKind::ConfChange,
-            _ => ForwardKind::ConfChangeV2,
-        };
-        self.core(at).handle_propose(vec![Forward { id, kind, data, term: 0 }]);
-        self.poll(at);
-        id
+        self.step(at, |node, _| Ok(node.propose([Proposal::Change(change.into())])[0]))
     }
 
     pub(crate) fn join(&mut self, id: u64, via: u64) {
-        let cluster = (**self.nodes[&via].core.cluster()).clone();
-        self.boot(id, MemStore::new(), MemSnapshots::new(), &Boot::Join { id, cluster });
+        let cluster = Cluster::clone(self.node(via).core.cluster());
+        self.boot(id, &Boot::Join { id, cluster });
         self.poll(id);
     }
 }
 
-fn read_lines(content: &mut dyn Read) -> Vec<String> {
-    let mut text = String::new();
-    content.read_to_string(&mut text).expect("text");
-    text.lines().map(str::to_string).collect()
+/// Syncs even a commit index alone, and reports all stages by the last one.
+fn sync(node: &mut Node<Reports>, cx: &mut Context<'_, Reports>) -> Result<(), Error> {
+    node.force_sync(cx)?;
+    node.sync(cx)?;
+    node.report(true, cx)
 }

@@ -108,67 +108,30 @@ use bytes::Bytes;
 use oarlock_core::StateMachine;
 
 mod case;
-mod changes;
-mod clients;
-mod clocks;
-mod compaction;
-mod connections;
-mod contacts;
-mod coverage;
-mod data_file;
-mod disks;
-mod disturb;
-mod events;
-mod failure;
-mod faults;
-mod features;
-mod fetches;
-mod heal;
-mod judge;
-mod leaders;
-mod levels;
-mod life;
-mod losses;
-mod map;
+pub use case::{Case, CaseError, Fault};
+
+mod report;
+pub use report::{Failure, Outcome};
+
+mod workload;
+pub use workload::{
+    Clients, DataFile, Map, MapClients, Moment, Request, Response, Running, Services, Subscribers,
+    Turn, clock,
+};
+
 mod member;
-mod network;
-mod operator;
-mod outcome;
-mod panics;
-mod pressure;
-mod queue;
-mod recipients;
-mod refusal;
-mod replica;
-mod requests;
-mod rescue;
-mod search;
-mod services;
-mod shrink;
-mod states;
-mod subscribers;
-mod trace;
-mod upgrade;
-mod watch;
+
 mod world;
+pub use world::HEALS_WITHIN;
 
-pub use case::{Case, CaseError};
-pub use clocks::clock;
-pub use data_file::DataFile;
-pub use failure::Failure;
-pub use faults::Fault;
-use judge::{CallRecorder, Judged, Unjudged};
-pub use judge::{Clients, Turn};
-pub use map::{Map, MapClients};
-pub use outcome::Outcome;
+mod search;
 pub use search::{Search, Summary};
-pub use services::{Moment, Request, Response, Services};
-use shrink::Shrinker;
-pub use subscribers::{Running, Subscribers};
-use world::World;
 
-/// The simulated time after the last fault within which every member writes again: 60 election timeouts.
-pub const HEALS_WITHIN: Duration = Duration::from_secs(60);
+mod shrink;
+
+use shrink::Shrinker;
+use workload::Setup;
+use workload::history::{CheckedHistory, Unchecked};
 
 /// The number of trace lines in the report of a failure.
 const LAST_LINES: usize = 80;
@@ -176,20 +139,8 @@ const LAST_LINES: usize = 80;
 /// A cluster to be simulated.
 pub struct Simulation<M> {
     case: Case,
-    sync: bool,
-    has_all_features: bool,
-    open_data: Option<Box<dyn Fn(DataFile) -> M>>,
-    machine: Box<dyn Fn() -> M>,
-    clients: Box<dyn Fn() -> Box<dyn CallRecorder<M>>>,
-    subscribers: Option<Box<MakeSubscribers<M>>>,
-    services: Option<Box<MakeServices<M>>>,
+    setup: Setup<M>,
 }
-
-/// Makes the subscribers of one run from its seed.
-type MakeSubscribers<M> = dyn Fn(u64) -> Box<dyn Subscribers<M>>;
-
-/// Makes the services of one run from its seed.
-type MakeServices<M> = dyn Fn(u64) -> Box<dyn Services<M>>;
 
 impl<M> fmt::Debug for Simulation<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -208,9 +159,10 @@ impl<M: StateMachine> Simulation<M> {
         command: impl Fn(u64) -> Bytes + 'static,
     ) -> Self {
         let command: Rc<dyn Fn(u64) -> Bytes> = Rc::new(command);
-        Self::with(case, machine, move || {
-            Box::new(Unjudged { command: Rc::clone(&command), calls: 0 })
-        })
+        let setup = Setup::new(machine, move || {
+            Box::new(Unchecked { command: Rc::clone(&command), calls: 0 })
+        });
+        Self { case: case.into(), setup }
     }
 
     /// As [`new`](Self::new), with clients of your own. At the end of the run, the order of the log must explain all
@@ -222,28 +174,8 @@ impl<M: StateMachine> Simulation<M> {
         clients: impl Clients<M>,
     ) -> Self {
         let clients = Rc::new(clients);
-        Self::with(case, machine, move || Box::new(Judged::new(Rc::clone(&clients))))
-    }
-
-    fn make_subscribers(&self, seed: u64) -> Option<Box<dyn Subscribers<M>>> {
-        self.subscribers.as_ref().map(|make| make(seed))
-    }
-
-    fn with(
-        case: impl Into<Case>,
-        machine: impl Fn() -> M + 'static,
-        clients: impl Fn() -> Box<dyn CallRecorder<M>> + 'static,
-    ) -> Self {
-        Self {
-            case: case.into(),
-            sync: true,
-            has_all_features: false,
-            open_data: None,
-            machine: Box::new(machine),
-            clients: Box::new(clients),
-            subscribers: None,
-            services: None,
-        }
+        let setup = Setup::new(machine, move || Box::new(CheckedHistory::new(Rc::clone(&clients))));
+        Self { case: case.into(), setup }
     }
 
     /// Adds clients that follow the members' running state machines. `make` makes the clients of one run from its seed.
@@ -251,7 +183,7 @@ impl<M: StateMachine> Simulation<M> {
     /// seen. Subscribers do not influence the run.
     #[must_use]
     pub fn subscribers<S: Subscribers<M>>(mut self, make: impl Fn(u64) -> S + 'static) -> Self {
-        self.subscribers = Some(Box::new(move |seed| Box::new(make(seed))));
+        self.setup.subscribers = Some(Box::new(move |seed| Box::new(make(seed))));
         self
     }
 
@@ -259,18 +191,18 @@ impl<M: StateMachine> Simulation<M> {
     /// run, from its seed.
     #[must_use]
     pub fn services<S: Services<M>>(mut self, make: impl Fn(u64) -> S + 'static) -> Self {
-        self.services = Some(Box::new(move |seed| Box::new(make(seed))));
+        self.setup.services = Some(Box::new(move |seed| Box::new(make(seed))));
         self
     }
 
     /// Lets the cluster use the features of library level 3 as well: future voters, changes that expect certain
     /// members, demotions, priorities and labels. Members apply batches of several entries, restore slowly, change
-    /// their settings, and compact in separate steps, with power cuts in between. [`Outcome::counts`] says how often.
+    /// their settings, and lose power between the steps of a compaction. [`Outcome::counts`] says how often.
     ///
     /// A seed gives another run with this option than without it.
     #[must_use]
     pub const fn all_features(mut self) -> Self {
-        self.has_all_features = true;
+        self.setup.has_all_features = true;
         self
     }
 
@@ -281,7 +213,7 @@ impl<M: StateMachine> Simulation<M> {
     /// snapshots.
     #[must_use]
     pub fn own_data(mut self, open: impl Fn(DataFile) -> M + 'static) -> Self {
-        self.open_data = Some(Box::new(open));
+        self.setup.open_data = Some(Box::new(open));
         self.all_features()
     }
 
@@ -310,7 +242,7 @@ impl<M: StateMachine> Simulation<M> {
     /// notices lost writes.
     #[must_use]
     pub const fn sync(mut self, on: bool) -> Self {
-        self.sync = on;
+        self.setup.sync = on;
         self
     }
 
@@ -328,19 +260,19 @@ impl<M: StateMachine> Simulation<M> {
     /// # Errors
     /// What went wrong first.
     pub fn run_once(&self) -> Result<Outcome, Box<Failure>> {
-        self.attempt(&self.case, 0).1
+        world::run(&self.setup, &self.case, 0).1
     }
 
     /// Runs the simulation, and returns its whole trace as text.
     pub fn run_in_words(&self) -> (Vec<String>, Result<Outcome, Box<Failure>>) {
-        self.attempt(&self.case, usize::MAX)
+        world::run(&self.setup, &self.case, usize::MAX)
     }
 
     /// The smallest case found that fails as this one does, with the last things that happened before.
     #[must_use]
     pub fn smallest(&self, failure: Box<Failure>) -> Box<Failure> {
         let mut smallest = Shrinker::new(self, failure).shrink();
-        let (trace, again) = self.attempt(&smallest.case, LAST_LINES);
+        let (trace, again) = world::run(&self.setup, &smallest.case, LAST_LINES);
         match again {
             Ok(_) => smallest.repeats = false,
             Err(again) => {
@@ -350,74 +282,4 @@ impl<M: StateMachine> Simulation<M> {
         }
         smallest
     }
-
-    /// Runs one case. Returns the last `lines` lines of the trace, and the result.
-    fn attempt(&self, case: &Case, lines: usize) -> (Vec<String>, Result<Outcome, Box<Failure>>) {
-        let case = case.resolved();
-        let mut world = World::new(self, case, lines);
-        // Births of data directories and the like come from the thread's generator. No step of a run depends on their
-        // values.
-        let before = fastrand::get_seed();
-        fastrand::seed(world.case.seed);
-        let done = panics::catch(|| run_to_end(&mut world));
-        fastrand::seed(before);
-        let result = done.map(|()| world.outcome).map_err(|mut reason| {
-            if let Some(applying) = &world.trace.applying {
-                reason = format!("{reason}\n{applying}");
-            }
-            Box::new(Failure {
-                states: world.trace.states.number(),
-                repeats: true,
-                case: world.case,
-                events: world.outcome.events,
-                time: Duration::from_millis(world.trace.now),
-                disturbances: world.disturbances,
-                idle: world.idle,
-                reason,
-                trace: Vec::new(),
-            })
-        });
-        (world.trace.into_lines(), result)
-    }
-}
-
-fn run_to_end<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
-    let end = world.case.time.unwrap_or_default().as_millis() as u64;
-    world.found()?;
-    while world.step(end)? {}
-    world.trace.now = end;
-    world.heal();
-    let limit = end + HEALS_WITHIN.as_millis() as u64;
-    let mut looked = world.wrote.len();
-    let mut next = end;
-    loop {
-        let goes_on = world.step(limit)?;
-        if world.trace.now >= next || looked != world.wrote.len() {
-            (looked, next) = (world.wrote.len(), world.trace.now + 50);
-            if world.is_healed()? {
-                break;
-            }
-        }
-        if !goes_on {
-            if world.is_stranded() {
-                world.outcome.stranded = 1;
-                break;
-            }
-            return Err(format!(
-                "nothing fails any more for {HEALS_WITHIN:?}, and only {:?} have written{}",
-                world.wrote,
-                world.progress_report()
-            ));
-        }
-    }
-    world.judge()?;
-    if world.outcome.stranded == 0 {
-        world.end_subscribers()?;
-    }
-    world.outcome.time = Duration::from_millis(world.trace.now);
-    world.outcome.healed_in = Duration::from_millis(world.trace.now - end);
-    world.outcome.coverage = world.features.are_on.then_some(world.features.coverage);
-    world.outcome.committed = world.witness.committed();
-    world.outcome.trace = world.trace.number();
-    Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oarlock_core::StateMachine;
 
-use super::{Case, Failure, Simulation};
+use super::{Case, Failure, Simulation, world};
 
 /// The events after which the search for a smaller case ends: some seconds' worth. A limit in real time would make the
 /// report depend on the machine's load.
@@ -39,7 +39,7 @@ impl<'a, M: StateMachine> Shrinker<'a, M> {
         if self.events > MAX_EVENTS {
             return false;
         }
-        let result = self.simulation.attempt(&case, 0).1;
+        let result = world::run(&self.simulation.setup, &case, 0).1;
         self.events += result.as_ref().map_or_else(|failure| failure.events, |run| run.events);
         match result {
             Err(failure) if failure.kind() == self.smallest.kind() => {

@@ -55,12 +55,9 @@ fn an_answer_to_an_earlier_try_confirms_reads_and_begins_no_lease() {
     let mut sim = elected(1);
     sim.core(1).handle_read(READ_TOKEN);
     sim.poll(1);
-    for (from, to, packet) in std::mem::take(&mut sim.net) {
-        sim.deliver(from, to, packet);
-    }
+    sim.deliver_all();
     for id in [2, 3] {
-        while sim.write(id) {}
-        sim.sync(id);
+        sim.persist(id);
     }
     let answers = std::mem::take(&mut sim.net);
     set_time(&mut sim, START_MS + 400);
@@ -72,7 +69,7 @@ fn an_answer_to_an_earlier_try_confirms_reads_and_begins_no_lease() {
     for (from, to, packet) in answers {
         sim.deliver(from, to, packet);
     }
-    assert_eq!(sim.node(1).reads.len(), 1, "any try will do for a read");
+    assert_eq!(sim.reports(1).reads.len(), 1, "any try will do for a read");
     assert_eq!(sim.core(1).lease_read(), None, "what was promised earlier ends earlier");
 }
 

@@ -37,17 +37,17 @@ fn with_lease() -> Sim {
 }
 
 fn set_time(sim: &mut Sim, millis: u64) {
-    for node in sim.nodes.values_mut() {
-        node.core.set_time(Duration::from_millis(millis));
+    for id in sim.cluster.running() {
+        sim.core(id).set_time(Duration::from_millis(millis));
     }
 }
 
 /// Runs a round of reads, and returns whether the member has a lease afterwards.
 fn round(sim: &mut Sim, id: u64) -> bool {
-    let before = sim.node(id).reads.len();
+    let before = sim.reports(id).reads.len();
     sim.core(id).handle_read(READ_TOKEN);
     sim.settle();
-    assert!(sim.node(id).reads.len() > before, "the round was confirmed");
+    assert!(sim.reports(id).reads.len() > before, "the round was confirmed");
     sim.core(id).lease_read().is_some()
 }
 

@@ -77,7 +77,7 @@ fn a_lease_takes_the_promises_of_a_majority() {
     for _ in 0..3 {
         assert!(!round(&mut sim, 1), "a lease without promises");
     }
-    assert_eq!(sim.node(1).promises, [(2, false), (3, false)], "once, and not for each read");
+    assert_eq!(sim.reports(1).promises, [(2, false), (3, false)], "once, and not for each read");
     let status = sim.node(1).core.status();
     assert!(!status.leased);
     assert_eq!(status.promise_ms, 500);
@@ -87,7 +87,7 @@ fn a_lease_takes_the_promises_of_a_majority() {
     assert!(!round(&mut sim, 1), "400 ms is less than 500");
     restart(&mut sim, 3, leases_on().election_ticks(20));
     lease(&mut sim, 1);
-    assert_eq!(sim.node(1).promises, [(2, false), (3, false), (3, true)]);
+    assert_eq!(sim.reports(1).promises, [(2, false), (3, false), (3, true)]);
     let status = sim.node(1).core.status();
     assert!(status.leased);
     assert_eq!(status.peers.iter().map(|peer| peer.promise_ms).collect::<Vec<_>>(), [500, 0, 1500]);
@@ -222,7 +222,7 @@ fn what_is_promised_is_on_disk_and_never_becomes_less() {
 
 /// Makes all writes of the member durable.
 fn sync(sim: &mut Sim, id: u64) {
-    sim.nodes.get_mut(&id).expect("a node").store.sync().expect("no fault");
+    sim.node_mut(id).store.sync().expect("no fault");
 }
 
 /// After a member has waited for the end of a promise, later starts need not wait again.
@@ -299,8 +299,7 @@ fn what_is_not_on_disk_is_not_promised() {
         }
         sim.deliver(from, to, packet);
         for id in 1..=3 {
-            while sim.write(id) {}
-            sim.sync(id);
+            sim.persist(id);
         }
     }
     promises.sort_unstable();

@@ -55,7 +55,7 @@ impl Run {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (count, pre_vote, mixed) = (rng.u64(2..=5), rng.bool(), rng.bool());
         let sim = Sim::new_with(count, seed, |config| config.lease_reads(DRIFT).pre_vote(pre_vote));
-        let clocks = sim.nodes.keys().map(|id| (*id, Clock::new(&mut rng, 0))).collect();
+        let clocks = sim.cluster.nodes().map(|node| (node.id, Clock::new(&mut rng, 0))).collect();
         let mut run = Self {
             seed,
             rng,
@@ -109,8 +109,8 @@ impl Run {
 
     /// The members that were not removed.
     pub(crate) fn ids(&self) -> Vec<u64> {
-        let nodes = self.sim.nodes.iter().filter(|(_, node)| !node.core.is_removed());
-        nodes.map(|(id, _)| *id).collect()
+        let nodes = self.sim.cluster.nodes().filter(|node| !node.core.is_removed());
+        nodes.map(|node| node.id).collect()
     }
 
     pub(crate) fn random_member(&mut self) -> u64 {
@@ -139,15 +139,14 @@ impl Run {
 
     pub(crate) fn work(&mut self, id: u64) {
         self.sim.poll(id);
-        while self.sim.write(id) {}
-        self.sim.sync(id);
+        self.sim.persist(id);
         while self.sim.apply(id) {}
     }
 
     /// Reads from every leader with a lease, and checks that the read includes every entry that any member has applied.
     /// With `starts_rounds`, leaders without a lease sometimes start a round of reads.
     fn check_lease_reads(&mut self, starts_rounds: bool) {
-        let seen = self.sim.history.keys().next_back().copied().unwrap_or(0);
+        let seen = self.sim.cluster.witness.applied();
         for id in self.leaders() {
             let (seed, now) = (self.seed, self.now);
             let core = self.sim.core(id);
@@ -174,7 +173,7 @@ impl Run {
         let loss = if self.now < self.storm.until { self.storm.loss } else { 1 };
         let mut sent: Vec<Sent> = std::mem::take(&mut self.sim.net).into();
         sent.retain(|(from, to, packet)| {
-            let is_snapshot = matches!(packet, Packet::Raft(message) if message.has_snapshot());
+            let is_snapshot = matches!(packet, Packet::Snapshot(..));
             let lost = self.cut.contains(from) || self.cut.contains(to);
             !lost && (is_snapshot || self.rng.u32(..100) >= loss)
         });
@@ -280,7 +279,7 @@ impl Run {
     /// Starts a member that was added and does not run yet, if there is one.
     pub(crate) fn join(&mut self, via: u64) {
         let members = self.sim.node(via).core.configuration().ids();
-        let joiner = members.into_iter().find(|id| !self.sim.nodes.contains_key(id));
+        let joiner = members.into_iter().find(|id| !self.sim.cluster.members.contains_key(id));
         if let Some(joiner) = joiner
             && self.sim.node(via).core.cluster().member(joiner).is_some()
         {

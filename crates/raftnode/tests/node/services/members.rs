@@ -14,9 +14,9 @@ const JOINER: u64 = 9;
 /// Lets ticks pass on all members, and does what the driver does after each.
 pub(crate) fn pass_ticks(sim: &mut Sim, ticks: usize) {
     for _ in 0..ticks {
-        for id in Vec::from_iter(sim.nodes.keys().copied()) {
+        for id in sim.cluster.running() {
             sim.tick(id);
-            let proposal = sim.next_id(id);
+            let proposal = sim.node_mut(id).next_id();
             sim.core(id).propose_awaited_promotion(|| proposal);
             sim.settle();
         }
@@ -30,7 +30,7 @@ fn voters(sim: &Sim, at: u64) -> Vec<u64> {
 fn refusal(sim: &mut Sim, request: ChangeRequest) -> Option<ChangeError> {
     sim.change(1, request);
     sim.settle();
-    match sim.node(1).changed.last() {
+    match sim.reports(1).changed.last() {
         Some((_, Err(ChangeMembersError::Refused(error)))) => Some(error.clone()),
         _ => None,
     }
@@ -101,7 +101,7 @@ fn a_leader_hands_over_before_it_becomes_a_learner() {
         sim.settle(); // no tick passes, so no election timeout either
         assert_eq!(sim.leader(), Some(2), "no successor");
         assert!(
-            matches!(sim.node(caller).changed[..], [(answered, Ok(()))] if answered == id),
+            matches!(sim.reports(caller).changed[..], [(answered, Ok(()))] if answered == id),
             "through {caller}"
         );
         assert_eq!(voters(&sim, 1), [2, 3]);
@@ -114,7 +114,7 @@ fn a_leader_whose_successor_does_not_take_over_stays_a_voter() {
     sim.cut.push(2);
     let id = sim.change(1, ChangeRequest::demote(1));
     pass_ticks(&mut sim, 3 * ELECTION_TICKS / 2);
-    assert_eq!(sim.node(1).refused, [(id, ProposeError::Busy(Busy::NoSuccessor))]);
+    assert_eq!(sim.reports(1).refused, [(id, ProposeError::Busy(Busy::NoSuccessor))]);
     assert_eq!(voters(&sim, 1), [1, 2, 3]);
 }
 
@@ -130,7 +130,7 @@ fn a_member_that_is_elected_before_its_demotion_is_applied_steps_down() {
         let status = sim.core(2).status();
         assert!(status.role != Role::Leader || status.voters.contains(&2), "a learner leads");
     }
-    assert!(sim.node(2).roles.iter().any(|(_, role)| *role == Role::Leader));
+    assert!(sim.reports(2).roles.iter().any(|(_, role)| *role == Role::Leader));
     assert_eq!(voters(&sim, 2), [1, 3]);
 
     sim.cut.clear();

@@ -1,8 +1,8 @@
 //! Preferred leaders (M7).
 
 use oarlock_raftnode::membership::Profile;
-use oarlock_raftnode::wire::{Forward, ForwardKind};
-use oarlock_raftnode::{AttributeUpdate, Busy, Payload, Role};
+use oarlock_raftnode::{AttributeUpdate, Busy, Role};
+use oarlock_sim::harness::Proposal;
 
 use crate::services::members::{ELECTION_TICKS, pass_ticks};
 use crate::support::sim::Sim;
@@ -13,11 +13,9 @@ const PREFERRED: u64 = 3;
 fn cluster(seed: u64) -> Sim {
     let mut sim = Sim::new(3, seed);
     sim.elect(1);
-    let id = sim.next_id(1);
     let update =
         AttributeUpdate::Profile { member: PREFERRED, profile: Profile::new().with_priority(5) };
-    let data = Payload::Attributes { id, update }.encode();
-    sim.core(1).handle_propose([Forward { id, kind: ForwardKind::Normal, data, term: 0 }]);
+    sim.node_mut(1).propose([Proposal::Attributes(update)]);
     sim.settle();
     sim
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use oarlock_raftnode::Config;
-use oarlock_raftnode::raft::eraftpb::MessageType;
 
 use crate::services::database::{Disk, Service};
 use crate::services::members::{ELECTION_TICKS, pass_ticks};
@@ -72,13 +71,9 @@ fn sending_a_copy() -> Sim {
     sim.core(1).handle_compact(u64::MAX).expect("compacted");
     sim.cut.clear();
     sim.tick(1);
-    let is_snapshot = |packet: &Packet| match packet {
-        Packet::Raft(message) => message.get_msg_type() == MessageType::MsgSnapshot,
-        Packet::Forward(_) | Packet::Reply(_) => false,
-    };
     let sent = (0..10).any(|_| {
         sim.deliver_and_write();
-        sim.net.iter().any(|(.., packet)| is_snapshot(packet))
+        sim.net.iter().any(|(.., packet)| matches!(packet, Packet::Snapshot(..)))
     });
     assert!(sent);
     sim.net.clear();

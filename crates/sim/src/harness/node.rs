@@ -1,0 +1,287 @@
+//! A running member: its start, its events, and the packets that it sends and receives.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Write as _;
+use std::sync::Arc;
+
+use oarlock_core::bootstrap::{Recovered, forget_promises, record_own_data};
+use oarlock_core::driver::admission;
+use oarlock_core::driver::apply::{Applier, Machine};
+use oarlock_core::driver::snapshot::{Compactor, SnapshotSchedule};
+use oarlock_core::{
+    Config, Core, Event, Fetch, Held, ProposeError, Role, StateMachine, StepError, prune_messages,
+};
+use oarlock_logstore::{LogError, LogStore, SnapshotStore};
+use oarlock_membership::Levels;
+use oarlock_wire::{self as wire, levels::Gate};
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::model::LogModel;
+use super::packet::snapshot_id;
+use super::recipients::Recipients;
+use super::requests::Read;
+use super::{
+    Activity, Context, CrashPoint, Error, Job, Packet, Process, Task, Transmission, Write,
+};
+use crate::witness::Shadow;
+
+/// How a member starts.
+pub struct Options<P: Process> {
+    pub store: P::Store,
+    pub snapshots: Arc<dyn SnapshotStore>,
+    pub machine: P::Machine,
+    pub process: P,
+    pub config: Config,
+    /// The levels that the member's program reads.
+    pub reads: Levels,
+    /// Bytes of entries in memory.
+    pub cache_bytes: u64,
+    /// The applied index in the machine's own data, if it was opened on such data.
+    pub data_index: Option<u64>,
+    /// Whether the node compacts as the threads do: after each snapshot, in [`Task`]s that the front end schedules. If
+    /// not, the node compacts when it is told to, and does each task at once.
+    pub compacts_in_background: bool,
+}
+
+/// The state of a running member, which a crash destroys.
+pub struct Node<P: Process> {
+    pub id: u64,
+    pub incarnation: u64,
+    pub core: Core,
+    pub machine: Machine<P::Machine>,
+    pub process: P,
+    pub store: P::Store,
+    pub snapshots: Arc<dyn SnapshotStore>,
+    /// The log as the core sees it, durable or not.
+    pub log: Shadow,
+    /// The levels that peers have announced, and those that the log needs.
+    pub gate: Gate,
+    pub held: Held,
+    /// Not appended yet.
+    pub writes: VecDeque<Write>,
+    /// Appended, and waiting for the sync.
+    pub appended: Vec<Write>,
+    /// Synced if they need that, and not reported yet.
+    pub synced: Vec<Write>,
+    /// Reads of the log that wait, if [`Process::defers_fetches`].
+    pub fetches: VecDeque<Fetch>,
+    /// Reads that were made, and not reported yet.
+    pub fetched: VecDeque<(Fetch, Result<Vec<Entry>, LogError>)>,
+    /// The queue of the apply loop.
+    pub jobs: VecDeque<Job>,
+    /// Background work that the front end has not taken yet.
+    pub tasks: Vec<Task>,
+    /// The commit index when the witness last observed the node.
+    pub observed_commit: u64,
+    /// Whether the node led then.
+    pub observed_leading: bool,
+    /// See [`Member::is_intact`](super::Member::is_intact).
+    pub(super) is_intact: bool,
+    pub(super) sequence: u64,
+    pub(super) reads: BTreeMap<u64, Read>,
+    pub(super) applier: Option<Applier>,
+    pub(super) schedule: SnapshotSchedule,
+    pub(super) compacts_in_background: bool,
+    /// Bytes of all entries since the start.
+    pub(super) bytes_written: u64,
+    pub(super) compactor: Compactor,
+    pub(super) recipients: Recipients,
+}
+
+/// Whether the sender of a snapshot may count it as delivered after this result of [`Node::receive`].
+pub const fn is_accepted(stepped: &Result<(), StepError>) -> bool {
+    matches!(stepped, Ok(()) | Err(StepError::Stale))
+}
+
+impl<P: Process> Node<P> {
+    pub(super) fn start(
+        recovered: &Recovered,
+        options: Options<P>,
+        is_intact: bool,
+        cx: &mut Context<'_, P>,
+    ) -> Result<Self, Error> {
+        let Options { mut store, snapshots, machine, process, config, data_index, .. } = options;
+        let gate = admission::gate(options.reads, &config, recovered.rises())?;
+        if let Some(applied) = data_index {
+            recovered.check_applied(applied)?;
+        }
+        let has_own_data = data_index.is_some() && machine.keeps_own_data();
+        if has_own_data {
+            record_own_data(&mut store)?;
+        }
+        *cx.model = LogModel::of(&store)?;
+        let core =
+            Core::new(&config, recovered, recovered.view(store.reader(), options.cache_bytes)?)?;
+        if recovered.is_bare() && core.offered_snapshot().is_some() {
+            cx.witness.violation(format!("{} offers a head without content (O37)", recovered.id));
+        }
+        let mut node = Self {
+            id: recovered.id,
+            incarnation: recovered.incarnation,
+            applier: Some(Applier::new(&core, recovered, data_index.unwrap_or(0), gate.own())),
+            schedule: SnapshotSchedule::new(config.clone(), recovered, has_own_data),
+            compacts_in_background: options.compacts_in_background,
+            bytes_written: 0,
+            compactor: Compactor::new(config, &core, has_own_data),
+            log: Shadow::of(&store),
+            core,
+            machine: Machine::new(machine, recovered.cluster.levels().machine),
+            process,
+            store,
+            snapshots,
+            gate,
+            held: Held::default(),
+            writes: VecDeque::new(),
+            appended: Vec::new(),
+            synced: Vec::new(),
+            fetches: VecDeque::new(),
+            fetched: VecDeque::new(),
+            jobs: VecDeque::new(),
+            tasks: Vec::new(),
+            observed_commit: recovered.applied(),
+            observed_leading: false,
+            is_intact,
+            sequence: 0,
+            reads: BTreeMap::new(),
+            recipients: Recipients::default(),
+        };
+        node.start_machine(recovered.snapshot_id(), cx)?;
+        P::notify(&mut node, cx, Activity::Started(recovered));
+        Ok(node)
+    }
+
+    /// Whether the node leads, and is neither removed nor in quarantine.
+    pub fn leads(&self) -> bool {
+        self.core.is_driven() && self.core.vitals().role == Role::Leader
+    }
+
+    pub fn is_in_quarantine(&self) -> bool {
+        !self.core.is_driven() && !self.core.is_removed()
+    }
+
+    pub(super) fn on_event(&mut self, event: Event, cx: &mut Context<'_, P>) -> Result<(), Error> {
+        let envelope = match &event {
+            Event::Forward { to, forward } => Some(wire::encode_forward(*to, forward)?),
+            Event::ForwardReply { to, reply } => Some(wire::encode_forward_reply(*to, reply)?),
+            _ => None,
+        };
+        match &event {
+            Event::Refused { id, error } if error.is_definite() => {
+                cx.witness.refused_for_good(self.id, *id)
+            }
+            Event::SnapshotWanted(wish) => self.recipients.wanted_by(wish.to),
+            Event::PromisesKept { longest } => forget_promises(&mut self.store, *longest)?,
+            Event::Disagreement { index, reason } => {
+                return Err(Error::Violation(format!("disagreement at {index}: {reason}")));
+            }
+            _ => {}
+        }
+        let sent = envelope.map(|envelope| Transmission::decode(self.id, envelope)).transpose()?;
+        P::notify(self, cx, sent.map_or(Activity::Event(event), Activity::Sent));
+        Ok(())
+    }
+
+    /// Sends messages of the core, except those that their receivers cannot read (L2).
+    pub(super) fn send(&mut self, messages: Vec<Message>, is_early: bool, cx: &mut Context<'_, P>) {
+        for message in prune_messages(messages, self.core.gone()) {
+            let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+            let encoded = self.gate.may_carry(&message).then(|| {
+                cx.witness.message(self.id, &message, &cx.model.durable);
+                if is_snapshot {
+                    Transmission::of_snapshot(self.id, &message, &*self.snapshots)
+                } else {
+                    Transmission::decode(self.id, wire::encode(&message)?)
+                }
+            });
+            match encoded {
+                Some(Ok(mut sent)) => {
+                    let appended = message
+                        .entries
+                        .last()
+                        .filter(|_| message.get_msg_type() == MessageType::MsgAppend);
+                    if let Some(last) = sent.snapshot_index().or(appended.map(|entry| entry.index))
+                    {
+                        sent.levels = self.gate.rises().up_to(last);
+                    }
+                    if let Some(index) = sent.snapshot_index() {
+                        self.recipients.sending_began(sent.to, index);
+                    }
+                    P::notify(self, cx, Activity::Sent(Transmission { is_early, ..sent }));
+                }
+                // The file may have been purged since it was offered. The follower gets the next one.
+                _ if is_snapshot => self.core.handle_snapshot_sent(message.to, false),
+                Some(Err(error)) => cx.witness.violation(format!("{}: {error}", self.id)),
+                None => {}
+            }
+        }
+    }
+
+    /// A removed leader repeats its commit index with each tick (O19).
+    pub fn send_last_words(&mut self, cx: &mut Context<'_, P>) {
+        self.send(self.core.last_words(), false, cx);
+    }
+
+    /// Gives a packet to the core. The inner error is the core's refusal, which is a normal part of the protocol.
+    pub fn receive(
+        &mut self,
+        from: u64,
+        packet: Packet,
+        cx: &mut Context<'_, P>,
+    ) -> Result<Result<(), StepError>, Error> {
+        match packet {
+            Packet::Raft(message) => return Ok(self.core.handle_message(from, *message)),
+            Packet::Forward(forward) => self.core.handle_forward(from, forward),
+            Packet::Reply(reply) => self.core.handle_forward_reply(from, &reply),
+            Packet::Snapshot(message, content) => {
+                let id = snapshot_id(&message);
+                if id.index > self.core.vitals().commit {
+                    let mut sink = self.snapshots.create(id)?;
+                    sink.write_all(&content)?;
+                    sink.commit()?; // before raft hears of it (O25)
+                    P::crash_point(cx, CrashPoint::AfterReceipt)?;
+                }
+                return Ok(self.core.handle_snapshot(from, *message));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// The transfer of a snapshot has ended. The front end has to report each, also the lost ones (O10).
+    pub fn snapshot_sent(&mut self, to: u64, is_accepted: bool) {
+        self.recipients.sending_ended(to, is_accepted);
+        self.core.handle_snapshot_sent(to, is_accepted);
+    }
+
+    pub fn unreachable(&mut self, peer: u64) {
+        self.recipients.forget(peer);
+        self.core.handle_unreachable(peer);
+    }
+
+    /// Updates the gate if the levels of the log or of its applied part have changed.
+    pub(super) fn follow_levels(&mut self) {
+        if self.gate.rises() != self.core.rises() {
+            self.gate.follow(self.core.rises());
+        }
+    }
+
+    /// Proposes the next levels if all members read them, as the node thread does with each tick (L1).
+    pub fn raise_levels(&mut self, is_connected: impl Fn(u64) -> bool) -> Option<Levels> {
+        let members = self.core.could_rise().then(|| self.core.configuration().ids())?;
+        let to = self.gate.rise(self.id, &members, is_connected)?;
+        let has_risen = self.core.handle_rise(to);
+        self.gate.follow(self.core.rises());
+        has_risen.then_some(to)
+    }
+
+    /// The last step of an orderly stop (O14): refuses what waits, and finishes the writes in hand. Sends nothing.
+    pub fn drain(&mut self, cx: &mut Context<'_, P>) -> Result<(), Error> {
+        self.core.refuse_waiting(&ProposeError::Stopped);
+        while let Some(event) = self.core.poll_event() {
+            if matches!(event, Event::Refused { .. }) {
+                self.on_event(event, cx)?;
+            }
+        }
+        self.append(usize::MAX, cx)?;
+        self.sync(cx)
+    }
+}

@@ -1,0 +1,108 @@
+//! A running member's hello, and its admission of peers. Both use the driver's functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oarlock_core::Core;
+use oarlock_core::bootstrap::Recovered;
+use oarlock_core::driver::Acknowledged;
+use oarlock_core::driver::admission::{self, Known, Own};
+use oarlock_core::driver::search::Search;
+use oarlock_transport::{Identity, PeerInfo, Refusal};
+use oarlock_wire::Hello;
+use oarlock_wire::levels::Gate;
+
+pub(crate) struct Admission {
+    /// The first release knows neither levels, nor reverse connections, nor what peers remember of each other.
+    pub(crate) is_first_release: bool,
+    pub(crate) identity: Identity,
+    pub(crate) birth: u64,
+    /// Drawn at each start, as in a hello.
+    start: u64,
+    /// What peers have acknowledged, and in which term, as of the last tick: the driver publishes it once a tick.
+    matched: BTreeMap<u64, u64>,
+    matched_term: u64,
+    /// Which start of each peer was admitted last.
+    admitted: BTreeMap<u64, u64>,
+    pub(crate) search: Search,
+    /// Peers that only other members knew.
+    pub(crate) discovered: BTreeSet<u64>,
+}
+
+impl Admission {
+    pub(crate) fn new(recovered: &Recovered, is_first_release: bool) -> Self {
+        Self {
+            is_first_release,
+            identity: recovered.identity(),
+            birth: recovered.birth,
+            start: fastrand::u64(1..),
+            matched: BTreeMap::new(),
+            matched_term: 0,
+            admitted: BTreeMap::new(),
+            search: Search::default(),
+            discovered: BTreeSet::new(),
+        }
+    }
+
+    /// Copies the peers' acknowledged indexes, which change too often to be published each time.
+    pub(crate) fn count(&mut self, core: &Core) {
+        (self.matched, self.matched_term) = (core.matched_peers(), core.vitals().term);
+    }
+
+    /// This member's side of a handshake with `peer`.
+    pub(crate) fn introduce(
+        &self,
+        core: &Core,
+        gate: &Gate,
+        peer: u64,
+    ) -> Result<PeerInfo, String> {
+        let Identity { id, cluster, incarnation, ref urls, .. } = self.identity;
+        let own = Own {
+            id,
+            birth: self.birth,
+            life: self.start,
+            vitals: core.vitals(),
+            durable: core.durable_index(),
+            cluster: core.cluster(),
+            matched: &self.matched,
+            matched_term: self.matched_term,
+        };
+        let mut hello = own.hello(peer, gate.own());
+        if self.is_first_release {
+            hello = Hello::decode(hello).map_err(|error| error.to_string())?.encode();
+        }
+        let mut info = PeerInfo::new(id, cluster);
+        (info.incarnation, info.urls, info.hello) = (incarnation, urls.clone(), hello);
+        Ok(info)
+    }
+
+    /// Admits or refuses a peer, as the driver does when its transport asks. `is_connected` says whether this member is connected
+    /// to it.
+    pub(crate) fn admit(
+        &mut self,
+        core: &mut Core,
+        gate: &mut Gate,
+        peer: &PeerInfo,
+        is_connected: bool,
+    ) -> Result<(), Refusal> {
+        let known = Known {
+            gone: core.gone().contains(&peer.id),
+            birth: core.births().get(&peer.id).copied(),
+            acknowledged: self.matched.get(&peer.id).map(|index| Acknowledged {
+                term: self.matched_term,
+                index: *index,
+                commit: core.vitals().commit,
+            }),
+        };
+        let (hello, memory) = admission::judge(&peer.hello, known, |memory| match memory.life {
+            0 => is_connected,
+            start => self.admitted.get(&peer.id) == Some(&start),
+        })?;
+        let is_member = core.cluster().member(peer.id).is_some();
+        admission::judge_levels(peer, is_member, gate)?;
+        if memory.acknowledged > core.durable_index() && !self.is_first_release {
+            core.handle_acknowledged(hello.term, memory.acknowledged, memory.commit);
+        }
+        self.admitted.insert(peer.id, memory.life);
+        Ok(())
+    }
+}

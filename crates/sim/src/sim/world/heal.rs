@@ -1,0 +1,130 @@
+//! The end of a run: the faults stop, and every member has to write again.
+
+use std::collections::BTreeSet;
+
+use oarlock_core::StateMachine;
+use oarlock_wire::levels;
+
+use super::World;
+use super::event::SimEvent;
+use crate::sim::member::Node;
+
+/// Milliseconds between two tries of a member that has not written yet.
+const RETRY_INTERVAL: u64 = 2_000;
+
+impl<M: StateMachine> World<'_, M> {
+    /// Ends all faults. Messages in transit arrive, and members that are down start.
+    pub(super) fn heal(&mut self) {
+        self.env.trace.log(0, || "everything heals".into());
+        self.faults.clear();
+        self.env.features.cuts_power = false;
+        self.network.heal();
+        self.resume_all();
+        self.end_drift();
+        self.upgrade_all();
+        for member in self.cluster.members.values_mut() {
+            member.host.disk_is_full = false;
+            if !member.host.disk.is_off() {
+                member.host.disk.heal();
+                member.host.disk_fails = false;
+            }
+        }
+        self.after(0, SimEvent::RetryWrites);
+    }
+
+    /// Proposes a write through each expected member that has not written since the faults ended.
+    pub(super) fn retry_writes(&mut self) {
+        self.after(RETRY_INTERVAL, SimEvent::RetryWrites);
+        self.leave_joint();
+        for id in self.expected() {
+            if let Some(pid) = self.pid_of(id).filter(|_| !self.wrote.contains(&id)) {
+                let number = self.write(pid);
+                self.clients.tries.insert(number, id);
+            }
+        }
+        self.tidy_members();
+    }
+
+    /// The members that the leader knows. At the end they have to write, and to reach the same state.
+    pub(super) fn expected(&self) -> BTreeSet<u64> {
+        let leader = self.leader_node();
+        // A removed member may still vote, until a joint configuration is left.
+        leader.map(|node| node.core.cluster().members().map(|m| m.id).collect()).unwrap_or_default()
+    }
+
+    /// Whether all expected members have written, and have the same state.
+    pub(super) fn is_healed(&mut self) -> Result<bool, String> {
+        let expected = self.expected();
+        if expected.is_empty() || !expected.is_subset(&self.wrote) {
+            return Ok(false);
+        }
+        if !self.have_risen(&expected) || self.unfinished_work().is_some() {
+            return Ok(false);
+        }
+        let mut states = BTreeSet::new();
+        for id in expected {
+            let Some(node) = self.cluster.node_mut(id).filter(|node| !node.is_data_ahead()) else {
+                return Ok(false);
+            };
+            let digest = node
+                .snapshot_digest(&mut self.env.trace.states)
+                .map_err(|error| error.to_string())?;
+            states.insert(((node.applied().index, node.applied().term), digest));
+        }
+        let indexes: BTreeSet<_> = states.iter().map(|(applied, _)| *applied).collect();
+        if states.len() > indexes.len() {
+            let failure = "members have different states at the same index";
+            return Err(self.env.trace.states.explain(failure.into()));
+        }
+        // The leader of a joint configuration may be a removed member, and have answered more than these have applied.
+        Ok(states.len() == 1
+            && indexes.iter().all(|(index, _)| *index >= self.cluster.witness.applied()))
+    }
+
+    /// How far each member is, a line each.
+    pub(super) fn progress_report(&self) -> String {
+        let line = |node: &Node<M>| {
+            let (id, seen) = (node.id, node.core.vitals());
+            let (jobs, held) = (node.jobs.len(), node.core.configuration());
+            format!(
+                "\n{id}: {:?} of term {}, commit {}, applied {}, durable {}, {jobs} jobs, {held:?}",
+                seen.role,
+                seen.term,
+                seen.commit,
+                node.core.applied(),
+                node.core.durable_index()
+            )
+        };
+        self.cluster
+            .nodes()
+            .map(line)
+            .chain(self.unfinished_work().map(|work| format!("\n{work}")))
+            .collect()
+    }
+
+    /// The first thing that the healed cluster still has to do, if any.
+    fn unfinished_work(&self) -> Option<String> {
+        let leader = self.leader().filter(|_| self.env.features.are_on)?;
+        let cluster = self.cluster.node(leader)?.core.cluster();
+        cluster.members().find_map(|member| {
+            let (id, priority) = (member.id, |id| cluster.profile(id).priority());
+            let node = self.cluster.node(id)?;
+            let work = if cluster.awaits_promotion(id) {
+                "awaits its promotion (M4)"
+            } else if node.unpublished_profile().is_some() {
+                "has not published its profile (M7)"
+            } else if member.is_voter() && priority(id) > priority(leader) {
+                "has a higher priority than the leader (M7)"
+            } else if self.setup.open_data.is_some()
+                && node.machine.state.keeps_own_data()
+                && node.core.cluster().levels().library >= levels::BARE_HEADS
+                && node.core.offered_snapshot().is_some()
+            {
+                "keeps content that no member needs (O37)"
+            } else {
+                return None;
+            };
+            Some(format!("{id} {work}"))
+        })
+    }
+}

@@ -1,0 +1,73 @@
+//! Raises the levels among members of different versions, and checks that no member gets entries that it cannot read.
+
+use std::collections::BTreeSet;
+
+use oarlock_core::StateMachine;
+use oarlock_core::util::random::Random;
+use oarlock_membership::Levels;
+
+use super::World;
+use super::event::ProcessId;
+use crate::harness::Transmission;
+use crate::sim::case::Fault;
+
+impl<M: StateMachine> World<'_, M> {
+    /// At which levels the cluster is founded: above 0 only if all members read them.
+    pub(super) fn founding_levels(&mut self) -> Levels {
+        let mut random = Random::new(self.case.seed).named("founding levels");
+        if self.faults.contains(&Fault::Levels) || !random.one_in(4) {
+            return Levels::ZERO;
+        }
+        self.upgrades.name_all_levels();
+        self.upgrades.program(0).reads
+    }
+
+    /// A leader proposes the next levels, as the node thread does with each tick (L1).
+    pub(super) fn raise_levels(&mut self, pid: ProcessId) {
+        let Some(node) = self.cluster.node(pid.0).filter(|node| node.core.could_rise()) else {
+            return;
+        };
+        let (id, mut connected) = (pid.0, node.core.configuration().ids());
+        connected.retain(|peer| self.connections.is_open(pid, *peer));
+        if let Some(Some(to)) =
+            self.act(pid, |node, _| Ok(node.raise_levels(|peer| connected.contains(&peer))))
+        {
+            self.env.trace.log(id, || format!("raises the levels to {to}"));
+            self.outcome.rises += 1;
+        }
+    }
+
+    /// Checks that the receiver has announced the levels that a packet needs (L2).
+    pub(super) fn check_packet(&mut self, packet: &Transmission) {
+        let Some(reads) = self.cluster.node(packet.to).map(|node| node.gate.own()) else { return };
+        if !reads.covers(packet.levels) {
+            let Transmission { from, to, levels, .. } = packet;
+            self.cluster.witness.violation(format!(
+                "{to} reads level {reads}, and is sent entries of level {levels} by {from} (L2): {packet}"
+            ));
+        }
+    }
+
+    /// A member's log holds nothing that its program cannot read (L2, L4).
+    pub(super) fn check_log(&mut self, id: u64) {
+        let Some(member) = self.cluster.members.get(&id) else { return };
+        let Some(node) = &member.node else { return };
+        let (reads, holds) = (member.host.reads, node.core.rises().in_log());
+        if !reads.covers(holds) {
+            let what = format!("{id} reads level {reads}, and its log is at level {holds} (L2)");
+            self.cluster.witness.violation(what);
+        }
+    }
+
+    /// Whether the levels in force are as high as all of these members read.
+    pub(super) fn have_risen(&self, members: &BTreeSet<u64>) -> bool {
+        let mut all = Levels::ALL;
+        let mut lowest = Levels::ALL;
+        for id in members {
+            let Some(node) = self.cluster.node(*id) else { return false };
+            all = all.lower(node.gate.own());
+            lowest = lowest.lower(node.core.cluster().levels());
+        }
+        all.library == 0 || lowest.covers(all)
+    }
+}

@@ -1,0 +1,87 @@
+//! One run from its start to its verdict.
+
+use std::time::Duration;
+
+use oarlock_core::StateMachine;
+
+use super::World;
+use crate::sim::case::Case;
+use crate::sim::report::{Failure, Outcome, panics};
+use crate::sim::workload::Setup;
+
+/// The simulated time after the last fault within which every member writes again: 60 election timeouts.
+pub const HEALS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Runs one case. Returns the last `lines` lines of the trace, and the result.
+pub(crate) fn run<M: StateMachine>(
+    setup: &Setup<M>,
+    case: &Case,
+    lines: usize,
+) -> (Vec<String>, Result<Outcome, Box<Failure>>) {
+    let case = case.resolved();
+    let mut world = World::new(setup, case, lines);
+    // Births of data directories and the like come from the thread's generator. No step of a run depends on their
+    // values.
+    let before = fastrand::get_seed();
+    fastrand::seed(world.case.seed);
+    let done = panics::catch(|| run_to_end(&mut world));
+    fastrand::seed(before);
+    let result = done.map(|()| world.outcome).map_err(|mut reason| {
+        if let Some(applying) = &world.env.trace.applying {
+            reason = format!("{reason}\n{applying}");
+        }
+        Box::new(Failure {
+            states: world.env.trace.states.number(),
+            repeats: true,
+            case: world.case,
+            events: world.outcome.events,
+            time: Duration::from_millis(world.env.trace.now),
+            disturbances: world.disturbances,
+            idle: world.idle,
+            reason,
+            trace: Vec::new(),
+        })
+    });
+    (world.env.trace.into_lines(), result)
+}
+
+fn run_to_end<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
+    let end = world.case.time.unwrap_or_default().as_millis() as u64;
+    world.found()?;
+    while world.step(end)? {}
+    world.env.trace.now = end;
+    world.heal();
+    let limit = end + HEALS_WITHIN.as_millis() as u64;
+    let mut looked = world.wrote.len();
+    let mut next = end;
+    loop {
+        let goes_on = world.step(limit)?;
+        if world.env.trace.now >= next || looked != world.wrote.len() {
+            (looked, next) = (world.wrote.len(), world.env.trace.now + 50);
+            if world.is_healed()? {
+                break;
+            }
+        }
+        if !goes_on {
+            if world.cluster.is_stranded() {
+                world.outcome.stranded = 1;
+                break;
+            }
+            return Err(format!(
+                "nothing fails any more for {HEALS_WITHIN:?}, and only {:?} have written{}",
+                world.wrote,
+                world.progress_report()
+            ));
+        }
+    }
+    world.check_history()?;
+    if world.outcome.stranded == 0 {
+        world.end_subscribers()?;
+    }
+    world.outcome.time = Duration::from_millis(world.env.trace.now);
+    world.outcome.healed_in = Duration::from_millis(world.env.trace.now - end);
+    world.outcome.coverage = world.env.features.are_on.then_some(world.env.features.coverage);
+    world.outcome.committed = world.cluster.witness.committed();
+    world.outcome.trace = world.env.trace.number();
+    Ok(())
+}
