@@ -98,7 +98,7 @@ fn apply<F: MachineFixture>(fixture: &F, machine: &mut F::Machine, from: u64, to
 }
 
 /// Ends a batch, if the machine asks for that (O34).
-pub(super) fn end_batch(machine: &mut impl StateMachine, index: u64) -> Result<(), ApplyError> {
+fn end_batch(machine: &mut impl StateMachine, index: u64) -> Result<(), ApplyError> {
     if machine.applies_in_batches() { machine.end_batch(index) } else { Ok(()) }
 }
 

@@ -26,7 +26,7 @@ mod trace;
 mod twin;
 mod world;
 
-mod command;
+mod arguments;
 mod show;
 
 mod run;

@@ -1,10 +1,13 @@
 //! Carries out commands, and returns their output.
 
 use oarlock_raftnode::bootstrap::Boot;
-use oarlock_raftnode::{Config, SnapshotStore};
+use oarlock_raftnode::membership::{ChangeEntry, UncommittedTail};
+use oarlock_raftnode::{Config, Levels, SnapshotStore};
+use oarlock_sim::harness::Member;
 
-use super::command::{Command, Fault, Links, Who};
+use super::arguments::{Arguments, Links};
 use super::net::Link;
+use super::node::{Node, ScriptProcess};
 use super::world::World;
 
 /// A conversation between nodes, one command at a time.
@@ -38,9 +41,9 @@ impl Script {
     /// # Errors
     /// The command makes no sense, or an invariant does not hold after it.
     pub fn run(&mut self, line: &str) -> Result<String, String> {
-        let command = Command::parse(line)?;
-        self.carry_out(command)?;
-        let world = &mut self.world;
+        let (world, mut arguments) = (&mut self.world, Arguments::new(line));
+        world.command(arguments.word()?, &mut arguments)?;
+        arguments.finish()?;
         if world.auto {
             world.work();
         }
@@ -55,219 +58,195 @@ impl Script {
         }
         Err(format!("after `{line}`: {}\n{output}", violations.join("; ")))
     }
+}
 
-    fn carry_out(&mut self, command: Command) -> Result<(), String> {
-        let world = &mut self.world;
-        match command {
-            Command::Config(pairs) => {
-                for (key, value) in pairs {
-                    world.config = configured(world.config.clone(), &key, &value)?;
+impl World {
+    /// `tests/scenarios/README.md` describes the commands.
+    fn command(&mut self, verb: &str, args: &mut Arguments<'_>) -> Result<(), String> {
+        match verb {
+            "config" => {
+                while !args.is_empty() {
+                    self.config = configured(self.config.clone(), args.word()?, args.word()?)?;
                 }
             }
-            Command::Reads { who, levels } => {
-                let ids = match who {
-                    Who::One(id) => vec![id],
-                    Who::All => (1..=9).collect(),
-                };
-                world.reads.extend(ids.into_iter().map(|id| (id, levels)));
+            "reads" => {
+                let ids = args.nodes((1..=9).collect())?;
+                let levels: Levels = args.word()?.parse().map_err(|error| format!("{error}"))?;
+                self.reads.extend(ids.into_iter().map(|id| (id, levels)));
             }
-            Command::Nodes(ids) => world.found(&ids)?,
-            Command::Join { id, via } => world.join(id, via)?,
-            Command::Auto(on) => world.auto = on,
-            Command::Detail(on) => world.env.trace.detail = on,
-            Command::Tick { who, ticks } => {
-                for id in self.who(who) {
-                    for _ in 0..ticks {
-                        self.world.tick(id);
-                    }
-                }
+            "nodes" => {
+                let ids = std::iter::from_fn(|| args.optional().transpose());
+                self.found(&ids.collect::<Result<Vec<u64>, _>>()?)?;
             }
-            Command::Run(rounds) => world.run(rounds),
-            Command::Settle => world.settle(),
-            Command::Work(Who::All) => world.work(),
-            Command::Work(Who::One(id)) => while world.work_on(id) {},
-            Command::Elect(id) => {
-                world.env.trace.mute_roles = true;
-                let elected = world.elect(id);
-                world.env.trace.mute_roles = false;
-                elected?;
-                let term = world.cluster.node(id).map_or(0, |node| node.core.vitals().term);
-                world.env.trace.say(id, format!("leads term {term}"));
+            "join" => self.join(args.number()?, args.number()?)?,
+            "auto" => self.auto = args.flag()?,
+            "detail" => self.env.trace.detail = args.flag()?,
+            "run" => self.run(args.optional()?.unwrap_or(1)),
+            "settle" => self.settle(),
+            "work" if args.is_empty() || args.keyword("all") => self.work(),
+            "net" => self.show_net(),
+            "resume" => self.env.net.resume(),
+            "heal" if args.is_empty() => self.env.net.heal(None),
+            "deliver" | "drop" | "duplicate" | "delay" | "overtake" | "cut" | "heal" => {
+                self.link_command(verb, args)?
             }
-            Command::Campaign(id) => world.campaign(id),
-            Command::Transfer { from, to } => {
-                if let Err(error) = world.transfer(from, to) {
-                    world.env.trace.say(from, format!("does not transfer: {error}"));
-                }
-            }
-            Command::Propose { on, words } => world.propose(on, &words, None),
-            Command::ProposeInTerm { on, term, words } => world.propose(on, &words, Some(term)),
-            Command::Publish { on, name } => world.publish(on, &name),
-            Command::Change { on, change } => world.change(on, change),
-            Command::Read(id) => world.read(id),
-            Command::Confirm(id) => world.confirm_leadership(id),
-            Command::Deliver { links, count, label } => {
-                for link in self.links(links) {
-                    let count = count.min(self.world.env.net.len(link));
-                    for _ in 0..count {
-                        if !self.world.deliver(link, label.as_deref()) {
-                            return Err(format!("nothing like it on {}->{}", link.0, link.1));
-                        }
-                    }
-                }
-            }
-            Command::Drop { links, count, label } => {
-                for link in self.links(links) {
-                    for _ in 0..count.min(self.world.env.net.len(link)) {
-                        self.world.env.net.lose_one(link, label.as_deref());
-                    }
-                }
-                self.world.report_lost_snapshots();
-            }
-            Command::Duplicate { link, label } => {
-                world.env.net.duplicate(link, label.as_deref()).ok_or("nothing to duplicate")?;
-            }
-            Command::Delay { link, label } => {
-                if !world.env.net.delay(link, label.as_deref()) {
-                    return Err(format!("nothing to delay on {}->{}", link.0, link.1));
-                }
-            }
-            Command::Resume => world.env.net.resume(),
-            Command::Overtake { link, place } => {
-                world.env.net.overtake(link, place).ok_or("nothing to overtake with")?;
-            }
-            Command::Cut(links) => {
-                for link in self.all_links(links) {
-                    self.world.env.net.cut(link);
-                }
-                self.world.report_lost_snapshots();
-            }
-            Command::Heal(None) => world.env.net.heal(None),
-            Command::Heal(Some(links)) => {
-                for link in self.all_links(links) {
-                    self.world.env.net.heal(Some(link));
-                }
-            }
-            Command::Unreachable { on, peer } => world.act(on, |node| node.unreachable(peer)),
-            Command::Persist { who, count } => {
-                for id in self.who(who) {
-                    self.world.sync(id, count);
-                    self.world.report(id, false);
-                }
-            }
-            Command::Sync { who, count } => {
-                for id in self.who(who) {
-                    self.world.sync(id, count);
-                }
-            }
-            Command::Report { who, together } => {
-                for id in self.who(who) {
-                    self.world.report(id, together);
-                }
-            }
-            Command::Apply { who, count } => {
-                for id in self.who(who) {
-                    self.world.apply(id, count);
-                }
-            }
-            Command::Snapshot(id) => {
-                world.step(id, |node, cx| node.take_snapshot(cx));
-            }
-            Command::Compact { on, index } => {
-                if let Some(index) = world.compact(on, index) {
-                    world.env.trace.say(on, format!("log begins after {index}"));
-                }
-            }
-            Command::Stall { on, stalled } => {
-                world.act(on, |node| node.core.handle_disk_stall(stalled))
-            }
-            Command::Fail { on, what } => {
-                if let Some(member) = world.cluster.members.get(&on) {
-                    match what {
-                        Fault::Write => member.host.store.fail_next_append(),
-                        Fault::Sync => member.host.store.fail_next_sync(),
-                    }
-                }
-            }
-            Command::HandOver(id) => match world.hand_over(id) {
-                Some(to) => world.env.trace.say(id, format!("hands over to {to}")),
-                None => world.env.trace.say(id, "has nobody to hand over to"),
-            },
-            Command::Stop(id) => world.stop(id),
-            Command::Crash { who, kept } => {
-                for id in self.who(who) {
-                    self.world.crash(id, kept);
-                }
-            }
-            Command::Restart(who) => {
-                let ids = match who {
-                    Who::One(id) => vec![id],
-                    Who::All => world.cluster.ids(),
-                };
+            "tick" | "persist" | "sync" | "report" | "apply" | "crash" => {
+                let ids = args.nodes(self.cluster.running())?;
+                let together = verb == "report" && args.keyword("together");
+                let has_count = verb != "report" && (verb != "crash" || args.keyword("keep"));
+                let count = if has_count { args.optional()? } else { None };
                 for id in ids {
-                    if self.world.cluster.node(id).is_none() {
-                        self.world.start(id, &Boot::Restart);
+                    match verb {
+                        "tick" => (0..count.unwrap_or(1)).for_each(|_| self.tick(id)),
+                        "apply" => self.apply(id, count.unwrap_or(usize::MAX)),
+                        "crash" => self.crash(id, count.unwrap_or(0)),
+                        "report" => {}
+                        _ => self.sync(id, count.unwrap_or(usize::MAX)),
+                    }
+                    if matches!(verb, "persist" | "report") {
+                        self.report(id, together);
                     }
                 }
             }
-            Command::Wipe(id) => {
-                if let Some(member) = world.cluster.members.get_mut(&id) {
-                    member.wipe();
+            "restart" | "log" | "disk" | "state" | "status" | "held" => {
+                for id in args.nodes(self.cluster.ids())? {
+                    match verb {
+                        "log" => self.show_log(id),
+                        "disk" => self.show_disk(id),
+                        "state" => self.show_state(id),
+                        "status" => self.show_status(id),
+                        "held" => self.show_held(id),
+                        _ if self.down().contains(&id) => self.start(id, &Boot::Restart),
+                        _ => {}
+                    }
                 }
             }
-            Command::LoseSnapshots(id) => {
-                if let Some(member) = world.cluster.members.get(&id) {
-                    member.host.snapshots.purge(u64::MAX).map_err(|error| error.to_string())?;
-                }
-            }
-            Command::Rescue { id, tail } => world.rescue(id, tail),
-            Command::Log(who) => self.show(who, World::show_log),
-            Command::Disk(who) => self.show(who, World::show_disk),
-            Command::State(who) => self.show(who, World::show_state),
-            Command::Status(who) => self.show(who, World::show_status),
-            Command::Held(who) => self.show(who, World::show_held),
-            Command::Progress(id) => world.show_progress(id),
-            Command::Net => world.show_net(),
+            _ => self.node_command(verb, args.number()?, args)?,
         }
         Ok(())
     }
 
-    fn show(&mut self, who: Who, show: fn(&mut World, u64)) {
-        let ids = match who {
-            Who::One(id) => vec![id],
-            Who::All => self.world.cluster.ids(),
+    /// A command whose first argument is one node.
+    fn node_command(
+        &mut self,
+        verb: &str,
+        id: u64,
+        args: &mut Arguments<'_>,
+    ) -> Result<(), String> {
+        match verb {
+            "work" => while self.work_on(id) {},
+            "elect" => {
+                self.env.trace.mute_roles = true;
+                let elected = self.elect(id);
+                self.env.trace.mute_roles = false;
+                elected?;
+                let term = self.core(id).map_or(0, |core| core.vitals().term);
+                self.env.trace.say(id, format!("leads term {term}"));
+            }
+            "campaign" => self.campaign(id),
+            "transfer" => {
+                if let Err(error) = self.transfer(id, args.number()?) {
+                    self.env.trace.say(id, format!("does not transfer: {error}"));
+                }
+            }
+            "hand-over" => {
+                let line = self.hand_over(id).map(|to| format!("hands over to {to}"));
+                self.env.trace.say(id, line.as_deref().unwrap_or("has nobody to hand over to"));
+            }
+            "propose" => self.propose(id, &args.all(), None),
+            "propose-in-term" => {
+                let term = args.number()?;
+                self.propose(id, &args.all(), Some(term));
+            }
+            "publish" => self.publish(id, args.word()?),
+            "change" | "joint" => self.change(id, args.change(verb == "joint")?),
+            "leave-joint" => self.change(id, ChangeEntry::leave_joint()),
+            "read" => self.read(id),
+            "confirm" => self.confirm_leadership(id),
+            "unreachable" => {
+                let peer = args.number()?;
+                self.act(id, |node| node.unreachable(peer));
+            }
+            "snapshot" => _ = self.step(id, Node::take_snapshot),
+            "compact" => {
+                if let Some(index) = self.compact(id, args.optional()?) {
+                    self.env.trace.say(id, format!("log begins after {index}"));
+                }
+            }
+            "stall" => {
+                let is_stalled = args.flag()?;
+                self.act(id, |node| node.core.handle_disk_stall(is_stalled));
+            }
+            "fail" => match args.word()? {
+                "write" => self.member(id)?.host.store.fail_next_append(),
+                "sync" => self.member(id)?.host.store.fail_next_sync(),
+                other => return Err(format!("`{other}`: a write or a sync?")),
+            },
+            "stop" => self.stop(id),
+            "wipe" => self.member(id)?.wipe(),
+            "lose-snapshots" => self
+                .member(id)?
+                .host
+                .snapshots
+                .purge(u64::MAX)
+                .map_err(|error| error.to_string())?,
+            "rescue" => match args.word()? {
+                "keep" => self.rescue(id, UncommittedTail::Keep),
+                "discard" => self.rescue(id, UncommittedTail::Discard),
+                other => return Err(format!("`{other}`: keep or discard the tail?")),
+            },
+            "progress" => self.show_progress(id),
+            other => return Err(format!("`{other}` is no command")),
+        }
+        Ok(())
+    }
+
+    /// A command whose first argument names links.
+    fn link_command(&mut self, verb: &str, args: &mut Arguments<'_>) -> Result<(), String> {
+        let is_done = match verb {
+            "duplicate" => self.env.net.duplicate(args.link()?, args.count_or_label().1).is_some(),
+            "delay" => self.env.net.delay(args.link()?, args.count_or_label().1),
+            "overtake" => self.env.net.overtake(args.link()?, args.number()?).is_some(),
+            "cut" | "heal" => {
+                let ids = self.cluster.ids();
+                let pairs = ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to)));
+                for link in select(args.links()?, pairs.filter(|(from, to)| from != to).collect()) {
+                    if verb == "cut" {
+                        self.env.net.cut(link)
+                    } else {
+                        self.env.net.heal(Some(link))
+                    }
+                }
+                true
+            }
+            _ => {
+                let (links, (count, label)) = (args.links()?, args.count_or_label());
+                select(links, self.env.net.busy()).into_iter().all(|link| {
+                    (0..count.min(self.env.net.len(link))).all(|_| match verb {
+                        "drop" => {
+                            self.env.net.lose_one(link, label);
+                            true
+                        }
+                        _ => self.deliver(link, label),
+                    })
+                })
+            }
         };
-        for id in ids {
-            show(&mut self.world, id);
-        }
+        self.report_lost_snapshots();
+        if is_done { Ok(()) } else { Err(format!("there is no such packet to {verb}")) }
     }
 
-    fn who(&self, who: Who) -> Vec<u64> {
-        match who {
-            Who::One(id) => vec![id],
-            Who::All => self.world.cluster.running(),
-        }
+    fn member(&mut self, id: u64) -> Result<&mut Member<ScriptProcess>, String> {
+        self.cluster.members.get_mut(&id).ok_or_else(|| format!("{id} has never run"))
     }
+}
 
-    /// The selected links. Of several, only those with packets in flight.
-    fn links(&self, links: Links) -> Vec<Link> {
-        let busy = self.world.env.net.busy();
-        match links {
-            Links::One(link) => vec![link],
-            Links::Of(id) => busy.into_iter().filter(|link| link.0 == id || link.1 == id).collect(),
-            Links::All => busy,
-        }
-    }
-
-    /// The selected links, with or without packets.
-    fn all_links(&self, links: Links) -> Vec<Link> {
-        let ids: Vec<u64> = self.world.cluster.ids();
-        let pairs = |id: u64| ids.iter().flat_map(move |other| [(id, *other), (*other, id)]);
-        match links {
-            Links::One(link) => vec![link],
-            Links::Of(id) => pairs(id).filter(|link| link.0 != link.1).collect(),
-            Links::All => ids.iter().flat_map(|id| pairs(*id)).collect(),
-        }
+/// The named link, or those of `all` that `links` means.
+fn select(links: Links, all: Vec<Link>) -> Vec<Link> {
+    match links {
+        Links::One(link) => vec![link],
+        Links::Of(id) => all.into_iter().filter(|link| link.0 == id || link.1 == id).collect(),
+        Links::All => all,
     }
 }
 

@@ -12,20 +12,7 @@ const MAX_FORWARDS: u64 = 512;
 
 /// Lets every member write, sync and apply.
 fn work(sim: &mut Sim) {
-    for id in sim.cluster.running() {
-        sim.poll(id);
-        sim.persist(id);
-        while sim.apply(id) {}
-    }
-}
-
-/// Lets the leader send five heartbeats, and does all work that follows.
-fn run_heartbeats(sim: &mut Sim) {
-    for _ in 0..5 {
-        let leader = sim.leader().expect("somebody leads");
-        sim.tick(leader);
-        sim.settle();
-    }
+    sim.cluster.running().into_iter().for_each(|id| sim.work(id));
 }
 
 /// Delivers one packet after the other, or ticks the leader, until `done` returns true.
@@ -65,7 +52,7 @@ fn a_refusal_of_an_earlier_term_ends_nothing() {
     let (mut sim, id, term) = forwarded_to_the_same_leader_again();
     let reason = ForwardRefusal::Busy;
     sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.lines(2), ["a"]);
     assert_eq!(sim.reports(2).refused, [], "refused for certain, and applied");
 }
@@ -76,7 +63,7 @@ fn a_leader_that_did_not_lead_in_an_earlier_term_is_asked_in_this_one() {
     let reason = ForwardRefusal::NotLeader { leader: 3 };
     sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
     sim.propose(2, "b");
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.lines(2), ["a", "b"]);
 }
 
@@ -92,7 +79,7 @@ fn the_whole_tail_of_a_deposed_leader_is_handed_on_at_once() {
     assert_eq!(sim.core(1).cancel(&[first]), [], "it was appended");
     sim.elect(2);
     sim.cut.clear();
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.lines(1), ["b", "c"]);
 }
 
@@ -114,7 +101,7 @@ fn of_two_proposals_at_one_place_both_arrive() {
         let (from, to, packet) = sim.net.remove(at).expect("it is there");
         sim.deliver(from, to, packet); // before anything more is known to be committed
     }
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     let mut lines = sim.lines(1).to_vec();
     lines.sort();
     assert_eq!(lines, ["a", "b", "c"]);
@@ -130,7 +117,7 @@ fn catch_up_by_snapshot(sim: &mut Sim) {
     sim.snapshot(1);
     sim.cut.clear();
     sim.core(1).handle_unreachable(3);
-    run_heartbeats(sim);
+    sim.run_heartbeats();
     assert!(sim.lines(3).len() >= 4);
     assert_eq!(sim.node(3).core.status().snapshot_index, sim.node(1).core.status().snapshot_index);
 }
@@ -147,7 +134,7 @@ fn a_snapshot_tells_which_proposals_are_in_it() {
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
     assert_eq!(sim.reports(3).refused, [(arrived, unknown)], "or it waits for its deadline");
     sim.elect(2);
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.lines(3).last().map(String::as_str), Some("lost"), "it is handed on");
     assert_eq!(sim.reports(3).refused.len(), 1);
 }
@@ -179,7 +166,7 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     }
     let (third, snapshot) = (sim.node(3).core.status(), sim.node(2).core.status().snapshot_index);
     assert!(third.commit > snapshot && third.applied < snapshot, "{third:?}");
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
     let expected = [(accepted, unknown.clone()), (unanswered, unknown)];
     assert_eq!(sim.reports(3).refused, expected, "they took effect");
@@ -206,7 +193,7 @@ fn a_follower_forwards_as_the_leader_answers() {
         sim.propose(2, &format!("{n}"));
     }
     assert_eq!(sim.reports(2).forwards, MAX_FORWARDS, "all at once");
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.reports(2).forwards, 2000);
     let lines: Vec<String> = (0..2000).map(|n| format!("{n}")).collect();
     assert_eq!(sim.lines(2), lines, "in their order");
@@ -310,7 +297,7 @@ fn what_a_deposed_leader_refuses_keeps_its_order() {
     sim.cut.clear();
     forwards.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
     sim.propose(2, "d");
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.lines(2), ["a", "b", "c", "d"], "in another order");
 }
 

@@ -4,17 +4,8 @@ use std::time::{Duration, Instant};
 
 use oarlock_raftnode::{ProposeError, ReadError, Role};
 
-use crate::support::sim::{Sim, elected};
+use crate::support::sim::elected;
 use crate::support::{self, TestCluster, config, wait_for};
-
-/// Lets the leader send five heartbeats, and does all work that follows.
-fn run_heartbeats(sim: &mut Sim) {
-    for _ in 0..5 {
-        let leader = sim.leader().expect("somebody leads");
-        sim.tick(leader);
-        sim.settle();
-    }
-}
 
 fn refusal(term: u64, leader: u64) -> ProposeError {
     ProposeError::NotLeaderInTerm { term, leader }
@@ -31,7 +22,7 @@ fn a_proposal_for_a_term_is_appended_by_its_leader_or_refused_at_once() {
     let expected = [(early, refusal(term + 1, 1)), (late, refusal(term - 1, 1))];
     assert_eq!(sim.reports(1).refused, expected);
     sim.propose_in_term(1, term, "a");
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     for id in 1..=3 {
         assert_eq!(sim.lines(id), ["a"]);
     }
@@ -52,7 +43,7 @@ fn what_the_next_leader_did_not_keep_has_failed_for_certain() {
     sim.elect(2);
     assert_eq!(sim.reports(1).refused, [], "nobody can know yet");
     sim.cut.clear();
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.reports(1).refused, [(bound, refusal(term, 2))]);
     assert_eq!(sim.lines(1), ["b"], "only what is not bound to a term is proposed again");
 }
@@ -69,7 +60,7 @@ fn what_the_next_leader_kept_counts() {
     assert_eq!(sim.lines(1).len(), 0, "it is not committed");
     sim.elect(2);
     sim.cut.clear();
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     for id in 1..=3 {
         assert_eq!(sim.lines(id), ["a"]);
     }
@@ -93,7 +84,7 @@ fn a_snapshot_tells_that_a_proposal_for_a_term_was_not_kept() {
     sim.snapshot(2);
     sim.settle();
     sim.cut.clear();
-    (0..3).for_each(|_| run_heartbeats(&mut sim));
+    (0..3).for_each(|_| sim.run_heartbeats());
     assert_eq!(sim.lines(1).len(), 8);
     assert!(sim.core(1).log_bounds().0 > 5, "it got the entries");
     assert_eq!(sim.reports(1).refused, [(bound, refusal(term, 2))]);
@@ -109,7 +100,7 @@ fn a_proposal_for_a_term_does_not_wait_for_a_transfer() {
     sim.propose(1, "b");
     assert_eq!(sim.reports(1).refused, [(bound, ProposeError::Transferring)]);
     sim.settle();
-    run_heartbeats(&mut sim);
+    sim.run_heartbeats();
     assert_eq!(sim.lines(1), ["b"]);
 }
 

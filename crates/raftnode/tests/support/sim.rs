@@ -310,6 +310,13 @@ impl Sim {
         self.sync(id)
     }
 
+    /// Lets a member write, sync and apply.
+    pub(crate) fn work(&mut self, id: u64) {
+        self.poll(id);
+        self.persist(id);
+        while self.apply(id) {}
+    }
+
     /// Delivers what is on the network, and has everybody write and sync, but nobody apply.
     pub(crate) fn deliver_and_write(&mut self) {
         self.deliver_all();
@@ -346,6 +353,14 @@ impl Sim {
             }
         }
         panic!("it never settles");
+    }
+
+    /// Lets the leader send five heartbeats, and does all work that follows.
+    pub(crate) fn run_heartbeats(&mut self) {
+        for _ in 0..5 {
+            self.tick(self.leader().expect("somebody leads"));
+            self.settle();
+        }
     }
 
     /// Lets `id` win an election.

@@ -1,7 +1,7 @@
 //! The invariants: what must hold after every event in a cluster, whatever happened before.
 //!
 //! [`Witness`] is told what each member writes, sends, commits, applies and answers, and reports violations. The
-//! scenarios of this workspace and `sim` share it.
+//! simulator, the scenarios and the tests of the core all run under it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -295,7 +295,7 @@ impl Witness {
         }
     }
 
-    /// Term, vote and commit never go back (O27).
+    /// Checks that term, vote and commit index never go back.
     pub fn hard_state(&mut self, id: u64, old: &HardState, new: &HardState) {
         let vote = old.term < new.term || old.vote == 0 || old.vote == new.vote;
         self.expect(old.term <= new.term && old.commit <= new.commit && vote, || {
@@ -421,13 +421,12 @@ impl Witness {
         });
     }
 
-    /// A proposal is meant for one term: no entry of another one may hold it (O32).
+    /// A proposal is meant for one term: no entry of another one may hold it.
     pub fn binds(&mut self, proposal: ProposalId, term: u64) {
         self.bound.insert(proposal, term);
     }
 
-    /// A node's leadership of `term` is confirmed (O31). `led` is the latest term that any node led when the check
-    /// began.
+    /// A node's leadership of `term` is confirmed. `led` is the latest term that any node led when the check began.
     pub fn leadership(&mut self, id: u64, term: u64, led: u64) {
         let leader = self.leader_of(term);
         self.expect(leader == Some(id) && term >= led, || {
@@ -470,7 +469,7 @@ impl Witness {
         self.ends.get(&proposal) == Some(&End::TookEffect)
     }
 
-    /// A proposer was told that its proposal will never take effect: it may not (O29).
+    /// A proposer was told that its proposal will never take effect: it may not.
     pub fn refused_for_good(&mut self, id: u64, proposal: ProposalId) {
         let end = *self.ends.entry(proposal).or_insert(End::RefusedForGood);
         self.expect(end == End::RefusedForGood, || {
@@ -478,7 +477,7 @@ impl Witness {
         });
     }
 
-    /// A read is answered from a state that holds at least all that was known when it was asked (O24).
+    /// A read is answered from a state that holds at least all that was known when it was asked.
     pub fn read(&mut self, id: u64, asked_at: u64, index: u64, applied: u64) {
         self.expect(asked_at <= index && index <= applied, || {
             format!("{id}: a read asked at {asked_at} is answered with {index} at {applied} (O24)")

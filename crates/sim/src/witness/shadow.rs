@@ -15,7 +15,7 @@ pub struct Shadow {
 }
 
 impl Shadow {
-    /// What the log holds when a life begins.
+    /// What the log holds when a node starts.
     #[must_use]
     pub fn of(store: &dyn LogStore) -> Self {
         let log = store.reader();

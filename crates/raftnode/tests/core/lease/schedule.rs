@@ -133,14 +133,8 @@ impl Run {
         for _ in 0..ticks {
             self.sim.tick(id);
         }
-        self.work(id);
+        self.sim.work(id);
         self.check_lease_reads(true);
-    }
-
-    pub(crate) fn work(&mut self, id: u64) {
-        self.sim.poll(id);
-        self.sim.persist(id);
-        while self.sim.apply(id) {}
     }
 
     /// Reads from every leader with a lease, and checks that the read includes every entry that any member has applied.
@@ -208,7 +202,7 @@ impl Run {
             }
             if is_instant {
                 for id in self.ids() {
-                    self.work(id);
+                    self.sim.work(id);
                     self.check_lease_reads(false);
                 }
             }

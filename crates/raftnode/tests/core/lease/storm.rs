@@ -69,7 +69,7 @@ impl Run {
             self.deliver(sent);
         }
         for id in self.ids() {
-            self.work(id);
+            self.sim.work(id);
         }
         for sent in self.sent() {
             let late = self.rng.u64(50..1000);
@@ -97,7 +97,7 @@ impl Run {
                     self.deliver(sent);
                 }
                 for id in self.ids() {
-                    self.work(id);
+                    self.sim.work(id);
                 }
             }
         }

@@ -164,8 +164,8 @@ impl<M: StateMachine> World<'_, M> {
         let Some(pause) = self.clocks.pauses.remove(&id) else { return };
         let waits = pause.waits.len();
         self.env.trace.log(id, || format!("goes on; {waits} events have waited"));
-        // If it lost power meanwhile, its next process has a clock that runs, and does not answer handshakes with the last
-        // one.
+        // If it lost power meanwhile, its next process has a clock that runs, and does not answer handshakes with the
+        // last one.
         let has_ended = self.pid_of(id) != Some((id, pause.start));
         let still = pause.clock.filter(|_| !has_ended);
         if let (Some(shown), Some(clock)) = (still, self.clocks.clocks.get_mut(&id)) {

@@ -137,8 +137,8 @@ impl<M: StateMachine> World<'_, M> {
         apart.into_iter().for_each(|peer| self.dial(pid, peer, None));
     }
 
-    /// The process of the receiver that a packet goes to, if its sender is connected. If not, it dials, unless it did so
-    /// in vain a moment ago, and the packet waits or is lost.
+    /// The process of the receiver that a packet goes to, if its sender is connected. If not, it dials, unless it did
+    /// so in vain a moment ago, and the packet waits or is lost.
     pub(super) fn connect(&mut self, packet: Transmission) -> Option<(Transmission, u64)> {
         let link = (packet.from, packet.to);
         let now = self.env.trace.now;

@@ -102,7 +102,6 @@ impl<'a, M: StateMachine> World<'a, M> {
             .snapshot_catchup_entries(random.below(8));
         let has_leases = config.check_quorum && random.coin();
         let config = if has_leases { config.lease_reads(clocks::DRIFT) } else { config };
-        let highest_id = case.members.unwrap_or(3);
         let faults = case.faults.clone().unwrap_or_default();
         let often = random.within(10..60);
         let snapshot_every = if faults.contains(&Fault::Snapshots) { often } else { 2_000 };
@@ -122,6 +121,7 @@ impl<'a, M: StateMachine> World<'a, M> {
             cluster: harness::Cluster::default(),
             env: Env { trace: Trace::new(lines), features, sent: Vec::new() },
             ended: None,
+            highest_id: case.members.unwrap_or(3),
             case,
             faults,
             disturbances: Vec::new(),
@@ -138,7 +138,6 @@ impl<'a, M: StateMachine> World<'a, M> {
             appliers: seed.named("appliers"),
             readers: seed.named("readers"),
             queue: Queue::new(),
-            highest_id,
             outcome: Outcome::default(),
             wrote: BTreeSet::new(),
         }
@@ -174,7 +173,7 @@ impl<'a, M: StateMachine> World<'a, M> {
         self.outcome.events += 1;
         let concerned = what.concerns().and_then(|id| self.pid_of(id));
         if let Some(what) = self.clocks.hold(concerned, what) {
-            self.happen(what);
+            self.dispatch(what);
         }
         let violations = self.cluster.witness.take_violations();
         if violations.is_empty() {
@@ -183,7 +182,7 @@ impl<'a, M: StateMachine> World<'a, M> {
         Err(self.env.trace.states.explain(violations.join("; ")))
     }
 
-    fn happen(&mut self, what: SimEvent) {
+    fn dispatch(&mut self, what: SimEvent) {
         match what {
             SimEvent::Tick(pid) => self.tick(pid),
             SimEvent::PacketArrives(packet, start) => self.arrive(*packet, start),
@@ -223,11 +222,8 @@ impl<'a, M: StateMachine> World<'a, M> {
 
     /// The running process of a member; `None` while the member is down.
     fn pid_of(&self, id: u64) -> Option<ProcessId> {
-        self.cluster
-            .members
-            .get(&id)
-            .filter(|member| member.node.is_some())
-            .map(|member| (id, member.host.starts))
+        let member = self.cluster.members.get(&id)?;
+        member.node.is_some().then_some((id, member.host.starts))
     }
 
     fn running_pids(&self) -> Vec<ProcessId> {
@@ -236,9 +232,8 @@ impl<'a, M: StateMachine> World<'a, M> {
 
     /// The running member, unless it is paused: then it answers no caller.
     fn responsive(&self, id: u64) -> Option<&Node<M>> {
-        self.cluster
-            .node(id)
-            .filter(|_| self.pid_of(id).is_some_and(|pid| !self.clocks.is_paused(pid)))
+        let is_paused = self.clocks.is_paused(self.pid_of(id)?);
+        self.cluster.node(id).filter(|_| !is_paused)
     }
 
     /// The leader of the newest term that has one.
@@ -259,7 +254,6 @@ mod tests {
     use std::rc::Rc;
 
     use bytes::Bytes;
-
     use oarlock_core::{ApplyError, Committed, RestoreError, SnapshotView};
     use oarlock_logstore::SnapshotId;
     use oarlock_wal::testing::{Fault as DiskFault, Op};
