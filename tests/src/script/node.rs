@@ -104,7 +104,7 @@ impl Process for ScriptProcess {
                 cx.env.net.send(sent);
             }
             Activity::Applying(entry) => {
-                trace.detail(id, || format!("applies {}", text::entry(entry)))
+                trace.detail(id, || format!("applies {}", text::entry(entry)));
             }
             Activity::Applied { entry, action, proposal, .. } => {
                 if let Some(proposal) = proposal
@@ -120,16 +120,16 @@ impl Process for ScriptProcess {
                 }
             }
             Activity::Restored(head) => {
-                trace.say(id, format!("restores snapshot {}", text::head(head)))
+                trace.say(id, format!("restores snapshot {}", text::head(head)));
             }
             Activity::SnapshotWritten(head) => {
-                trace.detail(id, || format!("takes a snapshot: {}", text::head(head)))
+                trace.detail(id, || format!("takes a snapshot: {}", text::head(head)));
             }
             Activity::Notice(SnapshotNotice::Ended(Some(Written { index, .. }))) => {
-                trace.say(id, format!("has a snapshot at {index}"))
+                trace.say(id, format!("has a snapshot at {index}"));
             }
             Activity::ReadServed { token, index } => {
-                trace.say(id, format!("read {token} served at {index}"))
+                trace.say(id, format!("read {token} served at {index}"));
             }
             Activity::LeadershipChecked { term, index, .. } => match index {
                 Some(index) => trace.say(id, format!("leads term {term}, confirmed at {index}")),

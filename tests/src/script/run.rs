@@ -88,7 +88,7 @@ impl World {
             "resume" => self.env.net.resume(),
             "heal" if args.is_empty() => self.env.net.heal(None),
             "deliver" | "drop" | "duplicate" | "delay" | "overtake" | "cut" | "heal" => {
-                self.link_command(verb, args)?
+                self.link_command(verb, args)?;
             }
             "tick" | "persist" | "sync" | "report" | "apply" | "crash" => {
                 let ids = args.nodes(self.cluster.running())?;
@@ -212,9 +212,9 @@ impl World {
                 let pairs = ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to)));
                 for link in select(args.links()?, pairs.filter(|(from, to)| from != to).collect()) {
                     if verb == "cut" {
-                        self.env.net.cut(link)
+                        self.env.net.cut(link);
                     } else {
-                        self.env.net.heal(Some(link))
+                        self.env.net.heal(Some(link));
                     }
                 }
                 true

@@ -232,10 +232,10 @@ impl World {
             match &stepped {
                 Ok(()) => {}
                 Err(error) if label == "snapshot" => {
-                    trace.say(to, format!("leaves the snapshot of {from}: {error}"))
+                    trace.say(to, format!("leaves the snapshot of {from}: {error}"));
                 }
                 Err(error @ StepError::Refused(refused)) if refused.is_fault() => {
-                    trace.say(to, refusal(error))
+                    trace.say(to, refusal(error));
                 }
                 Err(error) => trace.detail(to, || refusal(error)),
             }

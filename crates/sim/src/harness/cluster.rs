@@ -70,7 +70,7 @@ impl<P: Process> Default for Cluster<P> {
 }
 
 impl<P: Process> Cluster<P> {
-    /// Tells the witness the entries with which the founders begin (L6).
+    /// Tells the witness the entries with which the founders begin.
     pub fn found(&mut self, founders: &membership::Cluster) {
         let mut entries: Vec<_> =
             founders.founding_entries().iter().map(convert::planned_entry).collect();
@@ -190,7 +190,7 @@ impl<P: Process> Cluster<P> {
     }
 
     /// Whether no remaining member can be elected without removed members that have stopped. That happens if the news
-    /// of the removal's commit was lost. O19 names the way out.
+    /// of the removal's commit was lost.
     ///
     /// Only the committed log decides whether a member was removed. A removed member that does not know it still votes,
     /// but cannot win.

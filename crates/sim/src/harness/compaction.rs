@@ -135,7 +135,7 @@ impl<P: Process> Node<P> {
         })
     }
 
-    /// Asks the core for a compaction up to any index, and releases what it allows (O6, O18). Returns that index.
+    /// Asks the core for a compaction up to any index, and releases what it allows. Returns that index.
     pub fn compact_to(&mut self, index: u64, cx: &mut Context<'_, P>) -> Result<u64, Error> {
         let (compacted, applied) = (self.core.handle_compact(index)?, self.core.applied());
         if compacted > applied {
@@ -171,7 +171,7 @@ impl<P: Process> Node<P> {
         while let Some(task) = self.compactor.poll_task() {
             match task {
                 CompactionTask::Mark { mark, announcement } => {
-                    self.writes.push_back(Write::Mark(mark, announcement))
+                    self.writes.push_back(Write::Mark(mark, announcement));
                 }
                 CompactionTask::Release(first) => self.spawn(Task::Release(first), cx)?,
                 CompactionTask::Purge(keep_from) => self.spawn(Task::Purge(keep_from), cx)?,

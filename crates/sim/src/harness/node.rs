@@ -167,7 +167,7 @@ impl<P: Process> Node<P> {
         };
         match &event {
             Event::Refused { id, error } if error.is_definite() => {
-                cx.witness.refused_for_good(self.id, *id)
+                cx.witness.refused_for_good(self.id, *id);
             }
             Event::SnapshotWanted(wish) => self.recipients.wanted_by(wish.to),
             Event::PromisesKept { longest } => forget_promises(&mut self.store, *longest)?,
@@ -216,7 +216,7 @@ impl<P: Process> Node<P> {
         }
     }
 
-    /// A removed leader repeats its commit index with each tick (O19).
+    /// A removed leader repeats its commit index with each tick.
     pub fn send_last_words(&mut self, cx: &mut Context<'_, P>) {
         self.send(self.core.last_words(), false, cx);
     }
@@ -246,7 +246,7 @@ impl<P: Process> Node<P> {
         Ok(Ok(()))
     }
 
-    /// The transfer of a snapshot has ended. The front end has to report each, also the lost ones (O10).
+    /// The transfer of a snapshot has ended. The front end has to report each, also the lost ones.
     pub fn snapshot_sent(&mut self, to: u64, is_accepted: bool) {
         self.recipients.sending_ended(to, is_accepted);
         self.core.handle_snapshot_sent(to, is_accepted);
@@ -264,7 +264,7 @@ impl<P: Process> Node<P> {
         }
     }
 
-    /// Proposes the next levels if all members read them, as the node thread does with each tick (L1).
+    /// Proposes the next levels if all members read them, as the node thread does with each tick.
     pub fn raise_levels(&mut self, is_connected: impl Fn(u64) -> bool) -> Option<Levels> {
         let members = self.core.could_rise().then(|| self.core.configuration().ids())?;
         let to = self.gate.rise(self.id, &members, is_connected)?;
@@ -273,7 +273,7 @@ impl<P: Process> Node<P> {
         has_risen.then_some(to)
     }
 
-    /// The last step of an orderly stop (O14): refuses what waits, and finishes the writes in hand. Sends nothing.
+    /// The last step of an orderly stop: refuses what waits, and finishes the writes in hand. Sends nothing.
     pub fn drain(&mut self, cx: &mut Context<'_, P>) -> Result<(), Error> {
         self.core.refuse_waiting(&ProposeError::Stopped);
         while let Some(event) = self.core.poll_event() {

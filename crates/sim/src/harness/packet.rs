@@ -32,7 +32,7 @@ pub struct Transmission {
     pub label: &'static str,
     /// The levels that the receiver must be able to read.
     pub levels: Levels,
-    /// Whether it left before the write of its own Ready (O4).
+    /// Whether it left before the write of its own Ready.
     pub is_early: bool,
     pub packet: Packet,
 }

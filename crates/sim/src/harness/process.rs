@@ -87,7 +87,7 @@ pub enum Activity<'a, P: Process> {
     SnapshotWritten(&'a SnapshotHead),
     /// The compactor tells the apply loop what has become of a snapshot.
     Notice(SnapshotNotice),
-    /// A compaction keeps entries for a member that restores (O39).
+    /// A compaction keeps entries for a member that restores.
     LogKept,
     /// The read with this token can be answered from the present state.
     ReadServed {
@@ -102,7 +102,7 @@ pub enum Activity<'a, P: Process> {
     },
 }
 
-/// A place between two durable steps of a compaction or a restore (O25, O36, O37).
+/// A place between two durable steps of a compaction or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashPoint {
     BeforeFlush,

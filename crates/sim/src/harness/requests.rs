@@ -36,7 +36,7 @@ impl<P: Process> Node<P> {
         ids
     }
 
-    /// Proposes a command. With a term, it counts in that term alone (O32).
+    /// Proposes a command. With a term, it counts in that term alone.
     pub fn propose_command(
         &mut self,
         command: Bytes,
@@ -82,7 +82,7 @@ impl<P: Process> Node<P> {
         confirmed.is_some()
     }
 
-    /// Asks the others whether the node leads (O31). Returns `false` if the node itself knows that it does not.
+    /// Asks the others whether the node leads. Returns `false` if the node itself knows that it does not.
     pub fn confirm_leadership(&mut self, token: u64, witness: &Witness) -> bool {
         let Some(term) = self.core.leads_in() else { return false };
         let terms = Some((term, witness.latest_led()));

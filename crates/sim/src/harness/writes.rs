@@ -85,7 +85,7 @@ impl<P: Process> Node<P> {
             match write {
                 Write::Stage(_) if together && Some(place) != last => {}
                 Write::Stage(persist) => {
-                    ready_loop::persisted(&mut Io::new(self, cx), persist.number)
+                    ready_loop::persisted(&mut Io::new(self, cx), persist.number);
                 }
                 Write::Mark(mark, announcement) => self.snapshot_marked(mark, announcement, cx)?,
             }

@@ -153,7 +153,7 @@ impl<M: StateMachine> Process for SimProcess<M> {
                 }
             }
             Activity::Restored(head) => {
-                trace.log(id, || format!("restores snapshot {}", text::head(head)))
+                trace.log(id, || format!("restores snapshot {}", text::head(head)));
             }
             Activity::Notice(SnapshotNotice::Ended(Some(Written { index, len }))) => {
                 let kind = if len > 0 { "snapshot" } else { "head without content" };
@@ -161,11 +161,11 @@ impl<M: StateMachine> Process for SimProcess<M> {
                 features.coverage.count_if(Situation::BareHead, len == 0);
             }
             Activity::Notice(SnapshotNotice::DropContent(index)) => {
-                trace.log(id, || format!("withdraws snapshot {index}"))
+                trace.log(id, || format!("withdraws snapshot {index}"));
             }
             Activity::LogKept => features.coverage.count(Situation::LogKept),
             Activity::ReadServed { token, .. } => {
-                process.reads_served.extend(process.readers.remove(&token))
+                process.reads_served.extend(process.readers.remove(&token));
             }
             Activity::LeadershipChecked { token, term, index } => {
                 process.confirmed.push((process.readers.remove(&token), index.map(|_| term)));
@@ -217,14 +217,14 @@ impl<M: StateMachine> Node<M> {
                     .answer(id, if error.is_definite() { Reply::Refused } else { Reply::Unknown });
             }
             Event::Members { id, result } => {
-                self.process.answer(id, result.map_or(Reply::Unknown, |_| Reply::Changed))
+                self.process.answer(id, result.map_or(Reply::Unknown, |_| Reply::Changed));
             }
             Event::SnapshotWanted(wish) => {
                 trace.log(self.id, || format!("needs a snapshot for {}", wish.to));
                 self.jobs.push_back(Job::Notice(SnapshotNotice::Wanted));
             }
             Event::Quarantined(lost) => {
-                trace.log(self.id, || format!("goes into quarantine: {lost:?}"))
+                trace.log(self.id, || format!("goes into quarantine: {lost:?}"));
             }
             Event::Removed => trace.log(self.id, || "is removed".into()),
             _ => {}
