@@ -75,8 +75,8 @@ impl Admission {
         Ok(info)
     }
 
-    /// Admits or refuses a peer, as the driver does when its transport asks. `is_connected` says whether this member is connected
-    /// to it.
+    /// Admits or refuses a peer, as the driver does when its transport asks. `is_connected` says whether this
+    /// member is connected to it.
     pub(crate) fn admit(
         &mut self,
         core: &mut Core,

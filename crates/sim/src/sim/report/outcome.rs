@@ -63,7 +63,8 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The named counts that a search adds up. Runs with [all features](crate::sim::Simulation::all_features) have more.
+    /// The named counts that a search adds up.
+    /// Runs with [all features](crate::sim::Simulation::all_features) have more.
     #[must_use]
     pub fn counts(&self) -> Vec<(&'static str, u64)> {
         // Without `..`, so that nobody forgets a new count.

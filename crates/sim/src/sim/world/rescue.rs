@@ -93,7 +93,7 @@ impl<M: StateMachine> World<'_, M> {
         });
         let mut store = wal_options(id, self.cluster.members[&id].host.disk.fork()).open()?;
         let held = store.state()?;
-        // Entries that are known to be committed always stay. Later ones may differ from those that the majority committed.
+        // Entries that are known to be committed always stay. Later ones may differ from the majority's.
         let log = store.reader();
         let is_committed =
             |index: &u64| log.term(*index).ok() == self.cluster.witness.committed_term(*index);
