@@ -342,7 +342,7 @@ fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
         let simulation = simulation(case.parse().expect("a case"), Rc::clone(&counts));
         simulation.run().unwrap_or_else(|failure| panic!("{what}, again: {failure}"));
     }
-    for seed in seeds(8) {
+    for seed in seeds(12) {
         let mut rng = Rng::with_seed(seed);
         let faults = FAULTS.into_iter().filter(|_| rng.bool()).collect::<Vec<_>>();
         let members = if rng.u8(..4) == 0 { 5 } else { 3 };
