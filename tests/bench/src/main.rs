@@ -13,11 +13,10 @@ use oarlock_bench_harness::{Bench, Error, Result, args, limit, machine, report, 
 const WAL: Bench = Bench {
     name: "wal",
     title: "oarlock-wal beside its peers and the physical limit",
-    about: "Contenders took turns, operation by operation; p50 is the median of the medians of nine blocks, p10 the \
-            figure least touched by noise. Absolute figures belong to this machine and hour; only ratios within a \
-            table mean anything. What falls short of its target is shown as it is; the [README](README.md) says why.",
+    about: "A case such as *128 B x16* is a batch of 16 entries of 128 B.",
     works: work::ALL,
     real_time: true,
+    peer_version: |_| None,
     child: work::heap::child,
 };
 

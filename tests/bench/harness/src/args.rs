@@ -14,6 +14,8 @@ pub struct Args {
     pub quick: bool,
     pub list: bool,
     pub dir: PathBuf,
+    /// The saved results of a run, to be rendered in place of a new one.
+    pub render: Option<PathBuf>,
     /// The task of this process, if a bench started it as a child.
     pub child: Option<String>,
     /// Programs that take part, by the names that the bench gives them.
@@ -31,7 +33,8 @@ usage: cargo xtask bench {bench} [options]
   --quick        a tenth of the time and of the data: a look, not a result
   --seconds N    time for every set of turns (6)
   --dir DIR      where the data goes, on a real disk (target/bench)
-  --out DIR      where table and charts go; by default docs/bench, and only after a full run
+  --out DIR      where the page goes; by default docs/bench, and only after a full run
+  --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir
   --program NAME=PATH
                  a program that takes part in `bench server`: oarlock, earlier (another oarlock) or etcd
   --list         names the workloads
@@ -58,6 +61,7 @@ impl Args {
                 "--seconds" => args.seconds = Some(value()?.parse()?),
                 "--dir" => args.dir = value()?.into(),
                 "--out" => args.out = Some(value()?.into()),
+                "--render" => args.render = Some(value()?.into()),
                 "--program" => {
                     let (name, path) = value()?
                         .split_once('=')

@@ -1,4 +1,4 @@
-//! The harness of all benches: it lets contenders take turns, checks targets, and draws tables and charts.
+//! The harness of all benches: it lets contenders take turns, checks targets, and writes a page of tables.
 //!
 //! Contenders take turns, operation by operation, so that all of them meet the same noise; only ratios within one run
 //! mean anything. Each workload has its targets, and the report says which of them were reached.
@@ -9,11 +9,11 @@ pub mod limit;
 pub mod turns;
 
 pub mod args;
-mod chart;
 pub mod data;
 pub mod machine;
 mod page;
 pub mod report;
+mod results;
 pub mod work;
 
 use std::fs;
@@ -40,6 +40,8 @@ pub struct Bench {
     pub works: &'static [Work],
     /// Whether it runs at real-time priority, if that is allowed: see [`Priority`].
     pub real_time: bool,
+    /// The name and version of a competing program that the lock file does not pin, for the page's label.
+    pub peer_version: fn(&Args) -> Option<String>,
     /// The entry point of a process that was started with `--child`.
     pub child: fn(&Args) -> Result<()>,
 }
@@ -58,28 +60,40 @@ impl Bench {
             self.works.iter().for_each(|work| println!("{:16}{}", work.name, work.title));
             return Ok(());
         }
+        let report = match &args.render {
+            Some(results) => Report::load(&fs::read_to_string(results)?)?,
+            None => self.measure(&args)?,
+        };
+        report.print_verdicts();
+        if let Some(out) = args.out() {
+            fs::create_dir_all(&out)?;
+            fs::write(out.join(format!("{}.md", self.name)), report.page(self)?)?;
+            println!("written to {}", out.canonicalize()?.display());
+        }
+        Ok(())
+    }
+
+    fn measure(&self, args: &Args) -> Result<Report> {
         fs::create_dir_all(&args.dir)?;
         machine::refuse_memory(&args.dir)?;
         let priority = match self.real_time {
             true => Priority::raise(),
-            false => Priority::Ordinary("the servers are to share the processor as usual"),
+            false => Priority::Ordinary("shared with the servers"),
         };
-        let machine = machine::describe(&args.dir, &priority);
-        println!("{machine}");
+        let peer = (self.peer_version)(args).map(|peer| format!("; beside {peer}"));
+        let label = machine::describe(&args.dir, &priority) + &peer.unwrap_or_default();
+        println!("{label}");
 
-        let mut report = Report::default();
+        let mut report = Report { label, rows: Vec::new() };
         for work in self.works.iter().filter(|work| args.wants(work.name)) {
             println!("\n== {}: {}", work.name, work.title);
             let begun = report.rows.len();
             let scratch = Scratch::new(&args.dir, work.name)?;
-            (work.run)(&Setting { args: &args, dir: scratch.path() }, &mut report)?;
+            (work.run)(&Setting { args, dir: scratch.path() }, &mut report)?;
             report.rows[begun..].iter().for_each(report::Row::print);
+            // After each workload, so that the failure of a later one loses nothing.
+            fs::write(args.dir.join(format!("{}.tsv", self.name)), report.save()?)?;
         }
-        report.print_verdicts();
-        if let Some(out) = args.out() {
-            report.write(&out, self, &machine)?;
-            println!("written to {}", out.canonicalize()?.display());
-        }
-        Ok(())
+        Ok(report)
     }
 }

@@ -1,6 +1,5 @@
 //! Describes the machine, and sets the scheduling priority.
 
-use std::fmt;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -49,10 +48,8 @@ impl Priority {
 
     fn describe(&self) -> String {
         match self {
-            Self::RealTime => "real-time priority (chrt -r 1)".into(),
-            Self::Ordinary(why) => {
-                format!("ordinary priority ({why}): synced figures include the scheduler's tick")
-            }
+            Self::RealTime => "real-time priority".into(),
+            Self::Ordinary(why) => format!("ordinary priority ({why})"),
         }
     }
 }
@@ -81,40 +78,21 @@ pub fn refuse_memory(dir: &Path) -> Result<()> {
     }
 }
 
-/// Where and when figures were taken.
-pub struct Machine {
-    /// Processors, system, disk and priority.
-    pub place: String,
-    /// Date, commit, compiler and load.
-    pub moment: String,
-}
-
-impl fmt::Display for Machine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.moment, self.place)
-    }
-}
-
-/// This machine now, with the data in `dir`.
-pub fn describe(dir: &Path, priority: &Priority) -> Machine {
+/// The date, the load and this machine, with the data in `dir`.
+pub fn describe(dir: &Path, priority: &Priority) -> String {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name"));
     let cpu = cpu.map_or("unknown processor", |model| model.trim_start_matches([' ', '\t', ':']));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let load: Vec<&str> = load.split(' ').take(3).collect();
+    let load = load.split(' ').next().unwrap_or_default();
     let (kernel, disk, priority) = (kernel.trim(), file_system(dir), priority.describe());
-    Machine {
-        place: format!("{cores} x {cpu}, Linux {kernel}, {disk}; {priority}"),
-        moment: format!(
-            "{}, commit {}, {}; load average {}",
-            said("date", &["-u", "+%F %H:%M UTC"]),
-            said("git", &["-C", env!("CARGO_MANIFEST_DIR"), "describe", "--always", "--dirty"]),
-            said("rustc", &["--version"]),
-            load.join(" "),
-        ),
-    }
+    let (date, rustc) = (said("date", &["-u", "+%F"]), said("rustc", &["--version"]));
+    let rustc = rustc.split(" (").next().unwrap_or_default();
+    format!(
+        "{date}, load {load} at the start; {cores} x {cpu}, Linux {kernel}, {disk}, {rustc}, {priority}"
+    )
 }
 
 fn said(program: &str, args: &[&str]) -> String {

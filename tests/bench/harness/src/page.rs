@@ -1,133 +1,85 @@
-//! The page of a bench: its targets, and a section for each workload.
-//!
-//! A run of some workloads replaces their sections and leaves the others as they are. So each section says when it was
-//! measured.
+//! The page of a run: a table for each workload, with a row for each case.
 
 use std::fmt::Write as _;
-use std::fs;
-use std::path::Path;
 
-use crate::machine::Machine;
-use crate::report::{Cell, Report, Row, digits};
-use crate::work::Work;
-use crate::{Bench, Result, chart};
-
-/// The prefix of the line that says when a section was measured.
-const MEASURED: &str = "\nMeasured ";
+use crate::report::{Figure, Report, Row, digits};
+use crate::{Bench, Result};
 
 impl Report {
-    /// Writes the page of `bench`, and a chart for every workload that was measured.
-    pub fn write(&self, out: &Path, bench: &Bench, machine: &Machine) -> Result<()> {
-        fs::create_dir_all(out)?;
-        for work in bench.works {
-            let rows = self.rows_of(work);
-            if !rows.is_empty() {
-                fs::write(out.join(chart_of(bench, work)), chart::draw(work.title, &rows))?;
-            }
-        }
-        let path = out.join(format!("{}.md", bench.name));
-        let former = fs::read_to_string(&path).unwrap_or_default();
-        Ok(fs::write(path, self.page(bench, machine, &former)?)?)
-    }
-
-    /// Renders the page. Workloads that were not measured now keep their sections from `former`.
-    fn page(&self, bench: &Bench, machine: &Machine, former: &str) -> Result<String> {
+    /// Renders the workloads that were measured.
+    pub(crate) fn page(&self, bench: &Bench) -> Result<String> {
         let Bench { name, title, about, works, .. } = bench;
-        let (mut targets, mut sections) = (String::new(), String::new());
+        let mut page = format!(
+            "# {title}\n\nMade by `cargo xtask bench {name}`: {}.\n\n{about} The [README](README.md) explains the \
+             tables and the missed targets.\n",
+            self.label
+        );
         for work in *works {
-            let rows = self.rows_of(work);
+            let rows: Vec<_> = self.rows.iter().filter(|row| row.work == work.name).collect();
             if !rows.is_empty() {
-                rows.iter().try_for_each(|row| row.targets(&mut targets))?;
-                section(&mut sections, bench, work, &rows, &machine.moment)?;
-            } else if let Some(section) = former_section(former, work) {
-                sections.push_str(section);
-                let begin = format!("| {} |", work.name);
-                let lines = former.lines().filter(|line| line.starts_with(&begin));
-                lines.for_each(|line| targets.extend([line, "\n"]));
+                writeln!(page, "\n## `{}`: {}\n\n{}\n", work.name, work.title, work.notes)?;
+                table(&mut page, &rows)?;
             }
         }
-        Ok(format!(
-            "# {title}\n\nMade by `cargo xtask bench {name}` on {}.\n\n{about}\n\n## Targets\n\n\
-             | work | case | what | target | measured | |\n|---|---|---|---|---|---|\n{targets}{sections}",
-            machine.place
-        ))
-    }
-
-    fn rows_of(&self, work: &Work) -> Vec<&Row> {
-        self.rows.iter().filter(|row| row.work == work.name).collect()
+        Ok(page)
     }
 }
 
-fn chart_of(bench: &Bench, work: &Work) -> String {
-    format!("{}-{}.svg", bench.name, work.name)
-}
-
-/// How the section of a workload begins, up to its chart.
-fn heading(work: &Work) -> String {
-    format!("\n## {}\n", work.title)
-}
-
-fn section(
-    page: &mut String,
-    bench: &Bench,
-    work: &Work,
-    rows: &[&Row],
-    moment: &str,
-) -> Result<()> {
-    let (heading, title, notes) = (heading(work), work.title, work.notes);
-    let chart = chart_of(bench, work);
-    writeln!(page, "{heading}\n![{title}]({chart})\n\n{notes}\n{MEASURED}{moment}.")?;
-    rows.iter().try_for_each(|row| row.table(page))
-}
-
-/// The section of `work` in an earlier page, if it says when it was measured.
-fn former_section<'a>(former: &'a str, work: &Work) -> Option<&'a str> {
-    let heading = heading(work);
-    let section = &former[former.find(&heading)?..];
-    let end = section[heading.len()..].find("\n## ").map_or(section.len(), |at| heading.len() + at);
-    Some(&section[..end]).filter(|section| section.contains(MEASURED))
-}
-
-impl Row {
-    /// The lines of the table of targets.
-    fn targets(&self, page: &mut String) -> Result<()> {
-        for check in &self.checks {
-            let verdict = if check.reached() { "reached" } else { "**not reached**" };
-            let (what, target, measured) = (&check.what, check.target(), digits(check.measured));
-            let (work, case) = (self.work, &self.case);
-            writeln!(page, "| {work} | {case} | {what} | {target} | {measured} | {verdict} |")?;
+/// A column for each contender, then one for each figure. A unit or target that all rows share stands in the header.
+fn table(page: &mut String, rows: &[&Row]) -> Result<()> {
+    let mut columns = Vec::new();
+    columns.push(match distinct(rows.iter().map(|row| row.unit))[..] {
+        [unit] => column(unit.name().into(), rows, |row| Some(row.case.clone())),
+        _ => column(String::new(), rows, |row| Some(format!("{}, {}", row.case, row.unit.name()))),
+    });
+    for name in distinct(rows.iter().flat_map(|row| &row.cells).map(|cell| &cell.name)) {
+        columns.push(column(name.clone(), rows, |row| {
+            let cell = row.cells.iter().find(|cell| cell.name == *name)?;
+            Some(row.unit.show(cell.summary.p50))
+        }));
+    }
+    let figures = || rows.iter().flat_map(|row| &row.figures);
+    for what in distinct(figures().map(|figure| &figure.what)) {
+        let targets = distinct(figures().filter(|it| it.what == *what).map(Figure::target));
+        let shared = if let [target] = &targets[..] { Some(target.as_str()) } else { None };
+        columns.push(column(format!("{what}{}", shared.unwrap_or_default()), rows, |row| {
+            let figure = row.figures.iter().find(|figure| figure.what == *what)?;
+            let target = if shared.is_some() { String::new() } else { figure.target() };
+            let verdict = if figure.is_missed() { " **missed**" } else { "" };
+            Some(format!("{}{target}{verdict}", digits(figure.measured)))
+        }));
+    }
+    for line in 0..=rows.len() {
+        let cells: Vec<_> = columns.iter().map(|column| column[line].as_str()).collect();
+        writeln!(page, "| {} |", cells.join(" | "))?;
+        if line == 0 {
+            writeln!(page, "|---|{}", "---:|".repeat(columns.len() - 1))?;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    fn table(&self, page: &mut String) -> Result<()> {
-        let base = self.cells.first().map_or("", |cell| cell.name.as_str());
-        let unit = self.unit.name();
-        writeln!(page, "\n{}\n", self.case)?;
-        writeln!(
-            page,
-            "| | p50 {unit} | x {base} | p10 {unit} | x {base} | p99 {unit} | samples |"
-        )?;
-        writeln!(page, "|---|---:|---:|---:|---:|---:|---:|")?;
-        let least = self.cells.first().map_or(f64::NAN, |cell| cell.summary.p10);
-        for Cell { name, summary } in &self.cells {
-            let [p50, p10, p99] =
-                [summary.p50, summary.p10, summary.p99].map(|v| self.unit.show(v));
-            let ratio = digits(summary.p50 / self.base());
-            let (low, n) = (digits(summary.p10 / least), summary.samples);
-            writeln!(page, "| {name} | {p50} | {ratio} | {p10} | {low} | {p99} | {n} |")?;
+fn column(header: String, rows: &[&Row], cell: impl Fn(&Row) -> Option<String>) -> Vec<String> {
+    [header].into_iter().chain(rows.iter().map(|row| cell(row).unwrap_or_default())).collect()
+}
+
+/// The items without repetitions, in the order of their first occurrence.
+fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut seen = Vec::new();
+    for item in items {
+        if !seen.contains(&item) {
+            seen.push(item);
         }
-        for note in &self.notes {
-            writeln!(page, "\n{note}.")?;
-        }
-        Ok(())
     }
+    seen
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::report::{Bound, Unit};
+    use crate::turns::summary;
+    use crate::work::Work;
 
     const fn work(name: &'static str, title: &'static str) -> Work {
         Work { name, title, notes: "Notes.", run: |_, _| Ok(()) }
@@ -137,40 +89,58 @@ mod tests {
         name: "boats",
         title: "Boats",
         about: "About.",
-        works: &[work("row", "Rowing"), work("sail", "Sailing")],
+        works: &[work("row", "Rowing"), work("sail", "Sailing"), work("tow", "Towing")],
         real_time: false,
+        peer_version: |_| None,
         child: |_| Ok(()),
     };
 
-    fn report(works: &[&'static str], measured: f64) -> Report {
-        let row = |work: &&'static str| {
-            let mut row = Row::new(work, "a case", Unit::Bytes);
-            row.check("time", measured, Bound::AtMost(1.0));
+    fn report() -> Report {
+        let row = |work, case, unit, measured, bound| {
+            let mut row = Row::new(work, case, unit);
+            row.cell("ours", summary(&[2000.0]));
+            row.check("time", measured, bound);
             row
         };
-        Report { rows: works.iter().map(row).collect() }
-    }
-
-    fn at(moment: &str) -> Machine {
-        Machine { moment: moment.into(), place: "a machine".into() }
+        let mut rows = vec![
+            row("row", "calm", Unit::Microseconds, 0.5, Bound::AtMost(1.0)),
+            row("row", "storm", Unit::Microseconds, 2.0, Bound::AtMost(1.0)),
+            row("sail", "calm", Unit::Bytes, 0.5, Bound::AtLeast(1.0)),
+            row("sail", "storm", Unit::PerSecond, 2.0, Bound::AtLeast(1.5)),
+        ];
+        rows[1].cell("theirs", summary(&[3000.0]));
+        rows[1].figure("oars", 8.0, None);
+        Report { label: "Monday".into(), rows }
     }
 
     #[test]
-    fn a_partial_run_replaces_its_sections_and_keeps_the_others() {
-        let page = |works, measured, moment, former: &str| {
-            report(works, measured).page(&BENCH, &at(moment), former).expect("a page")
-        };
-        let both = page(&["row", "sail"], 0.5, "on Monday", "");
-        assert_eq!(page(&["row", "sail"], 0.5, "on Monday", &both), both);
-        let mixed = page(&["sail"], 2.0, "on Tuesday", &both);
-        let expected = both.replace(
-            "| sail | a case | time | at most 1.00 | 0.50 | reached |",
-            "| sail | a case | time | at most 1.00 | 2.00 | **not reached** |",
-        );
-        let (kept, replaced) = expected.split_at(expected.find("\n## Sailing").expect("there"));
-        assert_eq!(mixed, [kept, &replaced.replace("Monday", "Tuesday")].concat());
-        assert!(kept.contains("Measured on Monday.") && replaced.contains("Measured on Monday."));
-        let undated = both.replace("Measured on Monday.", "");
-        assert!(!page(&["sail"], 2.0, "on Tuesday", &undated).contains("Rowing"));
+    fn each_measured_workload_has_one_table_that_marks_missed_targets() {
+        let page = report().page(&BENCH).expect("a page");
+        let expected = "
+## `row`: Rowing
+
+Notes.
+
+| us | ours | theirs | time (≤1.00) | oars |
+|---|---:|---:|---:|---:|
+| calm | 2.00 |  | 0.50 |  |
+| storm | 2.00 | 3.00 | 2.00 **missed** | 8.00 |
+
+## `sail`: Sailing
+
+Notes.
+
+|  | ours | time |
+|---|---:|---:|
+| calm, B | 2000 | 0.50 (≥1.00) **missed** |
+| storm, calls/s | 500000 | 2.00 (≥1.50) |
+";
+        assert!(page.contains("Monday") && page.ends_with(expected), "{page}");
+    }
+
+    #[test]
+    fn saved_results_give_the_same_page() {
+        let loaded = Report::load(&report().save().expect("text")).expect("a report");
+        assert_eq!(loaded.page(&BENCH).expect("a page"), report().page(&BENCH).expect("a page"));
     }
 }

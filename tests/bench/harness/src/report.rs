@@ -3,20 +3,21 @@
 use crate::turns::Summary;
 
 /// Everything measured so far.
-#[derive(Default)]
 pub struct Report {
+    /// The date, the load and the machine.
+    pub(crate) label: String,
     pub rows: Vec<Row>,
 }
 
 /// One case of a workload: each contender's figures, and the targets.
 pub struct Row {
-    pub work: &'static str,
+    pub work: String,
     pub case: String,
     pub unit: Unit,
     pub cells: Vec<Cell>,
-    pub checks: Vec<Check>,
-    /// Remarks that explain the figures.
-    pub(crate) notes: Vec<String>,
+    pub figures: Vec<Figure>,
+    /// Details for the terminal; the page leaves them out.
+    notes: Vec<String>,
 }
 
 pub struct Cell {
@@ -24,7 +25,7 @@ pub struct Cell {
     pub summary: Summary,
 }
 
-/// How samples are shown. Less is better in all of them.
+/// How samples are shown. A smaller sample is better in all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     Nanoseconds,
@@ -32,13 +33,15 @@ pub enum Unit {
     Milliseconds,
     Bytes,
     Mebibytes,
+    /// The rate of calls that take the sample's time each.
+    PerSecond,
 }
 
-/// A target, and whether it was reached.
-pub struct Check {
+/// A number with a column of its own, such as a ratio, and its target if it has one.
+pub struct Figure {
     pub what: String,
     pub measured: f64,
-    pub bound: Bound,
+    pub bound: Option<Bound>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +58,14 @@ impl Unit {
             Self::Milliseconds => "ms",
             Self::Bytes => "B",
             Self::Mebibytes => "MiB",
+            Self::PerSecond => "calls/s",
         }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        use Unit::{Bytes, Mebibytes, Microseconds, Milliseconds, Nanoseconds, PerSecond};
+        let all = [Nanoseconds, Microseconds, Milliseconds, Bytes, Mebibytes, PerSecond];
+        all.into_iter().find(|unit| unit.name() == name)
     }
 
     /// A sample (nanoseconds or bytes) as it is shown, to three digits.
@@ -65,6 +75,7 @@ impl Unit {
             Self::Microseconds => sample / 1e3,
             Self::Milliseconds => sample / 1e6,
             Self::Mebibytes => sample / (1 << 20) as f64,
+            Self::PerSecond => 1e9 / sample,
         };
         digits(value)
     }
@@ -80,34 +91,32 @@ pub fn digits(value: f64) -> String {
     }
 }
 
-impl Check {
-    pub fn reached(&self) -> bool {
-        match self.bound {
+impl Figure {
+    pub(crate) fn is_missed(&self) -> bool {
+        !self.bound.is_none_or(|bound| match bound {
             Bound::AtMost(bound) => self.measured <= bound,
             Bound::AtLeast(bound) => self.measured >= bound,
-        }
+        })
     }
 
+    /// The target as a suffix; empty if there is none.
     pub(crate) fn target(&self) -> String {
         match self.bound {
-            Bound::AtMost(bound) => format!("at most {}", digits(bound)),
-            Bound::AtLeast(bound) => format!("at least {}", digits(bound)),
+            Some(Bound::AtMost(bound)) => format!(" (≤{})", digits(bound)),
+            Some(Bound::AtLeast(bound)) => format!(" (≥{})", digits(bound)),
+            None => String::new(),
         }
-    }
-
-    fn verdict(&self) -> &'static str {
-        if self.reached() { "reached" } else { "not reached" }
     }
 }
 
 impl Row {
-    pub fn new(work: &'static str, case: impl Into<String>, unit: Unit) -> Self {
+    pub fn new(work: &str, case: impl Into<String>, unit: Unit) -> Self {
         Self {
-            work,
+            work: work.into(),
             case: case.into(),
             unit,
             cells: Vec::new(),
-            checks: Vec::new(),
+            figures: Vec::new(),
             notes: Vec::new(),
         }
     }
@@ -117,7 +126,11 @@ impl Row {
     }
 
     pub fn check(&mut self, what: impl Into<String>, measured: f64, bound: Bound) {
-        self.checks.push(Check { what: what.into(), measured, bound });
+        self.figure(what, measured, Some(bound));
+    }
+
+    pub fn figure(&mut self, what: impl Into<String>, measured: f64, bound: Option<Bound>) {
+        self.figures.push(Figure { what: what.into(), measured, bound });
     }
 
     pub fn note(&mut self, text: impl Into<String>) {
@@ -131,7 +144,7 @@ impl Row {
     }
 
     /// The figure of the row's first contender, which the others are compared with.
-    pub(crate) fn base(&self) -> f64 {
+    fn base(&self) -> f64 {
         self.cells.first().map_or(f64::NAN, |cell| cell.summary.p50)
     }
 
@@ -147,17 +160,18 @@ impl Row {
             );
         }
         self.notes.iter().for_each(|note| println!("  ({note})"));
-        for check in &self.checks {
-            let (measured, target) = (digits(check.measured), check.target());
-            println!("  {}: {measured}, {target}: {}", check.what, check.verdict());
+        for figure in &self.figures {
+            let verdict = if figure.is_missed() { " missed" } else { "" };
+            println!("  {}: {}{}{verdict}", figure.what, digits(figure.measured), figure.target());
         }
     }
 }
 
 impl Report {
     pub fn print_verdicts(&self) {
-        let checks: Vec<&Check> = self.rows.iter().flat_map(|row| &row.checks).collect();
-        let reached = checks.iter().filter(|check| check.reached()).count();
-        println!("\n{reached} of {} targets reached", checks.len());
+        let figures = self.rows.iter().flat_map(|row| &row.figures);
+        let targets: Vec<_> = figures.filter(|figure| figure.bound.is_some()).collect();
+        let reached = targets.iter().filter(|figure| !figure.is_missed()).count();
+        println!("\n{reached} of {} targets reached", targets.len());
     }
 }

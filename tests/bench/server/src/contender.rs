@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::args::Args;
@@ -31,7 +32,7 @@ pub(crate) struct Contender {
 impl Contender {
     /// etcd, if it is there, and `oarlock`.
     pub(crate) fn both(args: &Args) -> Result<Vec<Self>> {
-        let etcd = args.program("etcd").map_or_else(|| on_path("etcd"), |path| Some(path.into()));
+        let etcd = etcd(args);
         if etcd.is_none() {
             println!(
                 "etcd does not take part: it is not on PATH, and --program etcd=PATH names none"
@@ -57,9 +58,18 @@ impl Contender {
     }
 }
 
-fn on_path(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
+/// The program that `--program` names, or else the one on `PATH`.
+fn etcd(args: &Args) -> Option<PathBuf> {
+    args.program("etcd").map(PathBuf::from).or_else(|| {
+        let path = std::env::var_os("PATH")?;
+        std::env::split_paths(&path).map(|dir| dir.join("etcd")).find(|file| file.is_file())
+    })
+}
+
+/// Such as `etcd 3.5.30`.
+pub(crate) fn etcd_version(args: &Args) -> Option<String> {
+    let output = Command::new(etcd(args)?).arg("--version").output().ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).lines().next()?.replace(" Version:", ""))
 }
 
 /// One member of a cluster, running. Its process ends with this.

@@ -11,8 +11,8 @@ const VOLUME: usize = 640 << 20;
 
 pub(super) const SMALL: Work = Work {
     name: "append-small",
-    title: "Synced append, batches up to 16 KiB",
-    notes: "Timed: encode, write, fdatasync, index. The floor writes the same payload bytes into written blocks.",
+    title: "synced batches up to 16 KiB",
+    notes: "Encode, write, fdatasync and index.",
     run: |setting, report| {
         for (len, n) in [(128, 1), (128, 16), (1 << 10, 1), (1 << 10, 16), (8 << 10, 1)] {
             let mut row = synced(setting, SMALL.name, len, n)?;
@@ -28,8 +28,8 @@ pub(super) const SMALL: Work = Work {
 
 pub(super) const MEDIUM: Work = Work {
     name: "append-medium",
-    title: "Synced append, batches of 32 KiB to 256 KiB",
-    notes: "As above.",
+    title: "synced batches up to 256 KiB",
+    notes: "Timed likewise.",
     run: |setting, report| {
         for (len, n) in [(128, 256), (1 << 10, 64), (8 << 10, 16), (1 << 10, 256)] {
             let mut row = synced(setting, MEDIUM.name, len, n)?;
@@ -44,8 +44,8 @@ pub(super) const MEDIUM: Work = Work {
 
 pub(super) const LARGE: Work = Work {
     name: "append-large",
-    title: "Synced append, batches of 2 MiB",
-    notes: "As above. Every 32 batches fill a segment, so preparing the next ones runs beside.",
+    title: "synced batches of 2 MiB",
+    notes: "The next segments are prepared meanwhile.",
     run: |setting, report| {
         let mut row = synced(setting, LARGE.name, 8 << 10, 256)?;
         against_floor(&mut row, 1.20);
@@ -56,11 +56,8 @@ pub(super) const LARGE: Work = Work {
 
 pub(super) const CPU: Work = Work {
     name: "append-cpu",
-    title: "Unsynced append, per entry",
-    notes: "Timed: encode, write into the page cache, index; several operations in a row, per entry. okaywal's commit \
-            always syncs, so it does not take part. raft-engine fills files ahead with writes of 16 MiB, and the \
-            larger pieces of page cache that those leave are probably why it is slower here tuned than at its \
-            defaults where appends are small.",
+    title: "unsynced, per entry",
+    notes: "okaywal always syncs, so it is absent.",
     run: |setting, report| {
         for len in [128, 1 << 10] {
             for n in [1, 16, 256] {
@@ -76,7 +73,7 @@ pub(super) const CPU: Work = Work {
 
 fn against_floor(row: &mut Row, bound: f64) {
     let ratio = row.p50(Who::Oarlock.name()) / row.p50(Who::Floor.name());
-    row.check("time over the floor's", ratio, Bound::AtMost(bound));
+    row.check("time vs floor", ratio, Bound::AtMost(bound));
 }
 
 fn at_least(row: &mut Row, other: Who, bound: f64) {
@@ -87,7 +84,7 @@ fn at_least(row: &mut Row, other: Who, bound: f64) {
         row.note(format!("the floor itself is {limit} times as fast as {}", other.name()));
     }
     let speed = speed(row, other);
-    row.check(format!("speed over {}'s", other.name()), speed, Bound::AtLeast(bound));
+    row.check(format!("speed vs {}", other.name()), speed, Bound::AtLeast(bound));
 }
 
 fn synced(setting: &Setting<'_>, work: &'static str, len: usize, n: usize) -> Result<Row> {

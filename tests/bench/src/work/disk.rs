@@ -18,10 +18,9 @@ const ENTRIES: usize = 128 << 10;
 
 pub(super) const SPACE: Work = Work {
     name: "space",
-    title: "Space on disk, per entry",
-    notes: "128 Ki entries of 1 KiB in batches of 16 (an eighth of it in a quick run), durable: blocks of the log's \
-            files, prepared ones included, per entry. For oarlock-wal also what is used of them beyond the payload, \
-            against what the format allows: 16 B an entry, 40 B a frame, 4 B of table an entry, 12 KiB a segment.",
+    title: "disk per entry",
+    notes: "The files' blocks after 128 MiB of payload, prepared segments included. The target is the format's \
+            overhead.",
     run: |setting, report| {
         let noise = Noise::new();
         let n = setting.args.scaled(ENTRIES);
@@ -36,7 +35,7 @@ pub(super) const SPACE: Work = Work {
                 // A segment's checkpoint is a frame too.
                 let allowed = 20 * n + 40 * (n / BATCH + segments) + (12 << 10) * segments;
                 let beyond = used as f64 - (n * LEN) as f64;
-                row.check("used beyond the payload", beyond / n as f64, {
+                row.check("used beyond payload", beyond / n as f64, {
                     Bound::AtMost(allowed as f64 / n as f64)
                 });
             }

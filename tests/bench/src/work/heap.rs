@@ -17,10 +17,8 @@ const SEGMENT: u64 = 16 << 20;
 
 pub(super) const HEAP: Work = Work {
     name: "heap",
-    title: "Heap per entry",
-    notes: "Two million entries of 16 bytes in batches of 256, unsynced, each log in a process of its own: anonymous \
-            memory it grew by, per entry. For oarlock-wal also what the index itself says it holds: at its worst for \
-            the entries of the active segment, and by how much it grew from the first sealed segment to the last.",
+    title: "memory per entry",
+    notes: "Growth of anonymous memory over two million entries, and the size that oarlock-wal's index reports.",
     run: |setting, report| {
         let mut row = Row::new(HEAP.name, "16 B x256", Unit::Bytes);
         let logs = Who::ALL.iter().filter(|who| who.appends_unsynced() && **who != Who::Floor);
@@ -41,8 +39,8 @@ pub(super) const HEAP: Work = Work {
             }
         }
         let (active, sealed) = ours.ok_or("no word from the index")?;
-        row.check("index, an entry of the active segment", active, Bound::AtMost(4.5));
-        row.check("index, an entry of a sealed segment", sealed, Bound::AtMost(0.0));
+        row.check("index, active segment", active, Bound::AtMost(4.5));
+        row.check("index, sealed segment", sealed, Bound::AtMost(0.0));
         report.rows.push(row);
         Ok(())
     },

@@ -14,11 +14,8 @@ const VERIFIED: &str = "oarlock-wal verified";
 
 pub(super) const OPEN: Work = Work {
     name: "open",
-    title: "Open a log of 1 KiB entries, warm",
-    notes: "1 GiB of payload in batches of 16 (an eighth of it in a quick run). Closing is not timed. The floor maps \
-            as many bytes and runs crc32fast over them, record by record, on one thread. oarlock-wal takes footers for \
-            the segments that it left and checks payloads when they are read; verified, it checks every byte while it \
-            opens. okaywal reads and checks too, the others do not look at every payload.",
+    title: "a log of 1 KiB entries, warm",
+    notes: "oarlock-wal checks payloads when they are read; *verified*, while it opens, as the floor and okaywal do.",
     run: |setting, report| {
         let noise = Noise::new();
         let n = setting.args.scaled(BYTES / LEN);
@@ -54,11 +51,11 @@ pub(super) const OPEN: Work = Work {
             row.cell(name, summary(samples));
         }
         let ours = row.p50(Who::Oarlock.name());
-        row.check("milliseconds", ours / 1e6, Bound::AtMost(20.0));
+        row.check("time vs 20 ms", ours / 20e6, Bound::AtMost(1.0));
         let share = 1.0 / speed(&row, Who::RaftEngine);
-        row.check("time over raft-engine's", share, Bound::AtMost(0.1));
+        row.check("time vs raft-engine", share, Bound::AtMost(0.1));
         let verified = row.p50(Who::Floor.name()) / row.p50(VERIFIED);
-        row.check("every byte verified: speed over the floor's", verified, Bound::AtLeast(0.65));
+        row.check("verified: speed vs floor", verified, Bound::AtLeast(0.65));
         report.rows.push(row);
         Ok(())
     },

@@ -17,16 +17,15 @@ const SPAN: usize = 256;
 
 pub(super) const GET: Work = Work {
     name: "get",
-    title: "Random read of an entry by its index, warm",
-    notes: "Written in batches of 64. The floor is the checksum of a record at a random place of a map. redb does not \
-            look at the payload, fjall only where a block is decoded; the others check it.",
+    title: "one random entry, warm",
+    notes: "redb checks no payload, and fjall only when it decodes a block.",
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = measure(setting, GET.name, len, 1, 500)?;
             let beyond = row.p50(Who::Oarlock.name()) - row.p50(Who::Floor.name());
-            row.check("ns beyond its checksum", beyond, Bound::AtMost(300.0));
+            row.check("ns beyond floor", beyond, Bound::AtMost(300.0));
             let speed = speed(&row, Who::RaftEngine);
-            row.check("speed over raft-engine's", speed, Bound::AtLeast(15.0));
+            row.check("speed vs raft-engine", speed, Bound::AtLeast(15.0));
             report.rows.push(row);
         }
         Ok(())
@@ -35,14 +34,14 @@ pub(super) const GET: Work = Work {
 
 pub(super) const RANGE: Work = Work {
     name: "range",
-    title: "Read of 256 entries in a row, warm, per entry",
-    notes: "As above; the floor is the checksums of 256 records in a row. oarlock-wal shows them in place (`visit`).",
+    title: "256 consecutive entries, warm, per entry",
+    notes: "oarlock-wal reads in place (`visit`).",
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = measure(setting, RANGE.name, len, SPAN, 16)?;
             if len == 1 << 10 {
                 let speed = speed(&row, Who::Floor);
-                row.check("speed over map and crc", speed, Bound::AtLeast(0.9));
+                row.check("speed vs floor", speed, Bound::AtLeast(0.9));
             }
             report.rows.push(row);
         }

@@ -12,10 +12,8 @@ const N: usize = 16;
 
 pub(super) const ROLL: Work = Work {
     name: "roll",
-    title: "Across a segment roll",
-    notes: "Synced batches of 64 KiB into two logs in turn: one of 4 MiB segments, where every 63rd operation rolls, \
-            and one that does not roll (the few operations that do are left out). Syncs added: those beyond one an \
-            append, and segments that were not ready and had to be prepared by the caller, per roll.",
+    title: "synced appends across segments",
+    notes: "With segments of 4 MiB, every 63rd append rolls.",
     run: |setting, report| {
         let noise = Noise::new();
         let mut still = Oarlock::create(&setting.dir.join("still"), 64 << 20)?.grown()?;
@@ -57,19 +55,19 @@ pub(super) const ROLL: Work = Work {
         let samples = take_turns(&mut contenders, setting.args.budget(8000))?;
         drop(contenders);
 
-        let mut row = Row::new(ROLL.name, "64 KiB batches", Unit::Microseconds);
-        row.cell("oarlock-wal, no roll", summary(&samples[0]));
-        row.cell("oarlock-wal, 4 MiB segments", summary(&samples[1]));
-        row.cell("of these, those that roll", summary(&at_roll));
+        let mut row = Row::new(ROLL.name, "4 KiB x16", Unit::Microseconds);
+        row.cell("without rolls", summary(&samples[0]));
+        row.cell("with rolls", summary(&samples[1]));
+        row.cell("the rolls alone", summary(&at_roll));
         let [still, all] = [&samples[0], &samples[1]].map(|samples| summary(samples));
-        row.check("p99 over that without rolls", all.p99 / still.p99, Bound::AtMost(1.5));
+        row.check("p99 vs without", all.p99 / still.p99, Bound::AtMost(1.5));
         let after = rolling.stats();
         let rolls = after.rolls - before.rolls;
         let foreground = after.foreground_rolls - before.foreground_rolls;
         row.note(format!("{rolls} rolls, {foreground} of them into a segment that was not ready"));
         let extra = (after.syncs - before.syncs) - (after.appends - before.appends);
-        let extra = extra + foreground;
-        row.check("syncs added by a roll", extra as f64 / rolls as f64, Bound::AtMost(0.0));
+        let extra = extra + foreground; // the caller prepares and syncs a segment that is not ready
+        row.check("syncs added per roll", extra as f64 / rolls as f64, Bound::AtMost(0.0));
         report.rows.push(row);
         Ok(())
     },

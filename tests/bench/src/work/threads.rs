@@ -15,10 +15,8 @@ const WINDOW: Duration = Duration::from_millis(150);
 
 pub(super) const THREADS: Work = Work {
     name: "threads",
-    title: "Sixteen callers, each waiting for its own 1 KiB",
-    notes: "Windows of 150 ms in turn; a sample is the time of a window per entry made durable in it. In oarlock-wal \
-            each caller takes the next index under one lock, appends, and waits on its ticket outside; in raft-engine \
-            each caller has a group of its own.",
+    title: "concurrent synced appends, per entry",
+    notes: "Each caller waits for its own 1 KiB. In raft-engine each has its own group.",
     run: |setting, report| {
         let noise = Noise::new();
         let mut names = Vec::new();
@@ -31,7 +29,7 @@ pub(super) const THREADS: Work = Work {
                 }
                 let dir = setting.dir.join(format!("{}-{callers}", who.name()));
                 let Some(log) = who.create_shared(&dir, 512 << 20)? else { continue };
-                names.push(name(who, callers));
+                names.push(who.name());
                 logs.push((log, callers));
             }
         }
@@ -44,26 +42,26 @@ pub(super) const THREADS: Work = Work {
             }));
         }
         let samples = take_turns(&mut contenders, setting.args.longer(200))?;
-        let mut row = Row::new(THREADS.name, "1 KiB, per entry", Unit::Microseconds);
-        for (name, samples) in names.iter().zip(&samples) {
-            row.cell(name, summary(samples));
-        }
-        for (name, (log, _)) in names.iter().zip(&logs) {
-            if let Some(entries) = log.shared() {
-                row.note(format!("{name}: {entries:.1} entries a sync"));
-            }
-        }
-        let [one, many] = [1, THREADS_AT_ONCE].map(|n| row.p50(&name(Who::Oarlock, n)));
-        row.check("entries/s over those of one caller", one / many, Bound::AtLeast(6.0));
-        row.check("the same, aimed at", one / many, Bound::AtLeast(10.0));
-        report.rows.push(row);
+        let [one, mut many] =
+            [(1, "1 caller"), (THREADS_AT_ONCE, "16 callers")].map(|(n, case)| {
+                let mut row = Row::new(THREADS.name, case, Unit::Microseconds);
+                for ((name, samples), (log, callers)) in names.iter().zip(&samples).zip(&logs) {
+                    if *callers == n {
+                        row.cell(*name, summary(samples));
+                        if let Some(entries) = log.shared() {
+                            row.figure("entries per sync", entries, None);
+                        }
+                    }
+                }
+                row
+            });
+        let speed = one.p50(Who::Oarlock.name()) / many.p50(Who::Oarlock.name());
+        many.check("speed vs 1 caller", speed, Bound::AtLeast(6.0));
+        many.check("share of tenfold speed", speed / 10.0, Bound::AtLeast(1.0));
+        report.rows.extend([one, many]);
         Ok(())
     },
 };
-
-fn name(who: Who, callers: usize) -> String {
-    format!("{} x{callers}", who.name())
-}
 
 /// Nanoseconds per entry while `callers` append for a while.
 fn window(log: &dyn Shared, callers: usize, noise: &Noise) -> Result<f64> {

@@ -19,13 +19,12 @@ const OURS: &str = "oarlock-raftnode";
 
 pub(super) const ONE: Work = Work {
     name: "latency",
-    title: "One member on the log, synced, inline, one proposal of 128 B in flight",
-    notes: "From the call to the answer. The floor is one write of the payload's bytes into written blocks, and one \
-            fdatasync; oarlock-wal appends one entry and waits for it.",
+    title: "one member, synced inline, one proposal in flight",
+    notes: "From the call to the answer.",
     run: |setting, report| {
         let mut row = measure(setting, ONE.name, 1)?;
         let ratio = row.p50(OURS) / row.p50(FLOOR);
-        row.check("p50 over the floor's", ratio, Bound::AtMost(1.3));
+        row.check("time vs floor", ratio, Bound::AtMost(1.3));
         report.rows.push(row);
         Ok(())
     },
@@ -33,14 +32,12 @@ pub(super) const ONE: Work = Work {
 
 pub(super) const MANY: Work = Work {
     name: "group",
-    title: "One member on the log, synced, inline, 1,024 proposals of 128 B in flight",
-    notes: "Time for a proposal. oarlock-wal appends 1,024 entries, each for itself, and waits for the last, so that \
-            one sync makes all of them durable; or appends them as one batch. The floor is one write of as many bytes \
-            of payload, and one fdatasync.",
+    title: "one member, synced inline, 1,024 in flight",
+    notes: "oarlock-wal appends the entries one by one, or as one batch, and syncs once.",
     run: |setting: &Setting<'_>, report: &mut Report| {
         let mut row = measure(setting, MANY.name, 1024)?;
         let ratio = row.p50(OURS) / row.p50(LOG);
-        row.check("time over the log's own", ratio, Bound::AtMost(1.5));
+        row.check("time vs oarlock-wal", ratio, Bound::AtMost(1.5));
         report.rows.push(row);
         Ok(())
     },

@@ -8,11 +8,8 @@ use super::counted;
 
 pub(super) const BEHIND: Work = Work {
     name: "behind",
-    title: "A follower a million entries behind",
-    notes: "Three members in a process of their own, one of them cut off; a million entries of 128 B, no snapshot \
-            taken, so that the log holds all that the follower misses. What the heap grew by, as the allocator counts, \
-            and the process's anonymous memory, beside the cache budget (64 MiB, the default) of both members that go \
-            on.",
+    title: "a follower a million entries behind",
+    notes: "Memory growth of the two other members, with default caches and no snapshots.",
     run: |setting, report| {
         let figures = counted("behind", setting.dir, setting.args.quick)?;
         let [heap, anonymous, budget] = figures[..] else {
@@ -22,7 +19,7 @@ pub(super) const BEHIND: Work = Work {
         row.cell("cache budgets", summary(&[budget]));
         row.cell("heap", summary(&[heap]));
         row.cell("anonymous memory", summary(&[anonymous]));
-        row.check("heap grown, over the budgets", heap / budget, Bound::AtMost(1.0));
+        row.check("heap vs budgets", heap / budget, Bound::AtMost(1.0));
         report.rows.push(row);
         Ok(())
     },

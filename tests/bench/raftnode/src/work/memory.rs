@@ -25,11 +25,9 @@ const OURS: &str = "oarlock-raftnode";
 
 pub(super) const MEMORY: Work = Work {
     name: "memory",
-    title: "One member, log in memory, 1,024 proposals of 128 B in flight",
-    notes: "Time for a proposal. Bare raft-rs is driven in one thread as its documentation shows, over its MemStorage, \
-            and answers nobody; what is due is proposed in one message, as oarlock-raftnode does it, or by `propose` \
-            one by one. oarlock-raftnode is called from a thread of its own and answers each proposal; defaults \
-            throughout, snapshots and compaction included.",
+    title: "one member, log in memory, 1,024 in flight",
+    notes: "Bare raft-rs gets the waiting proposals in one message, or one by one. oarlock-raftnode runs with its \
+            defaults, snapshots included.",
     run: |setting, report| {
         let noise = Noise::new();
         let caller = Caller { noise: &noise, len: LEN, in_flight: IN_FLIGHT };
@@ -66,7 +64,7 @@ pub(super) const MEMORY: Work = Work {
             row.cell(*name, summary(samples));
         }
         let speed = row.p50(BARE) / row.p50(OURS);
-        row.check("throughput over bare raft-rs's", speed, Bound::AtLeast(0.5));
+        row.check("speed vs bare", speed, Bound::AtLeast(0.5));
         let each = |thread: &str| used_by.get(thread).copied().unwrap_or(0) / turns;
         row.note(format!(
             "processor time for a proposal: {} ns in the node's thread, {} ns where it is applied, {} ns at the \

@@ -17,12 +17,10 @@ use oarlock_bench_harness::{Bench, Result};
 pub const BENCH: Bench = Bench {
     name: "raftnode",
     title: "oarlock-raftnode beside bare raft-rs, a synchronous loop and the physical limit",
-    about: "Contenders took turns in one process; p50 is the median of the medians of nine blocks, p10 the figure \
-            least touched by noise. Absolute figures belong to this machine and hour; only ratios within a table mean \
-            anything. All members of a cluster share one disk and two cores with whoever calls them. What falls short \
-            of its target is shown as it is; the [README](README.md) says why.",
+    about: "Times are per proposal of 128 B. All members and callers share one process and one disk.",
     works: ALL,
     real_time: true,
+    peer_version: |_| None,
     child: |_| Err("the bench has no processes of its own".into()),
 };
 

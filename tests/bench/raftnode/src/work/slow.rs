@@ -17,23 +17,15 @@ use crate::service::{Caller, Service};
 use crate::watched::Heartbeats;
 
 const DELAY: Duration = Duration::from_millis(100);
-/// The default heartbeat interval of both contenders.
-const INTERVAL: Duration = Duration::from_millis(100);
-/// The least time for a proposal that a slow leader answers.
-const ONE_SYNC: &str = "one sync of the leader's disk";
 /// A longer gap between two heartbeats counts as late (O11).
 const LATE: Duration = Duration::from_millis(200);
 
 pub(super) const SLOW: Work = Work {
     name: "slow",
-    title: "Three members over TCP, every fsync of one of them delayed by 100 ms",
-    notes: "Time for a proposal of 128 B, and the time between two heartbeats of the leader, which are due every 100 \
-            ms and late after 200 (the heartbeats of all cases before). Callers spread over the members have a third \
-            of those in flight at each of them, and at least one; a follower forwards to the leader, and answers when \
-            it has applied the proposal itself. A leader answers its own callers when its own disk holds what it \
-            applies, so with a slow disk those wait for it in any design over raft-rs 0.7: how often, and with how \
-            many others, is what is compared. Callers at the other members need not wait, unless the leader writes \
-            before it sends.",
+    title: "three members, one's syncs delayed by 100 ms",
+    notes: "Cases name the slow member, the proposals in flight, and where the callers are. A member answers only what \
+            its own disk holds, so a lone caller at a slow leader waits for one sync in both contenders. A heartbeat \
+            is late after 200 ms.",
     run: |setting, report| {
         let noise = Noise::new();
         let nodes = Nodes::start(&without_snapshots(), &setting.dir.join("nodes"), 3)?;
@@ -62,23 +54,15 @@ pub(super) const SLOW: Work = Work {
                     Box::new(|samples| ours.turn(case, &noise, samples, &mut our_gaps)),
                 ];
                 let samples = take_turns(&mut contenders, setting.args.longer(9))?;
-                let case =
-                    format!("slow {}, {in_flight} in flight, callers {}", slow.name(), to.name());
+                let case = format!("{}, {in_flight}, {}", slow.name(), to.name());
                 let mut row = Row::new(SLOW.name, case, Unit::Microseconds);
                 row.cell(LOOP, summary(&samples[0]));
                 row.cell(OURS, summary(&samples[1]));
                 let speed = row.p50(LOOP) / row.p50(OURS);
-                let what = "throughput over the loop's";
+                let what = "speed vs loop";
                 match (slow, to, in_flight) {
-                    (Who::Leader, To::Leader, 1) => {
-                        row.cell(ONE_SYNC, summary(&[DELAY.as_nanos() as f64]));
-                        row.note(format!(
-                            "{what}: {}, and bound to about that: the one proposal is answered when its leader's own \
-                             disk holds it, in any design over raft-rs 0.7 (O3), and there is no other to share that \
-                             sync with",
-                            digits(speed)
-                        ));
-                    }
+                    // No target: the answer waits for the leader's own sync (O3), which no other proposal shares.
+                    (Who::Leader, To::Leader, 1) => row.figure(what, speed, None),
                     (Who::Leader, ..) => row.check(what, speed, Bound::AtLeast(1.5)),
                     (Who::Follower, ..) => row.check(what, speed, Bound::AtLeast(0.95)),
                 }
@@ -114,8 +98,8 @@ enum To {
 impl To {
     const fn name(self) -> &'static str {
         match self {
-            Self::Leader => "at the leader",
-            Self::All => "spread over the members",
+            Self::Leader => "at leader",
+            Self::All => "spread",
         }
     }
 }
@@ -165,8 +149,7 @@ impl<S: Service + Sync> Side<'_, S> {
 }
 
 fn heartbeats(report: &mut Report, theirs: &[f64], ours: &[f64]) {
-    let mut row = Row::new(SLOW.name, "time between heartbeats", Unit::Milliseconds);
-    row.cell("due", summary(&[INTERVAL.as_nanos() as f64]));
+    let mut row = Row::new(SLOW.name, "heartbeat interval", Unit::Milliseconds);
     row.cell(LOOP, summary(theirs));
     row.cell(OURS, summary(ours));
     let late = |gaps: &[f64]| gaps.iter().filter(|gap| **gap > LATE.as_nanos() as f64).count();

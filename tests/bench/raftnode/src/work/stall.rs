@@ -18,10 +18,9 @@ const STALL: Duration = Duration::from_secs(5);
 
 pub(super) const STALLED: Work = Work {
     name: "stall",
-    title: "A leader whose disk stands still for 5 s",
-    notes: "Three members over TCP, the defaults (heartbeats every 100 ms, an election timeout of 1 s), a caller at \
-            each member that proposes again as soon as it is answered. Times are counted from the first sync that does \
-            not return. Writes elsewhere are those answered by the two other members.",
+    title: "the leader's disk stops for 5 s",
+    notes: "Three members, each with a caller. Times count from the first blocked sync; the targets apply to the worst \
+            of five rounds. The election timeout is 1 s.",
     run: |setting, report| {
         let mut seen: Vec<Seen> = Vec::new();
         for round in 0..setting.args.scaled(5).max(1) {
@@ -30,26 +29,24 @@ pub(super) const STALLED: Work = Work {
         }
         let timeout = Config::new().election_timeout().as_nanos() as f64;
         let mut row = Row::new(STALLED.name, "time until", Unit::Milliseconds);
-        row.cell("an election timeout is over", summary(&[timeout]));
         let of = |time: fn(&Seen) -> Duration| -> Vec<f64> {
             seen.iter().map(|seen| time(seen).as_nanos() as f64).collect()
         };
         let (reported, handed_over) = (of(|seen| seen.reported), of(|seen| seen.handed_over));
         let (writes, gap) = (of(|seen| seen.writes_go_on), of(|seen| seen.longest_gap));
-        row.cell("the stall is reported", summary(&reported));
-        row.cell("another member leads", summary(&handed_over));
-        row.cell("writes elsewhere are answered", summary(&writes));
+        row.cell("reported", summary(&reported));
+        row.cell("handed over", summary(&handed_over));
+        row.cell("writes resume", summary(&writes));
         let most = |times: &[f64]| times.iter().copied().fold(0.0, f64::max);
         let over = |times: &[f64]| most(times) / timeout;
-        row.check("reported, election timeouts", over(&reported), Bound::AtMost(2.0));
-        row.check("handed over, election timeouts", over(&handed_over), Bound::AtMost(2.0));
+        row.check("reported vs timeout", over(&reported), Bound::AtMost(2.0));
+        row.check("handed over vs timeout", over(&handed_over), Bound::AtMost(2.0));
         let late: u64 = seen.iter().map(|seen| seen.late).sum();
         row.check("late heartbeats", late as f64, Bound::AtMost(0.0));
         let least = seen.iter().map(|seen| seen.written).min().unwrap_or(0);
-        row.check("writes elsewhere while it stands still", least as f64, Bound::AtLeast(100.0));
+        row.check("writes at other members", least as f64, Bound::AtLeast(100.0));
         row.note(format!(
-            "the longest time between two heartbeats of the leader was {} ms; writes elsewhere while its disk stood \
-             still: {least} in the round with the fewest",
+            "the longest time between two heartbeats of the leader was {} ms",
             digits(most(&gap) / 1e6),
         ));
         report.rows.push(row);

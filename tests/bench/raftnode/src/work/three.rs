@@ -16,11 +16,8 @@ pub(super) const OURS: &str = "oarlock-raftnode";
 
 pub(super) const THREE: Work = Work {
     name: "three",
-    title: "Three members over TCP on the loopback, synced, proposals of 128 B to the leader",
-    notes: "Time for a proposal; all members, their disk and their caller are in one process. The synchronous loop is \
-            one thread a member, which takes what has arrived, asks raft-rs, writes and syncs, sends, applies and goes \
-            on: the same transport, the same log, the same batches, and less to do (no snapshots, no changes of \
-            members, no window of applied ids). Neither takes snapshots here.",
+    title: "three members over TCP, synced",
+    notes: "The caller is at the leader. Neither contender takes snapshots.",
     run: |setting, report| {
         let noise = Noise::new();
         let nodes = Nodes::start(&without_snapshots(), &setting.dir.join("nodes"), 3)?;
@@ -39,7 +36,7 @@ pub(super) const THREE: Work = Work {
             row.cell(OURS, summary(&samples[1]));
             let speed = row.p50(LOOP) / row.p50(OURS);
             let least = if in_flight == 1 { 1.0 } else { 0.95 };
-            row.check("throughput over the loop's", speed, Bound::AtLeast(least));
+            row.check("speed vs loop", speed, Bound::AtLeast(least));
             report.rows.push(row);
         }
         Ok(())

@@ -22,13 +22,26 @@ const TAIL: f64 = 0.6;
 const ONE_MEMBER: [(usize, f64, f64); 3] = [(1, 1.5, 0.75), (64, 2.0, 0.3), (1000, 1.8, 0.25)];
 const THREE_MEMBERS: [(usize, f64, f64); 3] = [(1, 1.5, 0.6), (64, 3.0, 0.27), (1000, 2.5, 0.25)];
 
+pub(super) const TONIC: Work = Work {
+    name: "tonic",
+    title: "puts and linearizable reads of 128 B from tonic's clients",
+    notes: "Each client waits for its answer; at most 100 connections are spread over the members. CPU is that of all \
+            members, per call. Before reads, 100,000 keys are written and the members restarted.",
+    run: |setting, report| {
+        let puts = [(1, ONE_MEMBER), (3, THREE_MEMBERS)]
+            .into_iter()
+            .flat_map(|(members, [_, many @ ..])| many.map(|targets| Case::puts(members, targets)));
+        let reads = [(1, 64), (1, 1000), (3, 64), (3, 1000)]
+            .map(|(members, clients)| Case::new(Call::Get, members, clients, None));
+        let cases = puts.chain(reads).map(|case| Case { generator: Generator::Tonic, ..case });
+        run(TONIC.name, cases, setting, report)
+    },
+};
+
 pub(super) const ONE: Work = Work {
     name: "one",
-    title: "Puts of 128 B to one member",
-    notes: "Time for a call, all clients together. Each client waits for its answer before it calls again; more than \
-            100 clients share 100 connections. Each case has new servers. CPU is the processor time of all members \
-            during the whole case, also between their turns, divided by the calls. The load generator is the \
-            light one.",
+    title: "puts to one member",
+    notes: "As `tonic`, with the light load generator.",
     run: |setting, report| {
         run(ONE.name, ONE_MEMBER.map(|targets| Case::puts(1, targets)), setting, report)
     },
@@ -36,36 +49,17 @@ pub(super) const ONE: Work = Work {
 
 pub(super) const THREE: Work = Work {
     name: "three",
-    title: "Puts of 128 B to three members",
-    notes: "Measured as with one member. The connections are spread evenly over the members; a single client calls the \
-            leader.",
+    title: "puts to three members",
+    notes: "With the light load generator. A single client calls the leader.",
     run: |setting, report| {
         run(THREE.name, THREE_MEMBERS.map(|targets| Case::puts(3, targets)), setting, report)
     },
 };
 
-pub(super) const TONIC: Work = Work {
-    name: "tonic",
-    title: "The same puts from tonic's clients",
-    notes: "These clients take more of the two cores, and so leave less to the servers.",
-    run: |setting, report| {
-        let one = ONE_MEMBER.map(|targets| Case::puts(1, targets));
-        let three = THREE_MEMBERS.map(|targets| Case::puts(3, targets));
-        let cases = one.into_iter().chain(three);
-        run(
-            TONIC.name,
-            cases.map(|case| Case { generator: Generator::Tonic, ..case }),
-            setting,
-            report,
-        )
-    },
-};
-
 pub(super) const READS: Work = Work {
     name: "reads",
-    title: "Linearizable reads of one key with 128 B",
-    notes: "Measured as puts are. Each read finds one of 100,000 keys. The members are restarted after the keys are \
-            written, because etcd 3.4 reads several times more slowly after a burst of writes.",
+    title: "linearizable reads",
+    notes: "With the light load generator.",
     run: |setting, report| {
         let one = [(1, 1, Some(2.0)), (1, 64, None), (1, 1000, None)];
         let three = [(3, 1, Some(2.0)), (3, 64, Some(4.0)), (3, 1000, Some(4.0))];
@@ -76,8 +70,8 @@ pub(super) const READS: Work = Work {
 
 pub(super) const VALUES: Work = Work {
     name: "values",
-    title: "Puts of 16 KiB",
-    notes: "Measured as puts of 128 B are, in a quarter of the time, because every value stays in the history.",
+    title: "puts of 16 KiB",
+    notes: "With the light load generator.",
     run: |setting, report| {
         let data = Data { value_len: 16 << 10, ..TINY };
         let case = |members| Case { data, ..Case::new(Call::Put, members, 64, Some(1.5)) };
@@ -87,8 +81,8 @@ pub(super) const VALUES: Work = Work {
 
 pub(super) const TXNS: Work = Work {
     name: "txns",
-    title: "Transactions that compare a key's revision and put 128 B",
-    notes: "Measured as reads are. Each comparison holds; otherwise the key would be read, as in Kubernetes' updates.",
+    title: "compare a revision, then put",
+    notes: "With the light load generator. Each comparison holds.",
     run: |setting, report| {
         let case = |members| Case::new(Call::CompareAndPut, members, 64, Some(2.0));
         run(TXNS.name, [1, 3].map(case), setting, report)
@@ -128,7 +122,13 @@ impl Case {
 
     fn name(&self) -> String {
         let count = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-        format!("{}, {}", count(self.members, "member"), count(self.clients, "client"))
+        // Only the table of tonic's clients mixes calls.
+        let call = match (self.generator, self.call) {
+            (Generator::Tonic, Call::Put) => "puts, ",
+            (Generator::Tonic, Call::Get) => "reads, ",
+            _ => "",
+        };
+        format!("{call}{}, {}", count(self.members, "member"), count(self.clients, "client"))
     }
 }
 
@@ -150,6 +150,7 @@ impl Loaded {
         let mut members = Member::cluster(contender, setting.dir, case.members)?;
         if case.call != Call::Put {
             block_on(fill(&members[0].url(), case.data, case.data.keys))?;
+            // etcd 3.4 reads several times more slowly after a burst of writes.
             members.iter_mut().try_for_each(|member| member.restart().map(drop))?;
             members = Member::leader_first(members)?;
         }
@@ -197,6 +198,7 @@ fn measure(
     let start = |contender| Loaded::start(contender, case, setting);
     let mut clusters: Vec<_> = contenders.iter().map(start).collect::<Result<_>>()?;
     let cpu_before: Vec<_> = clusters.iter().map(Loaded::members_cpu).collect::<Result<_>>()?;
+    // Every value stays in the history, so large ones get less time.
     let is_large = case.data.value_len > TINY.value_len;
     let budget = if is_large { setting.args.budget(200) } else { setting.args.longer(200) };
     let times = by_turns(&mut clusters, budget, |cluster, times| {
@@ -209,27 +211,28 @@ fn measure(
     }
 
     let names = || clusters.iter().map(|cluster| cluster.name);
-    let mut row = Row::new(work, case.name(), Unit::Microseconds);
+    let mut row = Row::new(work, case.name(), Unit::PerSecond);
     let times: Rounds<'_> = names().zip(times.iter().map(Vec::as_slice)).collect();
     cells(&mut row, &times);
-    if let Some((speed, least)) = ratio(&times, (ETCD, OURS)).zip(case.least_speed) {
-        row.check("speed over etcd's", speed, Bound::AtLeast(least));
+    if let Some(speed) = ratio(&times, (ETCD, OURS)) {
+        row.figure("speed vs etcd", speed, case.least_speed.map(Bound::AtLeast));
     }
-    if let Some(most) = case.most_cpu {
-        let cpu = names().zip(cpu.iter().map(|cpu| &cpu[..])).collect();
-        check(&mut row, "CPU over etcd's", &cpu, ETCD, most);
+    let cpu: Rounds<'_> = names().zip(cpu.iter().map(|cpu| &cpu[..])).collect();
+    for (name, cpu) in &cpu {
+        row.figure(format!("{name} CPU, us"), cpu[0] / 1e3, None);
+    }
+    if let Some(share) = ratio(&cpu, (OURS, ETCD)) {
+        row.figure("CPU vs etcd", share, case.most_cpu.map(Bound::AtMost));
     }
     if let Some(most) = case.most_tail {
         let tails = clusters.iter().map(|cluster| (cluster.name, &cluster.tails[..])).collect();
-        check(&mut row, "p99 over etcd's", &tails, ETCD, most);
+        check(&mut row, "p99 vs etcd", &tails, ETCD, most);
     }
-    for (cluster, [cpu]) in clusters.iter().zip(cpu) {
+    for cluster in &clusters {
         row.note(format!(
-            "{}: {} calls a second, p99 {} ms, CPU {} us a call; the clients took {} cores",
+            "{}: p99 {} ms; the clients took {} cores",
             cluster.name,
-            digits(1e9 / row.p50(cluster.name)),
             digits(summary(&cluster.tails).p50 / 1e6),
-            digits(cpu / 1e3),
             digits(cluster.clients_cpu / cluster.elapsed),
         ));
     }

@@ -21,10 +21,8 @@ const WRITERS: usize = 8;
 
 pub(super) const COMPACTION: Work = Work {
     name: "compaction",
-    title: "Compaction of 1,000,000 revisions while 8 clients put 256 B",
-    notes: "The longest put between the request for the compaction and its answer, which comes when everything is \
-            deleted (`--physical`). Each of 100,000 keys had ten more values, written 100 to a transaction. \
-            \"No compaction\" is the same load for the same time, 5 s later.",
+    title: "a million revisions, beside 8 clients that put",
+    notes: "*No compaction* is the same load afterwards, which shows the machine's own pauses.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let revisions = setting.args.scaled(1_000_000) as u64;

@@ -1,4 +1,4 @@
-//! Puts and reads from tonic's clients, beside the server of the latest release.
+//! Puts and reads from tonic's clients, beside an earlier server: by default that of the latest release.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +13,14 @@ use crate::contender::{self, Contender, Member, OURS};
 use crate::measure::{cells, p99, ratio};
 use crate::writers::{Writers, Wrote};
 
-/// The least speed at 64 clients, as a multiple of the earlier server's.
-const LEAST_SPEED: f64 = 0.9;
+/// The least speed at 64 and 1,000 clients, as a multiple of the earlier server's.
+const LEAST_SPEED: f64 = 0.95;
 
 pub(super) const EARLIER: Work = Work {
     name: "earlier",
-    title: "Puts and linearizable reads of 256 B, beside the latest release",
-    notes: "Time for a call to one member with 100,000 keys, all clients together. The clients are tonic's. Each waits \
-            for its answer before it calls again; more than 100 clients share 100 connections. Beside lists, one more \
-            client reads all keys at once, again and again.",
+    title: "beside an earlier `oarlock`",
+    notes: "tonic's clients call one member with 100,000 keys of 256 B. Beside lists, another client keeps reading all \
+            keys.",
     run: |setting, report| {
         let members = members(&Contender::releases(setting.args)?, setting.dir)?;
         for member in &members {
@@ -91,24 +90,18 @@ fn measure(case: &Case, members: &[Member], setting: &Setting<'_>) -> Result<Row
         samples.push(block_on(clients.turn(turn))?.time_a_put());
         Ok(())
     })?;
-    let mut row = Row::new(EARLIER.name, case.name, Unit::Microseconds);
+    let mut row = Row::new(EARLIER.name, case.name, Unit::PerSecond);
     let rounds = rounds(members, &samples);
     cells(&mut row, &rounds);
-    match ratio(&rounds, (contender::EARLIER, OURS)) {
-        Some(speed) if case.clients == 64 => {
-            row.check("speed over the earlier server's", speed, Bound::AtLeast(LEAST_SPEED));
-        }
-        Some(speed) => row.note(format!("{OURS}: {} times the earlier speed", digits(speed))),
-        None => {}
+    if let Some(speed) = ratio(&rounds, (contender::EARLIER, OURS)) {
+        let target = (case.clients >= 64).then_some(Bound::AtLeast(LEAST_SPEED));
+        row.figure("speed vs earlier", speed, target);
     }
     let milliseconds = |samples: &[f64]| digits(summary(samples).p50 / 1e6);
     for (Member { name, .. }, clients) in members.iter().zip(&clients) {
-        let (rate, tail) = (digits(1e9 / row.p50(name)), milliseconds(&clients.tails));
+        let tail = milliseconds(&clients.tails);
         let list = case.has_lists.then(|| format!(", a list {} ms", milliseconds(&clients.lists)));
-        row.note(format!(
-            "{name}: {rate} calls a second, p99 {tail} ms{}",
-            list.unwrap_or_default()
-        ));
+        row.note(format!("{name}: p99 {tail} ms{}", list.unwrap_or_default()));
     }
     Ok(row)
 }

@@ -14,11 +14,9 @@ const CLIENTS: usize = 1000;
 
 pub(super) const HISTORY: Work = Work {
     name: "history",
-    title: "After 400,000 puts",
-    notes: "Memory: resident, 5 s after the last put of 128 B. Start: of other servers, after puts of 1 KiB, which are \
-            430 MB of log, with a `--snapshot-count` that is never reached; from the start of the process after an \
-            orderly stop to the answer to its first linearizable read. `oarlock` takes snapshots by bytes as well, so \
-            it reads a part of these bytes from a snapshot. It verifies all of them before it answers.",
+    title: "after 400,000 puts",
+    notes: "Resident memory after puts of 128 B. A start, up to the first linearizable read, follows puts of 1 KiB and \
+            a `--snapshot-count` that is never reached; `oarlock` also takes snapshots by bytes.",
     run: |setting, report| {
         let (contenders, puts) = (Contender::both(setting.args)?, setting.args.scaled(PUTS));
         let measure = |case, small: Vec<Member>, most| {

@@ -20,10 +20,8 @@ pub(super) const SETTLE: Duration = Duration::from_secs(5);
 
 pub(super) const LARGE: Work = Work {
     name: "large",
-    title: "A million keys of 100 B with values of 256 B",
-    notes: "The keys were written 100 to a transaction, and 16,000 puts followed, so that there are snapshots and the \
-            log in memory is short. Memory: resident, 5 s after the last put. Start: from the start of the process \
-            after an orderly stop to the answer to its first linearizable read.",
+    title: "a million keys of 100 B, values of 256 B",
+    notes: "Resident memory, and a start up to the first linearizable read.",
     run: |setting, report| {
         let keys = setting.args.scaled(1_000_000) as u64;
         let data = Data { keys, key_len: 100, value_len: 256 };
@@ -55,7 +53,7 @@ pub(super) fn memory(
     let rounds = rounds(members, &resident);
     cells(&mut row, &rounds);
     if let Some(most) = most {
-        check(&mut row, "memory over etcd's", &rounds, ETCD, most);
+        check(&mut row, "memory vs etcd", &rounds, ETCD, most);
     }
     Ok(row)
 }
@@ -82,7 +80,7 @@ pub(super) fn starts(
     let rounds = rounds(members, &starts);
     cells(&mut row, &rounds);
     if let Some(most) = most {
-        check(&mut row, "time over etcd's", &rounds, ETCD, most);
+        check(&mut row, "time vs etcd", &rounds, ETCD, most);
     }
     Ok([row, processor])
 }

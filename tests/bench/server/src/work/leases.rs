@@ -31,10 +31,8 @@ const PATIENCE: Duration = Duration::from_secs(240);
 
 pub(super) const LEASES: Work = Work {
     name: "leases",
-    title: "100,000 leases granted, kept alive and ended",
-    notes: "1,000 clients grant leases of 45 s one by one. Then each of 100 streams renews its share of them once, and \
-            nobody renews them again. A lease is late by the time from 45 s after the answer to its renewal until a \
-            list of leases lacks it. All together: the grants, the renewals, and how late the last lease is.",
+    title: "100,000 leases of 45 s",
+    notes: "Each is granted, renewed once and left to expire. *The latest end* is the longest delay of an expiry.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let count = setting.args.scaled(100_000);
@@ -55,7 +53,7 @@ pub(super) const LEASES: Work = Work {
             let mut row = Row::new(LEASES.name, case, Unit::Milliseconds);
             cells(&mut row, &rounds);
             match case {
-                "all together" => check(&mut row, "time over etcd's", &rounds, ETCD, 0.5),
+                "all together" => check(&mut row, "time vs etcd", &rounds, ETCD, 0.5),
                 "the latest end" => {
                     for (_, samples) in rounds.iter().filter(|(name, _)| *name == OURS) {
                         row.check("seconds", samples[0] / 1e9, Bound::AtMost(1.0));

@@ -15,9 +15,8 @@ const PUTS_A_SECOND: u32 = 1000;
 
 pub(super) const LISTS: Work = Work {
     name: "lists",
-    title: "A list of 100,000 keys of 256 B in pages of 500, while 1,000 puts a second go on",
-    notes: "From the first request to the last answer. All pages are read as of the revision of the first, as \
-            Kubernetes' apiserver does it.",
+    title: "100,000 keys in pages of 500",
+    notes: "All pages are of one revision, beside 1,000 puts a second.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let mut clients = Vec::new();
@@ -41,7 +40,7 @@ pub(super) const LISTS: Work = Work {
         let mut row = Row::new(LISTS.name, "the whole list", Unit::Milliseconds);
         let rounds = rounds(&members, &samples);
         cells(&mut row, &rounds);
-        check(&mut row, "time over etcd's", &rounds, ETCD, 0.5);
+        check(&mut row, "time vs etcd", &rounds, ETCD, 0.5);
         report.rows.push(row);
         Ok(())
     },

@@ -17,21 +17,18 @@ use oarlock_bench_harness::turns::{Budget, take_turns};
 use oarlock_bench_harness::{Bench, Error, Result};
 
 use crate::client::Data;
-use crate::contender::{Contender, Member};
+use crate::contender::{Contender, Member, etcd_version};
 use crate::measure::Rounds;
 
 pub(crate) const BENCH: Bench = Bench {
     name: "server",
     title: "oarlock beside etcd",
-    about: "Each server is a process with its data on the same disk, started with the same flags \
-            (`--snapshot-count=10000`, `--quota-backend-bytes=8589934592`). One client program calls them by turns \
-            over gRPC, and shares the machine's cores with them, so figures include its own work. p50 is the median of \
-            the medians of nine blocks. Only ratios within one run mean anything. What falls short of its target is \
-            shown as it is; the [README](README.md) says why.",
+    about: "All servers run with `--snapshot-count=10000 --quota-backend-bytes=8589934592`, and share the cores and \
+            the disk with their clients.",
     works: &[
+        calls::TONIC,
         calls::ONE,
         calls::THREE,
-        calls::TONIC,
         calls::READS,
         calls::VALUES,
         calls::TXNS,
@@ -47,6 +44,7 @@ pub(crate) const BENCH: Bench = Bench {
         secure::SECURE,
     ],
     real_time: false,
+    peer_version: etcd_version,
     child: |_| Err("the bench has no processes of its own".into()),
 };
 

@@ -26,9 +26,7 @@ const ETCD_SECURE: &str = "etcd, TLS";
 pub(super) const SECURE: Work = Work {
     name: "secure",
     title: "TLS on the clients' port",
-    notes: "Puts of 256 B by 64 clients, and new connections, 64 at a time, to the leader of three members: TCP, TLS \
-            with an ECDSA certificate on P-256, and HTTP/2's settings. The servers' certificates are of the same kind, \
-            and clients have none. The client's own work is in the figures.",
+    notes: "Time per put, and per new connection to the leader of three members (ECDSA P-256, 64 at a time).",
     run: |setting, report| {
         let files = certificates(setting.dir)?;
         let contenders = Contender::both(setting.args)?;
@@ -50,7 +48,7 @@ pub(super) const SECURE: Work = Work {
         let rounds = names.zip(samples.iter().map(Vec::as_slice)).collect();
         let mut row = Row::new(SECURE.name, "puts, 64 clients", Unit::Microseconds);
         cells(&mut row, &rounds);
-        check_pair(&mut row, "time over that without TLS", &rounds, (OURS_SECURE, OURS), 1.0 / 0.8);
+        check_pair(&mut row, "time vs plain", &rounds, (OURS_SECURE, OURS), 1.0 / 0.8);
         report.rows.push(row);
 
         drop((writers, members));
@@ -67,7 +65,7 @@ pub(super) const SECURE: Work = Work {
         let rounds = names.zip(samples.iter().map(Vec::as_slice)).collect();
         let mut row = Row::new(SECURE.name, "new connections", Unit::Microseconds);
         cells(&mut row, &rounds);
-        check_pair(&mut row, "time over etcd's", &rounds, (OURS, ETCD), 1.0);
+        check_pair(&mut row, "time vs etcd", &rounds, (OURS, ETCD), 1.0);
         for leader in leaders.filter(|leader| leader.name == OURS) {
             row.check("late heartbeats", leader.late_heartbeats()?, Bound::AtMost(0.0));
         }

@@ -23,10 +23,8 @@ const PAIRS: usize = 5;
 
 pub(super) const SLOW: Work = Work {
     name: "slow",
-    title: "Puts beside a watch that is never read and a slow reader of all keys",
-    notes: "The 99th percentile of the time for a put of 256 B, of 16 clients. In every second turn a client watches \
-            all keys and reads none of its events, and another one reads all 100,000 keys at 1 MiB a second. The ratio \
-            is the median of those of five pairs of turns.",
+    title: "p99 of puts beside slow clients",
+    notes: "16 clients put. One watch is never read, and one client reads all keys at 1 MiB/s.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let time = Duration::from_secs(setting.args.repeats() as u64);
@@ -58,7 +56,7 @@ pub(super) const SLOW: Work = Work {
                 with.iter().zip(without).map(|(with, without)| with / without).collect();
             let ratio = summary(&ratios).p50;
             if member.name == OURS {
-                row.check("p99 over that without them", ratio, Bound::AtMost(1.1));
+                row.check("p99 vs without", ratio, Bound::AtMost(1.1));
             } else {
                 row.note(format!("{}: {} times that without them", member.name, digits(ratio)));
             }

@@ -26,10 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) const WATCH: Work = Work {
     name: "watch",
-    title: "One watch of all keys, 64 clients that put 256 B",
-    notes: "Events: from the first put to the arrival of the last event, divided by the events. Delay: the 99th \
-            percentile, in each turn, of the time from the start of a put to the arrival of its event. The puts come \
-            from the light load generator, and the watch is tonic's.",
+    title: "one watch of all keys",
+    notes: "The light load generator's 64 clients put 256 B. The delay counts from the start of a put.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let mut watched = Vec::new();
@@ -57,12 +55,12 @@ pub(super) const WATCH: Work = Work {
         let events = rounds(&members, &samples);
         let mut row = Row::new(WATCH.name, "time for an event", Unit::Microseconds);
         cells(&mut row, &events);
-        check(&mut row, "time over etcd's", &events, ETCD, 0.5);
+        check(&mut row, "time vs etcd", &events, ETCD, 0.5);
         report.rows.push(row);
         let mut row = Row::new(WATCH.name, "delay of an event, p99", Unit::Milliseconds);
         let delays = rounds(&members, watched.iter().map(|(_, _, tails)| tails));
         cells(&mut row, &delays);
-        check(&mut row, "delay over etcd's", &delays, ETCD, 1.0);
+        check(&mut row, "delay vs etcd", &delays, ETCD, 1.0);
         report.rows.push(row);
         Ok(())
     },
@@ -95,10 +93,8 @@ const CONNECTIONS: usize = 100;
 
 pub(super) const WATCHERS: Work = Work {
     name: "watchers",
-    title: "Memory with 10,000 watches of a key each, 64 clients that put 256 B",
-    notes: "Resident memory of a new server, after 10,000 watches were created over 100 connections and 100,000 puts \
-            to the watched keys have arrived as events. The watches of a connection share one stream, as those of one \
-            client of etcd's do, or have one each.",
+    title: "10,000 watches of one key each",
+    notes: "Resident memory after 100,000 events over 100 connections.",
     run: |setting, report| {
         let contenders = Contender::both(setting.args)?;
         let puts = setting.args.scaled(100_000);
@@ -114,7 +110,7 @@ pub(super) const WATCHERS: Work = Work {
             let names = contenders.iter().map(|contender| contender.name);
             let rounds = names.zip(samples.iter().map(Vec::as_slice)).collect();
             cells(&mut row, &rounds);
-            check(&mut row, "memory over etcd's", &rounds, ETCD, 0.5);
+            check(&mut row, "memory vs etcd", &rounds, ETCD, 0.5);
             report.rows.push(row);
         }
         Ok(())

@@ -17,10 +17,8 @@ const OURS: &str = "oarlock-transport";
 
 pub(super) const HEARTBEAT: Work = Work {
     name: "heartbeat",
-    title: "A message of 64 B there and one back",
-    notes: "From `send` to the arrival of the answer. The floor is a plain TCP connection that echoes, while the same \
-            load is on. An idle machine wakes its threads more slowly than a busy one. Under load the machine's cores \
-            are what is contended for; what a lane would add by waiting for another lane would show as milliseconds.",
+    title: "a round trip of 64 B",
+    notes: "The floor echoes under the same load.",
     run: |setting, report| {
         let noise = Noise::new();
         let (head, bulk): (Bytes, Bytes) = (noise.payload(1, 64), noise.payload(2, 1 << 20));
@@ -40,16 +38,16 @@ pub(super) const HEARTBEAT: Work = Work {
             Ok::<_, Error>((row, ratio))
         };
 
-        let (mut row, ratio) = measure("nothing else")?;
-        row.check("p50 over the floor's", ratio, Bound::AtMost(3.0));
+        let (mut row, ratio) = measure("idle")?;
+        row.check("time vs floor", ratio, Bound::AtMost(3.0));
         report.rows.push(row);
 
         let (begun, snapshot) = (Instant::now(), pair.snapshot());
-        let (mut row, ratio) = measure("while a snapshot streams")?;
+        let (mut row, ratio) = measure("beside a snapshot")?;
         let rate = snapshot.bytes() as f64 / begun.elapsed().as_nanos() as f64;
         snapshot.end();
         row.note(format!("the snapshot went at {} GB/s", digits(rate)));
-        row.check("p50 over the floor's", ratio, Bound::AtMost(3.0));
+        row.check("time vs floor", ratio, Bound::AtMost(3.0));
         report.rows.push(row);
 
         let stop = std::sync::atomic::AtomicBool::new(false);
@@ -60,12 +58,12 @@ pub(super) const HEARTBEAT: Work = Work {
                 }
                 Ok::<_, Error>(())
             });
-            let measured = measure("while appends of 1 MiB stream");
+            let measured = measure("beside appends");
             stop.store(true, std::sync::atomic::Ordering::Relaxed);
             appending.join().map_err(|_| "the appends panicked")??;
             measured
         })?;
-        row.check("p50 over the floor's", ratio, Bound::AtMost(3.0));
+        row.check("time vs floor", ratio, Bound::AtMost(3.0));
         report.rows.push(row);
         Ok(())
     },

@@ -19,9 +19,8 @@ const SECURE: &str = "oarlock-transport, TLS";
 
 pub(super) const MESSAGES: Work = Work {
     name: "messages",
-    title: "Messages of 128 B, one way, 2,048 on their way at most",
-    notes: "Time for a message, from the first write to the arrival of the last. One thread sends envelopes one by \
-            one; the lane's thread writes what waits together. The floors write 128 B at a time, and 64 of them.",
+    title: "one way, up to 2,048 in flight",
+    notes: "Time per message. One thread sends them one by one.",
     run: |setting, report| {
         const LEN: usize = 128;
         let turn = setting.args.scaled(16 << 10);
@@ -43,7 +42,7 @@ pub(super) const MESSAGES: Work = Work {
             row.cell(*name, summary(samples));
         }
         let ratio = row.p50(OURS) / row.p50(EACH);
-        row.check("time over a write each", ratio, Bound::AtMost(1.0));
+        row.check("time vs a write each", ratio, Bound::AtMost(1.0));
         row.note(format!("{OURS}: {} million messages a second", digits(1e3 / row.p50(OURS))));
         report.rows.push(row);
         Ok(())
@@ -52,14 +51,8 @@ pub(super) const MESSAGES: Work = Work {
 
 pub(super) const APPENDS: Work = Work {
     name: "appends",
-    title: "Appends of 1 MiB, one way, 16 on their way at most",
-    notes: "Time for an append, from the first write to the arrival of the last. The floor writes as many bytes from \
-            one buffer, and reads 64 KiB at a time into another, again and again; oarlock-transport computes a \
-            checksum on both sides and gives each append memory of its own. The floor with TLS is a stream of rustls's \
-            own, which takes about three times as long as plain TCP: it copies each record into memory that it \
-            allocates for it, which is also most of what a profile shows of oarlock-transport with TLS. On two cores \
-            the ratio moves between 0.8 and 1.5 from run to run, with where the threads happen to run: read it as: \
-            about the same.",
+    title: "one way, up to 16 in flight",
+    notes: "Time per append. The floor with TLS is a bare rustls stream.",
     run: |setting, report| {
         const LEN: usize = 1 << 20;
         let turn = setting.args.scaled(256);
@@ -82,11 +75,11 @@ pub(super) const APPENDS: Work = Work {
             row.note(format!("{name}: {} GB/s", digits(rate)));
         }
         let ratio = row.p50(OURS) / row.p50(FLOOR);
-        row.check("time over the floor's", ratio, Bound::AtMost(2.0));
+        row.check("time vs floor", ratio, Bound::AtMost(2.0));
         let ratio = row.p50(SECURE) / row.p50(OURS);
-        row.check("time with TLS over that without it", ratio, Bound::AtMost(1.0 / 0.7));
+        row.check("TLS: time vs plain", ratio, Bound::AtMost(1.0 / 0.7));
         let ratio = row.p50(SECURE) / row.p50(SECURE_FLOOR);
-        row.check("time with TLS over the floor's with TLS", ratio, Bound::AtMost(2.0));
+        row.check("TLS: time vs floor", ratio, Bound::AtMost(2.0));
         report.rows.push(row);
         Ok(())
     },
