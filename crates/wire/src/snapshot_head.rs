@@ -85,7 +85,7 @@ pub enum SnapshotHeadError {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct HeadRecord {
     #[prost(uint32, tag = "1")]
     version: u32,
     #[prost(uint64, tag = "2")]
@@ -140,7 +140,7 @@ impl SnapshotHead {
     pub fn encode(&self) -> Bytes {
         let births = self.births.iter().map(|(&member, &birth)| Birth { member, birth });
         let levels = self.cluster.levels();
-        let record = Record {
+        let record = HeadRecord {
             version: if levels == Levels::ZERO { VERSION_1 } else { VERSION_2 },
             index: self.mark.index,
             term: self.mark.term,
@@ -163,7 +163,7 @@ impl SnapshotHead {
         if bytes.len() > Self::MAX {
             return Err(SnapshotHeadError::TooLarge { len: bytes.len() as u64 });
         }
-        let record = Record::decode(bytes).map_err(malformed)?;
+        let record = HeadRecord::decode(bytes).map_err(malformed)?;
         if record.version != VERSION_1 && record.version != VERSION_2 {
             return Err(SnapshotHeadError::Version(record.version));
         }

@@ -45,7 +45,7 @@ pub enum MetadataError {
 const VERSION: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct MetadataRecord {
     #[prost(uint32, tag = "1")]
     version: u32,
     #[prost(fixed64, tag = "2")]
@@ -64,7 +64,7 @@ struct Record {
     promised: u64,
 }
 
-/// A field that follows those of a [`Record`] in the same bytes. It takes no space unless it is set.
+/// A field that follows those of a [`MetadataRecord`] in the same bytes. It takes no space unless it is set.
 #[derive(Clone, PartialEq, Message)]
 struct Extension {
     #[prost(bool, tag = "16")]
@@ -123,7 +123,7 @@ impl Metadata {
     /// Encodes the record for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let record = Record {
+        let record = MetadataRecord {
             version: VERSION,
             id: self.id,
             cluster_id: self.cluster_id,
@@ -141,7 +141,7 @@ impl Metadata {
     /// # Errors
     /// The bytes are no such record, or a newer version wrote it.
     pub fn decode(bytes: Bytes) -> Result<Self, MetadataError> {
-        let record = Record::decode(bytes)?;
+        let record = MetadataRecord::decode(bytes)?;
         if record.version != VERSION {
             return Err(MetadataError::Version(record.version));
         }

@@ -8,14 +8,14 @@ use oarlock_transport::{PeerInfo, Refusal};
 use oarlock_wire::levels::{self, Gate, Readable, Rises};
 use oarlock_wire::{Abilities, Hello, WireError};
 
-use super::memory::Memory;
+use super::hello_extension::HelloExtension;
 use crate::core::{Acknowledged, Core};
 use crate::{Config, Role, StartError, Vitals};
 
-const WAY_OUT: &str = "remove this member and add it as a new one, with an empty data directory";
+const REMEDY: &str = "remove this member and add it as a new one, with an empty data directory";
 
 /// The levels that this program reads, with a state machine that reads up to `machine_level`.
-pub const fn program(machine_level: u32) -> Levels {
+pub const fn supported_levels(machine_level: u32) -> Levels {
     Levels { library: levels::LIBRARY, machine: machine_level }
 }
 
@@ -23,7 +23,7 @@ pub const fn program(machine_level: u32) -> Levels {
 ///
 /// # Errors
 /// [`StartError::Level`]: this program cannot read the log.
-pub fn gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate, StartError> {
+pub fn level_gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate, StartError> {
     let needed = rises.in_log();
     if !reads.covers(needed) {
         return Err(StartError::Level { needed, reads }); // L4
@@ -39,13 +39,13 @@ pub fn gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate, Start
 
 /// What a node knows of itself when it says hello to a peer.
 #[derive(Debug)]
-pub struct Own<'a> {
+pub struct LocalNode<'a> {
     /// The member id of this node.
     pub id: u64,
     /// The id of its data directory.
     pub birth: u64,
-    /// See [`Memory::life`].
-    pub life: u64,
+    /// See [`HelloExtension::start_nonce`].
+    pub start_nonce: u64,
     /// Its term and its commit index.
     pub vitals: Vitals,
     /// The last index known to be durable.
@@ -58,7 +58,7 @@ pub struct Own<'a> {
     pub matched_term: u64,
 }
 
-impl Own<'_> {
+impl LocalNode<'_> {
     /// Encodes the hello for a peer, without URLs if it would be too long with them. `levels` are those that the node
     /// reads.
     pub fn hello(&self, peer: u64, levels: Levels) -> Bytes {
@@ -66,15 +66,19 @@ impl Own<'_> {
         let acknowledged = self.matched.get(&peer).filter(|_| self.matched_term == term);
         let acknowledged = acknowledged.copied().unwrap_or(0);
         let max_learners = Some(self.cluster.max_learners());
-        let memory =
-            Memory { life: self.life, acknowledged, commit: self.vitals.commit, max_learners };
+        let extension = HelloExtension {
+            start_nonce: self.start_nonce,
+            acknowledged,
+            commit: self.vitals.commit,
+            max_learners,
+        };
         let own = self.cluster.member(self.id);
         let peer_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
         // While a snapshot replaces the log, the durable index falls back, and the commit index is the snapshot's.
         let last_index = self.durable.max(self.vitals.commit);
         let mut hello = Hello { birth: self.birth, last_index, term, peer_urls };
         let encode = |hello: &Hello| {
-            let bytes = memory.add_to(&Readable::add_to(hello, levels));
+            let bytes = extension.add_to(&Readable::add_to(hello, levels));
             Abilities::all().add_to(&bytes)
         };
         let bytes = encode(&hello);
@@ -88,9 +92,9 @@ impl Own<'_> {
 
 /// What this node knows about a peer that sends a hello.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Known {
+pub struct KnownPeer {
     /// Whether the peer was removed, and no half of the configuration needs it.
-    pub gone: bool,
+    pub is_removed: bool,
     /// The data directory id that it has published.
     pub birth: Option<u64>,
     /// The last index that the peer has acknowledged to this leader.
@@ -103,35 +107,35 @@ fn unreadable(error: &WireError) -> Refusal {
 
 /// Checks the identity of a peer, and whether its log has lost entries. `may_have_grown` says whether this start of the
 /// peer may have acknowledged more entries since it sent the hello.
-pub fn judge(
+pub fn check_hello(
     hello: &Bytes,
-    known: Known,
-    may_have_grown: impl FnOnce(&Memory) -> bool,
-) -> Result<(Hello, Memory), Refusal> {
-    let memory = Memory::of(hello.clone()).map_err(|error| unreadable(&error))?;
+    known: KnownPeer,
+    may_have_grown: impl FnOnce(&HelloExtension) -> bool,
+) -> Result<(Hello, HelloExtension), Refusal> {
+    let extension = HelloExtension::of(hello.clone()).map_err(|error| unreadable(&error))?;
     let hello = Hello::decode(hello.clone()).map_err(|error| unreadable(&error))?;
-    if known.gone {
+    if known.is_removed {
         return Err(Refusal::Removed);
     }
     if known.birth.is_some_and(|birth| hello.birth != 0 && hello.birth != birth) {
         return Err(Refusal::rejected(format!(
-            "the data directory is not the one that was started: {WAY_OUT}"
+            "the data directory is not the one that was started: {REMEDY}"
         )));
     }
     if let Some(matched) = known.acknowledged.map(|known| known.must_reach(hello.term))
         && hello.last_index < matched
-        && !may_have_grown(&memory)
+        && !may_have_grown(&extension)
     {
         let last = hello.last_index;
         return Err(Refusal::rejected(format!(
-            "the log ends at {last}, it had acknowledged {matched}: {WAY_OUT}"
+            "the log ends at {last}, it had acknowledged {matched}: {REMEDY}"
         )));
     }
-    Ok((hello, memory))
+    Ok((hello, extension))
 }
 
 /// Refuses a peer that would apply the same changes of the members with other results.
-pub fn judge_max_learners(peer: &Memory, cluster: &Cluster) -> Result<(), Refusal> {
+pub fn check_max_learners(peer: &HelloExtension, cluster: &Cluster) -> Result<(), Refusal> {
     let ours = cluster.max_learners();
     match peer.max_learners {
         Some(theirs) if theirs != ours => Err(Refusal::rejected(format!(
@@ -144,7 +148,7 @@ pub fn judge_max_learners(peer: &Memory, cluster: &Cluster) -> Result<(), Refusa
 
 /// Checks whether a peer can read this log. Call it last, so that the levels of a peer are recorded only after its
 /// identity was checked.
-pub fn judge_levels(peer: &PeerInfo, is_member: bool, gate: &mut Gate) -> Result<(), Refusal> {
+pub fn check_levels(peer: &PeerInfo, is_member: bool, gate: &mut Gate) -> Result<(), Refusal> {
     let reads = Readable::of(peer.hello.clone()).map_err(|error| unreadable(&error))?;
     if !gate.has_room_for(peer.id, is_member) {
         return Err(Refusal::Busy);
@@ -158,7 +162,7 @@ pub fn judge_levels(peer: &PeerInfo, is_member: bool, gate: &mut Gate) -> Result
 /// A leader ignores that. If it had been removed while it was the leader, it would have applied the removal itself, and
 /// if it had been isolated, check-quorum would have made it a follower. Without check-quorum it could lead in vain for
 /// ever, so then it ends, too.
-pub fn ends_by(refusal: &Refusal, peer: u64, core: &Core, config: &Config) -> bool {
+pub fn must_stop(refusal: &Refusal, peer: u64, core: &Core, config: &Config) -> bool {
     matches!(refusal, Refusal::Removed)
         && (core.vitals().role != Role::Leader || !config.check_quorum)
         && core.cluster().member(peer).is_some()
@@ -174,19 +178,21 @@ mod tests {
         let acknowledged = Some(Acknowledged { term: 2, index: 9, commit: 20 });
         let is_admitted = |commit| {
             let vitals = Vitals { term: 2, commit, ..Vitals::default() };
-            let own = Own {
+            let own = LocalNode {
                 id: 2,
                 birth: 1,
-                life: 1,
+                start_nonce: 1,
                 vitals,
                 durable: 3,
                 cluster,
                 matched,
                 matched_term: 0,
             };
-            judge(&own.hello(1, Levels::ZERO), Known { acknowledged, ..Known::default() }, |_| {
-                false
-            })
+            check_hello(
+                &own.hello(1, Levels::ZERO),
+                KnownPeer { acknowledged, ..KnownPeer::default() },
+                |_| false,
+            )
             .is_ok()
         };
         assert!(is_admitted(20), "the snapshot of entry 20 is being installed");

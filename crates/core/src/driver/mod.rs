@@ -5,10 +5,10 @@
 
 pub mod admission;
 pub mod apply;
-pub mod memory;
+pub mod hello_extension;
+pub mod peer_discovery;
 pub mod publish;
 pub mod ready_loop;
-pub mod search;
 pub mod snapshot;
 pub mod stall;
 pub mod ticker;
@@ -16,7 +16,7 @@ pub mod ticker;
 pub use crate::config::Settings;
 pub use crate::core::{Acknowledged, has_caught_up};
 pub use crate::effects::entry_bytes;
-pub use crate::report::comparison::{COMPARISONS, Fingerprints};
+pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};
 pub use crate::state_machine::flush_checked;

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::util::hex;
 
 /// The first library level with entries for comparisons.
-pub const COMPARISONS: u32 = 2;
+pub const COMPARISON_LEVEL: u32 = 2;
 
 /// The last comparison of the members' states that this node knows.
 ///

@@ -1,5 +1,5 @@
-//! Events of a node for several subscribers (O41). Knows no threads of the node: the driver reports a [`Situation`],
-//! and the events are the differences between two situations.
+//! Events of a node for several subscribers (O41). Knows no threads of the node: the driver reports an
+//! [`ObservedState`], and the events are the differences between two such states.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -87,7 +87,7 @@ impl fmt::Display for NodeEvent {
 
 /// Everything that events tell about.
 #[derive(Clone, Debug, Default)]
-pub struct Situation {
+pub struct ObservedState {
     pub leads_in: Option<u64>,
     pub leader: u64,
     pub peers: BTreeSet<u64>,
@@ -96,8 +96,8 @@ pub struct Situation {
     pub snapshot_installed: u64,
 }
 
-impl Situation {
-    /// The events that lead from this situation to `next`.
+impl ObservedState {
+    /// The events that lead from this state to `next`.
     fn events_until(&self, next: &Self) -> Vec<NodeEvent> {
         let mut events = Vec::new();
         let is_other_term = |_: &u64| self.leads_in != next.leads_in;
@@ -167,8 +167,8 @@ struct Mailbox {
 #[derive(Debug, Default)]
 struct Queue {
     events: VecDeque<NodeEvent>,
-    /// The situation after the events that the subscriber has read.
-    read: Situation,
+    /// The state after the events that the subscriber has read.
+    read: ObservedState,
     is_closed: bool,
     waker: Option<Waker>,
 }
@@ -224,7 +224,7 @@ pub struct Subscribers(Mutex<List>);
 
 #[derive(Debug, Default)]
 struct List {
-    present: Situation,
+    present: ObservedState,
     mailboxes: Vec<Weak<Mailbox>>,
     is_closed: bool,
 }
@@ -233,7 +233,7 @@ impl Subscribers {
     /// Adds a subscriber, whose first events describe the present.
     pub fn subscribe(&self) -> Subscription {
         let mut list = self.0.lock();
-        let events = Situation::default().events_until(&list.present).into();
+        let events = ObservedState::default().events_until(&list.present).into();
         let queue = Mutex::new(Queue { events, is_closed: list.is_closed, ..Queue::default() });
         let mailbox = Arc::new(Mailbox { queue, filled: Condvar::new() });
         if list.mailboxes.len() == list.mailboxes.capacity() {
@@ -243,8 +243,8 @@ impl Subscribers {
         Subscription(mailbox)
     }
 
-    /// Changes the situation, and tells every subscriber the difference.
-    pub fn update(&self, change: impl FnOnce(&mut Situation)) {
+    /// Changes the observed state, and tells every subscriber the difference.
+    pub fn update(&self, change: impl FnOnce(&mut ObservedState)) {
         self.deliver(|list| change(&mut list.present));
     }
 

@@ -311,7 +311,11 @@ impl NodeBuilder {
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
         let allowed =
             if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
-        let gate = admission::gate(admission::program(machine_level), &allowed, recovered.rises())?;
+        let gate = admission::level_gate(
+            admission::supported_levels(machine_level),
+            &allowed,
+            recovered.rises(),
+        )?;
         // With the term, vote or incarnation of an earlier start, the node would vote twice, and give old answers to
         // new proposals.
         if !recovered.is_of(&store.state()?) {

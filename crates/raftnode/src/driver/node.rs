@@ -10,8 +10,8 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
 use oarlock_core::driver::after;
+use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_core::driver::ready_loop::Driver;
-use oarlock_core::driver::search::Search;
 use oarlock_core::driver::snapshot::Compactor;
 use oarlock_core::driver::ticker::Ticker;
 use oarlock_core::{
@@ -45,9 +45,9 @@ mod event_loop;
 mod events;
 mod levels;
 mod own_urls;
+mod peer_discovery;
 mod publish;
 mod ready_loop;
-mod search;
 mod stalls;
 mod stop;
 mod timers;
@@ -126,7 +126,7 @@ pub(super) struct Node {
     ending: Option<NodeEnd>,
     /// The values that were published last.
     last_published: Option<(Vitals, u64, bool)>,
-    search: Search,
+    peer_discovery: PeerDiscovery,
     /// The published entries that raise the levels.
     rises: Rises,
     /// The core's counts when they were last added to the counters.
@@ -182,7 +182,7 @@ impl Node {
             refused_logged: None,
             ending: None,
             last_published: None,
-            search: Search::default(),
+            peer_discovery: PeerDiscovery::default(),
             rises: core.rises().clone(),
             counted: (0, 0, 0),
             core,

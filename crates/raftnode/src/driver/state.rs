@@ -55,8 +55,9 @@ pub(crate) struct NodeState {
     pub(crate) handshake_skipped: AtomicBool,
     pub(crate) incarnation: u64,
     pub(crate) birth: u64,
-    /// A random number for each start: see [`Memory::life`](oarlock_core::driver::memory::Memory::life).
-    pub(crate) life: u64,
+    /// A random number for each start: see
+    /// [`HelloExtension::start_nonce`](oarlock_core::driver::hello_extension::HelloExtension::start_nonce).
+    pub(crate) start_nonce: u64,
     pub(crate) inbox: Padded<Inbox>,
     pub(crate) counters: Counters,
     pub(crate) snapshots: Arc<dyn SnapshotStore>,
@@ -151,7 +152,7 @@ impl NodeState {
             config,
             incarnation: recovered.incarnation,
             birth: recovered.birth,
-            life: fastrand::u64(1..),
+            start_nonce: fastrand::u64(1..),
             log_bytes: AtomicU64::new(0),
             counters: Counters::default(),
             snapshots,

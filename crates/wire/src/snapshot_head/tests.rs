@@ -59,8 +59,8 @@ fn faults_are_told_apart() {
     let huge = Bytes::from(vec![0; SnapshotHead::MAX + 1]);
     assert!(matches!(SnapshotHead::decode(huge), Err(SnapshotHeadError::TooLarge { .. })));
 
-    let record = |change: fn(&mut Record)| {
-        let mut record = Record::decode(head(7, 2).encode()).expect("just encoded");
+    let record = |change: fn(&mut HeadRecord)| {
+        let mut record = HeadRecord::decode(head(7, 2).encode()).expect("just encoded");
         change(&mut record);
         SnapshotHead::decode(record.encode_to_vec().into())
     };
@@ -68,12 +68,12 @@ fn faults_are_told_apart() {
     assert!(matches!(record(|r| r.version = 3), Err(SnapshotHeadError::Version(3))));
     assert!(matches!(record(|r| r.version = 2), Err(SnapshotHeadError::Inconsistent(_))));
     assert!(matches!(record(|r| r.library_level = 1), Err(SnapshotHeadError::Inconsistent(_))));
-    let newer: fn(&mut Record) = |r| (r.version, r.library_level) = (2, levels::LIBRARY + 1);
+    let newer: fn(&mut HeadRecord) = |r| (r.version, r.library_level) = (2, levels::LIBRARY + 1);
     let refused = record(newer).expect_err("of a newer version").to_string();
     assert!(refused.contains(&format!("level {}", levels::LIBRARY + 1)), "{refused}");
     assert!(refused.contains(&format!("reads up to {}", levels::LIBRARY)), "{refused}");
     assert!(matches!(record(|r| r.index = 0), Err(SnapshotHeadError::Inconsistent(_))));
-    let without_voter: fn(&mut Record) = |r| {
+    let without_voter: fn(&mut HeadRecord) = |r| {
         r.conf_state.as_mut().expect("there is one").voters.pop();
     };
     assert!(matches!(record(without_voter), Err(SnapshotHeadError::Inconsistent(_))));

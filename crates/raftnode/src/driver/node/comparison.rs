@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use oarlock_core::Role;
-use oarlock_core::driver::{COMPARISONS, after};
+use oarlock_core::driver::{COMPARISON_LEVEL, after};
 use oarlock_wire::ComparisonStep;
 
 use super::Node;
@@ -20,7 +20,7 @@ impl Node {
         let is_alone = self.core.cluster().members().count() < 2;
         if self.core.vitals().role != Role::Leader
             || is_alone
-            || self.core.rises().applied().library < COMPARISONS
+            || self.core.rises().applied().library < COMPARISON_LEVEL
         {
             return;
         }

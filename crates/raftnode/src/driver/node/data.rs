@@ -155,7 +155,7 @@ impl Node {
     /// A peer refused a connection. If it says that this member was removed, and can know that, the node ends (O19).
     fn on_refusal(&mut self, peer: u64, refusal: &Refusal) {
         if self.removed_until.is_none()
-            && admission::ends_by(refusal, peer, &self.core, &self.shared.config)
+            && admission::must_stop(refusal, peer, &self.core, &self.shared.config)
         {
             let (me, witness) = (self.shared.own_label(), self.shared.member_label(peer));
             log::warn!(

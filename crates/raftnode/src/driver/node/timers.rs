@@ -64,7 +64,7 @@ impl Node {
         self.shorten_first_election(now);
         self.publish_attributes(now); // M1
         self.compare_own_urls(now);
-        self.search_leader(now);
+        self.discover_peers(now);
         self.begin_comparison(now);
         if let Some(until) = self.leaving {
             if now >= until || self.core.vitals().role != Role::Leader {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use oarlock_core::driver::memory::Memory;
+use oarlock_core::driver::hello_extension::HelloExtension;
 use oarlock_core::driver::{Acknowledged, admission};
 use oarlock_core::util::hex::Hex;
 use oarlock_membership::{Cluster, Member};
@@ -54,10 +54,10 @@ impl PeerHandler {
     }
 
     /// Whether a peer may connect to this node.
-    fn check_peer(&self, peer: &PeerInfo) -> Result<Memory, Refusal> {
+    fn check_peer(&self, peer: &PeerInfo) -> Result<HelloExtension, Refusal> {
         let (cluster, known) = self.shared.read(|published| {
-            let known = admission::Known {
-                gone: published.removed.contains(&peer.id),
+            let known = admission::KnownPeer {
+                is_removed: published.removed.contains(&peer.id),
                 birth: published.births.get(&peer.id).copied(),
                 acknowledged: published.matched.get(&peer.id).map(|index| Acknowledged {
                     term: published.matched_term,
@@ -71,23 +71,23 @@ impl PeerHandler {
         // If this start of the peer was admitted before, it may have acknowledged more entries since it sent this
         // hello. A member that reads only library level 0 sends no start nonce. For such a member, a connection in use
         // counts, even if it may be of an earlier start.
-        let may_have_grown = |memory: &Memory| match memory.life {
+        let may_have_grown = |extension: &HelloExtension| match extension.start_nonce {
             0 => transport.is_some_and(|transport| transport.active_since(peer.id).is_some()),
-            life => self.shared.is_admitted(peer.id, life),
+            start_nonce => self.shared.is_admitted(peer.id, start_nonce),
         };
-        let (hello, memory) = admission::judge(&peer.hello, known, may_have_grown)?;
-        admission::judge_max_learners(&memory, &cluster)?;
+        let (hello, extension) = admission::check_hello(&peer.hello, known, may_have_grown)?;
+        admission::check_max_learners(&extension, &cluster)?;
         if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
             self.unlisted.lock().insert(peer.id, peer.urls.clone());
             self.add_unlisted();
         }
         let is_member = cluster.member(peer.id).is_some();
-        admission::judge_levels(peer, is_member, &mut self.shared.gate.lock())?;
+        admission::check_levels(peer, is_member, &mut self.shared.gate.lock())?;
         self.shared
             .links
             .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
-        self.check_for_lost_entries(hello.term, memory);
-        Ok(memory)
+        self.check_for_lost_entries(hello.term, extension);
+        Ok(extension)
     }
 
     /// Decodes a message for the node thread. Handles other messages itself.
@@ -142,8 +142,8 @@ impl PeerHandler {
 
     /// Lets the node check whether its log still has everything that a leader remembers of it. Only the node thread
     /// knows, because the published values may be older than an acknowledgement that was sent.
-    fn check_for_lost_entries(&self, term: u64, leader: Memory) {
-        let Memory { acknowledged: index, commit, .. } = leader;
+    fn check_for_lost_entries(&self, term: u64, leader: HelloExtension) {
+        let HelloExtension { acknowledged: index, commit, .. } = leader;
         if index > self.shared.read(|published| published.durable) {
             self.shared.inbox.control(Control::Acknowledged { term, index, commit });
         }
@@ -155,10 +155,10 @@ impl Handler for PeerHandler {
         let shared = &self.shared;
         let levels = shared.gate.lock().own();
         shared.read(|published| {
-            let own = admission::Own {
+            let own = admission::LocalNode {
                 id: shared.id,
                 birth: shared.birth,
-                life: shared.life,
+                start_nonce: shared.start_nonce,
                 vitals: published.vitals,
                 durable: published.durable,
                 cluster: &published.cluster,
@@ -173,7 +173,9 @@ impl Handler for PeerHandler {
         self.shared.handshake_seen.fetch_or(!peer.hello.is_empty(), Ordering::Release);
         let checked = self.check_peer(peer);
         match &checked {
-            Ok(memory) => self.shared.link_admitted(peer.id, peer.max_frame, memory.life),
+            Ok(extension) => {
+                self.shared.link_admitted(peer.id, peer.max_frame, extension.start_nonce);
+            }
             Err(refusal) => self.shared.link_refused(peer.id, false, refusal),
         }
         checked.map(drop)
@@ -409,7 +411,7 @@ mod tests {
         assert!(refused.contains("max_learners is 4 on the refused member, and 1"), "{refused}");
         greet(b"\xa0\x01\x01").expect("the same limit");
         greet(b"").expect("an earlier release names none");
-        assert_eq!(Memory::of(handler.hello(peer)).expect("a hello").max_learners, Some(1));
+        assert_eq!(HelloExtension::of(handler.hello(peer)).expect("a hello").max_learners, Some(1));
     }
 
     /// Each of the peer's connections sends the end of its log at the time when it was dialled.
@@ -419,10 +421,10 @@ mod tests {
         let acknowledged = |index| {
             handler.shared.publish(|published| published.matched = [(peer, index)].into());
         };
-        let greet = |life, last_index| {
+        let greet = |start_nonce, last_index| {
             let mut info = PeerInfo::new(peer, 1);
             let hello = Hello { last_index, ..Hello::default() }.encode();
-            info.hello = Memory { life, ..Memory::default() }.add_to(&hello);
+            info.hello = HelloExtension { start_nonce, ..HelloExtension::default() }.add_to(&hello);
             handler.admit(&info)
         };
         acknowledged(100);
@@ -443,10 +445,10 @@ mod tests {
             (published.matched, published.matched_term) = ([(peer, 100)].into(), 4);
             published.vitals.commit = 90;
         });
-        let greet = |life, term, last_index| {
+        let greet = |start_nonce, term, last_index| {
             let mut info = PeerInfo::new(peer, 1);
             let hello = Hello { term, last_index, ..Hello::default() }.encode();
-            info.hello = Memory { life, ..Memory::default() }.add_to(&hello);
+            info.hello = HelloExtension { start_nonce, ..HelloExtension::default() }.add_to(&hello);
             handler.admit(&info)
         };
         greet(1, 4, 95).expect_err("in the same term no other leader has replaced anything");

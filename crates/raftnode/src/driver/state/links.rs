@@ -23,8 +23,9 @@ struct Link {
     refused: Option<LastRefusal>,
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
-    /// Which start of the peer was admitted last: [`Memory::life`](oarlock_core::driver::memory::Memory::life).
-    life: u64,
+    /// Which start of the peer was admitted last:
+    /// [`HelloExtension::start_nonce`](oarlock_core::driver::hello_extension::HelloExtension::start_nonce).
+    start_nonce: u64,
     /// The peer's newest incarnation, and whether its hello says that it reads questions.
     questions: Option<(u64, bool)>,
 }
@@ -110,16 +111,17 @@ impl NodeState {
     }
 
     /// Whether this start of the peer was admitted before, and so may have acknowledged entries since.
-    pub(crate) fn is_admitted(&self, peer: u64, life: u64) -> bool {
-        life != 0 && self.links.with(peer, |link| link.life == life) == Some(true)
+    pub(crate) fn is_admitted(&self, peer: u64, start_nonce: u64) -> bool {
+        start_nonce != 0
+            && self.links.with(peer, |link| link.start_nonce == start_nonce) == Some(true)
     }
 
     /// A peer was admitted. Warns if it cannot read the largest messages of this node: each side uses its own
     /// configuration, and a member never gets past an entry that is too long for it.
-    pub(crate) fn link_admitted(&self, peer: u64, max_frame: usize, life: u64) {
+    pub(crate) fn link_admitted(&self, peer: u64, max_frame: usize, start_nonce: u64) {
         let max_frame = max_frame as u64;
         let has_changed = self.links.with(peer, |link| {
-            link.life = life;
+            link.start_nonce = start_nonce;
             std::mem::replace(&mut link.max_frame, max_frame) != max_frame
         });
         let largest = self.config.largest_message();

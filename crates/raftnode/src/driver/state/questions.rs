@@ -213,7 +213,7 @@ impl NodeState {
             resolver.resolve(Err(error));
         }
         for (sequence, data) in due {
-            let question = QuestionFrame::new(QuestionId::new(self.life, sequence), data);
+            let question = QuestionFrame::new(QuestionId::new(self.start_nonce, sequence), data);
             if leader == self.id {
                 self.question_arrived(self.id, question);
             } else {
@@ -224,7 +224,7 @@ impl NodeState {
 
     /// A member has answered a question of this node.
     pub(crate) fn question_answered(&self, from: u64, AnswerFrame { id, answer, .. }: AnswerFrame) {
-        if id.life == self.life {
+        if id.life == self.start_nonce {
             self.questions.answered(from, id.sequence, answer);
         }
     }

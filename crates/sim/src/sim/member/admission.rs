@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_core::Core;
 use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::Acknowledged;
-use oarlock_core::driver::admission::{self, Known, Own};
-use oarlock_core::driver::search::Search;
+use oarlock_core::driver::admission::{self, KnownPeer, LocalNode};
+use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_transport::{Identity, PeerInfo, Refusal};
 use oarlock_wire::Hello;
 use oarlock_wire::levels::Gate;
@@ -23,7 +23,7 @@ pub(crate) struct Admission {
     matched_term: u64,
     /// Which start of each peer was admitted last.
     admitted: BTreeMap<u64, u64>,
-    pub(crate) search: Search,
+    pub(crate) search: PeerDiscovery,
     /// Peers that only other members knew.
     pub(crate) discovered: BTreeSet<u64>,
 }
@@ -38,7 +38,7 @@ impl Admission {
             matched: BTreeMap::new(),
             matched_term: 0,
             admitted: BTreeMap::new(),
-            search: Search::default(),
+            search: PeerDiscovery::default(),
             discovered: BTreeSet::new(),
         }
     }
@@ -56,10 +56,10 @@ impl Admission {
         peer: u64,
     ) -> Result<PeerInfo, String> {
         let Identity { id, cluster, incarnation, ref urls, .. } = self.identity;
-        let own = Own {
+        let own = LocalNode {
             id,
             birth: self.birth,
-            life: self.start,
+            start_nonce: self.start,
             vitals: core.vitals(),
             durable: core.durable_index(),
             cluster: core.cluster(),
@@ -84,8 +84,8 @@ impl Admission {
         peer: &PeerInfo,
         is_connected: bool,
     ) -> Result<(), Refusal> {
-        let known = Known {
-            gone: core.gone().contains(&peer.id),
+        let known = KnownPeer {
+            is_removed: core.gone().contains(&peer.id),
             birth: core.births().get(&peer.id).copied(),
             acknowledged: self.matched.get(&peer.id).map(|index| Acknowledged {
                 term: self.matched_term,
@@ -93,16 +93,17 @@ impl Admission {
                 commit: core.vitals().commit,
             }),
         };
-        let (hello, memory) = admission::judge(&peer.hello, known, |memory| match memory.life {
-            0 => is_connected,
-            start => self.admitted.get(&peer.id) == Some(&start),
-        })?;
+        let (hello, extension) =
+            admission::check_hello(&peer.hello, known, |extension| match extension.start_nonce {
+                0 => is_connected,
+                start => self.admitted.get(&peer.id) == Some(&start),
+            })?;
         let is_member = core.cluster().member(peer.id).is_some();
-        admission::judge_levels(peer, is_member, gate)?;
-        if memory.acknowledged > core.durable_index() && !self.is_first_release {
-            core.handle_acknowledged(hello.term, memory.acknowledged, memory.commit);
+        admission::check_levels(peer, is_member, gate)?;
+        if extension.acknowledged > core.durable_index() && !self.is_first_release {
+            core.handle_acknowledged(hello.term, extension.acknowledged, extension.commit);
         }
-        self.admitted.insert(peer.id, memory.life);
+        self.admitted.insert(peer.id, extension.start_nonce);
         Ok(())
     }
 }

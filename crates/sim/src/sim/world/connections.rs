@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use oarlock_core::StateMachine;
 use oarlock_core::driver::admission;
-use oarlock_core::driver::search::newcomers;
+use oarlock_core::driver::peer_discovery::unknown_members;
 use oarlock_core::util::random::Random;
 use oarlock_membership::Cluster;
 use oarlock_transport::{PeerInfo, Refusal};
@@ -175,7 +175,7 @@ impl<M: StateMachine> World<'_, M> {
             Some(Cluster::clone(node.core.cluster()))
         });
         let answers: Vec<Cluster> = answers.collect();
-        let found = newcomers(own.id(), &answers, |other| own.member(other).is_some());
+        let found = unknown_members(own.id(), &answers, |other| own.member(other).is_some());
         if let Some(node) = self.cluster.node_mut(id) {
             node.process.admission.discovered.extend(found.iter().map(|member| member.id));
         }
@@ -318,7 +318,7 @@ impl<M: StateMachine> World<'_, M> {
         let Some(node) = self.cluster.node(id) else {
             return;
         };
-        if admission::ends_by(refusal, by, &node.core, &self.config) {
+        if admission::must_stop(refusal, by, &node.core, &self.config) {
             self.env.trace.log(id, || format!("ends, because {by} says that it was removed"));
             if let Some(member) = self.cluster.members.get_mut(&id) {
                 member.kill();

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use oarlock_core::StateMachine;
-use oarlock_core::driver::memory::Memory;
+use oarlock_core::driver::hello_extension::HelloExtension;
 use oarlock_core::util::random::Random;
 use oarlock_logstore::{LogReader, LogStore};
 use oarlock_membership::{Cluster, Configuration};
@@ -169,7 +169,7 @@ impl<M: StateMachine> World<'_, M> {
         let hello = leader.and_then(|leader| self.introduce(leader, id));
         let remembers = hello.is_some_and(|peer| {
             let _ = self.admit(id, &peer, true); // quarantined, a member still lets others in
-            Memory::of(peer.hello).is_ok_and(|memory| memory.acknowledged > last)
+            HelloExtension::of(peer.hello).is_ok_and(|extension| extension.acknowledged > last)
         });
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
         if member.node.as_ref().is_none_or(|node| !node.core.is_driven()) {

@@ -8,11 +8,11 @@ use prost::Message;
 /// The fields of a hello beside those of [`Hello`](oarlock_wire::Hello). A member that reads only library level 0 sends
 /// none of them.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Memory {
+pub struct HelloExtension {
     /// A random number for each start of the node. The last index in a hello can be outdated only if the receiver has
     /// admitted this start before, because until then the sender has acknowledged nothing.
     #[prost(fixed64, tag = "16")]
-    pub life: u64,
+    pub start_nonce: u64,
     /// From a leader: the last entry that the receiver has acknowledged in the hello's term. If the receiver's log ends
     /// earlier, it was rolled back.
     #[prost(uint64, tag = "17")]
@@ -25,7 +25,7 @@ pub struct Memory {
     pub max_learners: Option<u64>,
 }
 
-impl Memory {
+impl HelloExtension {
     /// Appends these fields to an encoded hello.
     pub fn add_to(self, hello: &[u8]) -> Bytes {
         [hello, &self.encode_to_vec()].concat().into()

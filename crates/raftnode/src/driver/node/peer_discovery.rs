@@ -1,11 +1,12 @@
-//! Asks the other members for peers while no leader is known; [`oarlock_core::driver::search`] says when and why.
+//! Asks the other members for peers while no leader is known; [`oarlock_core::driver::peer_discovery`] says when and
+//! why.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_core::driver::search::newcomers;
+use oarlock_core::driver::peer_discovery::unknown_members;
 use oarlock_membership::Cluster;
 use oarlock_transport::{QUERY_MEMBERS, Transport};
 
@@ -18,10 +19,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Asks the other members for peers, on a new thread, while no leader is known.
-    pub(super) fn search_leader(&mut self, now: Instant) {
+    pub(super) fn discover_peers(&mut self, now: Instant) {
         let timeout = self.shared.config.election_timeout();
         let has_leader = self.core.vitals().leader != 0;
-        if timeout.is_zero() || !self.search.is_due(has_leader, timeout, now) {
+        if timeout.is_zero() || !self.peer_discovery.is_due(has_leader, timeout, now) {
             return;
         }
         let others = self.core.cluster().members().filter(|member| member.id != self.shared.id);
@@ -47,7 +48,7 @@ impl Node {
     pub(super) fn add_discovered_peers(&mut self, answers: &[Cluster]) {
         let (own, removed) = (self.shared.id, self.core.gone());
         let is_known = |id| id == own || self.out.peers.contains(id) || removed.contains(&id);
-        let found = newcomers(self.core.cluster().id(), answers, is_known);
+        let found = unknown_members(self.core.cluster().id(), answers, is_known);
         if !found.is_empty() {
             let transport = Arc::clone(self.out.transport());
             self.out.peers.add(own, &*transport, found.into_iter());

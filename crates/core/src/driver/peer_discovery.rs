@@ -9,24 +9,24 @@ use std::time::{Duration, Instant};
 use oarlock_membership::{Cluster, Member};
 
 /// Election timeouts without a leader after which the member asks the others: by then an ordinary election has ended.
-const PATIENCE: u32 = 2;
+const LEADERLESS_TIMEOUTS: u32 = 2;
 /// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// When to ask the other members for peers that this one does not know.
 #[derive(Debug, Default)]
-pub struct Search {
+pub struct PeerDiscovery {
     due: Option<Instant>,
 }
 
-impl Search {
+impl PeerDiscovery {
     /// Returns whether to ask now.
     pub fn is_due(&mut self, has_leader: bool, timeout: Duration, now: Instant) -> bool {
         if has_leader {
             self.due = None;
             return false;
         }
-        let due = *self.due.get_or_insert(now + PATIENCE * timeout);
+        let due = *self.due.get_or_insert(now + LEADERLESS_TIMEOUTS * timeout);
         if now >= due {
             self.due = Some(now + PAUSE);
         }
@@ -36,7 +36,11 @@ impl Search {
 
 /// The members of cluster `id` in these answers that are not known yet. A member that one of the answers calls removed
 /// is left out.
-pub fn newcomers(id: u64, answers: &[Cluster], is_known: impl Fn(u64) -> bool) -> Vec<Member> {
+pub fn unknown_members(
+    id: u64,
+    answers: &[Cluster],
+    is_known: impl Fn(u64) -> bool,
+) -> Vec<Member> {
     let ours = || answers.iter().filter(|cluster| cluster.id() == id);
     let is_removed = |member: u64| ours().any(|cluster| cluster.is_removed(member));
     let mut found: Vec<Member> = Vec::new();
@@ -57,10 +61,10 @@ mod tests {
 
     #[test]
     fn others_are_asked_after_two_election_timeouts_without_a_leader_and_then_every_five_seconds() {
-        let (mut search, start, timeout) =
-            (Search::default(), Instant::now(), Duration::from_secs(1));
+        let (mut discovery, start, timeout) =
+            (PeerDiscovery::default(), Instant::now(), Duration::from_secs(1));
         let mut asked = |has_leader, secs| {
-            search.is_due(has_leader, timeout, start + Duration::from_secs(secs))
+            discovery.is_due(has_leader, timeout, start + Duration::from_secs(secs))
         };
         assert_eq!(
             [0, 1, 2, 3, 6, 7].map(|at| asked(false, at)),
@@ -88,7 +92,7 @@ mod tests {
         };
         let answers =
             [cluster(7, &[1, 2, 3], &[]), cluster(7, &[1, 2, 4], &[3]), cluster(8, &[5], &[])];
-        let found = newcomers(7, &answers, |id| id <= 1);
+        let found = unknown_members(7, &answers, |id| id <= 1);
         assert_eq!(found.iter().map(|member| member.id).collect::<Vec<_>>(), [2, 4]);
     }
 }
