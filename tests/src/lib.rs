@@ -15,7 +15,7 @@
 //! });
 //! ```
 //! # Tools
-//! A test that needs a program which may not be installed asks [`require`] for it, and returns early without it.
+//! A test that needs a program which may not be installed asks [`require()`] for it, and returns early without it.
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stderr, reason = "failures are printed with the test output")]
 

@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(config(&["--data-dir", "d"]).etcd_default_dir, None);
     }
 
-    /// Release 33947b4 founded its cluster there, and the cluster may have been written to since.
+    /// A release at level 0 founded its cluster there, and the cluster may have been written to since.
     #[test]
     fn data_of_oarlocks_own_is_served_whatever_lies_beside_it() {
         let tmp = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Points at which a test can kill, fail or delay a node; `docs/contracts.md` lists them.
+//! Points at which a test can kill, fail or delay a node; `tests/contracts.toml` lists them.
 //!
 //! Without the feature `failpoints` they compile to nothing. With it the crate `fail` decides at run time what happens
 //! at each, configured by a test or by the environment variable `FAILPOINTS`. The name of a point (`raftBeforeSave`)

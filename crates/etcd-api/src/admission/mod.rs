@@ -4,7 +4,8 @@
 //! stream, and the reads and writes that a lock or an election makes for its caller. A handler takes an [`Admitted`]
 //! request, which no other module can make. [`rules`] has the checks for each kind of request.
 //!
-//! The quota is checked afterwards, because that may wait for memory to be freed, and propose an alarm.
+//! The quota is checked afterwards, because that may wait for memory to be freed, and propose an alarm. Probes of health,
+//! and renewals that another member has admitted and passes on to the leader, do not come here.
 
 mod caller;
 pub(crate) use caller::{Caller, requires_leader};
@@ -50,13 +51,13 @@ pub(crate) struct Admitted<'a, R> {
     pub(crate) caller: &'a Caller,
     pub(crate) request: R,
     /// Counts the operations of a large transaction until this is dropped.
-    operations: Option<SemaphorePermit<'a>>,
+    _operations: Option<SemaphorePermit<'a>>,
 }
 
 /// The state of this member, read once for all requests that are admitted together.
 pub(crate) struct MemberState {
     pub(crate) vitals: Vitals,
-    is_learner: bool,
+    pub(crate) is_learner: bool,
     /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
     level: OnceLock<Level>,
 }
@@ -97,7 +98,7 @@ impl Admission {
         }
         let operations = self.reserve_operations(request.operations())?;
         request.check(self, member)?;
-        Ok(Admitted { caller, request, operations })
+        Ok(Admitted { caller, request, _operations: operations })
     }
 
     /// Counts the operations of a large transaction until the permit is dropped. Each takes about 500 bytes while it
@@ -106,22 +107,20 @@ impl Admission {
         &self,
         count: usize,
     ) -> Result<Option<SemaphorePermit<'_>>, Error> {
-        if count <= UNCOUNTED_OPERATIONS.max(self.limits.max_txn_ops.saturating_mul(2)) {
+        if !self.is_large(count) {
             return Ok(None);
         }
         let permit = self.operations.try_acquire_many(count.min(MAX_OPERATIONS) as u32);
         permit.map(Some).map_err(|_| Error::TooManyRequests)
     }
 
+    /// Whether a transaction with `count` operations is too large for a thread that serves connections.
+    pub(crate) fn is_large(&self, count: usize) -> bool {
+        count > UNCOUNTED_OPERATIONS.max(self.limits.max_txn_ops.saturating_mul(2))
+    }
+
     fn level(&self, member: &MemberState) -> Level {
         *member.level.get_or_init(|| self.store.with(Store::level))
-    }
-}
-
-impl<R> Admitted<'_, R> {
-    /// Whether this is a transaction with so many operations that they are counted.
-    pub(crate) fn is_large(&self) -> bool {
-        self.operations.is_some()
     }
 }
 

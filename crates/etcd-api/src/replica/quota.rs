@@ -1,4 +1,4 @@
-//! What counts towards the quota , and the alarms.
+//! What counts towards the quota, and the alarms.
 
 use oarlock_kv::{
     Level, Shared, Store,

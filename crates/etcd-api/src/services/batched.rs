@@ -16,7 +16,7 @@ use prost::Message;
 
 use super::{Api, kv};
 use crate::{
-    admission::{Caller, MemberState},
+    admission::{Caller, MemberState, Rules},
     error::Error,
     node::{Backend, ReplyQueue},
     replica::quota,
@@ -124,8 +124,12 @@ impl<B: Backend> Api<B> {
             }
             Method::Txn => {
                 let Ok(request) = TxnRequest::decode(message) else { return Ok(Dispatch::Service) };
+                // A worker admits a large transaction, since counting its cost takes long. A learner refuses it here.
+                if !member.is_learner && self.admission.is_large(request.operations()) {
+                    return Ok(Dispatch::Service);
+                }
                 let admitted = self.admission.admit(member, caller, request)?;
-                if is_full || admitted.is_large() || is_read_only(&admitted.request) {
+                if is_full || is_read_only(&admitted.request) {
                     return Ok(Dispatch::Service);
                 }
                 Op::Txn(admitted.request)

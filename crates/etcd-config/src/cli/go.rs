@@ -126,7 +126,7 @@ pub(crate) fn boolean(text: &str) -> Result<bool, ValueError> {
 
 /// Parses an integer as `strconv.ParseInt` with base 0 does: `1000`, `10_000`, `0x3e8`, `0b11`, `0o17`.
 ///
-/// Unlike in Go, a leading zero alone does not mean octal, because release 33947b4 read `0100` as one hundred.
+/// Unlike in Go, a leading zero alone does not mean octal, because released versions read `0100` as one hundred.
 pub(crate) fn number<T: TryFrom<i128>>(text: &str) -> Result<T, ValueError> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),

@@ -148,7 +148,7 @@ impl Certificates {
     /// Reads the files. With `--auto-tls`, makes them first, if this is the first start.
     ///
     /// # Errors
-    /// A file cannot be used, or this member's own certificate would be refused . The message names the file
+    /// A file cannot be used, or this member's own certificate would be refused. The message names the file
     /// and its flag.
     pub fn load(&self) -> Result<Tls, ConfigError> {
         if let Some(own) = &self.self_signed {

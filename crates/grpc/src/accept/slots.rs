@@ -25,7 +25,7 @@ impl ConnectionSlots {
     /// as Go's runtime does for etcd.
     ///
     /// # Errors
-    /// The limit leaves no file for clients .
+    /// The limit leaves no file for clients.
     pub fn of_this_process() -> Result<Self, TooFewFiles> {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let raised = Rlimit { current: maximum, maximum };

@@ -43,7 +43,7 @@ pub(super) async fn respond_with(
 #[derive(Debug)]
 enum SendError {
     /// The connection broke, or the client cancelled its request.
-    ConnectionBudget(h2::Error),
+    Client(h2::Error),
     /// The service failed after it had begun to answer.
     Service(axum::Error),
 }
@@ -51,7 +51,7 @@ enum SendError {
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ConnectionBudget(error) => error.fmt(f),
+            Self::Client(error) => error.fmt(f),
             Self::Service(error) => error.fmt(f),
         }
     }
@@ -59,7 +59,7 @@ impl fmt::Display for SendError {
 
 impl From<h2::Error> for SendError {
     fn from(error: h2::Error) -> Self {
-        Self::ConnectionBudget(error)
+        Self::Client(error)
     }
 }
 
@@ -151,6 +151,6 @@ trait IntoError {
 
 impl IntoError for Reason {
     fn into_error(self) -> SendError {
-        SendError::ConnectionBudget(self.into())
+        SendError::Client(self.into())
     }
 }

@@ -200,7 +200,6 @@ impl Node {
         self.publish_counters();
         self.raise_levels();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
-        self.compactor.drop_unneeded_content(&mut self.core, self.out.snapshots.oldest());
         self.is_compaction_due = true;
         let peers = self.shared.connected(&self.out.peers.ids().collect());
         self.shared.subscribers.update(|now| now.peers = peers);

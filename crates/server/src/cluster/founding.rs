@@ -14,7 +14,7 @@ use crate::{
 /// They are part of the cluster's id, so no later version may change them: its founders would be strangers to ours.
 pub(crate) const LEVELS: Levels = Levels::new(1, 1);
 
-/// All levels at which a server founds, ascending: those of the releases up to cebf256, and what `--max-levels` leaves
+/// All levels at which a server founds, ascending: those of earlier releases, and what `--max-levels` leaves
 /// of [`LEVELS`]. Library level 0 has no entry that could name a machine level.
 const POSSIBLE: [Levels; 3] = [Levels::ZERO, Levels::new(1, 0), LEVELS];
 

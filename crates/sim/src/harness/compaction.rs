@@ -135,7 +135,7 @@ impl<P: Process> Node<P> {
         })
     }
 
-    /// Asks the core for a compaction up to any index, and releases what it allows. Returns that index.
+    /// Asks the core for a compaction up to any index, and releases the entries and files that it allows. Returns that index.
     pub fn compact_to(&mut self, index: u64, cx: &mut Context<'_, P>) -> Result<u64, Error> {
         let (compacted, applied) = (self.core.handle_compact(index)?, self.core.applied());
         if compacted > applied {
@@ -143,7 +143,8 @@ impl<P: Process> Node<P> {
                 "compacted {compacted}, applied {applied} (O18)"
             )));
         }
-        self.spawn(Task::Release(compacted + 1), cx).map(|()| compacted)
+        self.spawn(Task::Release(compacted + 1), cx)?;
+        self.spawn(Task::Purge(compacted), cx).map(|()| compacted)
     }
 
     /// Calls the compactor, with the oldest snapshot that is being sent. Checks its decisions, and begins its tasks.
@@ -157,16 +158,18 @@ impl<P: Process> Node<P> {
             if self.compacts_in_background { self.recipients.oldest_sent() } else { Some(0) };
         let before = self.core.log_bounds().0 - 1;
         call(&mut self.compactor, &mut self.core, sent)?;
-        // The compactor counts bytes roughly. All that was ever written is an upper bound.
-        if self.bytes_written <= self.compactor.settings.restore_log_bytes {
-            let (compacted, superseded) =
-                (self.core.log_bounds().0 - 1, self.core.superseded(None));
-            self.recipients.check_compaction(&self.core, before..compacted, cx.witness);
-            if compacted < superseded
-                && self.core.kept_for_restores(|_| true).is_some_and(|kept| kept < superseded)
-            {
-                P::notify(self, cx, Activity::LogKept);
-            }
+        // The compactor counts whole writes, so it may count up to one more than the entries after `index`.
+        let fits = |index: u64| {
+            let entries = (index + 1..=self.log.last()).filter_map(|index| self.log.get(index));
+            let bytes = entries.map(|entry| entry.data.len() as u64 + 32).sum::<u64>();
+            bytes + self.largest_write <= self.compactor.settings.restore_log_bytes
+        };
+        let (compacted, superseded) = (self.core.log_bounds().0 - 1, self.core.superseded(None));
+        self.recipients.check_compaction(&self.core, before..compacted, fits, cx.witness);
+        if compacted < superseded
+            && self.core.kept_for_restores(fits).is_some_and(|kept| kept < superseded)
+        {
+            P::notify(self, cx, Activity::LogKept);
         }
         while let Some(task) = self.compactor.poll_task() {
             match task {

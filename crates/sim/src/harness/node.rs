@@ -82,8 +82,8 @@ pub struct Node<P: Process> {
     pub(super) applier: Option<Applier>,
     pub(super) schedule: SnapshotSchedule,
     pub(super) compacts_in_background: bool,
-    /// Bytes of all entries since the start.
-    pub(super) bytes_written: u64,
+    /// Bytes of the largest write since the start.
+    pub(super) largest_write: u64,
     pub(super) compactor: Compactor,
     pub(super) recipients: Recipients,
 }
@@ -121,8 +121,8 @@ impl<P: Process> Node<P> {
             applier: Some(Applier::new(&core, recovered, data_index.unwrap_or(0), gate.own())),
             schedule: SnapshotSchedule::new(config.clone(), recovered, has_own_data),
             compacts_in_background: options.compacts_in_background,
-            bytes_written: 0,
-            compactor: Compactor::new(config, &core, has_own_data),
+            largest_write: 0,
+            compactor: Compactor::new(config, &core, has_own_data).with_exact_sizes(),
             log: Shadow::of(&store),
             core,
             machine: Machine::new(machine, recovered.cluster.levels().machine),

@@ -102,7 +102,7 @@ impl<P: Process> Driver for Io<'_, '_, P> {
 
     fn write(&mut self, persist: Persist, (): ()) -> Result<(), Error> {
         self.node.compactor.appended(&persist);
-        self.node.bytes_written += persist.bytes();
+        self.node.largest_write = self.node.largest_write.max(persist.bytes());
         self.node.writes.push_back(Write::Stage(Arc::new(persist)));
         Ok(())
     }

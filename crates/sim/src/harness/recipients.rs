@@ -55,16 +55,17 @@ impl Recipients {
         self.sent.values().copied().min()
     }
 
-    /// A compaction must not make a member need a second snapshot.
+    /// A compaction must not make a member need a second snapshot, if the log after its position `fits` the budget.
     pub(super) fn check_compaction(
         &self,
         core: &Core,
         released: Range<u64>,
+        fits: impl Fn(u64) -> bool,
         witness: &mut Witness,
     ) {
         for (id, accepted) in self.accepted.iter().filter(|_| !released.is_empty()) {
             let reached = core.matched_peers().get(id).map(|matched| *matched.max(accepted));
-            if let Some(at) = reached.filter(|at| released.contains(at)) {
+            if let Some(at) = reached.filter(|at| released.contains(at) && fits(*at)) {
                 let index = released.end;
                 witness.violation(format!(
                     "the log is compacted to {index}, and {id} continues after {at} (O39)"

@@ -34,7 +34,7 @@
 //!
 //! [`Clients`] of your own ask for what they like, and a model says which answers are right. At the end of each run the
 //! order of the log must explain every answer; else the failure names the few calls that show it, if possible such that
-//! no order explains ([`linearizability`](super::linearizability)).
+//! no order explains ([`linearizability`](oarlock_linearizability)).
 //!
 //! ```
 //! # use bytes::Bytes;

@@ -84,7 +84,7 @@ impl<S: StateMachine> Machine<S> {
         index: u64,
         has_content: bool,
     ) -> Result<Option<Box<dyn SnapshotView>>, ApplyError> {
-        if self.state.keeps_own_data() {
+        if !has_content || self.state.keeps_own_data() {
             flush_checked(&mut self.state, index)?; // before a head (O36); before a copy, or a restart would restore it
         }
         has_content.then(|| self.state.snapshot()).transpose()

@@ -66,6 +66,13 @@ impl Compactor {
         self.tasks.pop_front()
     }
 
+    /// Counts the log's bytes by writes, not by mebibytes, so that a simulator's small logs meet the limits in bytes.
+    #[must_use]
+    pub const fn with_exact_sizes(mut self) -> Self {
+        self.log_sizes.is_exact = true;
+        self
+    }
+
     /// Counts the entries of a write.
     pub fn appended(&mut self, persist: &Persist) {
         if let (Some(first), Some(last)) = (persist.entries.first(), persist.entries.last()) {

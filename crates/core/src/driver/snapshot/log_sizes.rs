@@ -12,6 +12,8 @@ const PIECE: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct LogSizes {
     pieces: VecDeque<Piece>,
+    /// Whether each write is a piece of its own.
+    pub(super) is_exact: bool,
 }
 
 #[derive(Debug)]
@@ -28,7 +30,7 @@ impl LogSizes {
             self.pieces.pop_back();
         }
         match self.pieces.back_mut() {
-            Some(piece) if piece.bytes + bytes <= PIECE => {
+            Some(piece) if !self.is_exact && piece.bytes + bytes <= PIECE => {
                 *piece = Piece { last, bytes: piece.bytes + bytes };
             }
             _ => self.pieces.push_back(Piece { last, bytes }),

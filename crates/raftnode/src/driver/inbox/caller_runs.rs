@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_does_little_work_itself_and_only_while_the_node_thread_sleeps() {
+    fn a_caller_does_little_work_itself_and_only_while_the_node_thread_sleeps() {
         let (node, thread) = park(|_| Some(Instant::now() + HOUR));
         bring(&node.inbox, 1);
         bring(&node.inbox, MAX_ITEMS);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_a_guest_leaves_wakes_the_node_thread() {
+    fn work_that_a_caller_leaves_wakes_the_node_thread() {
         let (node, thread) = park(|inbox| {
             bring(inbox, 1); // as another thread or a callback would; there is no second running caller
             Some(Instant::now() + HOUR)
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_deadline_from_a_guest_wakes_the_node_thread() {
+    fn an_earlier_deadline_from_a_caller_wakes_the_node_thread() {
         let (node, thread) = park(|_| Some(Instant::now() + HOUR / 2));
         bring(&node.inbox, 1);
         assert_wakes(&thread, "a deadline would be missed");

@@ -35,6 +35,7 @@ impl Node {
         self.core.set_pressure(backpressure);
         ready_loop::drain(self)?;
         if std::mem::take(&mut self.is_compaction_due) {
+            self.compactor.drop_unneeded_content(&mut self.core, self.out.snapshots.oldest());
             self.compactor.compact(&mut self.core, self.out.snapshots.oldest())?;
             self.begin_compaction_tasks()?;
         }

@@ -62,20 +62,23 @@ fn change_leader(cluster: &TestCluster) {
 
 #[test]
 fn callbacks_leave_the_node_thread_only_with_shared_passes() {
-    let on_guests = |roles: &Roles| roles.threads.lock().iter().any(|name| name != "oarlock-node");
+    let on_callers = |roles: &Roles| roles.threads.lock().iter().any(|name| name != "oarlock-node");
     let (cluster, roles) = observed(config());
     (0..20).for_each(|_| change_leader(&cluster));
-    assert!(!roles.threads.lock().is_empty() && !on_guests(&roles), "a guest without the setting");
+    assert!(
+        !roles.threads.lock().is_empty() && !on_callers(&roles),
+        "a caller runs the loop without the setting"
+    );
 
     let (cluster, roles) = observed(shared());
-    wait_for("a pass of a guest", || {
+    wait_for("an iteration on a caller", || {
         change_leader(&cluster);
-        on_guests(&roles).then_some(())
+        on_callers(&roles).then_some(())
     });
 }
 
 #[test]
-fn a_panic_in_the_pass_of_a_guest_ends_the_node() {
+fn a_panic_in_a_caller_s_iteration_ends_the_node() {
     let (cluster, roles) = observed(shared());
     roles.panics.store(true, Ordering::Relaxed);
     let end = wait_for("the end of the node", || {
@@ -97,7 +100,7 @@ impl Results<usize> for ToChannel {
 }
 
 #[test]
-fn guests_and_the_node_thread_take_turns_and_every_read_sees_its_write() {
+fn callers_and_the_node_thread_take_turns_and_every_read_sees_its_write() {
     const WRITES: usize = 200;
     let cluster = TestCluster::new(3, shared());
     cluster.elect(cluster.ids()[0]);
@@ -112,7 +115,7 @@ fn guests_and_the_node_thread_take_turns_and_every_read_sees_its_write() {
         }
     };
     let ids = cluster.ids();
-    write_and_read(ids[0], ids[1]); // alone, a caller is a guest too
+    write_and_read(ids[0], ids[1]); // alone, a caller runs the loop too
     thread::scope(|scope| {
         for (writer, reader) in ids.iter().zip(ids.iter().cycle().skip(1)) {
             scope.spawn(|| write_and_read(*writer, *reader));
