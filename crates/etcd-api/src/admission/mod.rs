@@ -4,8 +4,8 @@
 //! stream, and the reads and writes that a lock or an election makes for its caller. A handler takes an [`Admitted`]
 //! request, which no other module can make. [`rules`] has the checks for each kind of request.
 //!
-//! The quota is checked afterwards, because that may wait for memory to be freed, and propose an alarm. Probes of health,
-//! and renewals that another member has admitted and passes on to the leader, do not come here.
+//! The quota is checked afterwards, because that may wait for memory to be freed, and propose an alarm. Probes of
+//! health, and renewals that another member has admitted and passes on to the leader, do not come here.
 
 mod caller;
 pub(crate) use caller::{Caller, requires_leader};

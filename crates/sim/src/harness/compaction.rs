@@ -135,7 +135,7 @@ impl<P: Process> Node<P> {
         })
     }
 
-    /// Asks the core for a compaction up to any index, and releases the entries and files that it allows. Returns that index.
+    /// Asks the core for a compaction up to any index, and releases what it allows, files too. Returns that index.
     pub fn compact_to(&mut self, index: u64, cx: &mut Context<'_, P>) -> Result<u64, Error> {
         let (compacted, applied) = (self.core.handle_compact(index)?, self.core.applied());
         if compacted > applied {
