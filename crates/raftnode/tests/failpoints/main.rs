@@ -138,7 +138,9 @@ fn nothing_is_lost_where_a_node_boots() {
 #[test]
 fn every_failpoint_in_the_source_is_tried() {
     let mut planted = BTreeSet::new();
-    collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut planted);
+    for sources in ["src", "../core/src"] {
+        collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join(sources), &mut planted);
+    }
     let tried: Vec<&str> = points::ALL.iter().flat_map(|group| *group).map(|p| p.name).collect();
     let set: BTreeSet<String> = tried.iter().map(ToString::to_string).collect();
     assert_eq!(set.len(), tried.len(), "one is listed twice");
