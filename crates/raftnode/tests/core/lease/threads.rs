@@ -105,6 +105,8 @@ fn time_is_not_hastened_for_those_who_have_promised() {
     cluster.elect(id);
     let handle = cluster.handle(cluster.follower());
     wait_for("it to hear of its leader", || (handle.leader() == id).then_some(()));
+    handle.pause(); // a message of the leader would make a pre-candidate a follower again
+    let _ = handle.status(); // behind the messages that have arrived
     handle.advance_ticks(1000);
     assert_eq!(handle.status().role, Role::Follower, "an election before its time");
 }
