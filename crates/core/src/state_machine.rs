@@ -291,7 +291,7 @@ pub trait StateMachine: Send + 'static {
 }
 
 /// Flushes a state machine that keeps its own data, and checks that it has stored the index.
-pub fn flush_checked(machine: &mut impl StateMachine, index: u64) -> Result<(), ApplyError> {
+pub(crate) fn flush_checked(machine: &mut impl StateMachine, index: u64) -> Result<(), ApplyError> {
     machine.flush(index)?;
     match machine.applied_index() {
         stored if stored >= index => Ok(()),

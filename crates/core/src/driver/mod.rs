@@ -19,4 +19,3 @@ pub use crate::effects::entry_bytes;
 pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};
-pub use crate::state_machine::flush_checked;
