@@ -2,8 +2,8 @@
 //!
 //! # Where to start
 //!
-//! [`NodeBuilder`] starts a node on a [`LogStore`] and a [`SnapshotStore`] that [`bootstrap::boot`] has prepared;
-//! [`NodeHandle`] is what you hold afterwards. [`StateMachine`] is what you implement, and [`Config`] what you tune.
+//! [`StateMachine`] is what you implement, and [`Config`] what you tune. `NodeSetup` starts a node on disk and TCP, and
+//! [`NodeBuilder`] one on any [`LogStore`] that [`bootstrap::boot`] has prepared. You then hold a [`NodeHandle`].
 //! [`core`] is the ready loop itself, for simulators and for drivers of your own.
 //!
 //! # Threads and callbacks
@@ -16,7 +16,9 @@
 
 #[cfg(feature = "wal")]
 pub use oarlock_wal as wal;
-pub use {oarlock_membership as membership, oarlock_transport as transport, raft, slog};
+pub use {
+    bytes::Bytes, oarlock_membership as membership, oarlock_transport as transport, raft, slog,
+};
 
 mod driver;
 pub use driver::{Apply, ApplyQueue, Backup, NodeBuilder, NodeHandle, Question, Reply, Results};
@@ -27,6 +29,11 @@ pub use waiter::{Abandoned, Pending};
 pub mod sessions;
 
 mod ask;
+
+#[cfg(feature = "wal")]
+mod setup;
+#[cfg(feature = "wal")]
+pub use setup::{NodeSetup, SetupError};
 
 // The crates below, by name: a glob would also publish the seams between them.
 

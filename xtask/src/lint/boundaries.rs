@@ -34,6 +34,7 @@ const LAYERS: &[Layer] = &[
     layer("core", &["wire"]),
     layer("sim", &["core", "linearizability"]),
     layer("raftnode", &["core", "sim"]),
+    layer("service", &["raftnode"]),
     Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
     Layer { brings: ASYNC, ..layer("grpc", &["transport"]) },
     layer("etcd-api", &["raftnode", "etcd-proto", "grpc"]),

@@ -50,6 +50,33 @@ impl fmt::Display for NotReady {
 /// started); a learner can always be removed, because that changes no majority; and the live check uses the voters
 /// after the change (etcd asked for *every* voter before an addition, etcd #21667).
 impl Cluster {
+    /// A member to add at these URLs, as from [`Member::joining`]. If its id is that of a removed member, because the
+    /// clock has not advanced since the URLs were last added, the next unused second counts instead.
+    ///
+    /// ```
+    /// # use oarlock_membership::{Change, Cluster};
+    /// let mut cluster = Cluster::from_initial("token", &[("a", ["http://h1:2380"])])?;
+    /// for _ in 0..3 {
+    ///     let member = cluster.new_member(["http://h2:2380"], 1_700_000_000);
+    ///     cluster.apply(&Change::AddLearner(member.clone()))?;
+    ///     cluster.apply(&Change::Remove(member.id))?;
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn new_member<U: Into<String>>(
+        &self,
+        peer_urls: impl IntoIterator<Item = U>,
+        mut unix_seconds: u64,
+    ) -> Member {
+        let mut member = Member::joining(peer_urls, unix_seconds);
+        while self.is_removed(member.id) {
+            unix_seconds = unix_seconds.wrapping_add(1);
+            member = Member::joining(member.peer_urls, unix_seconds);
+        }
+        member
+    }
+
     /// Checks whether a voter may be added: the available voters must make a majority even if the new one never starts.
     ///
     /// A single available voter may always get a second one, or no cluster could grow. The new one must start then.

@@ -41,6 +41,8 @@ use super::{apply, panicked, snapshots};
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
 /// snapshots.
 ///
+/// `NodeSetup` does all that for a member on disk and TCP.
+///
 /// A transport needs a handler for received messages, and a node needs a transport. So [`start`](Self::start) takes a
 /// closure that gets the handler and returns the transport.
 ///
@@ -85,6 +87,7 @@ pub struct NodeBuilder {
     attributes: Option<Attributes>,
     configured_urls: Vec<String>,
     url_overrides: UrlOverrides,
+    asks_unlisted_peers: bool,
 }
 
 impl std::fmt::Debug for NodeBuilder {
@@ -117,6 +120,7 @@ impl NodeBuilder {
             attributes: None,
             configured_urls: Vec::new(),
             url_overrides: UrlOverrides::default(),
+            asks_unlisted_peers: false,
         }
     }
 
@@ -201,6 +205,28 @@ impl NodeBuilder {
         answer: impl Fn(&str, Bytes) -> Option<Bytes> + Send + Sync + 'static,
     ) -> Self {
         self.queries = Some(Arc::new(answer));
+        self
+    }
+
+    /// Answers the queries of one kind, and leaves the others to the handler that was set before.
+    #[cfg(feature = "wal")]
+    pub(crate) fn answer_query(
+        mut self,
+        kind: &'static str,
+        answer: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
+    ) -> Self {
+        let others = self.queries.take();
+        self.queries(
+            move |asked, payload| {
+                if asked == kind { answer(payload) } else { others.as_ref()?(asked, payload) }
+            },
+        )
+    }
+
+    /// Ends the node if a peer that it does not list knows it by another data directory (M9).
+    #[cfg(feature = "wal")]
+    pub(crate) const fn ask_unlisted_peers(mut self) -> Self {
+        self.asks_unlisted_peers = true;
         self
     }
 
@@ -306,6 +332,7 @@ impl NodeBuilder {
             attributes,
             configured_urls,
             url_overrides,
+            asks_unlisted_peers,
         } = self;
         config.validate()?;
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
@@ -332,6 +359,7 @@ impl NodeBuilder {
         let mut shared = NodeState::new(config, &recovered, snapshots, observer, gate, attributes);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
         (shared.configured_urls, shared.url_overrides) = (configured_urls, url_overrides);
+        shared.asks_unlisted_peers = asks_unlisted_peers;
         let membership_check = MembershipCheck::of(&recovered, &shared);
         let shared = Arc::new(shared);
         Ok(PreparedNode { shared, recovered, store, queries, answerer, applied, membership_check })

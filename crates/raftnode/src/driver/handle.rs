@@ -33,6 +33,11 @@ mod many;
 mod members;
 mod waits;
 
+#[cfg(feature = "wal")]
+mod weak;
+#[cfg(feature = "wal")]
+pub(crate) use weak::WeakHandle;
+
 /// The approximate memory of a proposal beside its data, in bytes, until it is answered.
 pub(super) const PROPOSAL_BYTES: usize = 256;
 

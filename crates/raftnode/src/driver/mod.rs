@@ -10,7 +10,8 @@
 //! * `oarlock-compare`: owns a fingerprint, while it is computed; waits for the fingerprint's entry in the log.
 //! * `oarlock-snapshot`: owns a view, while it is written; waits for the disk.
 //! * `oarlock-purge`, while older snapshots are removed: waits for the disk.
-//! * `oarlock-welcome`, after a start with others, and its `oarlock-ask`: waits for the first answer of another member.
+//! * `oarlock-welcome`, after a start with others or an unlisted peer's refusal, and its `oarlock-ask`: waits for the
+//!   first answer of another member.
 //! * `oarlock-search`, while no leader is known, and its `oarlock-ask`: waits for the answers of the other members.
 //! * `oarlock-watch`, while a node starts with a restore, or the node thread writes: waits for the end of the restore
 //!   or write, for an election timeout.
@@ -45,6 +46,8 @@ mod disk;
 
 mod handle;
 pub use handle::NodeHandle;
+#[cfg(feature = "wal")]
+pub(crate) use handle::WeakHandle;
 
 mod inbox;
 mod node;

@@ -46,6 +46,8 @@ pub(crate) struct NodeState {
     pub(crate) max_request_bytes: AtomicUsize,
     /// See [`StateMachine::keeps_own_data`](crate::StateMachine::keeps_own_data).
     pub(crate) keeps_own_data: bool,
+    /// Whether an unlisted peer that refuses this member is asked for the reason (M9).
+    pub(crate) asks_unlisted_peers: bool,
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
     pub(crate) session_level: AtomicU32,
     pub(crate) subscribers: Subscribers,
@@ -145,6 +147,7 @@ impl NodeState {
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
+            asks_unlisted_peers: false,
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
             handshake_seen: AtomicBool::new(false),

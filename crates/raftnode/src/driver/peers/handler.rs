@@ -14,7 +14,7 @@ use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport}
 use oarlock_wire::{self as wire, Abilities, Inbound};
 use parking_lot::Mutex;
 
-use super::readiness;
+use super::{membership_check, readiness};
 use crate::driver::inbox::input::{Control, Data};
 use crate::driver::snapshots;
 use crate::driver::state::NodeState;
@@ -31,11 +31,14 @@ pub(crate) struct PeerHandler {
     receiving: Mutex<()>,
     /// The URLs of peers that connected while the transport was being started, and are no known members.
     unlisted: Mutex<BTreeMap<u64, Vec<String>>>,
+    /// The last peer that connected and is no known member, with its URLs.
+    last_unlisted: Mutex<Option<(u64, Vec<String>)>>,
 }
 
 impl PeerHandler {
     pub(crate) fn new(shared: Arc<NodeState>, queries: Option<Queries>) -> Self {
-        Self { shared, queries, receiving: Mutex::new(()), unlisted: Mutex::default() }
+        let (unlisted, last_unlisted) = Default::default();
+        Self { shared, queries, receiving: Mutex::new(()), unlisted, last_unlisted }
     }
 
     /// Gives the unlisted peers to the transport, if it is known by now. A member that is behind must be able to answer
@@ -79,6 +82,7 @@ impl PeerHandler {
         admission::check_max_learners(&extension, &cluster)?;
         if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
             self.unlisted.lock().insert(peer.id, peer.urls.clone());
+            *self.last_unlisted.lock() = Some((peer.id, peer.urls.clone()));
             self.add_unlisted();
         }
         let is_member = cluster.member(peer.id).is_some();
@@ -228,6 +232,11 @@ impl Handler for PeerHandler {
 
     fn refused(&self, peer: u64, refusal: &Refusal) {
         self.shared.link_refused(peer, true, refusal);
+        if self.shared.asks_unlisted_peers
+            && let Some((_, urls)) = self.last_unlisted.lock().take_if(|(id, _)| *id == peer)
+        {
+            membership_check::ask_unlisted(Arc::clone(&self.shared), peer, urls);
+        }
         let _ = self.shared.inbox.data(Data::Refused { peer, refusal: refusal.clone() }); // will be reported again
     }
 

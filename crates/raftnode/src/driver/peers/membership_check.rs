@@ -152,6 +152,22 @@ impl MembershipCheck {
     }
 }
 
+/// Asks a peer that this member does not list, and that refuses it, whether it knows this member by another data
+/// directory. A sole founder that has lost its directory has nobody else to ask (M9).
+pub(crate) fn ask_unlisted(shared: Arc<NodeState>, peer: u64, urls: Vec<String>) {
+    let ask = move || {
+        let Some(transport) = shared.transport.get() else { return };
+        let answers = ask_all(&[urls], |urls| {
+            transport.query(peer, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT)
+        });
+        if let Err(reason) = check_birth(shared.id, shared.cluster().id(), shared.birth, &answers) {
+            shared.inbox.control(Control::Unwelcome(reason));
+        }
+    };
+    // If no thread can be started, the peer's next connection tries again.
+    let _ = thread::Builder::new().name("oarlock-welcome".into()).spawn(ask);
+}
+
 /// Refuses to serve at the URLs to which another member is said to have moved (M8).
 fn check_url_overrides(shared: &NodeState, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     let is_configured = |urls: &[String]| {

@@ -1,0 +1,115 @@
+//! Why [`NodeSetup`](super::NodeSetup) does not start a member.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use oarlock_core::StartError;
+use oarlock_core::bootstrap::{BootError, Unwelcome};
+use oarlock_core::util::chain::Chain;
+use oarlock_logstore::WalStoreError;
+use oarlock_membership::{InitialError, Levels, UrlFault};
+use oarlock_transport::{QueryError, TcpError};
+
+/// Why a member was not started. `Debug` shows the message with all its causes, so `main` can return it.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum SetupError {
+    /// A URL is malformed.
+    #[error("the URL {url:?} {fault}: write it as http://10.0.0.1:7001")]
+    Url {
+        /// The URL as it was given.
+        url: String,
+        /// What is wrong with it.
+        fault: UrlFault,
+    },
+    /// The list of founders is empty, or has a URL twice.
+    #[error("the founders cannot begin a cluster")]
+    Founders(#[source] InitialError),
+    /// The list of founders lacks this member's URL.
+    #[error("{url} is not among the founders: list it on all of them, or join their cluster")]
+    NotAFounder {
+        /// This member's URL.
+        url: String,
+    },
+    /// The log cannot be opened or created.
+    #[error("cannot open the data directory {}", dir.display())]
+    Open {
+        /// The data directory.
+        dir: PathBuf,
+        /// The log's error.
+        source: WalStoreError,
+    },
+    /// The log is not one from which this member can start.
+    #[error("cannot start from the data directory {}", dir.display())]
+    Boot {
+        /// The data directory.
+        dir: PathBuf,
+        /// The check that failed.
+        source: BootError,
+    },
+    /// A backup is restored only into a directory without a member.
+    #[error(
+        "{} holds a member: restart it with `found` or `join`, or restore into an empty directory",
+        dir.display()
+    )]
+    NotEmpty {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// The other founders object to this one.
+    #[error(
+        "{0}; if its directory is lost, remove the member on another one, invite it again, and let it join"
+    )]
+    Unwelcome(Unwelcome),
+    /// A running cluster has a member at this URL, and the directory is empty.
+    #[error(
+        "a running cluster has a member at {url}, and this directory is empty: use that member's directory; if it is \
+         lost, remove the member on another one, invite it again, and let it join; for a new cluster, stop the old one"
+    )]
+    InUse {
+        /// This member's URL.
+        url: String,
+    },
+    /// A joiner was given no URL but its own.
+    #[error("a joiner needs the URL of another member")]
+    NoMembers,
+    /// No member answered the joiner in time.
+    #[error("no member of the cluster answers: check that one runs at a given URL")]
+    Unreachable(#[source] QueryError),
+    /// The cluster has no member with the joiner's URL. [`add_voter`](crate::NodeHandle::add_voter) invites one.
+    #[error("{url} was not invited: invite it on a running member first, with exactly this URL")]
+    NotInvited {
+        /// This member's URL.
+        url: String,
+    },
+    /// The joiner cannot read what the cluster writes. Upgrade it, or raise its `max_levels`.
+    #[error(
+        "the cluster is at level {needed}, this member reads up to {reads}: start a newer version"
+    )]
+    Level {
+        /// The levels of the cluster.
+        needed: Levels,
+        /// The levels that the joiner reads and is allowed.
+        reads: Levels,
+    },
+    /// A member could not admit the joiner in time, for example without a leader. Try again.
+    #[error("the member at {url} cannot admit this one now: {reason}")]
+    NotAdmitted {
+        /// The URL of the member that answered.
+        url: String,
+        /// What it answered.
+        reason: String,
+    },
+    /// The port or the certificates cannot be used.
+    #[error(transparent)]
+    Listen(#[from] TcpError),
+    /// The node does not start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+}
+
+impl fmt::Debug for SetupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", Chain(self))
+    }
+}

@@ -1,0 +1,302 @@
+//! [`NodeSetup`]: starts a member on disk and TCP in one call.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use oarlock_core::bootstrap::{
+    Boot, Recovered, boot, check_not_bootstrapped, found_from_backup, is_initialised,
+};
+use oarlock_core::driver::admission::supported_levels;
+use oarlock_core::{Config, SnapshotView, StartError, StateMachine};
+use oarlock_logstore::{WalOptions, WalStore};
+use oarlock_membership::{Cluster, Levels, check_peer_url, same_url};
+use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
+
+use crate::ask::ask_members_with;
+use crate::{NodeBuilder, NodeHandle};
+
+mod error;
+pub use error::SetupError;
+
+mod join;
+use join::{Admission, JoinRequest};
+
+mod probe;
+
+/// How long another member may take to list the members.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Customize = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder + Send>;
+
+/// Starts a member with its log in a directory, and TCP connections to the others.
+///
+/// [`found`](Self::found) and [`join`](Self::join) say how the member begins. If the directory holds a member, both
+/// restart that one, so a program makes the same call at every start. They block.
+///
+/// ```no_run
+/// # use oarlock_raftnode::{NodeSetup, SetupError, StateMachine};
+/// # fn start<M: StateMachine + Default>() -> Result<(), SetupError> {
+/// let founders = ["http://10.0.0.1:7001", "http://10.0.0.2:7001", "http://10.0.0.3:7001"];
+/// let node = NodeSetup::new("data", founders[0]).found(&founders, M::default())?;
+/// # Ok(()) }
+/// ```
+///
+/// For another log or transport, or several URLs, use [`bootstrap`](crate::bootstrap) and [`NodeBuilder`].
+#[must_use]
+pub struct NodeSetup {
+    dir: PathBuf,
+    url: String,
+    listen: Option<String>,
+    token: String,
+    config: Config,
+    transport: TcpOptions,
+    has_open_joins: bool,
+    join_timeout: Duration,
+    founding_delay: Duration,
+    customize: Customize,
+}
+
+impl fmt::Debug for NodeSetup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { dir, url, .. } = self;
+        f.debug_struct("NodeSetup").field("dir", dir).field("url", url).finish_non_exhaustive()
+    }
+}
+
+impl NodeSetup {
+    /// A member whose data is in `dir`, which is created if necessary. The other members reach it at `url`, such as
+    /// `http://10.0.0.1:7001`.
+    pub fn new(dir: impl Into<PathBuf>, url: impl Into<String>) -> Self {
+        Self {
+            dir: dir.into(),
+            url: url.into(),
+            listen: None,
+            token: "oarlock".into(),
+            config: Config::new(),
+            transport: TcpOptions::new(),
+            has_open_joins: false,
+            join_timeout: Duration::from_secs(10),
+            founding_delay: Duration::from_millis(1500),
+            customize: Box::new(|builder| builder),
+        }
+    }
+
+    /// The node's settings. Unless they name [`max_levels`](Config::max_levels), all levels are allowed.
+    pub fn config(mut self, config: Config) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// The settings of the connections, such as certificates for `https` URLs. A joiner asks with them too.
+    pub fn transport(mut self, options: TcpOptions) -> Self {
+        self.transport = options;
+        self
+    }
+
+    /// The address to listen on, such as `0.0.0.0:7001` in a container. Defaults to that of the URL.
+    pub fn listen(mut self, address: impl Into<String>) -> Self {
+        self.listen = Some(address.into());
+        self
+    }
+
+    /// A text that is part of a new cluster's id, so that clusters with the same URLs refuse each other. All founders
+    /// need the same one; joiners need none. Defaults to `oarlock`.
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.token = token.into();
+        self
+    }
+
+    /// Adds every process that asks this member to [join](Self::join): without TLS, any that reaches the port. By
+    /// default, a joiner has to be invited with [`NodeHandle::add_voter`] first.
+    pub const fn open_joins(mut self) -> Self {
+        self.has_open_joins = true;
+        self
+    }
+
+    /// How long a joiner keeps asking while no member answers, or it is not invited. Defaults to 10 s.
+    pub const fn join_timeout(mut self, timeout: Duration) -> Self {
+        self.join_timeout = timeout;
+        self
+    }
+
+    /// How long a sole founder listens before it founds. If it has lost its directory, and its cluster has grown, it
+    /// knows nobody to ask, but the other members dial it. Defaults to 1.5 s, since they do so every second.
+    pub const fn founding_delay(mut self, delay: Duration) -> Self {
+        self.founding_delay = delay;
+        self
+    }
+
+    /// Sets what only a [`NodeBuilder`] has, such as an observer, a name or a profile.
+    pub fn builder(
+        mut self,
+        customize: impl FnOnce(NodeBuilder) -> NodeBuilder + Send + 'static,
+    ) -> Self {
+        self.customize = Box::new(customize);
+        self
+    }
+
+    /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
+    /// which includes their own URL.
+    ///
+    /// # Errors
+    /// [`SetupError`], also if the other members know that this one has run before, and so has lost its directory.
+    pub fn found<M: StateMachine>(
+        self,
+        founders: &[impl AsRef<str>],
+        machine: M,
+    ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let founders = checked_urls(founders)?;
+        let mut log = self.open()?;
+        let first = || {
+            let (id, cluster) = self.founders(&founders)?;
+            let others = cluster.members().filter(|member| member.id != id);
+            let others: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
+            let answers = ask_members_with(&self.transport, &others, QUERY_TIMEOUT);
+            check_not_bootstrapped(id, &cluster, &answers).map_err(SetupError::Unwelcome)?;
+            Ok(Boot::New { id, cluster })
+        };
+        let recovered = self.boot(&mut log, first)?;
+        self.start(log, recovered, machine)
+    }
+
+    /// Joins the cluster of the running members at these URLs, of which one is enough, or restarts. The member is a
+    /// learner until it has caught up.
+    ///
+    /// # Errors
+    /// [`SetupError`]. A join that fails leaves no member in the directory, and never founds a cluster.
+    pub fn join<M: StateMachine>(
+        self,
+        members: &[impl AsRef<str>],
+        machine: M,
+    ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let mut members = checked_urls(members)?;
+        members.retain(|url| !same_url(url, &self.url));
+        let mut log = self.open()?;
+        let first = || {
+            // A member that cannot run must not be added.
+            self.config.validate().map_err(StartError::from)?;
+            self.bind_anonymous()?;
+            let reads = supported_levels(machine.max_level()).lower(self.max_levels());
+            JoinRequest::new(&self.url, reads).send(&members, &self.transport, self.join_timeout)
+        };
+        let recovered = self.boot(&mut log, first)?;
+        self.start(log, recovered, machine)
+    }
+
+    /// Founds a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is
+    /// [that of the backup](crate::Backup::machine_level). Restart the member with [`found`](Self::found) or
+    /// [`join`](Self::join).
+    ///
+    /// # Errors
+    /// [`SetupError`], also if the directory holds a member.
+    pub fn restore<M: StateMachine>(
+        self,
+        founders: &[impl AsRef<str>],
+        machine_level: u32,
+        backup: &mut dyn SnapshotView,
+        machine: M,
+    ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let founders = checked_urls(founders)?;
+        let mut log = self.open()?;
+        if self.holds_member(&log)? {
+            return Err(SetupError::NotEmpty { dir: self.dir });
+        }
+        // Library level 1 is the lowest with machine levels. It is part of the id, so all versions must agree on it.
+        let needed = Levels::new(1, machine_level);
+        let reads = supported_levels(machine.max_level());
+        if !reads.covers(needed) {
+            return Err(StartError::Level { needed, reads }.into());
+        }
+        let (id, cluster) = self.founders(&founders)?;
+        let (snapshots, cluster) = (log.snapshots(), cluster.founded_at(needed));
+        let recovered = found_from_backup(&mut log, &*snapshots, id, &cluster, backup)
+            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source })?;
+        self.start(log, recovered, machine)
+    }
+
+    fn max_levels(&self) -> Levels {
+        self.config.max_levels.unwrap_or(Levels::ALL)
+    }
+
+    fn open(&self) -> Result<WalStore, SetupError> {
+        checked_urls(&[&self.url])?;
+        let opened = WalOptions::new(&self.dir).open_or_create();
+        opened.map_err(|source| SetupError::Open { dir: self.dir.clone(), source })
+    }
+
+    fn holds_member(&self, log: &WalStore) -> Result<bool, SetupError> {
+        Ok(is_initialised(log).map_err(StartError::from)?)
+    }
+
+    fn boot(
+        &self,
+        log: &mut WalStore,
+        first: impl FnOnce() -> Result<Boot, SetupError>,
+    ) -> Result<Recovered, SetupError> {
+        let how = if self.holds_member(log)? { Boot::Restart } else { first()? };
+        let snapshots = log.snapshots();
+        boot(log, &*snapshots, &how)
+            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source })
+    }
+
+    /// This member's id, and the cluster that it may found. Nothing is founded at a URL that cannot be served, because
+    /// the log would keep it.
+    fn founders(&self, urls: &[String]) -> Result<(u64, Cluster), SetupError> {
+        let listed: Vec<_> = urls.iter().map(|url| (url, [url])).collect();
+        let cluster = Cluster::from_initial(&self.token, &listed).map_err(SetupError::Founders)?;
+        let own = cluster.member_by_peer_url(&self.url);
+        let id = own.ok_or_else(|| SetupError::NotAFounder { url: self.url.clone() })?.id;
+        let transport = self.bind_anonymous()?;
+        if urls.len() == 1 && probe::is_dialled(&transport, self.founding_delay)? {
+            return Err(SetupError::InUse { url: self.url.clone() });
+        }
+        Ok((id, cluster))
+    }
+
+    /// A transport that belongs to no cluster, since none has the id 0.
+    fn bind_anonymous(&self) -> Result<TcpTransport, TcpError> {
+        self.bind(Identity::new(1, 0))
+    }
+
+    fn bind(&self, identity: Identity) -> Result<TcpTransport, TcpError> {
+        let (urls, options) = ([self.url.clone()], self.transport.clone());
+        match &self.listen {
+            Some(address) => TcpTransport::bind(identity.urls(&urls), address, options),
+            None => TcpTransport::bind_urls(identity.urls(&urls), &urls, options),
+        }
+    }
+
+    fn start<M: StateMachine>(
+        self,
+        log: WalStore,
+        recovered: Recovered,
+        machine: M,
+    ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let transport = self.bind(recovered.identity())?;
+        let config = self.config.clone().max_levels(self.max_levels());
+        let snapshots = log.snapshots();
+        let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
+        let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);
+        let admission = Arc::new(Admission::new(self.has_open_joins));
+        let answering = Arc::clone(&admission);
+        let node = (self.customize)(builder)
+            .answer_query(join::QUERY, move |request| answering.answer(&request))
+            .ask_unlisted_peers()
+            .start(machine, |handler| {
+                transport.start(handler)?;
+                Ok(Arc::new(transport))
+            })?;
+        admission.serve(&node);
+        Ok(node)
+    }
+}
+
+fn checked_urls(urls: &[impl AsRef<str>]) -> Result<Vec<String>, SetupError> {
+    let check = |url: &str| match check_peer_url(url) {
+        Ok(()) => Ok(url.to_owned()),
+        Err(fault) => Err(SetupError::Url { url: url.to_owned(), fault }),
+    };
+    urls.iter().map(|url| check(url.as_ref())).collect()
+}

@@ -1,0 +1,177 @@
+//! [`Error`]: why a call fails, and whether it has had an effect.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use oarlock_raftnode::membership::NotReady;
+use oarlock_raftnode::{
+    ChangeMembersError, Levels, NodeEnd, NodeError, ProposeError, ReadError, SetupError,
+    StartError, WaitError,
+};
+
+/// Why a call has failed. `Debug` shows the message with all its causes, so `main` can return it.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The member was not started.
+    #[error(transparent)]
+    Start(Box<SetupError>),
+    /// The files given to [`Setup::tls`](crate::Setup::tls) cannot be used.
+    #[cfg(feature = "tls")]
+    #[error(transparent)]
+    Tls(#[from] oarlock_raftnode::transport::tls::TlsError),
+    /// A URL is malformed, or does not fit the member: all are `https` with TLS, and all `http` without.
+    #[error("the URL {url:?} must be {form}")]
+    Url {
+        /// The URL as it was given.
+        url: String,
+        /// The form that it needs.
+        form: &'static str,
+    },
+    /// The data directory, the backup or the cluster has a newer [version](crate::Service::VERSION).
+    #[error(
+        "the service is at version {needed}, and this member has only version {own}: start a newer program"
+    )]
+    TooOld {
+        /// The version that all members need.
+        needed: u32,
+        /// The version of this program, or its [`max_version`](crate::Setup::max_version).
+        own: u32,
+    },
+    /// The command was not proposed, because this program could not read it again. Correct its type.
+    #[error("the command was not proposed, because no member could read it: {reason}")]
+    Encoding {
+        /// What serde objects to, or the version that the command needs.
+        reason: String,
+    },
+    /// Some members did not have the command's version in time. It was not proposed.
+    #[error(
+        "the command needs version {needed} on all members, and was not proposed: {}; upgrade, start or remove them",
+        held_back_by.join(", ")
+    )]
+    Version {
+        /// The version of the command.
+        needed: u32,
+        /// For each member that lacks it, its URL and the reason.
+        held_back_by: Vec<String>,
+    },
+    /// The command has had no effect, and never will. Without a leader, check that a majority of the members runs.
+    #[error("the command has had no effect: {0}")]
+    Refused(ProposeError),
+    /// The command may have taken effect, or may still do so, at most once. Read the state before you repeat it.
+    #[error("outcome unknown: {0}; read the state before you repeat the command")]
+    OutcomeUnknown(Unknown),
+    /// The command has taken effect, but its answer does not decode. Correct the type of the output.
+    #[error("the command has taken effect, but its answer does not survive serde")]
+    Answer,
+    /// The read was not confirmed. Try again.
+    #[error("no majority of the members has confirmed the read: {0}")]
+    Read(ReadError),
+    /// The members were not changed, or that is unknown. The call can be repeated.
+    #[error("cannot change the members: {0}")]
+    Members(ChangeMembersError),
+    /// A cluster takes new members only after all founders have been connected once.
+    #[error("a founder has never been connected: {}; start or remove it", urls.join(", "))]
+    FounderMissing {
+        /// The URLs of those founders.
+        urls: Vec<String>,
+    },
+    /// No member has this URL.
+    #[error("no member has the URL {url}")]
+    NoMember {
+        /// The URL as it was given.
+        url: String,
+    },
+    /// The removal would leave no majority that runs.
+    #[error("the removal would stop the cluster: {0}")]
+    Majority(NotReady),
+    /// The member did not reach the awaited state in time.
+    #[error("the member did not finish the call: {0}")]
+    Wait(WaitError),
+    /// A backup cannot be written or read.
+    #[error("cannot {op} the backup {}", path.display())]
+    Backup {
+        /// `write` or `restore`.
+        op: &'static str,
+        /// The backup's file.
+        path: PathBuf,
+        /// The system's error, or what is wrong with the content.
+        source: io::Error,
+    },
+    /// The member has ended. After a failure, remove the cause and start it again.
+    #[error("the member has ended: {0}")]
+    Ended(NodeEnd),
+    /// The operating system could not start a thread.
+    #[error("cannot start a thread")]
+    Thread(#[source] io::Error),
+    /// The service's own code has panicked, in `apply` or in an implementation of serde or `Default`.
+    #[error("the service has panicked")]
+    Panicked,
+}
+
+/// Why the outcome of a command is unknown.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unknown {
+    /// The [timeout](crate::Node::with_timeout) passed after the command had been proposed.
+    #[error("no answer came in time")]
+    Deadline,
+    /// The cluster has dropped this member's session, with its answers, at a limit. Later commands use a new one.
+    #[error("the cluster has forgotten this member's session")]
+    SessionForgotten,
+    /// The member ended after the command had been proposed.
+    #[error("the member has ended: {0}")]
+    Ended(NodeEnd),
+}
+
+impl Error {
+    /// Whether it is certain that a command with this error has no effect, now or later, so that it can be repeated.
+    #[must_use]
+    pub const fn is_definite(&self) -> bool {
+        match self {
+            Self::OutcomeUnknown(_) | Self::Answer | Self::Panicked => false,
+            Self::Members(error) => error.is_definite(),
+            _ => true,
+        }
+    }
+
+    pub(crate) fn ended(end: NodeEnd) -> Self {
+        let too_old = match end.error() {
+            Some(NodeError::Level { needed, reads, .. }) => Self::too_old(*needed, *reads),
+            _ => None,
+        };
+        too_old.unwrap_or(Self::Ended(end))
+    }
+
+    /// A service's version is its machine level.
+    fn too_old(needed: Levels, reads: Levels) -> Option<Self> {
+        let (needed, own) = (needed.machine, reads.machine);
+        (needed > own).then_some(Self::TooOld { needed, own })
+    }
+}
+
+impl From<SetupError> for Error {
+    fn from(error: SetupError) -> Self {
+        let too_old = match error {
+            SetupError::Level { needed, reads }
+            | SetupError::Start(StartError::Level { needed, reads }) => {
+                Self::too_old(needed, reads)
+            }
+            _ => None,
+        };
+        too_old.unwrap_or_else(|| Self::Start(Box::new(error)))
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = self.to_string();
+        let first = std::error::Error::source(self);
+        for cause in std::iter::successors(first, |cause| cause.source()).map(ToString::to_string) {
+            if !text.contains(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+        f.write_str(&text)
+    }
+}

@@ -1,0 +1,41 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+#![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
+
+pub use oarlock_raftnode as raftnode;
+#[doc(no_inline)]
+pub use oarlock_raftnode::{Config, NodeEvent};
+
+mod service;
+pub use service::Service;
+
+mod setup;
+pub use setup::Setup;
+
+mod node;
+pub use node::{Handle, Node};
+
+mod call;
+pub use call::Call;
+
+mod read;
+pub use read::Read;
+
+mod error;
+pub use error::{Error, Unknown};
+
+#[cfg(feature = "testing")]
+mod simulation;
+#[cfg(feature = "testing")]
+#[doc(no_inline)]
+pub use fastrand::Rng;
+#[cfg(feature = "testing")]
+pub use simulation::{SimulationError, simulate};
+
+mod backup;
+mod codec;
+mod machine;
+mod members;
+mod proposer;
+mod queue;

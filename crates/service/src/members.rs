@@ -1,0 +1,150 @@
+//! Invites and removes members. Each call compares the members with its goal, so it can be repeated.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use oarlock_raftnode::membership::{Change, ChangeError, Cluster, Member};
+use oarlock_raftnode::{ChangeMembersError, NodeEnd, ReadError};
+
+use crate::setup::check_url;
+use crate::{Call, Error, Node, Service};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// How long one attempt waits for a majority, and how long connections may take after a start.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+impl<S: Service> Node<S> {
+    /// Lets a new member [join](crate::Setup::join) at `url`. Does nothing if the URL is a member's already.
+    ///
+    /// The new member is a learner, which does not count for the majority, until it has caught up. Up to eight can be
+    /// learners at a time. One that never starts holds back new versions: [remove](Self::remove) it.
+    pub fn invite(&self, url: impl Into<String>) -> Call<()> {
+        let url = url.into();
+        self.spawn(move |node| {
+            check_url(&url, node.has_tls())?;
+            node.retry(|| {
+                let is_listed = |cluster: &Cluster| cluster.member_by_peer_url(&url).is_some();
+                // After a restart, there may be no leader before the invited member runs.
+                if node.handle().leader() == 0 {
+                    let no_leader = Error::Read(ReadError::NoLeader);
+                    return is_listed(&node.handle().cluster()).then_some(()).ok_or(no_leader);
+                }
+                let cluster = node.current_members()?;
+                if is_listed(&cluster) {
+                    return Ok(());
+                }
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                let member = cluster.new_member([&url], now.as_secs());
+                let added = node.handle().add_voter(member).wait();
+                added.map(drop).map_err(|error| not_added(error, &cluster))
+            })
+        })
+    }
+
+    /// Removes the member at `url`, running or not, or withdraws its invitation. To come back, it needs an empty
+    /// directory and a new invitation.
+    ///
+    /// # Errors
+    /// [`Error::Majority`], if most of the remaining voters are not connected to this member.
+    pub fn remove(&self, url: impl Into<String>) -> Call<()> {
+        let url = url.into();
+        self.spawn(move |node| {
+            let cluster = node.retry(|| node.current_members())?;
+            let member = cluster.member_by_peer_url(&url).ok_or(Error::NoMember { url })?;
+            node.remove_id(member.id)
+        })
+    }
+
+    /// [Removes](Self::remove) this member, which then ends. A leader hands over first.
+    pub fn leave(&self) -> Call<()> {
+        self.spawn(|node| {
+            node.remove_id(node.handle().id())?;
+            node.stop().wait()
+        })
+    }
+
+    fn remove_id(&self, id: u64) -> Result<(), Error> {
+        let (handle, connected_by) = (self.handle(), Instant::now() + PATIENCE);
+        let removed = self.retry(|| {
+            loop {
+                let cluster = self.current_members()?;
+                if cluster.is_removed(id) {
+                    return Ok(());
+                }
+                let links = handle.status().links;
+                let runs = |member: &Member| {
+                    let mut connected = links.iter().filter(|link| link.connected_ms.is_some());
+                    member.id == handle.id() || connected.any(|link| link.id == member.id)
+                };
+                let change = Change::Remove(id);
+                cluster.validate(&change).map_err(|error| Error::Members(error.into()))?;
+                match cluster.ready_to_remove(id, runs) {
+                    Ok(()) => {
+                        return handle
+                            .change_members(change)
+                            .wait()
+                            .map(drop)
+                            .map_err(Error::Members);
+                    }
+                    Err(error) if Instant::now() >= connected_by => {
+                        return Err(Error::Majority(error));
+                    }
+                    Err(_) => thread::sleep(RETRY_PAUSE),
+                }
+            }
+        });
+        match removed {
+            Err(Error::Ended(NodeEnd::Removed)) if id == handle.id() => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// The members with all changes that were answered before this call.
+    fn current_members(&self) -> Result<Arc<Cluster>, Error> {
+        let deadline = self.deadline().min(Instant::now() + PATIENCE);
+        self.handle().read_index_by(deadline).wait().map_err(Error::Read)?;
+        Ok(self.handle().cluster())
+    }
+
+    /// Repeats `attempt` while its error may pass, until the timeout.
+    fn retry<T>(&self, attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        let deadline = self.deadline();
+        let mut undecided = None;
+        loop {
+            let error = match attempt() {
+                Ok(done) => return Ok(done),
+                Err(error) => self.or_end(error),
+            };
+            let may_pass = match &error {
+                Error::Read(_) => true,
+                // An earlier attempt, or another caller, was faster.
+                Error::Members(ChangeMembersError::Refused(
+                    ChangeError::UrlInUse { .. }
+                    | ChangeError::Exists { .. }
+                    | ChangeError::Removed { .. },
+                )) => true,
+                Error::Members(error) => error.may_retry(),
+                _ => return Err(error),
+            };
+            if !may_pass || Instant::now() >= deadline {
+                return Err(undecided.unwrap_or(error));
+            }
+            if !error.is_definite() {
+                undecided = Some(error);
+            }
+            thread::sleep(RETRY_PAUSE);
+        }
+    }
+}
+
+/// A new cluster reaches the level for additions when all founders are connected.
+fn not_added(error: ChangeMembersError, cluster: &Cluster) -> Error {
+    let ChangeMembersError::Level(level) = &error else { return Error::Members(error) };
+    let absent = level.held_back_by.iter().filter(|member| member.reads.is_none());
+    let absent = absent.filter_map(|member| cluster.member(member.id));
+    match absent.flat_map(|member| member.peer_urls.clone()).collect::<Vec<_>>() {
+        urls if urls.is_empty() => Error::Members(error),
+        urls => Error::FounderMissing { urls },
+    }
+}

@@ -1,0 +1,202 @@
+//! [`Node`]: a running member of a service.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::sessions::Outcome;
+use oarlock_raftnode::{Bytes, NodeEnd, NodeHandle, Subscription, WaitError};
+
+use crate::codec::{self, CodecError};
+use crate::machine::SharedState;
+use crate::proposer::Proposer;
+use crate::{Call, Error, Read, Service, Setup, backup};
+
+/// Twice the time after which a node gives up an attempt by default, so that a second one fits.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longer timeouts could overflow a deadline.
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The [`NodeHandle`] of a service's member.
+pub type Handle<S> = NodeHandle<Outcome<Option<<S as Service>::Output>>>;
+
+/// A running member of the service `S`. Any member takes commands and reads.
+///
+/// Clones refer to the same member. Dropping the last one stops it, which blocks for a moment; [`stop`](Self::stop)
+/// does not, and hands leadership over first.
+pub struct Node<S: Service> {
+    member: Arc<Member<S>>,
+    timeout: Duration,
+}
+
+struct Member<S: Service> {
+    proposer: Arc<Proposer<S::Output>>,
+    state: SharedState<S>,
+    has_tls: bool,
+}
+
+impl<S: Service> Drop for Member<S> {
+    fn drop(&mut self) {
+        self.proposer.end(self.proposer.handle.shutdown());
+    }
+}
+
+impl<S: Service> Node<S> {
+    /// A member whose data is in `dir`, which is created if necessary. The other members reach it at `url`, such as
+    /// `http://10.0.0.1:7001`. Start it with [`found`](Setup::found) or [`join`](Setup::join).
+    pub fn at(dir: impl Into<PathBuf>, url: impl Into<String>) -> Setup<S> {
+        Setup::new(dir.into(), url.into())
+    }
+
+    pub(crate) fn new(
+        handle: Handle<S>,
+        state: SharedState<S>,
+        has_tls: bool,
+    ) -> Result<Self, Error> {
+        let proposer = Proposer::start(handle).map_err(Error::Thread)?;
+        Ok(Self { member: Arc::new(Member { proposer, state, has_tls }), timeout: DEFAULT_TIMEOUT })
+    }
+
+    /// Proposes a command, and gives its answer once a majority has it on disk and this member has applied it.
+    ///
+    /// A command takes effect at most once, and exactly once if it is answered. It is repeated across changes of the
+    /// leader, and waits until all members have its [version](Service::version), both until the
+    /// [timeout](Self::with_timeout). Commands that are in progress together take effect in any order.
+    ///
+    /// # Errors
+    /// After [`Error::OutcomeUnknown`] the command may have taken effect; after an error that
+    /// [is definite](Error::is_definite) it has not. Commands are refused at once while 64 MiB of them are in progress,
+    /// counting 256 bytes more for each.
+    pub fn propose(&self, command: S::Command) -> Call<S::Output> {
+        match codec::encode_command::<S>(&command) {
+            Ok((data, version)) => self.member.proposer.propose(data, version, self.deadline()),
+            Err(error) => Call::failed(unreadable(&error)),
+        }
+    }
+
+    /// Reads the state with every command that was answered before this call, on any member: the read is linearizable.
+    ///
+    /// This member applies no command while `look` runs. So keep it short, and wait for no other call in it.
+    pub fn read<T, F: FnOnce(&S) -> T>(&self, look: F) -> Read<S, F> {
+        let confirmation = self.handle().read_index_by(self.deadline());
+        Read { node: self.clone(), confirmation, look: Some(look) }
+    }
+
+    /// Reads this member's state at once, also without a majority. It may be outdated by any amount, and after a restart
+    /// even older than before.
+    ///
+    /// # Errors
+    /// [`Error::Panicked`], if `apply` has left the state half changed.
+    pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, Error> {
+        Ok(look(&*self.member.state.read().map_err(|_| Error::Panicked)?))
+    }
+
+    /// The same member, with another timeout for the calls that are made through the result. Defaults to 15 s.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { member: Arc::clone(&self.member), timeout: timeout.min(MAX_TIMEOUT) }
+    }
+
+    /// Writes the state to a file, with every command that was answered before this call. The file is replaced as a
+    /// whole, and synced. [`Setup::restore`] begins a new cluster with it.
+    pub fn backup(&self, path: impl Into<PathBuf>) -> Call<()> {
+        let path = path.into();
+        self.spawn(move |node| {
+            node.read(|_| ()).wait()?;
+            let view = node.handle().backup(node.timeout).wait();
+            let view = view.map_err(|error| node.or_end(Error::Wait(error)))?;
+            backup::write(&path, view).map_err(|source| Error::Backup { op: "write", path, source })
+        })
+    }
+
+    /// Subscribes to changes of the leader, the members and their connections.
+    #[must_use]
+    pub fn events(&self) -> Subscription {
+        self.handle().subscribe()
+    }
+
+    /// Stops this member, after a leader has handed over. It stays a member, and can be started again.
+    ///
+    /// # Errors
+    /// The reason, if the member had failed before.
+    pub fn stop(&self) -> Call<()> {
+        let patience = 2 * self.handle().config().election_timeout();
+        let end = self.handle().request_shutdown(patience);
+        Call::spawn(|| ended(end.wait()))
+    }
+
+    /// Resolves when this member has stopped, has been removed, or has failed. It has no timeout.
+    ///
+    /// # Errors
+    /// The reason for a failure, such as a full disk or an entry that this program cannot read.
+    pub fn until_end(&self) -> Call<()> {
+        let end = self.handle().until_end();
+        Call::spawn(|| ended(end.wait()))
+    }
+
+    /// The node below, for the members, the leader, the status and maintenance. Propose through it only what
+    /// [`encode`](Self::encode) returns: other data ends every member.
+    #[must_use]
+    pub fn handle(&self) -> &Handle<S> {
+        &self.member.proposer.handle
+    }
+
+    /// A command as data for the [handle](Self::handle), for example for
+    /// [`propose_in_term`](NodeHandle::propose_in_term).
+    ///
+    /// # Errors
+    /// [`Error::Encoding`]; [`Error::Version`] at once, unless all members have the command's version.
+    pub fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
+        let (data, version) = codec::encode_command::<S>(command).map_err(|it| unreadable(&it))?;
+        if version > self.handle().levels().machine {
+            return Err(self.member.proposer.lacks_version(version));
+        }
+        Ok(data)
+    }
+
+    pub(crate) fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        self.member.has_tls
+    }
+
+    /// The reason for which the member has ended, which explains `error` too; otherwise `error`.
+    pub(crate) fn or_end(&self, error: Error) -> Error {
+        self.handle().end().map_or(error, Error::ended)
+    }
+
+    /// Runs `work` on a thread of its own, which keeps the member running meanwhile.
+    pub(crate) fn spawn(
+        &self,
+        work: impl FnOnce(&Self) -> Result<(), Error> + Send + 'static,
+    ) -> Call<()> {
+        let node = self.clone();
+        Call::spawn(move || work(&node))
+    }
+}
+
+fn unreadable(error: &CodecError) -> Error {
+    Error::Encoding { reason: error.to_string() }
+}
+
+fn ended(end: Result<NodeEnd, WaitError>) -> Result<(), Error> {
+    match end.map_err(Error::Wait)? {
+        NodeEnd::Stopped | NodeEnd::Removed => Ok(()),
+        failed => Err(Error::ended(failed)),
+    }
+}
+
+impl<S: Service> Clone for Node<S> {
+    fn clone(&self) -> Self {
+        self.with_timeout(self.timeout)
+    }
+}
+
+impl<S: Service> fmt::Debug for Node<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Node").field(self.handle()).finish()
+    }
+}

@@ -1,0 +1,159 @@
+//! Makes the attempts that the [`Queue`] asks for. A caller makes its command's first attempt itself, and the node's
+//! threads deliver results; the thread `oarlock-service` repeats attempts, and ends commands at their deadlines.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use oarlock_raftnode::sessions::Outcome;
+use oarlock_raftnode::{Applied, Bytes, NodeEnd, NodeHandle, ProposeError, Results};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use crate::queue::{Command, Queue};
+use crate::{Call, Error};
+
+/// The pause before an attempt is repeated, and the precision of deadlines.
+const TICK: Duration = Duration::from_millis(20);
+
+type Output<O> = Outcome<Option<O>>;
+
+pub(crate) struct Proposer<O> {
+    pub(crate) handle: NodeHandle<Output<O>>,
+    shared: Arc<Shared<O>>,
+    /// `shared` again, as the node takes it.
+    results: Arc<dyn Results<Output<O>>>,
+}
+
+struct Shared<O> {
+    state: Mutex<State<O>>,
+    has_work: Condvar,
+}
+
+struct State<O> {
+    queue: Queue<O>,
+    /// Whether the thread waits without a timeout, because there is no command.
+    is_idle: bool,
+    end: Option<NodeEnd>,
+}
+
+impl<O: Send + 'static> Proposer<O> {
+    pub(crate) fn start(handle: NodeHandle<Output<O>>) -> io::Result<Arc<Self>> {
+        let state = Mutex::new(State { queue: Queue::new(), is_idle: false, end: None });
+        let shared = Arc::new(Shared { state, has_work: Condvar::new() });
+        let proposer = Arc::new(Self { handle, results: shared.clone(), shared });
+        let running = Arc::clone(&proposer);
+        thread::Builder::new().name("oarlock-service".into()).spawn(move || running.run())?;
+        Ok(proposer)
+    }
+
+    pub(crate) fn propose(&self, data: Bytes, version: u32, deadline: Instant) -> Call<O> {
+        let (resolver, call) = Call::new();
+        let mut state = self.shared.state.lock();
+        if version > state.queue.version() {
+            let reached = MutexGuard::unlocked(&mut state, || self.handle.levels().machine);
+            state.queue.raise_version(reached);
+        }
+        if let Some(end) = &state.end {
+            return Call::failed(Error::ended(end.clone()));
+        }
+        state.queue.push(Command { data, version, deadline, resolver });
+        let was_idle = std::mem::take(&mut state.is_idle);
+        self.attempt(state);
+        if was_idle {
+            self.shared.has_work.notify_one();
+        }
+        call
+    }
+
+    /// Ends all commands, and the thread.
+    pub(crate) fn end(&self, end: NodeEnd) {
+        let mut state = self.shared.state.lock();
+        state.queue.end(&end);
+        state.end = Some(end);
+        self.shared.has_work.notify_one();
+        deliver(state);
+    }
+
+    /// Makes the attempts that are due. The node may deliver a refusal during that, so the lock is released first.
+    fn attempt(&self, mut state: MutexGuard<'_, State<O>>) {
+        let attempts: Vec<_> = std::iter::from_fn(|| state.queue.next_attempt()).collect();
+        deliver(state);
+        if !attempts.is_empty() {
+            let encoded = attempts.into_iter().map(|(number, command)| (number, command.encode()));
+            self.handle.propose_many(encoded, &self.results);
+        }
+    }
+
+    fn run(&self) {
+        let mut next_tick = Instant::now();
+        loop {
+            if Instant::now() >= next_tick {
+                self.tick();
+                next_tick = Instant::now() + TICK;
+            }
+            let mut state = self.shared.state.lock();
+            state.is_idle = state.queue.is_empty();
+            if state.end.is_some() {
+                return;
+            } else if state.is_idle {
+                self.shared.has_work.wait(&mut state);
+            } else if !state.queue.has_attempt() {
+                self.shared.has_work.wait_until(&mut state, next_tick);
+            }
+            self.attempt(state);
+        }
+    }
+
+    fn tick(&self) {
+        if let Some(end) = self.handle.end() {
+            return self.end(end);
+        }
+        let version = self.handle.levels().machine;
+        let mut state = self.shared.state.lock();
+        let late = state.queue.tick(Instant::now(), version);
+        deliver(state);
+        for Command { version, resolver, .. } in late {
+            resolver.resolve(Err(self.lacks_version(version)));
+        }
+    }
+
+    /// Names the members that do not have the version `needed`.
+    pub(crate) fn lacks_version(&self, needed: u32) -> Error {
+        let (status, cluster) = (self.handle.level_status(), self.handle.cluster());
+        let others = status.held_back_by.iter().map(|member| (member.id, member.reads));
+        let lacking =
+            others.chain([(self.handle.id(), Some(status.reads))]).filter_map(|(id, reads)| {
+                let url = cluster.member(id)?.peer_urls.join(",");
+                match reads.map(|reads| reads.machine) {
+                    Some(version) => {
+                        (version < needed).then(|| format!("{url} has version {version}"))
+                    }
+                    None => Some(format!("{url} is not connected")),
+                }
+            });
+        match lacking.collect::<Vec<_>>() {
+            held_back_by if held_back_by.is_empty() => Error::Refused(ProposeError::NoLeader),
+            held_back_by => Error::Version { needed, held_back_by },
+        }
+    }
+}
+
+impl<O: Send> Results<Output<O>> for Shared<O> {
+    fn take(&self, results: Vec<(u64, Result<Applied<Output<O>>, ProposeError>)>) {
+        let mut state = self.state.lock();
+        for (number, result) in results {
+            state.queue.handle(number, result.map(|applied| applied.output));
+        }
+        if state.queue.has_attempt() {
+            self.has_work.notify_one();
+        }
+        deliver(state);
+    }
+}
+
+/// Releases the lock, and then wakes the callers that have results, since they will want it next.
+fn deliver<O>(mut state: MutexGuard<'_, State<O>>) {
+    let results = std::mem::take(&mut state.queue.results);
+    drop(state);
+    results.into_iter().for_each(|(resolver, result)| resolver.resolve(result));
+}

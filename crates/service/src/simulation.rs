@@ -1,0 +1,321 @@
+//! [`simulate`]: a service in a simulated cluster under faults.
+//!
+//! The simulator compares the bytes of snapshots, which differ for equal hash maps. So the members record their states
+//! in one [`History`], which compares them with `==`, and a simulated snapshot only names a record there.
+
+use std::collections::HashMap;
+use std::fmt::{self, Debug};
+use std::io;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use oarlock_raftnode::testing::sim::Simulation;
+use oarlock_raftnode::{
+    ApplyError, Bytes, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
+};
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::{Service, codec};
+
+/// After this time, a clock that counts whole seconds shows another one.
+const CLOCK_STEP: Duration = Duration::from_millis(1100);
+/// Every so many new states are sent through a snapshot, beside those that members restore.
+const RESTORED_EVERY: usize = 8;
+/// How many characters of a value, and how many commands, a report shows.
+const SHOWN: (usize, usize) = (600, 20);
+
+/// What a simulation has found. `Debug` shows the report too, so a test can `unwrap` the result.
+#[derive(Clone, thiserror::Error)]
+#[error("seed {seed}: {report}")]
+#[non_exhaustive]
+pub struct SimulationError {
+    /// The seed that failed. Pass `seed..seed + 1` to repeat it.
+    pub seed: u64,
+    /// What is wrong, with the commands and states that show it.
+    pub report: String,
+}
+
+impl Debug for SimulationError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
+    }
+}
+
+/// Runs the service once for each seed in a simulated cluster, with power cuts, partitions, snapshots and changes of the
+/// members. Clients propose what `command` makes, some hundreds of times in a run. `invariant` sees every state.
+///
+/// Members that have applied the same commands must have equal states and answers, by `==`. That finds an `apply` that
+/// depends on the order of a hash map, a random number, or a clock that counts seconds or less. It also finds a state
+/// that a snapshot changes, and commands or answers that do not decode. A call takes at least a second, for the clock.
+///
+/// ```
+/// # use oarlock_service::{Rng, Service, simulate};
+/// # #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+/// # struct Stock(u32);
+/// # impl Service for Stock {
+/// #     type Command = i32;
+/// #     type Output = bool;
+/// #     fn apply(&mut self, change: i32) -> bool {
+/// #         self.0.checked_add_signed(change).filter(|sum| *sum <= 100).map(|sum| self.0 = sum).is_some()
+/// #     }
+/// # }
+/// let change = |rng: &mut Rng| rng.i32(-30..=30);
+/// simulate(0..3, change, |stock: &Stock| stock.0 <= 100).unwrap();
+/// ```
+///
+/// # Errors
+/// The first finding. A broken invariant or a panic comes with the fewest commands found that cause it.
+pub fn simulate<S>(
+    seeds: Range<u64>,
+    command: impl Fn(&mut Rng) -> S::Command + 'static,
+    invariant: impl Fn(&S) -> bool + Send + Sync + 'static,
+) -> Result<(), SimulationError>
+where
+    S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
+{
+    let (command, invariant) = (Arc::new(command), Arc::new(invariant));
+    let mut first = None;
+    for seed in seeds {
+        let history = Arc::new(Mutex::new(History::new(invariant.clone())));
+        let (shared, noting, command) = (history.clone(), history.clone(), command.clone());
+        let member = move || Member { state: S::default(), record: 0, history: shared.clone() };
+        let entry = move |n: u64| {
+            let command = command(&mut Rng::with_seed(Rng::with_seed(seed).u64(..) ^ n));
+            codec::encode_command::<S>(&command).map_or_else(
+                |error| {
+                    let finding = format!("the command {} is refused: {error}", shown(&command));
+                    noting.lock().finding.get_or_insert(finding);
+                    Bytes::new()
+                },
+                |(data, _)| data,
+            )
+        };
+        let run = Simulation::new(seed, member, entry).run_once();
+        let finding = history.lock().finding.take();
+        if let Some(report) = finding.or(run.err().map(|failure| failure.to_string())) {
+            return Err(SimulationError { seed, report });
+        }
+        first.get_or_insert((seed, history, Instant::now() + CLOCK_STEP));
+    }
+    let Some((seed, history, due)) = first else { return Ok(()) };
+    std::thread::sleep(due.saturating_duration_since(Instant::now()));
+    history.lock().replay().map_err(|report| SimulationError { seed, report })
+}
+
+/// The states of a run, as a tree: a forced restart may drop the last commands.
+struct History<S: Service> {
+    /// The first is the initial state.
+    records: Vec<Record<S>>,
+    /// The record that an entry leads to from another one.
+    next: HashMap<(usize, Bytes), usize>,
+    invariant: Arc<dyn Fn(&S) -> bool + Send + Sync>,
+    finding: Option<String>,
+}
+
+/// What the first member to apply `entry` after the record `parent` has got.
+struct Record<S: Service> {
+    parent: usize,
+    entry: Bytes,
+    state: S,
+    answer: Option<S::Output>,
+}
+
+impl<S> History<S>
+where
+    S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
+{
+    fn new(invariant: Arc<dyn Fn(&S) -> bool + Send + Sync>) -> Self {
+        let initial = Record { parent: 0, entry: Bytes::new(), state: S::default(), answer: None };
+        Self { records: vec![initial], next: HashMap::new(), invariant, finding: None }
+    }
+
+    /// Applies `entry` to a state that is at the record `parent`, and returns the next record.
+    fn step(&mut self, parent: usize, entry: &[u8], state: &mut S) -> Result<usize, String> {
+        let entry = Bytes::copy_from_slice(entry);
+        let answer = self.apply(state, &entry).map_err(|_| self.shrink(parent, &entry))?;
+        let Some(&known) = self.next.get(&(parent, entry.clone())) else {
+            return self.record(Record {
+                parent,
+                entry,
+                state: state.clone(),
+                answer: Some(answer),
+            });
+        };
+        let record = &self.records[known];
+        let (what, one, other) = match &record.answer {
+            _ if !is_same(&record.state, state) => ("states", shown(&record.state), shown(state)),
+            Some(first) if !is_same(first, &answer) => ("answers", shown(first), shown(&answer)),
+            _ => return Ok(known),
+        };
+        Err(format!(
+            "`apply` is not deterministic: {} gives two members different {what}.\n  one:   {one}\n  other: {other}\n\
+             Look for a clock, a random number, the order of a `HashMap` or `HashSet`, or a field that serde skips",
+            shown_command::<S>(&entry)
+        ))
+    }
+
+    fn record(&mut self, record: Record<S>) -> Result<usize, String> {
+        let number = self.records.len();
+        if let Some(answer) = &record.answer {
+            let again = codec::encode_answer(answer).and_then(|it| codec::decode_answer(&it));
+            survives("answer", answer, again)?;
+        }
+        self.next.insert((record.parent, record.entry.clone()), number);
+        self.records.push(record);
+        if number.is_multiple_of(RESTORED_EVERY) {
+            self.restore(number)?;
+        }
+        Ok(number)
+    }
+
+    /// The state of a record, as it comes back from a snapshot.
+    fn restore(&self, record: usize) -> Result<S, String> {
+        let state = &self.records[record].state;
+        let again = codec::encode_state(state, 0).and_then(|bytes| codec::decode_state(&bytes));
+        survives("state", state, again)
+    }
+
+    /// Fails if `apply` panics, or breaks the invariant.
+    fn apply(&self, state: &mut S, entry: &[u8]) -> Result<S::Output, String> {
+        let command = codec::decode_command::<S>(entry).map_err(|error| error.to_string())?;
+        let applied = AssertUnwindSafe(|| (state.apply(command), (self.invariant)(state)));
+        match catch_unwind(applied) {
+            Ok((answer, true)) => Ok(answer),
+            Ok(_) => Err(format!("the invariant does not hold for {}", shown(state))),
+            Err(panic) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or(panic.downcast_ref().copied()).unwrap_or("no message");
+                Err(format!("`apply` or the invariant panics: {text}"))
+            }
+        }
+    }
+
+    /// Reports the failure of `last` after the record `parent`, without the earlier commands that it does not need.
+    fn shrink(&self, parent: usize, last: &Bytes) -> String {
+        let records = std::iter::successors(Some(parent), |at| Some(self.records[*at].parent));
+        let earlier = records.take_while(|at| *at != 0).map(|at| &self.records[at].entry);
+        let mut entries: Vec<_> = [last].into_iter().chain(earlier).collect();
+        entries.reverse();
+        let failure = |entries: &[&Bytes]| {
+            let mut state = S::default();
+            let mut results = entries.iter().map(|entry| self.apply(&mut state, entry)).enumerate();
+            results.find_map(|(at, result)| Some((at + 1, result.err()?)))
+        };
+        let Some((_, mut reason)) = failure(&entries) else {
+            let command = shown_command::<S>(last);
+            return format!("`apply` is not deterministic: {command} fails only sometimes");
+        };
+        let mut span = entries.len().div_ceil(2);
+        while span > 0 {
+            let mut start = 0;
+            while start < entries.len() {
+                let mut fewer = entries.clone();
+                fewer.drain(start..entries.len().min(start + span));
+                match failure(&fewer) {
+                    Some((len, found)) => (entries, reason) = (fewer[..len].to_vec(), found),
+                    None => start += span,
+                }
+            }
+            span /= 2;
+        }
+        let last = &entries[entries.len().saturating_sub(SHOWN.1)..];
+        let lines = last.iter().map(|entry| format!("\n  {}", shown_command::<S>(entry)));
+        let lines: String = lines.collect();
+        format!("{reason}\nafter {} commands, which end with:{lines}", entries.len())
+    }
+
+    /// Applies every command again, at a later time.
+    fn replay(&mut self) -> Result<(), String> {
+        (1..self.records.len()).try_for_each(|number| {
+            let (parent, entry) = (self.records[number].parent, self.records[number].entry.clone());
+            let mut state = if parent == 0 { S::default() } else { self.restore(parent)? };
+            self.step(parent, &entry, &mut state).map(drop)
+        })
+    }
+
+    /// Keeps a finding for the report, and ends the run with it.
+    fn note<T>(&mut self, result: Result<T, String>) -> Result<T, ApplyError> {
+        result.map_err(|finding| self.finding.get_or_insert(finding).clone().into())
+    }
+}
+
+/// The state machine of a simulated member.
+struct Member<S: Service> {
+    state: S,
+    record: usize,
+    history: Arc<Mutex<History<S>>>,
+}
+
+impl<S> StateMachine for Member<S>
+where
+    S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
+{
+    type Output = ();
+
+    fn apply(&mut self, entry: &Committed<'_>) -> Result<(), ApplyError> {
+        let mut history = self.history.lock();
+        let next = history.step(self.record, entry.data, &mut self.state);
+        self.record = history.note(next)?;
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Ok(Box::new(RecordNumber(self.record)))
+    }
+
+    fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
+        self.record = io::read_to_string(content)?.parse()?;
+        let mut history = self.history.lock();
+        let state = history.restore(self.record);
+        self.state = history.note(state)?;
+        Ok(())
+    }
+}
+
+struct RecordNumber(usize);
+
+impl SnapshotView for RecordNumber {
+    fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
+        write!(to, "{}", self.0)
+    }
+}
+
+/// Checks what has come back from encoding and decoding `value`.
+fn survives<T: Debug + PartialEq + Serialize>(
+    what: &str,
+    value: &T,
+    again: Result<T, codec::CodecError>,
+) -> Result<T, String> {
+    let after = match again {
+        Ok(again) if is_same(value, &again) => return Ok(again),
+        Ok(again) => shown(&again),
+        Err(error) => error.to_string(),
+    };
+    Err(format!(
+        "the {what} does not survive serde.\n  before: {}\n  after:  {after}",
+        shown(value)
+    ))
+}
+
+/// A value that holds a NaN is not equal to itself, so its encoding counts.
+#[expect(clippy::eq_op)]
+fn is_same<T: PartialEq + Serialize>(one: &T, other: &T) -> bool {
+    let bytes = |value| codec::encode_answer(value).ok();
+    one == other || (one != one && bytes(one) == bytes(other))
+}
+
+fn shown(value: &impl Debug) -> String {
+    let text = format!("{value:?}");
+    match text.char_indices().nth(SHOWN.0) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text,
+    }
+}
+
+fn shown_command<S: Service<Command: Debug>>(entry: &[u8]) -> String {
+    codec::decode_command::<S>(entry).map_or_else(|error| error.to_string(), |it| shown(&it))
+}

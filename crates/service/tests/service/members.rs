@@ -1,0 +1,192 @@
+//! Founding, joining and leaving, and the mistakes that would give two clusters or a member that votes twice.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use oarlock_service::raftnode::WalOptions;
+use oarlock_service::raftnode::bootstrap::is_initialised;
+use oarlock_service::{Error, Node};
+
+use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, until};
+
+fn holds_member(sites: &Sites, site: usize) -> bool {
+    let log = WalOptions::new(sites.dir(site)).open_or_create().expect("it is closed");
+    is_initialised(&log).expect("it is readable")
+}
+
+/// M10.
+#[test]
+fn only_an_invited_url_joins_and_it_is_a_learner_until_it_has_caught_up() {
+    let sites = Sites::new(2);
+    let a = &sites.found::<Tally>(1)[0];
+    a.propose(1).wait().expect("it is applied");
+    let uninvited = impatient(sites.at::<Tally>(1)).join(&sites.urls).wait();
+    assert!(uninvited.is_err() && a.handle().cluster().members().len() == 1, "M10");
+    fails(uninvited, "was not invited");
+
+    a.invite(&sites.urls[1]).wait().expect("it is invited");
+    a.invite(&sites.urls[1]).wait().expect("again, without an effect");
+    assert_eq!(a.handle().cluster().learners().count(), 1);
+    a.propose(2).wait().expect("the learner does not count");
+    let b = started(sites.at(1).join(&sites.urls));
+    assert_eq!(total(&b), 2);
+    a.handle().until_voter(b.handle().id(), BOUND).wait().expect("it is promoted");
+}
+
+#[test]
+fn with_open_joins_several_join_at_once_also_before_the_founder_runs() {
+    let sites = Sites::new(4);
+    let joins: Vec<_> = (1..4).map(|at| sites.at::<Tally>(at).join(&sites.urls[..1])).collect();
+    let founder = Node::<Tally>::at(sites.dir(0), &sites.urls[0]).open_joins();
+    let a = started(founder.found(&sites.urls[..1]));
+    let others: Vec<_> = joins.into_iter().map(started).collect();
+    until("four voters", || (a.handle().cluster().voters().count() == 4).then_some(()));
+    assert_eq!(others[2].propose(1).wait().ok(), Some(1));
+}
+
+/// M10.
+#[test]
+fn a_join_that_fails_founds_nothing_and_adds_nobody() {
+    let sites = Sites::new(2);
+    let join = |members: &[String]| impatient(sites.at::<Tally>(1)).join(members).wait();
+    fails(join(&sites.urls), "no member of the cluster answers");
+    fails(join(&sites.urls[1..]), "the URL of another member");
+    assert!(!holds_member(&sites, 1));
+
+    let a = started(sites.at::<Tally>(0).open_joins().found(&sites.urls[..1]));
+    let taken = TcpListener::bind(&sites.urls[1]["http://".len()..]).expect("it is free");
+    fails(join(&sites.urls), "in use");
+    drop(taken);
+    assert_eq!((total(&a), a.handle().cluster().members().len()), (0, 1));
+    assert!(!holds_member(&sites, 1));
+}
+
+#[test]
+fn mistakes_in_urls_and_directories_are_named() {
+    let sites = Sites::new(2);
+    let found = |url: &str, all: &[&str]| Node::<Tally>::at(sites.dir(0), url).found(all).wait();
+    let (own, other) = (sites.urls[0].as_str(), sites.urls[1].as_str());
+    fails(found("127.0.0.1:7001", &[own]), r#""127.0.0.1:7001" must be http://HOST:PORT"#);
+    fails(found(own, &[own, "http://b:1/"]), "nothing after the port");
+    fails(found(own, &[own, "https://b:1"]), "unless `tls` gives");
+    fails(found(own, &[other]), "is not among the founders");
+    fails(found(own, &[own, own]), "occurs twice");
+    fails(found(own, &[]), "has no members");
+    assert!(!holds_member(&sites, 0));
+
+    let a = &sites.found::<Tally>(1)[0];
+    fails(found(other, &[other]), "cannot open the data directory");
+    fails(a.invite("b:1").wait(), "must be http://HOST:PORT");
+    fails(a.remove(other).wait(), "no member has the URL");
+    fails(a.leave().wait(), "is the last voter");
+}
+
+/// A founder that has lost its directory, and the two members that have joined it.
+fn wiped_founder(sites: &Sites) -> [Node<Tally>; 2] {
+    let a = sites.found::<Tally>(1).remove(0);
+    let others = [1, 2].map(|site| sites.grow(&a, site));
+    a.propose(1).wait().expect("it is applied");
+    let knows = |node: &Node<Tally>| node.handle().cluster().members().all(|it| it.is_started());
+    until("all are known", || others.iter().all(knows).then_some(()));
+    drop(a);
+    sites.wipe(0);
+    others
+}
+
+/// M9.
+#[test]
+fn a_wiped_founder_of_a_grown_cluster_is_refused_and_comes_back_by_a_join() {
+    let sites = Sites::new(3);
+    let [b, _c] = &wiped_founder(&sites);
+    // The call ends as soon as a member dials, so the long delay only guards against a slow machine.
+    let listening = sites.at::<Tally>(0).raftnode(|node| node.founding_delay(BOUND / 6));
+    let founded = listening.found(&sites.urls[..1]).wait();
+    assert!(founded.is_err() && !holds_member(&sites, 0), "M9");
+    fails(founded, "a running cluster has a member at");
+    fails(sites.at::<Tally>(0).join(&sites.urls).wait(), "a running cluster has a member at");
+
+    b.remove(&sites.urls[0]).wait().expect("two of three run");
+    b.invite(&sites.urls[0]).wait().expect("the URL is free");
+    assert_eq!(total(&started(sites.at(0).join(&sites.urls))), 1);
+}
+
+/// M9.
+#[test]
+fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
+    let sites = Sites::new(3);
+    let others = wiped_founder(&sites);
+    let a = until("a start between two dials", || {
+        sites.at::<Tally>(0).found(&sites.urls[..1]).wait().ok()
+    });
+    let end = a.handle().until_end().wait_timeout(BOUND / 6);
+    assert!(end.is_ok(), "M9: it goes on as a cluster of its own");
+    fails(a.until_end().wait(), "its data is gone");
+    assert_eq!(total(&others[0]), 1);
+}
+
+/// M1.
+#[test]
+fn one_of_several_founders_is_refused_after_it_was_wiped() {
+    let sites = Sites::new(3);
+    let mut nodes = sites.found::<Tally>(3);
+    let asked = sites.urls[1..2].to_vec();
+    until("its directory is known", || {
+        let known = oarlock_service::raftnode::bootstrap::ask_members(&[asked.clone()], BOUND);
+        known[0].as_ref()?.birth(nodes[0].handle().id())
+    });
+    drop(nodes.remove(0));
+    sites.wipe(0);
+    fails(sites.at::<Tally>(0).found(&sites.urls).wait(), "invite it again, and let it join");
+}
+
+#[test]
+fn a_leader_leaves_and_its_url_joins_again_at_once() {
+    let sites = Sites::new(3);
+    let mut nodes = sites.found::<Tally>(3);
+    let site = leader(&nodes);
+    let leaving = nodes.remove(site);
+    leaving.propose(1).wait().expect("it is applied");
+    leaving.leave().wait().expect("it hands over");
+    fails(leaving.propose(2).wait(), "the member has ended");
+    assert_eq!((total(&nodes[0]), nodes[0].handle().cluster().members().len()), (1, 2));
+
+    sites.wipe(site);
+    for _ in 0..2 {
+        nodes[0].invite(&sites.urls[site]).wait().expect("under a new id");
+        nodes[1].remove(&sites.urls[site]).wait().expect("the invitation is withdrawn");
+    }
+    nodes[0].invite(&sites.urls[site]).wait().expect("under a new id");
+    assert_eq!(total(&started(sites.at(site).join(&sites.urls))), 1);
+}
+
+#[test]
+fn a_removal_that_would_stop_the_cluster_is_refused() {
+    let sites = Sites::new(3);
+    let mut nodes = sites.found::<Tally>(3);
+    let down = nodes.pop().expect("three");
+    down.stop().wait().expect("it stops");
+    let is_up = |link: &_| {
+        matches!(link, oarlock_service::raftnode::LinkStatus { connected_ms: Some(_), .. })
+    };
+    until("it is missed", || {
+        (nodes[0].handle().status().links.iter().filter(|it| is_up(it)).count() == 1).then_some(())
+    });
+    let refused = nodes[0].remove(&sites.urls[1]).wait();
+    assert!(matches!(refused, Err(Error::Majority(_))), "{refused:?}");
+    nodes[0].remove(&sites.urls[2]).wait().expect("the member that is down");
+}
+
+#[test]
+fn an_invitation_names_the_founder_that_it_waits_for() {
+    let sites = Sites::new(4);
+    let brief = |at| sites.at(at).config(|config| config.request_timeout(Duration::from_secs(1)));
+    let nodes: Vec<Node<Tally>> =
+        (0..2).map(|at| started(brief(at).found(&sites.urls[..3]))).collect();
+    nodes[0].propose(1).wait().expect("two of three are a majority");
+    fails(
+        nodes[0].invite(&sites.urls[3]).wait(),
+        &format!("never been connected: {}", sites.urls[2]),
+    );
+    nodes[0].remove(&sites.urls[2]).wait().expect("it is down");
+    until("the invitation", || nodes[0].invite(&sites.urls[3]).wait().ok());
+}

@@ -1,0 +1,90 @@
+//! Snapshots neither hold up commands, nor replace the log with what cannot be read.
+
+use std::sync::RwLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use oarlock_service::Service;
+use oarlock_service::raftnode::WaitError;
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::support::{BOUND, Sites, Tally, fails, started, total, until};
+
+/// Encoding a [`Slow`] waits while a test holds this lock.
+static GATE: RwLock<()> = RwLock::new(());
+static IS_ENCODING: AtomicBool = AtomicBool::new(false);
+
+#[derive(Clone, Default, Deserialize)]
+struct Slow(u64);
+
+impl Serialize for Slow {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        IS_ENCODING.store(true, Ordering::Relaxed);
+        let _open = GATE.read();
+        to.serialize_u64(self.0)
+    }
+}
+
+impl Service for Slow {
+    type Command = ();
+    type Output = u64;
+    fn apply(&mut self, (): ()) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[test]
+fn commands_go_on_while_a_snapshot_is_encoded() {
+    let sites = Sites::new(1);
+    let node = sites.found::<Slow>(1).remove(0);
+    node.propose(()).wait().expect("it is applied");
+    let closed = GATE.write();
+    let snapshot = node.handle().snapshot_now(BOUND);
+    until("the encoding", || IS_ENCODING.load(Ordering::Relaxed).then_some(()));
+    assert_eq!(node.propose(()).wait().ok(), Some(2));
+    drop(closed);
+    snapshot.wait().expect("it is written");
+    drop(node);
+    assert_eq!(sites.found::<Slow>(1)[0].read(|slow| slow.0).wait().ok(), Some(2));
+}
+
+/// serde leaves the empty list out, and then misses it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Unreadable {
+    sum: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    list: Vec<u8>,
+}
+
+impl Service for Unreadable {
+    type Command = u64;
+    type Output = ();
+    fn apply(&mut self, step: u64) {
+        self.sum += step;
+    }
+}
+
+/// V4.
+#[test]
+fn a_state_that_does_not_decode_gets_no_snapshot_and_keeps_its_log() {
+    let sites = Sites::new(1);
+    let node = sites.found::<Unreadable>(1).remove(0);
+    node.propose(7).wait().expect("it is applied");
+    assert_eq!(node.handle().snapshot_now(BOUND).wait(), Err(WaitError::SnapshotFailed), "V4");
+    fails(node.backup(sites.root.path().join("backup")).wait(), "missing field `list`");
+    drop(node);
+    assert_eq!(sites.found::<Unreadable>(1)[0].read(|state| state.sum).wait().ok(), Some(7));
+}
+
+#[test]
+fn a_joiner_gets_the_state_by_a_snapshot() {
+    let sites = Sites::new(2);
+    let a = sites.found::<Tally>(1).remove(0);
+    let calls: Vec<_> = (0..100).map(|number| a.propose(number)).collect();
+    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    a.handle().compact_log(a.handle().vitals().commit, BOUND).wait().expect("it is compacted");
+    a.invite(&sites.urls[1]).wait().expect("it is invited");
+    let b = started(sites.at(1).join(&sites.urls));
+    assert_eq!(total(&b), 100);
+    assert_eq!(b.propose(0).wait().ok(), Some(101));
+}
