@@ -27,6 +27,9 @@
 //! }
 //! ```
 //!
+//! When and through which member to repeat is the client's choice, so no call here does it. `oarlock-service` repeats
+//! through its own member until a deadline.
+//!
 //! Plain proposals still work, also with `propose_in_term`; their output is [`Outcome::Applied`]. `examples/counter.rs`
 //! is a whole program.
 //!
