@@ -1,4 +1,7 @@
-//! Checks that published documentation names no contract by its number alone, which leads nowhere on docs.rs.
+//! Checks that published documentation reads right on docs.rs and crates.io. It names no contract by its number alone,
+//! which leads nowhere there, and its Markdown has nothing that works only in rustdoc or in the checkout.
+
+mod markdown;
 
 use super::Report;
 use super::source::{self, Item, Support};
@@ -8,11 +11,16 @@ use std::path::Path;
 /// The letters with which the numbers of `docs/contracts.md` begin.
 const LETTERS: &str = "BCDEKLMOSTW";
 
+/// The pages outside the crates from which a new user copies code.
+const PAGES: [&str; 2] = ["README.md", "docs/guide.md"];
+
 pub(super) fn published(root: &Path) -> Report {
     let mut report = Report::default();
     for krate in source::crates(root, Support::Read, &mut report) {
         let readme = Path::new("crates").join(&krate.name).join("README.md");
         let text = read(root, &readme).unwrap_or_default(); // the check `files` misses it
+        report.faults.extend(markdown::faults(&readme, &text));
+        report.faults.extend(markdown::package_faults(root, &readme, &text));
         let mut lines: Vec<_> =
             text.lines().zip(1..).map(|(text, line)| (&readme, line, text)).collect();
         for module in &krate.modules {
@@ -35,6 +43,10 @@ pub(super) fn published(root: &Path) -> Report {
                     .fault(format!("{}:{line}: say the rule in place of {number}", file.display()));
             }
         }
+    }
+    for page in PAGES.map(Path::new) {
+        let text = report.check(read(root, page)).unwrap_or_default();
+        report.faults.extend(markdown::faults(page, &text));
     }
     report
 }
@@ -78,6 +90,8 @@ mod tests {
                    /// O99\n#[doc(hidden)] pub struct C;\n/// O99\nenum D {\n/// O99\nD }\n// O99\n";
         let private = "//! O99\npub trait T {\n/// W7\nfn f(); }";
         let planted = Fixture::empty("published")
+            .with("README.md", "")
+            .with("docs/guide.md", "")
             .with_crate("a", &[("lib.rs", lib), ("private.rs", private), ("public.rs", "//! K8")])
             .with(
                 "crates/a/README.md",
@@ -87,5 +101,22 @@ mod tests {
         assert_eq!(faults[0], "crates/a/README.md:1: say the rule in place of M9");
         let numbers: Vec<_> = faults.iter().filter_map(|fault| fault.rsplit(' ').next()).collect();
         assert_eq!(numbers, ["M9", "W7", "K8", "O1", "O2", "O3", "O4", "O5", "O6"]);
+    }
+
+    #[test]
+    fn every_readme_and_the_guide_are_read_as_plain_markdown() {
+        let code = "```rust\n# let hidden = 1;\n```\n";
+        let planted = Fixture::empty("published-markdown")
+            .with("README.md", "PATH/TO\n[guide](docs/guide.md)")
+            .with("docs/guide.md", code)
+            .with_crate("a", &[("lib.rs", "#![doc = include_str!(\"../README.md\")]")])
+            .with("crates/a/README.md", code)
+            .with_crate("b", &[("lib.rs", "")])
+            .with("crates/b/README.md", "[in](src/lib.rs#top) [out](../a)\n```rust\n```\n");
+        let faults = published(planted.root()).faults;
+        let places: Vec<_> = faults.iter().filter_map(|fault| fault.split(": ").next()).collect();
+        let (a, b) = ("crates/a/README.md", "crates/b/README.md");
+        let expected = format!("{a}:2 {b}:1 {b}:2 README.md:1 docs/guide.md:2");
+        assert_eq!(places.join(" "), expected, "{faults:#?}");
     }
 }
