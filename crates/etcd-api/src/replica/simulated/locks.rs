@@ -324,6 +324,12 @@ fn simulation(case: Case, counts: Rc<Counts>) -> Simulation<KvMachine> {
         .services(move |seed| Locks::new(seed, Rc::clone(&counts)))
 }
 
+/// Simulated runs that failed once, each with what it found.
+const FAILED_ONCE: &[(&str, &str)] = &[(
+    "--seed 7 --members 3 --faults slow-disk,jump --without 2,4 --time 30",
+    "a leader that lagged ended a lease whose id had been granted again",
+)];
+
 /// `CASE` repeats a failure, `OARLOCK_SEEDS` says how many seeds to run.
 #[test]
 #[expect(clippy::print_stdout, reason = "it shows a failure that is repeated")]
@@ -336,9 +342,7 @@ fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
         result.unwrap_or_else(|failure| panic!("{failure}"));
         return;
     }
-    let failed = include_str!("locks-failures.txt").lines().filter(|line| !line.starts_with('#'));
-    for line in failed {
-        let (case, what) = line.split_once(": ").expect("a case, and what it found");
+    for (case, what) in FAILED_ONCE {
         let simulation = simulation(case.parse().expect("a case"), Rc::clone(&counts));
         simulation.run().unwrap_or_else(|failure| panic!("{what}, again: {failure}"));
     }
