@@ -11,13 +11,16 @@ use oarlock_logstore::testing::Check;
 mod own_data;
 
 /// How the suite makes a state machine and looks at its state.
+///
+/// Several machines live at a time, because the suite compares them. Give each its own data, such as a new temporary
+/// directory, and let the machine carry the path, so that [`reopen`](Self::reopen) and [`crash`](Self::crash) find it.
 pub trait MachineFixture {
     /// The machine under test.
     type Machine: StateMachine;
     /// A comparable view of its state; everything that matters should show in it.
     type State: PartialEq + fmt::Debug;
 
-    /// A machine with nothing applied.
+    /// A machine with nothing applied, which shares no data with those created before. They may still be in use.
     fn create(&mut self) -> Self::Machine;
 
     /// The `n`-th command of an endless sequence, from 0. They should differ, with every kind among the first fifty.
@@ -52,6 +55,8 @@ pub fn state_machine<F: MachineFixture>(fixture: &mut F) {
 #[must_use]
 pub fn state_machine_checks<F: MachineFixture>() -> Vec<Check<F>> {
     vec![
+        // First, because the other checks would blame the machine for this fault.
+        Check::new("the fixture's machines share no data", own_data::machines_share_no_data),
         Check::new("the same commands lead to the same state", same_commands_same_state),
         Check::new(
             "a command without output does the same",

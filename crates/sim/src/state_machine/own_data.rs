@@ -25,6 +25,35 @@ fn assert_consistent<F: MachineFixture>(fixture: &mut F, machine: &F::Machine, f
     assert_eq!(fixture.state(machine), fixture.state(&expected), "the stored index is {stored}");
 }
 
+/// Compares a machine only with itself, before and after another one has worked, so that its own faults do not show.
+pub(super) fn machines_share_no_data<F: MachineFixture>(fixture: &mut F) {
+    let flushed_after = |fixture: &mut F, commands| {
+        let mut machine = after(fixture, commands);
+        if machine.keeps_own_data() {
+            flush(&mut machine, at(commands).index);
+        }
+        machine
+    };
+    let keep_running = |_: &mut F, machine| Some(machine);
+    for restart in [keep_running, F::reopen, F::crash] {
+        let machine = flushed_after(fixture, FEW);
+        let keeps_own_data = machine.keeps_own_data();
+        let Some(machine) = restart(fixture, machine) else { continue };
+        let before = (machine.applied_index(), fixture.state(&machine));
+        let _other = flushed_after(fixture, SOME);
+        let Some(machine) = restart(fixture, machine) else { continue };
+        assert_eq!(
+            (machine.applied_index(), fixture.state(&machine)),
+            before,
+            "the fixture is at fault: a machine changed when another one was created and used. Several live at a \
+             time, so `create` must give each its own data, and `reopen` and `crash` must open that of their argument"
+        );
+        if !keeps_own_data {
+            return;
+        }
+    }
+}
+
 pub(super) fn a_flush_stores_its_index<F: MachineFixture>(fixture: &mut F) {
     for commands in [0, FEW] {
         let Some(mut machine) = with_own_data(fixture, commands) else { return };

@@ -1,5 +1,6 @@
 //! State machines with their own data that neglect one duty each.
 
+use std::cell::Cell;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
@@ -18,9 +19,11 @@ enum Bug {
     CommitsWithoutIndex,
     RestoresTheIndexOfTheContent,
     RestoresInTwoCommits,
+    FixtureHasOneFile,
 }
 
-const BUGS: [(&str, Bug); 6] = [
+const BUGS: [(&str, Bug); 7] = [
+    ("the fixture's machines share no data", Bug::FixtureHasOneFile),
     ("a flush stores its index", Bug::FlushIgnoresItsIndex),
     ("flushed data survives a crash", Bug::NeverSyncs),
     ("flushed data survives a crash", Bug::SyncsOnlyForANewIndex),
@@ -38,6 +41,11 @@ pub(crate) fn covers<F>(check: &Check<F>) -> bool {
 struct Data {
     sum: u64,
     index: u64,
+}
+
+thread_local! {
+    /// The data that any machine has flushed last.
+    static ONE_FILE: Cell<Data> = Cell::default();
 }
 
 #[derive(Default)]
@@ -93,6 +101,7 @@ impl StateMachine for Database {
         if self.bug != Some(Bug::NeverSyncs) {
             self.synced = self.committed;
         }
+        ONE_FILE.set(self.committed);
         Ok(())
     }
 }
@@ -122,7 +131,8 @@ impl MachineFixture for Fixture {
     }
 
     fn reopen(&mut self, machine: Database) -> Option<Database> {
-        Some(machine)
+        let shares = self.0 == Some(Bug::FixtureHasOneFile);
+        Some(if shares { Database { committed: ONE_FILE.get(), ..machine } } else { machine })
     }
 
     fn crash(&mut self, machine: Database) -> Option<Database> {
@@ -140,4 +150,17 @@ fn each_check_of_own_data_catches_a_neglected_duty() {
     let mut checks = state_machine_checks();
     checks.retain(covers);
     each_check_catches_its_bug(&checks, &BUGS, Fixture);
+}
+
+#[test]
+#[should_panic(expected = "the fixture is at fault")]
+fn a_fixture_with_one_file_for_all_machines_is_blamed() {
+    state_machine(&mut Fixture(Some(Bug::FixtureHasOneFile)));
+}
+
+#[test]
+fn the_fixture_is_not_blamed_for_a_fault_of_the_machine() {
+    for (_, bug) in &BUGS[1..] {
+        state_machine_checks()[0].run(&mut Fixture(Some(*bug)));
+    }
 }
