@@ -335,6 +335,10 @@ impl Config {
     /// library does not prevent a rollback unasked. Set [`Levels::ALL`] on every member for `add_voter`, `demote` and
     /// changes with a condition, and if the cluster was [founded](oarlock_membership::Cluster::founded_at) at a higher
     /// level.
+    ///
+    /// Without a cap, a joiner starts at the levels of the cluster in [`Boot::Join`](crate::bootstrap::Boot::Join). If
+    /// it is restarted before its log has reached them, it needs [`Levels::ALL`]. A member that reads less than the
+    /// cluster's levels is refused: both sides log a warning, and [`Status::links`](crate::Status::links) has it.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.0.max_levels = Some(levels);
         self

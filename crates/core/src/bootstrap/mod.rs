@@ -158,6 +158,8 @@ pub struct Recovered {
     pub(crate) changes: ConfChangeIndex,
     /// The entries after the snapshot that raise the levels, and the levels at the snapshot.
     pub(crate) rises: Rises,
+    /// The levels of the cluster that this boot has joined; zero after any other boot.
+    pub(crate) joined_levels: Levels,
     /// Whether the snapshot is a head without content.
     pub(crate) is_bare: bool,
     /// The limit of learners that the log is kept with; `None` if its metadata has none yet.

@@ -80,8 +80,9 @@ pub(super) fn join(
     let record = with_max_learners(&metadata.encode(), kept_max_learners);
     write(id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
     log::info!(target: LOG_TARGET, "member {id:x} joins cluster {:x}", cluster.id());
+    let joined_levels = cluster.levels();
     let cluster = Cluster::new(cluster.id()).with_max_learners(cluster.max_learners());
-    Ok(Recovered { cluster, kept_max_learners, ..fresh(metadata) })
+    Ok(Recovered { cluster, joined_levels, kept_max_learners, ..fresh(metadata) })
 }
 
 /// Continues from the log, in a new incarnation.
@@ -185,6 +186,7 @@ pub(super) fn recover(
         head,
         changes,
         rises,
+        joined_levels: Levels::ZERO,
         is_bare,
         seal: None,
     })
@@ -291,6 +293,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         rescued: None,
         changes: ConfChangeIndex::none_through(0),
         rises: Rises::default(),
+        joined_levels: Levels::ZERO,
         is_bare: false,
         kept_max_learners: None,
         seal: None,

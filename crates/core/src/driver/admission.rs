@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use oarlock_membership::{Cluster, Levels};
 use oarlock_transport::{PeerInfo, Refusal};
-use oarlock_wire::levels::{self, Gate, Readable, Rises};
+use oarlock_wire::levels::{self, Gate, Readable};
 use oarlock_wire::{Abilities, Hello, WireError};
 
 use super::hello_extension::HelloExtension;
+use crate::bootstrap::Recovered;
 use crate::core::{Acknowledged, Core};
 use crate::{Config, Role, StartError, Vitals};
 
@@ -23,7 +24,12 @@ pub const fn supported_levels(machine_level: u32) -> Levels {
 ///
 /// # Errors
 /// [`StartError::Level`]: this program cannot read the log.
-pub fn level_gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate, StartError> {
+pub fn level_gate(
+    reads: Levels,
+    config: &Config,
+    recovered: &Recovered,
+) -> Result<Gate, StartError> {
+    let rises = recovered.rises();
     let needed = rises.in_log();
     if !reads.covers(needed) {
         return Err(StartError::Level { needed, reads }); // L4
@@ -32,7 +38,8 @@ pub fn level_gate(reads: Levels, config: &Config, rises: &Rises) -> Result<Gate,
         Some(cap) => cap,
         None if config.max_learners.is_some() => Levels::ALL,
         None if reads.machine > 0 || !config.comparison_interval.is_zero() => Levels::ALL,
-        None => Levels::ZERO,
+        // The default keeps a rollback possible, but a joined cluster cannot go back below its levels.
+        None => recovered.joined_levels,
     };
     Ok(Gate::new(reads.lower(cap).higher(needed), rises.clone()))
 }

@@ -341,7 +341,7 @@ impl NodeBuilder {
         let gate = admission::level_gate(
             admission::supported_levels(machine_level),
             &allowed,
-            recovered.rises(),
+            &recovered,
         )?;
         // With the term, vote or incarnation of an earlier start, the node would vote twice, and give old answers to
         // new proposals.

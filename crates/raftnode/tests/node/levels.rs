@@ -369,3 +369,35 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
     drop(queue);
     let _ = node.shutdown();
 }
+
+/// Starts a founder that allows all levels, and a joiner with this configuration that it has added as a future voter.
+fn joined_with(joiner_config: Config, network: &MemNetwork) -> (Member, Member) {
+    let cluster = founders(&["a"]);
+    let id = cluster.members().next().expect("one").id;
+    let (mut founder, mut joiner) = (Member::new(), Member::new());
+    let all = config().max_levels(Levels::ALL);
+    founder.start(0, all, &Boot::New { id, cluster }, network).expect("it starts");
+    let member = oarlock_raftnode::membership::Member::joining(["http://127.0.0.1:99"], 1);
+    let id = member.id;
+    let cluster = Cluster::clone(&founder.node().add_voter(member).wait().expect("added"));
+    assert_ne!(cluster.levels(), Levels::ZERO);
+    joiner.start(0, joiner_config, &Boot::Join { id, cluster }, network).expect("it starts");
+    (founder, joiner)
+}
+
+#[test]
+fn a_joiner_without_a_cap_starts_at_the_levels_of_its_cluster() {
+    let (founder, joiner) = joined_with(config(), &MemNetwork::new(1));
+    joiner.node().until_voter(joiner.node().id(), PATIENCE).wait().expect("it becomes a voter");
+    assert_eq!(joiner.node().level_status().reads, founder.node().levels());
+}
+
+#[test]
+fn a_joiner_that_is_capped_below_its_cluster_is_refused_with_advice_on_both_sides() {
+    let (founder, joiner) = joined_with(config().max_levels(Levels::ZERO), &MemNetwork::new(1));
+    for member in [&founder, &joiner] {
+        let links = || member.node().status().links.into_iter();
+        let refused = wait_for("a refusal", || links().find_map(|link| link.refused));
+        assert!(refused.reason.contains("Config::max_levels"), "{refused:?}");
+    }
+}

@@ -101,7 +101,7 @@ impl<P: Process> Node<P> {
         cx: &mut Context<'_, P>,
     ) -> Result<Self, Error> {
         let Options { mut store, snapshots, machine, process, config, data_index, .. } = options;
-        let gate = admission::level_gate(options.reads, &config, recovered.rises())?;
+        let gate = admission::level_gate(options.reads, &config, recovered)?;
         if let Some(applied) = data_index {
             recovered.check_applied(applied)?;
         }

@@ -21,7 +21,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// The cluster records the wish with the member, and promotes the member when it has caught up, whichever member
     /// leads by then, and also after restarts. A member that never starts never counts for the majority. It does count
     /// for [`Config::max_learners`](crate::Config::max_learners) until it is promoted or removed, so before you add the
-    /// next member, call [`until_voter`](Self::until_voter).
+    /// next member, call [`until_voter`](Self::until_voter). If the member never becomes a voter,
+    /// [`Status::links`](crate::Status::links) says whether it is connected, or why it is refused.
     ///
     /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
     /// [`Levels::ALL`](crate::Levels::ALL).
@@ -59,6 +60,12 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// never started, and this method does not check that. To make etcd's checks, first call
     /// [`Cluster::ready_to_promote`], [`ready_to_remove`](Cluster::ready_to_remove) and
     /// [`ready_to_add_voter`](Cluster::ready_to_add_voter).
+    ///
+    /// Raft allows one change at a time, so wait for each before you request the next, or make them as one with
+    /// [`change_members_jointly`](Self::change_members_jointly). While an earlier change is uncommitted, which may last
+    /// for ever, the next is refused with [`ConfChangePending`](crate::ProposeError::ConfChangePending); it has no
+    /// effect, so repeat it later. Changes wait at the leader, up to 64, only while the earlier one is committed and
+    /// not yet applied, or during a change of the leader or the levels.
     #[doc(alias("conf_change", "propose_conf_change", "ConfChange"))]
     pub fn change_members(&self, change: Change) -> Pending<Arc<Cluster>, ChangeMembersError> {
         self.request_change(ChangeEntry::new(change))
