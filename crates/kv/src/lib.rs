@@ -2,7 +2,7 @@
 //!
 //! A [`Store`] is a value. The same commands in the same order give the same state, the same answers and the same
 //! refusals everywhere, so it can stand behind any replicated log, or behind none. Requests and answers are etcd's
-//! messages ([`pb`]).
+//! messages ([`pb`]); [`txn`] builds the transactions.
 //!
 //! ```
 //! use oarlock_kv::{Answer, Store, pb::{PutRequest, RangeRequest, command::Op}};
@@ -61,6 +61,8 @@ pub use store::{
 
 mod table;
 pub use table::{Size, pages::PAGE_BYTES};
+
+pub mod txn;
 
 pub mod watch;
 

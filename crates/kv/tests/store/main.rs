@@ -11,6 +11,7 @@ mod random;
 mod replies;
 mod rules;
 mod shared;
+mod txn;
 mod watches;
 
 /// How many seeds a costly test tries: `long` with `OARLOCK_LONG` (`cargo xtask prove long`), or else a third.
