@@ -2,7 +2,16 @@
 //!
 //! The code is generated from this crate's `proto` folder and checked in, so a build needs neither `protoc` nor the
 //! generator. The messages of the key-value data are those of `oarlock-kv`.
+//!
+//! Each client has a `connect`. For timeouts or other options, give its `new` a channel of the re-exported [`tonic`].
 #![forbid(unsafe_code)]
+
+pub use tonic;
+
+/// The README's example, compiled.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
 
 #[allow(
     clippy::all,

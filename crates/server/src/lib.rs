@@ -18,9 +18,9 @@ use oarlock_etcd_config::{CliError, Config, SnapshotTool, Tool, WalTool, member_
 
 use exit::{Failure, Kind};
 
-/// The messages, clients and service traits of etcd's v3 API, from `oarlock-etcd-proto`.
+/// The messages, clients and service traits of etcd's v3 API, from `oarlock-etcd-proto`, and the `tonic` that they use.
 pub mod pb {
-    pub use oarlock_etcd_proto::{etcdserverpb, mvccpb, oarlockpb, v3electionpb, v3lockpb};
+    pub use oarlock_etcd_proto::{etcdserverpb, mvccpb, oarlockpb, tonic, v3electionpb, v3lockpb};
 }
 
 /// Runs the program: parses the command line and the environment, and then serves, or runs a subcommand.
