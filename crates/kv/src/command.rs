@@ -15,7 +15,7 @@ mod depth;
 
 /// Why an entry is no command that this version knows. The store's owner has to stop: skipping the entry would make
 /// this copy differ from the others.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
     /// The entry cannot be decoded: the log is damaged, or belongs to another program.
@@ -25,6 +25,8 @@ pub enum CommandError {
     #[error("the entry holds a command of a kind that this version does not know")]
     UnknownKind,
 }
+
+crate::chain::debug_as_message!(CommandError);
 
 /// Encodes `op`. For a transaction, the only kind that nests, it checks that [`decode`] can read the entry. An
 /// unreadable entry in the log would end every member, and again at each start.

@@ -26,6 +26,8 @@
 
 pub mod backup;
 
+mod chain;
+
 pub mod command;
 pub use command::check::{check_delete_range, check_put, check_range, check_txn};
 

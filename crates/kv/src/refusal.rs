@@ -3,7 +3,7 @@
 /// Why a request was refused. It changed nothing, and every copy of the store refuses it alike.
 ///
 /// The texts are those of etcd's `rpctypes`, which clients compare.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
     /// The request has no key: give one.
@@ -64,3 +64,5 @@ pub enum Refusal {
     )]
     TooCostly,
 }
+
+crate::chain::debug_as_message!(Refusal);

@@ -50,7 +50,7 @@ pub(crate) struct SharedStore {
 type Watcher = Box<dyn Fn(&Store) + Send + Sync>;
 
 /// Why a read that takes several pieces was not completed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// The request cannot be answered.
@@ -64,6 +64,8 @@ pub enum ReadError {
     #[error("oarlock: a snapshot has replaced the state that was being read: read again")]
     Replaced,
 }
+
+crate::chain::debug_as_message!(ReadError);
 
 impl Shared {
     /// Shares `store`. `allowance` is how many bytes of compacted history may be kept for a reader that is not done.

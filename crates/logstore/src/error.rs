@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::SnapshotId;
 
 /// Why a log could not be read or written.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
     /// The entry was compacted away. Use a snapshot instead.
@@ -82,8 +82,10 @@ pub enum LogError {
     Other(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
+crate::debug_as_message!(LogError);
+
 /// Why a snapshot could not be read or written.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// There is no such snapshot.
@@ -116,6 +118,8 @@ pub enum SnapshotError {
     #[error("snapshot store: {0}")]
     Other(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
+
+crate::debug_as_message!(SnapshotError);
 
 impl SnapshotError {
     /// Wraps an error of the operating system during the operation `op`.

@@ -16,6 +16,9 @@ pub use store::{
     SnapshotStore,
 };
 
+#[doc(hidden)]
+pub mod chain;
+
 mod error;
 pub use error::{HeaderError, LogError, SnapshotError};
 

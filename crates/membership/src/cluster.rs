@@ -60,14 +60,18 @@ pub struct Cluster {
 ///
 /// The checks are made in etcd's order (`ValidateConfigurationChange` in
 /// `server/etcdserver/api/membership/cluster.go`), so that clients get the same error.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
     /// The change names id 0, which no member can have.
     #[error("0 is nobody's id")]
     ZeroId,
     /// The id was removed for good. To return, the node needs an empty data directory and a new id.
-    #[error("member {id:x} was removed from the cluster for good")]
+    /// [`Member::joining`] derives a new id from a later time.
+    #[error(
+        "member {id:x} was removed from the cluster for good: to bring it back, add it under a new id \
+         (Member::joining with a later time), with an empty data directory"
+    )]
     Removed {
         /// The removed id that the change names.
         id: u64,
@@ -135,6 +139,8 @@ pub enum ChangeError {
         bytes: usize,
     },
 }
+
+crate::chain::debug_as_message!(ChangeError);
 
 /// What a change did.
 #[derive(Clone, Debug, PartialEq, Eq)]

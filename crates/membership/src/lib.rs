@@ -37,6 +37,8 @@
 
 pub mod record;
 
+mod chain;
+
 mod id;
 pub use id::{ProposalId, cluster_id, member_id, rescued_cluster_id};
 

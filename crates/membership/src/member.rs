@@ -78,8 +78,22 @@ impl Member {
         }
     }
 
-    /// A member that is added to a running cluster at `unix_seconds`, which is part of its id. It has no name, because
-    /// it publishes that itself after its first start.
+    /// A member that is added to a running cluster at `unix_seconds`. It has no name, because it publishes that itself
+    /// after its first start.
+    ///
+    /// The id is a hash of the URLs and the time, as in etcd. A removed id is never accepted again
+    /// ([`ChangeError::Removed`](crate::ChangeError::Removed)), so the time lets a member return at its old URLs. Pass
+    /// the present time, as below; this crate reads no clock. The number is never compared with a clock, so any other
+    /// that was not used with these URLs will do. To repeat a request whose outcome is unknown, use the same `Member`.
+    ///
+    /// ```
+    /// use oarlock_membership::Member;
+    ///
+    /// let now = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+    /// let member = Member::joining(["http://10.0.0.4:2380"], now);
+    /// assert_ne!(member.id, Member::joining(["http://10.0.0.4:2380"], now + 1).id);
+    /// # Ok::<(), std::time::SystemTimeError>(())
+    /// ```
     #[must_use]
     pub fn joining<U: Into<String>>(
         peer_urls: impl IntoIterator<Item = U>,

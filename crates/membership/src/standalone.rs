@@ -189,7 +189,7 @@ pub struct StandalonePlan {
 }
 
 /// Why no plan can be made. Nothing was changed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
     /// The surviving member has id 0.
@@ -247,6 +247,8 @@ pub enum PlanError {
         highest: u64,
     },
 }
+
+crate::chain::debug_as_message!(PlanError);
 
 impl StandalonePlan {
     /// Plans the rescue number `epoch` (counted from 1) of a survivor whose log has `entries`.

@@ -49,7 +49,7 @@ impl FrameFault {
 }
 
 /// Why a peer could not be added or updated. The caller's configuration is wrong; nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerError {
     /// The id is 0, which no member has.
@@ -85,6 +85,8 @@ pub enum PeerError {
     #[error("the transport has stopped")]
     Stopped,
 }
+
+crate::chain::debug_as_message!(PeerError);
 
 /// Why sending a snapshot failed. The receiver has not accepted it, except perhaps after [`Lost`](Self::Lost) and
 /// [`NoAnswer`](Self::NoAnswer), when its answer did not arrive.
@@ -156,7 +158,7 @@ pub enum SnapshotSendError {
 }
 
 /// Why a query was not answered. The error is that of the last URL that was tried.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum QueryError {
     /// A URL is invalid, or the list is empty.
@@ -214,3 +216,5 @@ pub enum QueryError {
         refusal: Refusal,
     },
 }
+
+crate::chain::debug_as_message!(QueryError);

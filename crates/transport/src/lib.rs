@@ -18,6 +18,8 @@ pub use handler::{Handler, QUERY_MEMBERS};
 mod refusal;
 pub use refusal::Refusal;
 
+mod chain;
+
 mod error;
 pub use error::{FrameFault, PeerError, QueryError, SnapshotSendError};
 

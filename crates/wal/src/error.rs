@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::{EntryId, Lsn, SegmentId};
 
 /// Why the log could not be opened, read or written.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The index was released or replaced by a snapshot (below `first`: raft's `Compacted`), or never appended (above
@@ -195,6 +195,8 @@ pub enum Error {
     #[error("the log has used every segment number")]
     Exhausted,
 }
+
+crate::chain::debug_as_message!(Error);
 
 /// What is wrong with bytes that were durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -43,6 +43,8 @@ pub use commit::Ticket;
 mod dump;
 pub use dump::{Content, Dump, Follow, MarkSlot, News, Record};
 
+mod chain;
+
 mod error;
 pub use error::{Damage, Error, NoRoom};
 

@@ -10,7 +10,7 @@ use oarlock_wire::SnapshotHeadError;
 use super::MetadataError;
 
 /// Why a node cannot start from the data on disk. Nothing was written, except perhaps with [`Log`](Self::Log).
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum BootError {
     /// The log has the data of a member. Restart that member, or choose an empty directory for the new one.
@@ -226,3 +226,5 @@ pub enum BootError {
     #[error(transparent)]
     OwnData(Box<crate::StartError>),
 }
+
+oarlock_logstore::debug_as_message!(BootError);

@@ -1,7 +1,7 @@
 //! Why a configuration is refused.
 
 /// Why a configuration cannot work. Change the setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// With fewer ticks, a single late heartbeat would start an election. etcd also requires at least five.
@@ -90,3 +90,5 @@ pub enum ConfigError {
         start: u64,
     },
 }
+
+oarlock_logstore::debug_as_message!(ConfigError);

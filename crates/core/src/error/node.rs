@@ -11,7 +11,7 @@ use crate::util::chain::Chain;
 use crate::{ApplyError, ConfigError, RestoreError};
 
 /// Why a node could not be started. Nothing has been written.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The configuration cannot work.
@@ -82,9 +82,10 @@ pub enum StartError {
     /// raft-rs refused the recovered state.
     #[error("raft refused to start: {0}")]
     Raft(String),
-    /// The transport could not be started.
-    #[error("the transport cannot be started")]
-    Transport(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The transport could not be started. The message has the transport's error and its causes, such as the address
+    /// that is in use, so [`source`](std::error::Error::source) is `None`. To inspect the error, downcast the field.
+    #[error("the transport cannot be started: {}", Chain(&**.0))]
+    Transport(Box<dyn std::error::Error + Send + Sync>),
     /// The operating system could not start a thread.
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
@@ -115,8 +116,10 @@ pub enum StartError {
     },
 }
 
+oarlock_logstore::debug_as_message!(StartError);
+
 /// Why a node ended by itself. Nothing acknowledged is lost. Remove the cause, and start the node again.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
     /// The log failed. It is poisoned, and only opening it again shows what the disk contains.
@@ -192,6 +195,8 @@ pub enum NodeError {
         message: String,
     },
 }
+
+oarlock_logstore::debug_as_message!(NodeError);
 
 /// How a node ended.
 #[derive(Clone, Debug)]

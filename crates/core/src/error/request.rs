@@ -10,7 +10,7 @@ use crate::util::hex;
 ///
 /// All but [`OutcomeUnknown`](Self::OutcomeUnknown) are definite: the proposal has no effect and will never take
 /// effect, so it is safe to try again ([`is_definite`](Self::is_definite)).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
     /// There was no leader until the deadline. Try again. If the error persists, a majority of the members is down or
@@ -49,7 +49,7 @@ pub enum ProposeError {
     /// Leadership is being transferred. Try again in a moment.
     #[error("leadership is being transferred")]
     Transferring,
-    /// Another conf change is not applied yet, and only one can be in progress. Try again when it is applied.
+    /// Another conf change is not committed yet, and only one can be in progress. Try again when it is applied.
     #[error("another conf change is pending")]
     ConfChangePending,
     /// This node, or the one that was asked, is no longer a member.
@@ -67,6 +67,8 @@ pub enum ProposeError {
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(Unknown),
 }
+
+oarlock_logstore::debug_as_message!(ProposeError);
 
 /// Which limit has caused a request to be refused (backpressure).
 #[doc(alias = "backpressure")]
@@ -147,7 +149,7 @@ impl ProposeError {
 
 /// Why a linearizable read, or the confirmation of this member's leadership, failed. Neither has an effect, so you can
 /// try again.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// There was no leader until the deadline.
@@ -174,11 +176,13 @@ pub enum ReadError {
     Stopped,
 }
 
+oarlock_logstore::debug_as_message!(ReadError);
+
 /// Why a question to the leader has no answer (`NodeHandle::ask_leader`).
 ///
 /// With [`TimedOut`](Self::TimedOut), [`Unanswered`](Self::Unanswered), [`TooLargeForLeader`](Self::TooLargeForLeader)
 /// and [`Stopped`](Self::Stopped), the leader's service may have seen the question. With the others, none has.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
     /// There was no leader until the deadline. Try again.
@@ -220,8 +224,10 @@ pub enum AskError {
     Stopped,
 }
 
+oarlock_logstore::debug_as_message!(AskError);
+
 /// Why the members were not changed, or why that is unknown.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeMembersError {
     /// The proposal failed; [`ProposeError::is_definite`] says whether that is certain.
@@ -248,6 +254,8 @@ pub enum ChangeMembersError {
     #[error("the order of a rescue cannot be proposed")]
     RescueOrder,
 }
+
+oarlock_logstore::debug_as_message!(ChangeMembersError);
 
 impl ChangeMembersError {
     /// Whether the same request may succeed later, as [`ProposeError::may_retry`].
@@ -276,7 +284,7 @@ impl ChangeMembersError {
 }
 
 /// A request needs a level that the cluster has not reached. Nothing was proposed. Try again when the level is reached.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster is at level {now}, and this takes {needed}{}", held_back(.held_back_by))]
 #[non_exhaustive]
 pub struct LevelError {
@@ -287,6 +295,8 @@ pub struct LevelError {
     /// The members that block a level upgrade. Empty if it only took too long.
     pub held_back_by: Vec<HeldBack>,
 }
+
+oarlock_logstore::debug_as_message!(LevelError);
 
 impl LevelError {
     #[doc(hidden)]
@@ -307,7 +317,7 @@ fn held_back(by: &[HeldBack]) -> String {
 }
 
 /// Why leadership was not transferred.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
     /// This node is not the leader. Ask the leader.
@@ -343,6 +353,8 @@ pub enum TransferError {
     Stopped,
 }
 
+oarlock_logstore::debug_as_message!(TransferError);
+
 /// Advice for [`TransferError::NotLeader`] and [`ReadError::NotLeader`].
 fn ask(leader: u64) -> String {
     match leader {
@@ -352,7 +364,7 @@ fn ask(leader: u64) -> String {
 }
 
 /// Why a wait for a state of the node has failed. The state may still be reached later.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
     /// The time has passed. If the wait was for another member, [`Status::links`](crate::Status::links) says whether it
@@ -389,6 +401,8 @@ pub enum WaitError {
     #[error("the node has stopped")]
     Stopped,
 }
+
+oarlock_logstore::debug_as_message!(WaitError);
 
 /// A member that blocks a level upgrade.
 #[doc(alias = "UpgradeBlocker")]

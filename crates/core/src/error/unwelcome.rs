@@ -4,7 +4,7 @@ use oarlock_membership::Member;
 
 /// Why the other members reject this one as a member of their cluster.
 #[doc(alias = "MembershipError")]
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unwelcome {
     /// The member was removed. Delete its data, and add it again under a new id.
@@ -61,3 +61,5 @@ pub enum Unwelcome {
         theirs: u64,
     },
 }
+
+oarlock_logstore::debug_as_message!(Unwelcome);

@@ -1,6 +1,7 @@
 //! Small helpers that the crates above share with this one. No stable API.
 
-pub mod chain;
+pub use oarlock_logstore::chain;
+
 pub mod failpoint;
 pub mod hex;
 pub mod random;

@@ -3,7 +3,7 @@
 use std::io;
 
 /// Why bytes were not read as a backup. Nothing was taken from them.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
     /// The device or file failed: check it, and read the backup again.
@@ -60,3 +60,5 @@ pub enum BackupError {
     )]
     UsersEnabled,
 }
+
+crate::chain::debug_as_message!(BackupError);

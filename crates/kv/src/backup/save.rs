@@ -15,7 +15,7 @@ use super::{
 use crate::{ReadError, Shared, Store, shared::Pinned, store::alarm::Alarms, table::Table};
 
 /// Why a backup was not written. Discard the partial file.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum SaveError {
     /// The file could not be written or read: free some space, or choose another file.
@@ -29,6 +29,8 @@ pub enum SaveError {
     #[error(transparent)]
     Changed(#[from] crate::ValueChanged),
 }
+
+crate::chain::debug_as_message!(SaveError);
 
 /// A store at one moment, as a backup holds it.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Why bytes are not the image of a store. Nothing was taken from them.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ImageError {
     /// The bytes could not be read: remove the cause, and read them again.
@@ -42,6 +42,8 @@ pub enum ImageError {
         what: &'static str,
     },
 }
+
+crate::chain::debug_as_message!(ImageError);
 
 impl From<io::Error> for ImageError {
     fn from(error: io::Error) -> Self {

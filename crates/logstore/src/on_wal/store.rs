@@ -42,7 +42,7 @@ pub struct WalOptions {
 }
 
 /// Why a [`WalStore`] could not be opened.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum WalStoreError {
     /// The log could not be opened.
@@ -59,6 +59,8 @@ pub enum WalStoreError {
         dir: PathBuf,
     },
 }
+
+crate::debug_as_message!(WalStoreError);
 
 impl WalOptions {
     /// The log in `<dir>/wal` and the snapshots in `<dir>/snap`, both created with mode 0700. The defaults are those of

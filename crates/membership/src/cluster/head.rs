@@ -10,7 +10,7 @@ use crate::{Cluster, Member, Profile};
 /// Why the bytes of a snapshot's head cannot be read as a cluster.
 ///
 /// The snapshot is damaged, or a newer version wrote it. In both cases it must not be used.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HeadError {
     /// The bytes are not the protobuf of a [`ClusterRecord`].
@@ -44,6 +44,8 @@ pub enum HeadError {
     #[error("the cluster record has members and no voter")]
     NoVoters,
 }
+
+crate::chain::debug_as_message!(HeadError);
 
 /// The parts of a cluster that a [`ClusterRecord`] does not have. These fields follow those of the record in the same
 /// bytes, take no space while they are empty, and are skipped by the first release.

@@ -10,7 +10,7 @@ use crate::record::{ConfChange, ConfChangeType};
 use crate::{Cluster, EntryKind, Member, PlannedEntry};
 
 /// Why the list of initial members is invalid. The error is in the flags; nothing was written.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InitialError {
     /// The list has no members.
@@ -63,6 +63,8 @@ pub enum InitialError {
         fault: UrlFault,
     },
 }
+
+crate::chain::debug_as_message!(InitialError);
 
 /// What is wrong with a peer URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,7 +5,7 @@ use crate::cluster::initial::{InitialError, founding_members};
 
 /// Why a process cannot join the cluster of its peers. Nothing was written. Change the flags or the member list before
 /// the next attempt.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
     /// The list itself is invalid.
@@ -45,6 +45,8 @@ pub enum JoinError {
         name: String,
     },
 }
+
+crate::chain::debug_as_message!(JoinError);
 
 /// Finds the member of a running cluster that has the peer URLs of this process, which has no data yet.
 ///

@@ -68,9 +68,11 @@ impl fmt::Display for Levels {
 }
 
 /// The text is not `LIBRARY.MACHINE`, two numbers with a dot between them.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not LIBRARY.MACHINE, two numbers such as 1.0")]
 pub struct ParseLevelsError(String);
+
+crate::chain::debug_as_message!(ParseLevelsError);
 
 impl std::str::FromStr for Levels {
     type Err = ParseLevelsError;

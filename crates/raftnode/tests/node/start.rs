@@ -316,3 +316,48 @@ fn a_segment_must_exceed_the_largest_request_by_its_headers() {
     );
     start_with_segments(REQUEST + HEADROOM).expect("the request fits").shutdown();
 }
+
+/// `main` prints the `Debug` of the error that it returns.
+#[test]
+fn a_port_in_use_is_named_once_however_the_error_is_printed() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = taken.local_addr().expect("bound");
+    let cause = std::net::TcpListener::bind(address).expect_err("in use");
+    let mut log = MemStore::new();
+    let recovered = found(&mut log);
+    let identity = recovered.identity();
+    let builder =
+        NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(MemSnapshots::new()));
+    let started = builder.start(Journal::default(), |_| {
+        Ok(Arc::new(TcpTransport::bind(identity, address, TcpOptions::new())?))
+    });
+    let error: Box<dyn std::error::Error> = started.expect_err("the port is in use").into();
+    let causes = std::iter::successors(Some(&*error), |&error| error.source());
+    let walked: Vec<String> = causes.map(ToString::to_string).collect();
+    let expected = format!("the transport cannot be started: cannot listen on {address}: {cause}");
+    assert_eq!(
+        [format!("{error:?}"), error.to_string(), walked.join(": ")],
+        [expected.as_str(); 3]
+    );
+}
+
+#[test]
+fn the_debug_of_an_error_is_its_advice_and_its_causes() {
+    use oarlock_raftnode::{ChangeMembersError, membership, transport, wal};
+    let disk = || std::io::Error::other("no disk");
+    let shown = |error: &dyn std::error::Error| format!("{error:?}");
+
+    let error = StartError::Log(LogError::Io { op: "sync", source: disk() });
+    assert_eq!(shown(&error), "the log cannot be read: cannot sync the log: no disk");
+    let error =
+        boot(&mut MemStore::new(), &MemSnapshots::new(), &Boot::Restart).expect_err("empty");
+    assert!(shown(&error).ends_with("found a cluster or join one"), "{error}");
+    let error = membership::ChangeError::Removed { id: 4 };
+    assert!(shown(&error).contains("add it under a new id"), "{error}");
+    assert_eq!(shown(&ChangeMembersError::Refused(error.clone())), shown(&error));
+    assert_eq!(shown(&transport::TcpError::Thread(disk())), "cannot start a thread: no disk");
+    let error = wal::Error::Io { op: "open", path: "a".into(), source: disk() };
+    assert_eq!(shown(&error), "cannot open a: no disk");
+    let error = oarlock_kv::ImageError::Io(disk());
+    assert_eq!(shown(&error), "the key-value image cannot be read: no disk");
+}

@@ -66,7 +66,7 @@ const STOP_GRACE: Duration = Duration::from_millis(500);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a TCP transport could not be created or started.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum TcpError {
     /// The transport cannot listen on an address: it is in use, or does not belong to this machine.
@@ -105,6 +105,8 @@ pub enum TcpError {
     )]
     OwnCertificate(crate::tls::TlsError),
 }
+
+crate::chain::debug_as_message!(TcpError);
 
 /// A [`Transport`] over TCP. Dropping it stops it.
 ///

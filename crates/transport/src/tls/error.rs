@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::HandshakeFault;
 
 /// Why certificates cannot be used. No variant contains any part of a key.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// The operating system refuses to read a file.
@@ -60,6 +60,8 @@ pub enum TlsError {
         fault: HandshakeFault,
     },
 }
+
+crate::chain::debug_as_message!(TlsError);
 
 impl TlsError {
     pub(super) fn options(reason: impl Into<String>) -> Self {

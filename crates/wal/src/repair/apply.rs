@@ -62,7 +62,7 @@ pub struct Repaired {
 }
 
 /// Why a plan was not carried out.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RepairError {
     /// The plan removes what may have been acknowledged, and [`ApplyOptions::accept_loss`] is off. Nothing was changed.
@@ -98,6 +98,8 @@ pub enum RepairError {
     #[error(transparent)]
     Log(#[from] Error),
 }
+
+crate::chain::debug_as_message!(RepairError);
 
 /// The plan's file in the copy. Written last.
 const MANIFEST: &str = "PLAN.txt";

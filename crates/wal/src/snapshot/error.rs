@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::SnapshotId;
 
 /// Why a snapshot could not be written, found or read.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// There is no such snapshot. `SnapshotStore::list` returns the existing ones.
@@ -71,6 +71,8 @@ pub enum Error {
     #[error("an earlier write or sync failed")]
     Poisoned,
 }
+
+crate::chain::debug_as_message!(Error);
 
 /// What is wrong with a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -42,7 +42,7 @@ fn the_in_memory_network_conforms() {
 
 /// A flaw, the promise that it breaks, and a part of the message with which the check fails.
 const FLAWS: &[(Flaw, &str, &str)] = &[
-    (Flaw::AddsAnyPeer, "invalid peers are refused", "ZeroId"),
+    (Flaw::AddsAnyPeer, "invalid peers are refused", "member id 0 cannot be a peer"),
     (Flaw::IsNeverActive, "an added peer is connected", "without any envelope"),
     (Flaw::NeverAsksHello, "both sides see identity and hello", "present hello"),
     (Flaw::NeverAsksAdmit, "both sides see identity and hello", "present hello"),
