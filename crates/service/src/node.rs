@@ -83,8 +83,8 @@ impl<S: Service> Node<S> {
         Read { node: self.clone(), confirmation, look: Some(look) }
     }
 
-    /// Reads this member's state at once, also without a majority. It may be outdated by any amount, and after a restart
-    /// even older than before.
+    /// Reads this member's state at once, also without a majority. It may be outdated by any amount, and after a
+    /// restart even older than before.
     ///
     /// # Errors
     /// [`Error::Panicked`], if `apply` has left the state half changed.

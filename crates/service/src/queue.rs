@@ -192,8 +192,8 @@ impl<O> Queue<O> {
         };
     }
 
-    /// Makes failed attempts due again, releases the commands up to `version`, and ends those whose deadline has passed.
-    /// Returns those of them that still waited for their version.
+    /// Makes failed attempts due again, releases the commands up to `version`, and ends those whose deadline has
+    /// passed. Returns those of them that still waited for their version.
     pub(crate) fn tick(&mut self, now: Instant, version: u32) -> Vec<Command<O>> {
         if self.session == Session::Failed {
             self.session = Session::Closed;

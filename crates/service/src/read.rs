@@ -11,7 +11,8 @@ use crate::{Error, Node, Service};
 /// A read in progress, from [`Node::read`]. Block on it with [`wait`](Self::wait), or `.await` it on any executor. The
 /// closure runs on the thread that does so.
 ///
-/// While the disk of a sole member hangs, only `wait` ends at the timeout. A task needs its executor's timeout for that.
+/// While the disk of a sole member hangs, only `wait` ends at the timeout. A task needs its executor's timeout for
+/// that.
 #[must_use = "the closure runs only when the read is waited for or awaited"]
 pub struct Read<S: Service, F> {
     pub(crate) node: Node<S>,

@@ -11,17 +11,17 @@ use serde::de::DeserializeOwned;
 ///
 /// # Encoding
 ///
-/// Commands, answers and snapshots are [MessagePack](https://msgpack.org), with the names of fields and variants, nested
-/// at most 512 deep. Keys of maps may be of any type. `Some(None)` and `Some(())` come back as `None`. A `Vec<u8>` is a
-/// list of numbers: `bytes::Bytes` and `serde_bytes` are smaller and faster.
+/// Commands, answers and snapshots are [MessagePack](https://msgpack.org), with the names of fields and variants,
+/// nested at most 512 deep. Keys of maps may be of any type. `Some(None)` and `Some(())` come back as `None`. A
+/// `Vec<u8>` is a list of numbers: `bytes::Bytes` and `serde_bytes` are smaller and faster.
 ///
 /// # Versions
 ///
 /// Members are upgraded one by one, and old commands stay in the log. So a command, once proposed, has to keep its
 /// effect for ever, and the initial state stays the same. To change the service:
 ///
-/// 1. Add a variant, or a field with `#[serde(default)]`, to the commands or the state. Only the new commands may change
-///    the new part of the state.
+/// 1. Add a variant, or a field with `#[serde(default)]`, to the commands or the state. Only the new commands may
+///    change the new part of the state.
 /// 2. Raise [`VERSION`](Self::VERSION).
 /// 3. Return the old version from [`version`](Self::version) for the old commands. Otherwise an upgraded member holds
 ///    them back too, until all members are upgraded.
@@ -67,10 +67,11 @@ use serde::de::DeserializeOwned;
 ///
 /// # Large states
 ///
-/// A snapshot holds up commands for one `clone`; another thread encodes the copy, checks that it decodes, and writes it.
-/// Meanwhile the memory holds two states and one encoding. If `clone` is too slow, keep large values in an `Arc`, or use
-/// collections that share their structure, such as those of `imbl` or `rpds`. A state that does not fit in memory
-/// belongs into a database: see [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).
+/// A snapshot holds up commands for one `clone`; another thread encodes the copy, checks that it decodes, and writes
+/// it. Meanwhile the memory holds two states and one encoding. If `clone` is too slow, keep large values in an `Arc`,
+/// or use collections that share their structure, such as those of `imbl` or `rpds`. A state that does not fit in
+/// memory belongs into a database: see
+/// [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).
 pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// What callers propose. Encoded, a command may have up to 8 MiB.
     type Command: Serialize + DeserializeOwned;

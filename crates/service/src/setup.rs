@@ -61,8 +61,9 @@ impl<S: Service> Setup<S> {
         self.start(members, |node, members, machine| Ok(node.join(members, machine)?))
     }
 
-    /// Founds a new cluster from a [backup](Node::backup), in an empty directory. All founders need the same file and the
-    /// same list. Stop the old cluster first. Restart the member with [`found`](Self::found) or [`join`](Self::join).
+    /// Founds a new cluster from a [backup](Node::backup), in an empty directory. All founders need the same file and
+    /// the same list. Stop the old cluster first. Restart the member with [`found`](Self::found) or
+    /// [`join`](Self::join).
     pub fn restore(self, path: impl Into<PathBuf>, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
         let path = path.into();
         self.start(founders, move |node, founders, mut machine| {
@@ -104,8 +105,8 @@ impl<S: Service> Setup<S> {
         self.raftnode(|node| node.listen(address))
     }
 
-    /// Holds the cluster at this [version](Service::VERSION), so that its program can still be started. Commands of later
-    /// versions wait until no member has this limit.
+    /// Holds the cluster at this [version](Service::VERSION), so that its program can still be started. Commands of
+    /// later versions wait until no member has this limit.
     pub fn max_version(self, version: u32) -> Self {
         self.config(|config| config.max_levels(Levels { machine: version, ..Levels::ALL }))
     }

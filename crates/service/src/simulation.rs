@@ -45,8 +45,8 @@ impl Debug for SimulationError {
     }
 }
 
-/// Runs the service once for each seed in a simulated cluster, with power cuts, partitions, snapshots and changes of the
-/// members. Clients propose what `command` makes, some hundreds of times in a run. `invariant` sees every state.
+/// Runs the service once for each seed in a simulated cluster, with power cuts, partitions, snapshots and changes of
+/// the members. Clients propose what `command` makes, some hundreds of times in a run. `invariant` sees every state.
 ///
 /// Members that have applied the same commands must have equal states and answers, by `==`. That finds an `apply` that
 /// depends on the order of a hash map, a random number, or a clock that counts seconds or less. It also finds a state

@@ -82,10 +82,9 @@ pub enum StartError {
     /// raft-rs refused the recovered state.
     #[error("raft refused to start: {0}")]
     Raft(String),
-    /// The transport could not be started. The message has the transport's error and its causes, such as the address
-    /// that is in use, so [`source`](std::error::Error::source) is `None`. To inspect the error, downcast the field.
+    /// The transport could not be started. The message includes the causes, such as the address that is in use.
     #[error("the transport cannot be started: {}", Chain(&**.0))]
-    Transport(Box<dyn std::error::Error + Send + Sync>),
+    Transport(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The operating system could not start a thread.
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),

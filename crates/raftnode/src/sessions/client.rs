@@ -61,7 +61,7 @@ impl Session {
 }
 
 /// Why an attempt at a command of a session has no answer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
     /// The proposal failed, or its outcome is unknown. Repeating it is safe in both cases.
@@ -75,6 +75,8 @@ pub enum SessionError {
     #[error("the cluster has not reached the machine level at which sessions begin")]
     BelowLevel,
 }
+
+oarlock_logstore::debug_as_message!(SessionError);
 
 impl SessionError {
     /// Whether the same call may succeed later, or through another member.

@@ -50,10 +50,12 @@ impl fmt::Display for ClientId {
 }
 
 /// The text is not a [`ClientId`] as `Display` writes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a client's id is INDEX.TOKEN, with a hexadecimal token")]
 #[non_exhaustive]
 pub struct ParseClientIdError;
+
+oarlock_logstore::debug_as_message!(ParseClientIdError);
 
 impl std::str::FromStr for ClientId {
     type Err = ParseClientIdError;

@@ -68,7 +68,7 @@ impl<O> Outcome<O> {
 }
 
 /// Why the sessions of a state machine cannot be loaded.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionsError {
     /// After a crash the state would hold commands without their answers. Correct the program.
@@ -88,6 +88,8 @@ pub enum SessionsError {
     )]
     NotInSnapshot,
 }
+
+oarlock_logstore::debug_as_message!(SessionsError);
 
 /// A state machine with sessions: see the [module](super).
 #[derive(Debug)]

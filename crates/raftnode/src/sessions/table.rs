@@ -48,7 +48,7 @@ pub trait SessionStore {
 }
 
 /// Why a committed command of a session has had no effect. That says nothing about other attempts of the same request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
     /// The session was never opened, was closed, or was forgotten because of the [`Limits`]. The outcome of its
@@ -74,6 +74,8 @@ pub enum Refusal {
     )]
     Malformed,
 }
+
+oarlock_logstore::debug_as_message!(Refusal);
 
 #[derive(Clone, Debug)]
 struct Client {

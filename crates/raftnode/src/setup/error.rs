@@ -1,11 +1,9 @@
 //! Why [`NodeSetup`](super::NodeSetup) does not start a member.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{BootError, Unwelcome};
-use oarlock_core::util::chain::Chain;
 use oarlock_logstore::WalStoreError;
 use oarlock_membership::{InitialError, Levels, UrlFault};
 use oarlock_transport::{QueryError, TcpError};
@@ -108,8 +106,4 @@ pub enum SetupError {
     Start(#[from] StartError),
 }
 
-impl fmt::Debug for SetupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", Chain(self))
-    }
-}
+oarlock_logstore::debug_as_message!(SetupError);

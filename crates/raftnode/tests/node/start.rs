@@ -332,13 +332,10 @@ fn a_port_in_use_is_named_once_however_the_error_is_printed() {
         Ok(Arc::new(TcpTransport::bind(identity, address, TcpOptions::new())?))
     });
     let error: Box<dyn std::error::Error> = started.expect_err("the port is in use").into();
-    let causes = std::iter::successors(Some(&*error), |&error| error.source());
-    let walked: Vec<String> = causes.map(ToString::to_string).collect();
     let expected = format!("the transport cannot be started: cannot listen on {address}: {cause}");
-    assert_eq!(
-        [format!("{error:?}"), error.to_string(), walked.join(": ")],
-        [expected.as_str(); 3]
-    );
+    assert_eq!([format!("{error:?}"), error.to_string()], [expected.as_str(); 2]);
+    let source = error.source().expect("programs downcast it");
+    assert!(source.is::<oarlock_raftnode::transport::TcpError>());
 }
 
 #[test]
