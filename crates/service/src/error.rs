@@ -15,7 +15,7 @@ use oarlock_raftnode::{
 pub enum Error {
     /// The member was not started.
     #[error(transparent)]
-    Start(Box<SetupError>),
+    Start(SetupError),
     /// The files given to [`Setup::tls`](crate::Setup::tls) cannot be used.
     #[cfg(feature = "tls")]
     #[error(transparent)]
@@ -159,7 +159,7 @@ impl From<SetupError> for Error {
             }
             _ => None,
         };
-        too_old.unwrap_or_else(|| Self::Start(Box::new(error)))
+        too_old.unwrap_or(Self::Start(error))
     }
 }
 

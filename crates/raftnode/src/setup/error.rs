@@ -43,7 +43,7 @@ pub enum SetupError {
         /// The data directory.
         dir: PathBuf,
         /// The check that failed.
-        source: BootError,
+        source: Box<BootError>,
     },
     /// A backup is restored only into a directory without a member.
     #[error(

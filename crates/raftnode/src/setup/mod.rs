@@ -212,7 +212,7 @@ impl NodeSetup {
         let (id, cluster) = self.founders(&founders)?;
         let (snapshots, cluster) = (log.snapshots(), cluster.founded_at(needed));
         let recovered = found_from_backup(&mut log, &*snapshots, id, &cluster, backup)
-            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source })?;
+            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source: source.into() })?;
         self.start(log, recovered, machine)
     }
 
@@ -238,7 +238,7 @@ impl NodeSetup {
         let how = if self.holds_member(log)? { Boot::Restart } else { first()? };
         let snapshots = log.snapshots();
         boot(log, &*snapshots, &how)
-            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source })
+            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source: source.into() })
     }
 
     /// This member's id, and the cluster that it may found. Nothing is founded at a URL that cannot be served, because

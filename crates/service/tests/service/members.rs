@@ -129,9 +129,9 @@ fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
 fn one_of_several_founders_is_refused_after_it_was_wiped() {
     let sites = Sites::new(3);
     let mut nodes = sites.found::<Tally>(3);
-    let asked = sites.urls[1..2].to_vec();
+    let asked = [sites.urls[1..2].to_vec()];
     until("its directory is known", || {
-        let known = oarlock_service::raftnode::bootstrap::ask_members(&[asked.clone()], BOUND);
+        let known = oarlock_service::raftnode::bootstrap::ask_members(&asked, BOUND);
         known[0].as_ref()?.birth(nodes[0].handle().id())
     });
     drop(nodes.remove(0));
