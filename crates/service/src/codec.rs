@@ -5,16 +5,18 @@
 //! answer:             MessagePack
 //! ```
 
+use std::io;
+
 use oarlock_raftnode::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 use crate::Service;
 
 const FORMAT: u8 = 1;
 
-/// Decoding recurses. This depth fits the 2 MiB of a thread's stack, also in a debug build.
-const MAX_DEPTH: usize = 512;
+/// Decoding recurses. This depth, which is serde_json's, fits the 2 MiB of a thread's stack, also in a debug build.
+const MAX_DEPTH: usize = 128;
 
 /// Why a value cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -30,9 +32,9 @@ pub(crate) enum CodecError {
     #[error("{0} bytes are left after decoding it")]
     Trailing(usize),
     #[error(
-        "decoding skips its field `{0}`; if the commands have changed, raise `Service::VERSION`"
+        "decoding skips a part of it, such as a field; if its type has changed, raise `Service::VERSION`"
     )]
-    Skipped(String),
+    Skipped,
 }
 
 /// A command as an entry's data, and the version that it needs. Fails unless this program can read it again, since an
@@ -44,16 +46,8 @@ pub(crate) fn encode_command<S: Service>(command: &S::Command) -> Result<(Bytes,
     Ok((bytes.into(), needed))
 }
 
-/// Commands of other versions may have fields that this one does not need. A command of the same version that has such
-/// a field comes from a changed program, whose members would apply it differently (V2).
 pub(crate) fn decode_command<S: Service>(bytes: &[u8]) -> Result<S::Command, CodecError> {
-    let (writer, body) = check_header::<S>(bytes)?;
-    let mut skipped = None;
-    let command = decode(body, |path| _ = skipped.get_or_insert_with(|| path.to_string()))?;
-    match skipped {
-        Some(field) if writer == S::VERSION => Err(CodecError::Skipped(field)),
-        _ => Ok(command),
-    }
+    decode_versioned::<S, _>(bytes)
 }
 
 /// `needed` is the version that all members have.
@@ -62,7 +56,7 @@ pub(crate) fn encode_state<S: Service>(state: &S, needed: u32) -> Result<Vec<u8>
 }
 
 pub(crate) fn decode_state<S: Service>(bytes: &[u8]) -> Result<S, CodecError> {
-    decode(check_header::<S>(bytes)?.1, |_| {})
+    decode_versioned::<S, _>(bytes)
 }
 
 pub(crate) fn encode_answer(answer: &impl Serialize) -> Result<Vec<u8>, CodecError> {
@@ -70,7 +64,35 @@ pub(crate) fn encode_answer(answer: &impl Serialize) -> Result<Vec<u8>, CodecErr
 }
 
 pub(crate) fn decode_answer<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    decode(bytes, |_| {})
+    decode(bytes)
+}
+
+/// Values of other versions may have fields that this one does not need. One of the same version that has such a field
+/// comes from a changed program, whose members would have another state (V2). The field shows in a shorter encoding,
+/// whatever the order of hash maps, and also in tagged and flattened types, where serde reports no unknown field.
+fn decode_versioned<S: Service, T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+) -> Result<T, CodecError> {
+    let (writer, body) = check_header::<S>(bytes)?;
+    let value = decode(body)?;
+    if writer == S::VERSION && encode(Length(0), &value)?.0 < body.len() {
+        return Err(CodecError::Skipped);
+    }
+    Ok(value)
+}
+
+/// Counts what is written.
+struct Length(usize);
+
+impl io::Write for Length {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn header<S: Service>(needed: u32) -> Vec<u8> {
@@ -93,19 +115,21 @@ fn check_header<S: Service>(bytes: &[u8]) -> Result<(u32, &[u8]), CodecError> {
 }
 
 /// Uses the human-readable forms of types such as `IpAddr`: serde expects those within `flatten` and tagged enums.
-fn encode(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
+fn encode<W: io::Write>(mut bytes: W, value: &impl Serialize) -> Result<W, CodecError> {
     let to = rmp_serde::Serializer::new(&mut bytes);
     value.serialize(&mut to.with_struct_map().with_human_readable())?;
     Ok(bytes)
 }
 
-fn decode<T: DeserializeOwned>(
-    mut bytes: &[u8],
-    skipped: impl FnMut(serde_ignored::Path<'_>),
-) -> Result<T, CodecError> {
-    let mut from = rmp_serde::Deserializer::new(&mut bytes).with_human_readable();
-    from.set_max_depth(MAX_DEPTH);
-    let value = serde_ignored::deserialize(&mut from, skipped)?;
+fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, CodecError> {
+    // rmp-serde counts the depth of enums only when it skips them. Each level takes a byte.
+    if bytes.len() >= MAX_DEPTH {
+        let mut skipping = rmp_serde::Deserializer::from_read_ref(bytes);
+        skipping.set_max_depth(MAX_DEPTH);
+        IgnoredAny::deserialize(&mut skipping)?;
+    }
+    let value =
+        T::deserialize(&mut rmp_serde::Deserializer::new(&mut bytes).with_human_readable())?;
     if bytes.is_empty() { Ok(value) } else { Err(CodecError::Trailing(bytes.len())) }
 }
 
@@ -114,8 +138,6 @@ mod tests {
     use std::collections::BTreeMap;
     use std::marker::PhantomData;
     use std::net::IpAddr;
-
-    use serde::Deserialize;
 
     use super::*;
 
@@ -196,7 +218,21 @@ mod tests {
     fn a_field_that_was_added_without_a_new_version_is_not_skipped() {
         let new = entry::<Program<New, 0, 0>>(&New::Set { ttl: 5, key: 7 });
         let read = decode_command::<Program<Old, 0, 0>>(&new);
-        assert!(matches!(&read, Err(CodecError::Skipped(field)) if field == "ttl"), "V2: {read:?}");
+        assert!(matches!(read, Err(CodecError::Skipped)), "V2: {read:?}");
+
+        #[derive(Debug, Serialize, Deserialize)]
+        #[serde(tag = "kind")]
+        enum Tagged {
+            Set { key: u8 },
+        }
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "kind")]
+        enum NewTagged {
+            Set { key: u8, ttl: u8 },
+        }
+        let new = entry::<Program<NewTagged, 0, 0>>(&NewTagged::Set { key: 7, ttl: 5 });
+        let read = decode_command::<Program<Tagged, 0, 0>>(&new);
+        assert!(matches!(read, Err(CodecError::Skipped)), "V2: {read:?}");
     }
 
     #[test]
@@ -227,5 +263,16 @@ mod tests {
         let nested = |depth| decode_answer::<Tree>(&[vec![0x91; depth], vec![0x90]].concat());
         nested(MAX_DEPTH - 2).expect("it is within the limit");
         nested(100_000).expect_err("it would overflow the stack");
+
+        #[derive(Debug, Deserialize)]
+        enum Expression {
+            N(#[expect(dead_code)] Box<Self>),
+            L,
+        }
+        let nested = |depth| {
+            decode_answer::<Expression>(&[&b"\x81\xa1N".repeat(depth)[..], b"\xa1L"].concat())
+        };
+        nested(MAX_DEPTH - 2).expect("it is within the limit");
+        nested(100_000).expect_err("V3: it would overflow the stack");
     }
 }

@@ -61,8 +61,10 @@ pub enum Error {
     /// The command may have taken effect, or may still do so, at most once. Read the state before you repeat it.
     #[error("outcome unknown: {0}; read the state before you repeat the command")]
     OutcomeUnknown(Unknown),
-    /// The command has taken effect, but its answer does not decode. Correct the type of the output.
-    #[error("the command has taken effect, but its answer does not survive serde")]
+    /// An earlier attempt has taken effect, and its answer is lost: it has more than 16 KiB, or does not decode.
+    #[error(
+        "the command has taken effect, but its answer was too long to keep, or does not decode"
+    )]
     Answer,
     /// The read was not confirmed. Try again.
     #[error("no majority of the members has confirmed the read: {0}")]
@@ -116,7 +118,8 @@ pub enum Unknown {
     /// The [timeout](crate::Node::with_timeout) passed after the command had been proposed.
     #[error("no answer came in time")]
     Deadline,
-    /// The cluster has dropped this member's session, with its answers, at a limit. Later commands use a new one.
+    /// The cluster has dropped this member's session, with its answers, for 256 newer ones. Later commands use a new
+    /// one.
     #[error("the cluster has forgotten this member's session")]
     SessionForgotten,
     /// The member ended after the command had been proposed.

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, RwLock};
 
-use oarlock_raftnode::sessions::SessionMachine;
+use oarlock_raftnode::sessions::{Limits, SessionCommand, SessionMachine, Sessions};
 use oarlock_raftnode::{
     ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
@@ -15,15 +15,32 @@ pub(crate) type SharedState<S> = Arc<RwLock<S>>;
 
 const POISONED: &str = "`apply` has panicked before";
 
-#[derive(Default)]
+/// No limit in bytes: answers differ in length between versions, so members would forget a session, and refuse its
+/// commands, at different entries (V6). Part of the initial state, so it never changes.
+pub(crate) const SESSION_LIMITS: Limits = Limits::new(256, 1024, u64::MAX);
+
+/// The longest answer that is kept for a repeated attempt, in bytes.
+const MAX_KEPT_ANSWER: usize = 16 << 10;
+
+/// The state machine of a member before its first entry, and the state in it.
+pub(crate) fn new<S: Service>() -> (Sessions<Machine<S>>, SharedState<S>) {
+    let state = SharedState::<S>::default();
+    let machine = Sessions::new(Machine { state: Arc::clone(&state), version: 0 });
+    let mut machine = machine.expect("it fails only with data of its own");
+    let limits = SessionCommand::Limits(SESSION_LIMITS).encode();
+    machine.apply(&Committed::new(0, 0, &limits)).expect("it does not reach the service");
+    (machine, state)
+}
+
 pub(crate) struct Machine<S> {
-    pub(crate) state: SharedState<S>,
+    state: SharedState<S>,
     /// The version that all members have.
     version: u32,
 }
 
 impl<S: Service> StateMachine for Machine<S> {
-    /// `None` for a kept answer that does not decode. An error there would end every member, for one caller's sake.
+    /// `None` for an answer that was not kept, or does not decode. An error there would end every member, for one
+    /// caller's sake.
     type Output = Option<S::Output>;
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<Self::Output, ApplyError> {
@@ -58,7 +75,8 @@ impl<S: Service> StateMachine for Machine<S> {
 impl<S: Service> SessionMachine for Machine<S> {
     fn encode_output(&self, output: &Self::Output) -> Vec<u8> {
         // No value is empty in MessagePack.
-        output.as_ref().and_then(|it| codec::encode_answer(it).ok()).unwrap_or_default()
+        let bytes = output.as_ref().and_then(|it| codec::encode_answer(it).ok());
+        bytes.filter(|bytes| bytes.len() <= MAX_KEPT_ANSWER).unwrap_or_default()
     }
 
     fn decode_output(&self, bytes: &[u8]) -> Result<Self::Output, ApplyError> {

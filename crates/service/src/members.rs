@@ -95,7 +95,7 @@ impl<S: Service> Node<S> {
             }
         });
         match removed {
-            Err(Error::Ended(NodeEnd::Removed)) if id == handle.id() => Ok(()),
+            Err(_) if id == handle.id() && matches!(handle.end(), Some(NodeEnd::Removed)) => Ok(()),
             removed => removed,
         }
     }
@@ -114,7 +114,7 @@ impl<S: Service> Node<S> {
         loop {
             let error = match attempt() {
                 Ok(done) => return Ok(done),
-                Err(error) => self.or_end(error),
+                Err(error) => error,
             };
             let may_pass = match &error {
                 Error::Read(_) => true,
@@ -125,14 +125,18 @@ impl<S: Service> Node<S> {
                     | ChangeError::Removed { .. },
                 )) => true,
                 Error::Members(error) => error.may_retry(),
-                _ => return Err(error),
+                _ => false,
             };
-            if !may_pass || Instant::now() >= deadline {
-                return Err(undecided.unwrap_or(error));
+            // An attempt whose outcome is unknown may still take effect, whatever later ones say.
+            let error = match undecided.take() {
+                Some(earlier) => earlier,
+                None if error.is_definite() => self.or_end(error),
+                None => error,
+            };
+            if !may_pass || self.handle().end().is_some() || Instant::now() >= deadline {
+                return Err(error);
             }
-            if !error.is_definite() {
-                undecided = Some(error);
-            }
+            undecided = Some(error).filter(|error| !error.is_definite());
             thread::sleep(RETRY_PAUSE);
         }
     }

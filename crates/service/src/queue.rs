@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use oarlock_raftnode::sessions::{ClientId, Limits, Outcome, Refusal, Request, SessionCommand};
+use oarlock_raftnode::sessions::{ClientId, Outcome, Refusal, Request, SessionCommand};
 use oarlock_raftnode::{Busy, Bytes, NodeEnd, ProposeError};
 
 use crate::call::Resolver;
+use crate::machine::SESSION_LIMITS;
 use crate::{Error, Unknown};
 
 /// The number of the attempt to open a session. Those of commands begin at 1.
@@ -20,7 +21,7 @@ const OPEN: u64 = 0;
 const MAX_BYTES: usize = 64 << 20;
 const COMMAND_OVERHEAD: usize = 256;
 
-/// The result of an attempt. The output is `None` if a kept answer does not decode.
+/// The result of an attempt. The output is `None` if the answer of an earlier attempt is lost.
 pub(crate) type Attempted<O> = Result<Outcome<Option<O>>, ProposeError>;
 
 /// A caller's encoded command.
@@ -125,7 +126,7 @@ impl<O> Queue<O> {
 
     /// The first due number, unless the session would refuse it as too far ahead.
     fn next_due(&self) -> Option<u64> {
-        self.due.first().copied().filter(|due| due - self.finished() <= Limits::default().answers)
+        self.due.first().copied().filter(|due| due - self.finished() <= SESSION_LIMITS.answers)
     }
 
     pub(crate) fn has_attempt(&self) -> bool {

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 /// # Encoding
 ///
 /// Commands, answers and snapshots are [MessagePack](https://msgpack.org), with the names of fields and variants,
-/// nested at most 512 deep. Keys of maps may be of any type. `Some(None)` and `Some(())` come back as `None`. A
+/// nested at most 128 deep. Keys of maps may be of any type. `Some(None)` and `Some(())` come back as `None`. A
 /// `Vec<u8>` is a list of numbers: `bytes::Bytes` and `serde_bytes` are smaller and faster.
 ///
 /// # Versions
@@ -25,6 +25,8 @@ use serde::de::DeserializeOwned;
 /// 2. Raise [`VERSION`](Self::VERSION).
 /// 3. Return the old version from [`version`](Self::version) for the old commands. Otherwise an upgraded member holds
 ///    them back too, until all members are upgraded.
+///
+/// A member that meets an unknown field of its own version ends, since step 2 was forgotten.
 ///
 /// ```
 /// use oarlock_service::Service;
@@ -76,8 +78,9 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// What callers propose. Encoded, a command may have up to 8 MiB.
     type Command: Serialize + DeserializeOwned;
 
-    /// The answer to a command. All members keep it until its proposer has it, 64 MiB of answers at most; beyond that,
-    /// outcomes become unknown. So fetch large results with [`Node::read`](crate::Node::read).
+    /// The answer to a command. Members keep it for a repeated attempt, if it has at most 16 KiB; a longer one can get
+    /// [lost](crate::Error::Answer) in a change of the leader. So fetch large results with
+    /// [`Node::read`](crate::Node::read).
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
     /// The version of this program's commands and state. Once all members have it, an older one no longer starts.

@@ -11,7 +11,7 @@ use oarlock_raftnode::transport::TcpOptions;
 use oarlock_raftnode::transport::tls::{Tls, TlsOptions};
 use oarlock_raftnode::{Config, Levels, NodeSetup, SnapshotId, StateMachine};
 
-use crate::machine::Machine;
+use crate::machine::{self, Machine};
 use crate::{Call, Error, Handle, Node, Service, backup};
 
 /// Several members can be invited before the first has caught up.
@@ -45,10 +45,12 @@ impl<S: Service> Setup<S> {
     }
 
     /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
-    /// which includes their own URL. It serves once a majority of them runs.
+    /// which includes their own URL. Commands of [version](Service::VERSION) 0 need a majority of the founders; later
+    /// versions wait until all of them have been connected once.
     ///
     /// A founder that has lost its directory is refused if another member knows it. To notice that, a sole founder
-    /// listens for 1.5 s before its first start; if the others are cut off for longer, it ends when they reach it.
+    /// listens for 2.5 s before its first start. That fails while the others are down or cut off, so once the cluster
+    /// has grown, start its founder with [`join`](Self::join) too.
     pub fn found(self, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
         self.start(founders, |node, founders, machine| Ok(node.found(founders, machine)?))
     }
@@ -151,9 +153,7 @@ impl<S: Service> Setup<S> {
                 }
                 _ => node.transport(self.transport),
             };
-            let machine = Machine::<S>::default();
-            let state = machine.state.clone();
-            let machine = Sessions::new(machine).expect("it fails only with data of its own");
+            let (machine, state) = machine::new();
             Node::new(begin(node, &urls, machine)?, state, has_tls)
         })
     }

@@ -50,7 +50,8 @@ impl Debug for SimulationError {
 ///
 /// Members that have applied the same commands must have equal states and answers, by `==`. That finds an `apply` that
 /// depends on the order of a hash map, a random number, or a clock that counts seconds or less. It also finds a state
-/// that a snapshot changes, and commands or answers that do not decode. A call takes at least a second, for the clock.
+/// that a snapshot changes, and commands or answers that do not decode. For the clock, the first seed's commands are
+/// applied again a second later. A state with a NaN is compared by its encoding, so it must hold no hash map.
 ///
 /// ```
 /// # use oarlock_service::{Rng, Service, simulate};
@@ -78,6 +79,11 @@ where
     S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
 {
     let (command, invariant) = (Arc::new(command), Arc::new(invariant));
+    if !invariant(&S::default()) {
+        let report =
+            format!("the invariant does not hold for the initial {}", shown(&S::default()));
+        return Err(SimulationError { seed: seeds.start, report });
+    }
     let mut first = None;
     for seed in seeds {
         let history = Arc::new(Mutex::new(History::new(invariant.clone())));

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
@@ -87,7 +88,7 @@ pub struct NodeBuilder {
     attributes: Option<Attributes>,
     configured_urls: Vec<String>,
     url_overrides: UrlOverrides,
-    asks_unlisted_peers: bool,
+    duplicate_marker: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for NodeBuilder {
@@ -120,7 +121,7 @@ impl NodeBuilder {
             attributes: None,
             configured_urls: Vec::new(),
             url_overrides: UrlOverrides::default(),
-            asks_unlisted_peers: false,
+            duplicate_marker: None,
         }
     }
 
@@ -223,10 +224,10 @@ impl NodeBuilder {
         )
     }
 
-    /// Ends the node if a peer that it does not list knows it by another data directory (M9).
+    /// Ends a sole voter, and makes this file, if a peer that it does not list knows it by another data directory (M9).
     #[cfg(feature = "wal")]
-    pub(crate) const fn ask_unlisted_peers(mut self) -> Self {
-        self.asks_unlisted_peers = true;
+    pub(crate) fn duplicate_marker(mut self, path: PathBuf) -> Self {
+        self.duplicate_marker = Some(path);
         self
     }
 
@@ -332,7 +333,7 @@ impl NodeBuilder {
             attributes,
             configured_urls,
             url_overrides,
-            asks_unlisted_peers,
+            duplicate_marker,
         } = self;
         config.validate()?;
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
@@ -359,7 +360,7 @@ impl NodeBuilder {
         let mut shared = NodeState::new(config, &recovered, snapshots, observer, gate, attributes);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
         (shared.configured_urls, shared.url_overrides) = (configured_urls, url_overrides);
-        shared.asks_unlisted_peers = asks_unlisted_peers;
+        shared.duplicate_marker = duplicate_marker;
         let membership_check = MembershipCheck::of(&recovered, &shared);
         let shared = Arc::new(shared);
         Ok(PreparedNode { shared, recovered, store, queries, answerer, applied, membership_check })

@@ -46,8 +46,8 @@ pub(crate) struct NodeState {
     pub(crate) max_request_bytes: AtomicUsize,
     /// See [`StateMachine::keeps_own_data`](crate::StateMachine::keeps_own_data).
     pub(crate) keeps_own_data: bool,
-    /// Whether an unlisted peer that refuses this member is asked for the reason (M9).
-    pub(crate) asks_unlisted_peers: bool,
+    /// If set, a sole voter asks unlisted peers why they refuse it, and makes this file if it is a duplicate (M9).
+    pub(crate) duplicate_marker: Option<std::path::PathBuf>,
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
     pub(crate) session_level: AtomicU32,
     pub(crate) subscribers: Subscribers,
@@ -147,7 +147,7 @@ impl NodeState {
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
-            asks_unlisted_peers: false,
+            duplicate_marker: None,
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
             handshake_seen: AtomicBool::new(false),

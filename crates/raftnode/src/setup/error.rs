@@ -68,6 +68,16 @@ pub enum SetupError {
         /// This member's URL.
         url: String,
     },
+    /// The directory is that of a removed member, or of a founder that has begun again beside its cluster.
+    #[error(
+        "{} holds a member that the cluster does not have: move the directory away, remove the member's URL on another \
+         one if it is listed there, invite it again, and let it join",
+        dir.display()
+    )]
+    Superseded {
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// A joiner was given no URL but its own.
     #[error("a joiner needs the URL of another member")]
     NoMembers,

@@ -28,6 +28,9 @@ mod probe;
 /// How long another member may take to list the members.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The file in the directory of a member that was found to exist in another cluster with the same id.
+const DUPLICATE_MARKER: &str = "duplicate";
+
 type Customize = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder + Send>;
 
 /// Starts a member with its log in a directory, and TCP connections to the others.
@@ -78,7 +81,7 @@ impl NodeSetup {
             transport: TcpOptions::new(),
             has_open_joins: false,
             join_timeout: Duration::from_secs(10),
-            founding_delay: Duration::from_millis(1500),
+            founding_delay: Duration::from_millis(2500),
             customize: Box::new(|builder| builder),
         }
     }
@@ -122,7 +125,8 @@ impl NodeSetup {
     }
 
     /// How long a sole founder listens before it founds. If it has lost its directory, and its cluster has grown, it
-    /// knows nobody to ask, but the other members dial it. Defaults to 1.5 s, since they do so every second.
+    /// knows nobody to ask, but the other members dial it. Defaults to 2.5 s, since they do so at least every two
+    /// seconds.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
         self
@@ -151,9 +155,7 @@ impl NodeSetup {
         let mut log = self.open()?;
         let first = || {
             let (id, cluster) = self.founders(&founders)?;
-            let others = cluster.members().filter(|member| member.id != id);
-            let others: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
-            let answers = ask_members_with(&self.transport, &others, QUERY_TIMEOUT);
+            let answers = self.ask_others(&founders);
             check_not_bootstrapped(id, &cluster, &answers).map_err(SetupError::Unwelcome)?;
             Ok(Boot::New { id, cluster })
         };
@@ -182,6 +184,17 @@ impl NodeSetup {
             JoinRequest::new(&self.url, reads).send(&members, &self.transport, self.join_timeout)
         };
         let recovered = self.boot(&mut log, first)?;
+        // A wiped founder may have founded again after its removal. A new invitation does not mean that directory (M9).
+        let is_superseded = |known: &Cluster| {
+            let listed = known.member_by_peer_url(&self.url);
+            known.is_removed(recovered.id) && known.id() == recovered.cluster.id()
+                || listed.is_some_and(|listed| listed.id != recovered.id && !listed.is_started())
+        };
+        if recovered.incarnation > 1
+            && self.ask_others(&members).iter().flatten().any(is_superseded)
+        {
+            return Err(SetupError::Superseded { dir: self.dir });
+        }
         self.start(log, recovered, machine)
     }
 
@@ -205,15 +218,25 @@ impl NodeSetup {
         }
         // Library level 1 is the lowest with machine levels. It is part of the id, so all versions must agree on it.
         let needed = Levels::new(1, machine_level);
-        let reads = supported_levels(machine.max_level());
+        let reads = supported_levels(machine.max_level()).lower(self.max_levels());
         if !reads.covers(needed) {
             return Err(StartError::Level { needed, reads }.into());
         }
         let (id, cluster) = self.founders(&founders)?;
+        if self.ask_others(&founders).iter().flatten().any(|known| known.birth(id).is_some()) {
+            return Err(SetupError::InUse { url: self.url }); // M1
+        }
         let (snapshots, cluster) = (log.snapshots(), cluster.founded_at(needed));
         let recovered = found_from_backup(&mut log, &*snapshots, id, &cluster, backup)
             .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source: source.into() })?;
         self.start(log, recovered, machine)
+    }
+
+    /// The members that each of the others at these URLs knows.
+    fn ask_others(&self, urls: &[String]) -> Vec<Option<Cluster>> {
+        let others = urls.iter().filter(|url| !same_url(url, &self.url));
+        let others: Vec<_> = others.map(|url| vec![url.clone()]).collect();
+        ask_members_with(&self.transport, &others, QUERY_TIMEOUT)
     }
 
     fn max_levels(&self) -> Levels {
@@ -222,6 +245,9 @@ impl NodeSetup {
 
     fn open(&self) -> Result<WalStore, SetupError> {
         checked_urls(&[&self.url])?;
+        if self.dir.join(DUPLICATE_MARKER).exists() {
+            return Err(SetupError::Superseded { dir: self.dir.clone() }); // M9
+        }
         let opened = WalOptions::new(&self.dir).open_or_create();
         opened.map_err(|source| SetupError::Open { dir: self.dir.clone(), source })
     }
@@ -283,7 +309,7 @@ impl NodeSetup {
         let answering = Arc::clone(&admission);
         let node = (self.customize)(builder)
             .answer_query(join::QUERY, move |request| answering.answer(&request))
-            .ask_unlisted_peers()
+            .duplicate_marker(self.dir.join(DUPLICATE_MARKER))
             .start(machine, |handler| {
                 transport.start(handler)?;
                 Ok(Arc::new(transport))

@@ -7,7 +7,7 @@ use oarlock_raftnode::{Committed, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::machine::{Machine, SharedState};
+use crate::machine::{self, Machine, SharedState};
 use crate::{Call, Service, codec};
 
 /// Records the commands, and answers with their position.
@@ -33,9 +33,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let machine = Machine::default();
-        let state = machine.state.clone();
-        let cluster = Sessions::new(machine).expect("it has no data of its own");
+        let (cluster, state) = machine::new();
         Self { queue: Queue::new(), cluster, state, index: 0, now: Instant::now() }
     }
 
@@ -200,4 +198,33 @@ fn commands_beyond_the_limit_of_bytes_are_refused_at_once() {
         (queue.numbered.len(), queue.results.iter().filter(|it| is_busy(it)).count()),
         (63, 2)
     );
+}
+
+/// V6. Versions may word their answers differently, and must still apply the same commands.
+#[test]
+fn long_answers_end_no_session_and_are_not_kept() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Echo;
+    impl Service for Echo {
+        type Command = usize;
+        type Output = String;
+        fn apply(&mut self, len: usize) -> String {
+            "x".repeat(len)
+        }
+    }
+    let (mut cluster, _) = machine::new::<Echo>();
+    let mut apply = |index, command: SessionCommand| {
+        cluster.apply(&Committed::new(index, 1, &command.encode())).expect("it decodes")
+    };
+    let request = |client, number, len| {
+        let (data, _) = codec::encode_command::<Echo>(&len).expect("a number");
+        SessionCommand::Request(Request::new(ClientId::new(client, 0), number, 0, data))
+    };
+    for client in 1..=5 {
+        apply(client, SessionCommand::Open(0));
+        (1..=1000).for_each(|number| drop(apply(9, request(client, number, 16_000))));
+    }
+    assert!(matches!(apply(9, request(1, 1001, 20_000)), Outcome::Applied(Some(_))), "V6");
+    assert!(matches!(apply(9, request(1, 1001, 20_000)), Outcome::Repeated(None)));
+    assert!(matches!(apply(9, request(1, 1, 16_000)), Outcome::Repeated(Some(_))));
 }

@@ -3,11 +3,11 @@
 use std::fs;
 
 use oarlock_service::raftnode::WalOptions;
-use oarlock_service::raftnode::bootstrap::{Boot, Standalone, boot};
+use oarlock_service::raftnode::bootstrap::{Boot, Standalone, ask_members, boot};
 use oarlock_service::raftnode::membership::UncommittedTail;
 use oarlock_service::{Error, Node};
 
-use crate::support::{Sites, Tally, fails, started, total};
+use crate::support::{BOUND, Sites, Tally, fails, started, total, until};
 use crate::versions::{New, NewCommand, Old};
 
 /// Of a `Tally` to which 7 was proposed, by a session that is still open.
@@ -29,7 +29,16 @@ fn three_founders_restore_one_backup_of_a_hash_map_and_restart() {
     assert_eq!(nodes[1].propose(0).wait().ok(), Some(51));
     drop(nodes);
     fails(restore(0).wait(), "holds a member: restart it with `found` or `join`");
-    assert_eq!(total(&sites.found(3)[2]), 51);
+    let mut nodes = sites.found(3);
+    assert_eq!(total(&nodes[2]), 51);
+
+    let id = nodes[0].handle().id();
+    until("its directory is known", || {
+        ask_members(&[sites.urls[1..2].to_vec()], BOUND)[0].as_ref()?.birth(id)
+    });
+    drop(nodes.remove(0));
+    sites.wipe(0);
+    fails(restore(0).wait(), "a running cluster has a member at");
 }
 
 #[test]
@@ -66,6 +75,7 @@ fn a_backup_needs_a_directory_its_version_and_its_service() {
     let founders = &sites.urls[1..];
     let old = sites.at::<Old>(1).restore(&path, founders).wait();
     assert!(matches!(old, Err(Error::TooOld { needed: 1, own: 0 })), "{old:?}");
+    fails(sites.at::<New>(1).max_version(0).restore(&path, founders).wait(), "only version 0");
     fs::write(sites.dir(8), GOLDEN).expect("it is written");
     fails(sites.at::<New>(1).restore(sites.dir(8), founders).wait(), "missing field `sum`");
     let restored: Node<New> = started(sites.at(1).restore(&path, founders));

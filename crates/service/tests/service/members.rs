@@ -122,6 +122,25 @@ fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
     assert!(end.is_ok(), "M9: it goes on as a cluster of its own");
     fails(a.until_end().wait(), "its data is gone");
     assert_eq!(total(&others[0]), 1);
+    drop(a);
+    let again = sites.at::<Tally>(0).found(&sites.urls[..1]).wait();
+    assert!(again.is_err(), "M9: it takes writes until it is dialled again");
+    fails(again, "holds a member that the cluster does not have");
+}
+
+/// M9. After the removal nobody dials the founder, so it founds again.
+#[test]
+fn a_join_does_not_restart_a_cluster_that_a_removed_founder_has_begun() {
+    let sites = Sites::new(3);
+    let [b, _c] = &wiped_founder(&sites);
+    b.remove(&sites.urls[0]).wait().expect("two of three run");
+    drop(until("a start", || sites.at::<Tally>(0).found(&sites.urls[..1]).wait().ok()));
+    b.invite(&sites.urls[0]).wait().expect("the URL is free");
+    let joined = sites.at::<Tally>(0).join(&sites.urls).wait();
+    assert!(joined.is_err(), "M9: it runs a cluster of its own");
+    fails(joined, "move the directory away");
+    sites.wipe(0);
+    assert_eq!(total(&started(sites.at(0).join(&sites.urls))), 1);
 }
 
 /// M1.

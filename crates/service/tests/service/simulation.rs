@@ -98,4 +98,6 @@ fn a_panic_and_a_broken_invariant_come_with_the_commands_that_matter() {
     let found = simulate(4..5, orders(Order::Seen), |store: &Store| store.values.len() < 3);
     let found = found.expect_err("the third key breaks it");
     assert!(found.seed == 4 && found.report.contains("after 3 commands"), "{found}");
+    simulate(0..1, orders(Order::Seen), |store: &Store| store != &Store::default())
+        .expect_err("at once");
 }

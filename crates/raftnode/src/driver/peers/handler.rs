@@ -232,10 +232,11 @@ impl Handler for PeerHandler {
 
     fn refused(&self, peer: u64, refusal: &Refusal) {
         self.shared.link_refused(peer, true, refusal);
-        if self.shared.asks_unlisted_peers
+        if let Some(marker) = &self.shared.duplicate_marker
+            && self.shared.cluster().voters().count() == 1
             && let Some((_, urls)) = self.last_unlisted.lock().take_if(|(id, _)| *id == peer)
         {
-            membership_check::ask_unlisted(Arc::clone(&self.shared), peer, urls);
+            membership_check::ask_unlisted(Arc::clone(&self.shared), peer, urls, marker.clone());
         }
         let _ = self.shared.inbox.data(Data::Refused { peer, refusal: refusal.clone() }); // will be reported again
     }

@@ -3,6 +3,8 @@
 //! The transport refuses the same peers anyway. This ends the member with a clear error, instead of letting it wait for
 //! ever (M1).
 
+use std::fs::File;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -154,13 +156,21 @@ impl MembershipCheck {
 
 /// Asks a peer that this member does not list, and that refuses it, whether it knows this member by another data
 /// directory. A sole founder that has lost its directory has nobody else to ask (M9).
-pub(crate) fn ask_unlisted(shared: Arc<NodeState>, peer: u64, urls: Vec<String>) {
+pub(crate) fn ask_unlisted(shared: Arc<NodeState>, peer: u64, urls: Vec<String>, marker: PathBuf) {
     let ask = move || {
         let Some(transport) = shared.transport.get() else { return };
         let answers = ask_all(&[urls], |urls| {
             transport.query(peer, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT)
         });
         if let Err(reason) = check_birth(shared.id, shared.cluster().id(), shared.birth, &answers) {
+            // Without the file, each restart would acknowledge writes until the peer dials again.
+            let dir = marker.parent().unwrap_or(&marker);
+            if let Err(error) = File::create(&marker).and_then(|_| File::open(dir)?.sync_all()) {
+                log::error!(
+                    "cannot make {}: {error}; do not start this directory again",
+                    marker.display()
+                );
+            }
             shared.inbox.control(Control::Unwelcome(reason));
         }
     };
