@@ -31,9 +31,7 @@ pub(crate) enum CodecError {
     Decode(#[from] rmp_serde::decode::Error),
     #[error("{0} bytes are left after decoding it")]
     Trailing(usize),
-    #[error(
-        "decoding skips a part of it, such as a field; if its type has changed, raise `Service::VERSION`"
-    )]
+    #[error("decoding skips a part of it, such as a field")]
     Skipped,
 }
 

@@ -91,7 +91,7 @@ pub enum Error {
     #[error("the member did not finish the call: {0}")]
     Wait(WaitError),
     /// A backup cannot be written or read.
-    #[error("cannot {op} the backup {}", path.display())]
+    #[error("cannot {op} the backup {}: {source}", path.display())]
     Backup {
         /// `write` or `restore`.
         op: &'static str,
@@ -116,7 +116,7 @@ pub enum Error {
 #[non_exhaustive]
 pub enum Unknown {
     /// The [timeout](crate::Node::with_timeout) passed after the command had been proposed.
-    #[error("no answer came in time")]
+    #[error("no answer came in time, as without a majority of the voters")]
     Deadline,
     /// The cluster has dropped this member's session, with its answers, for 256 newer ones. Later commands use a new
     /// one.

@@ -13,6 +13,8 @@ use crate::{Service, codec};
 /// The standard library's lock, because its poisoning hides a state that a panic has left half changed.
 pub(crate) type SharedState<S> = Arc<RwLock<S>>;
 
+const ADVICE: &str =
+    "start a program that reads it, and check `Service::VERSION` and `Service::version`";
 const POISONED: &str = "`apply` has panicked before";
 
 /// No limit in bytes: answers differ in length between versions, so members would forget a session, and refuse its
@@ -45,7 +47,7 @@ impl<S: Service> StateMachine for Machine<S> {
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<Self::Output, ApplyError> {
         let command = codec::decode_command::<S>(entry.data)
-            .map_err(|error| format!("the command cannot be read: {error}"))?;
+            .map_err(|error| format!("the command cannot be read: {error}; {ADVICE}"))?;
         Ok(Some(self.state.write().map_err(|_| POISONED)?.apply(command)))
     }
 
@@ -58,7 +60,7 @@ impl<S: Service> StateMachine for Machine<S> {
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes)?;
         let mut state = codec::decode_state(&bytes)
-            .map_err(|error| format!("the state cannot be read: {error}"))?;
+            .map_err(|error| format!("the state cannot be read: {error}; {ADVICE}"))?;
         std::mem::swap(&mut *self.state.write().map_err(|_| POISONED)?, &mut state);
         Ok(()) // the old state is dropped here, while readers go on
     }

@@ -59,6 +59,9 @@ impl<S: Service> Setup<S> {
     ///
     /// The member's URL has to be [invited](Node::invite), unless the cluster has [TLS](Self::tls) or
     /// [open joins](Self::open_joins). The call keeps asking for 10 s. If it fails, nothing was founded.
+    ///
+    /// A new member is a learner, which does not count for the majority, until it has caught up. The call waits up to
+    /// 10 s for that; after a longer transfer, [`until_voter`](oarlock_raftnode::NodeHandle::until_voter) tells.
     pub fn join(self, members: &[impl AsRef<str>]) -> Call<Node<S>> {
         self.start(members, |node, members, machine| Ok(node.join(members, machine)?))
     }
@@ -148,7 +151,9 @@ impl<S: Service> Setup<S> {
                 // With an `https` URL, only holders of a trusted certificate can ask to join (V5).
                 #[cfg(feature = "tls")]
                 Some([cert, key, ca]) => {
-                    let tls = Tls::load(TlsOptions::new(cert, key).trusted_ca(ca))?;
+                    let tls = Tls::load(
+                        TlsOptions::new(cert, key).trusted_ca(ca).refuse_own_faults(true),
+                    )?;
                     node.transport(self.transport.tls(tls)).open_joins()
                 }
                 _ => node.transport(self.transport),

@@ -21,7 +21,7 @@ pub enum SetupError {
         fault: UrlFault,
     },
     /// The list of founders is empty, or has a URL twice.
-    #[error("the founders cannot begin a cluster")]
+    #[error("the founders cannot begin a cluster: {0}")]
     Founders(#[source] InitialError),
     /// The list of founders lacks this member's URL.
     #[error("{url} is not among the founders: list it on all of them, or join their cluster")]
@@ -30,7 +30,7 @@ pub enum SetupError {
         url: String,
     },
     /// The log cannot be opened or created.
-    #[error("cannot open the data directory {}", dir.display())]
+    #[error("cannot open the data directory {}: {source}", dir.display())]
     Open {
         /// The data directory.
         dir: PathBuf,
@@ -38,7 +38,7 @@ pub enum SetupError {
         source: WalStoreError,
     },
     /// The log is not one from which this member can start.
-    #[error("cannot start from the data directory {}", dir.display())]
+    #[error("cannot start from the data directory {}: {source}", dir.display())]
     Boot {
         /// The data directory.
         dir: PathBuf,
@@ -82,7 +82,7 @@ pub enum SetupError {
     #[error("a joiner needs the URL of another member")]
     NoMembers,
     /// No member answered the joiner in time.
-    #[error("no member of the cluster answers: check that one runs at a given URL")]
+    #[error("no member of the cluster answers: {0}")]
     Unreachable(#[source] QueryError),
     /// The cluster has no member with the joiner's URL. [`add_voter`](crate::NodeHandle::add_voter) invites one.
     #[error("{url} was not invited: invite it on a running member first, with exactly this URL")]
@@ -106,6 +106,15 @@ pub enum SetupError {
         /// The URL of the member that answered.
         url: String,
         /// What it answered.
+        reason: String,
+    },
+    /// The joiner was admitted, and no leader has reached it. The directory holds the member: correct the cause, and
+    /// start it again. To join under another URL, remove this one, and empty the directory.
+    #[error("this member was admitted, but the leader does not reach it at {url}: {reason}")]
+    NotReached {
+        /// This member's URL.
+        url: String,
+        /// The refusals of connections, or how the node has ended.
         reason: String,
     },
     /// The port or the certificates cannot be used.

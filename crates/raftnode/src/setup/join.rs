@@ -21,6 +21,8 @@ pub(super) const QUERY: &str = "oarlock.join";
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joiner waits for one member's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the first start of a joiner waits for its promotion.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -110,6 +112,32 @@ impl JoinRequest {
             Some(own) => Ok(Boot::Join { id: own.id, cluster }),
         }
     }
+}
+
+/// Waits until a new member has the role that it is to have, or a while. Fails with the reason if it hears no leader.
+pub(super) fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), String> {
+    let deadline = after(CATCH_UP_TIMEOUT);
+    let is_done = |cluster: &Cluster| {
+        cluster.member(node.id()).is_some() && !cluster.awaits_promotion(node.id())
+    };
+    let mut events = node.subscribe();
+    while !is_done(&node.cluster()) {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() || events.wait(left).is_err() {
+            break;
+        }
+    }
+    if let Some(end) = node.end() {
+        return Err(format!("the node has ended: {end}"));
+    }
+    if node.vitals().commit > 0 || node.leader() != 0 {
+        return Ok(());
+    }
+    let refusal = node.status().links.into_iter().find_map(|link| link.refused);
+    Err(refusal.map_or_else(
+        || "check that the URL leads here, and that a majority runs".into(),
+        |it| it.reason,
+    ))
 }
 
 /// Answers joiners, on the transport's threads.

@@ -164,10 +164,10 @@ impl NodeSetup {
     }
 
     /// Joins the cluster of the running members at these URLs, of which one is enough, or restarts. The member is a
-    /// learner until it has caught up.
+    /// learner until it has caught up, for which its first start waits up to 10 s.
     ///
     /// # Errors
-    /// [`SetupError`]. A join that fails leaves no member in the directory, and never founds a cluster.
+    /// [`SetupError`]. A join that fails never founds a cluster.
     pub fn join<M: StateMachine>(
         self,
         members: &[impl AsRef<str>],
@@ -195,7 +195,12 @@ impl NodeSetup {
         {
             return Err(SetupError::Superseded { dir: self.dir });
         }
-        self.start(log, recovered, machine)
+        let (is_new, url) = (recovered.incarnation == 1, self.url.clone());
+        let node = self.start(log, recovered, machine)?;
+        if is_new {
+            join::catch_up(&node).map_err(|reason| SetupError::NotReached { url, reason })?;
+        }
+        Ok(node)
     }
 
     /// Founds a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is

@@ -29,8 +29,18 @@ fn only_an_invited_url_joins_and_it_is_a_learner_until_it_has_caught_up() {
     assert_eq!(a.handle().cluster().learners().count(), 1);
     a.propose(2).wait().expect("the learner does not count");
     let b = started(sites.at(1).join(&sites.urls));
-    assert_eq!(total(&b), 2);
-    a.handle().until_voter(b.handle().id(), BOUND).wait().expect("it is promoted");
+    assert_eq!((b.handle().cluster().voters().count(), total(&b)), (2, 2));
+}
+
+#[test]
+fn a_joiner_that_hears_no_leader_says_so() {
+    let sites = Sites::new(2);
+    let a = &sites.found::<Tally>(1)[0];
+    a.invite(&sites.urls[1]).wait().expect("it is invited");
+    a.handle().pause();
+    fails(sites.at::<Tally>(1).join(&sites.urls).wait(), "the leader does not reach it at");
+    a.handle().resume();
+    assert_eq!(total(&started(sites.at(1).join(&sites.urls))), 0);
 }
 
 #[test]

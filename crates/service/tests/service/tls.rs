@@ -11,11 +11,12 @@ fn secure_sites(count: usize) -> Sites {
     sites
 }
 
-/// A member with a certificate from `issuer`, which trusts `trusted`.
+/// A member with a certificate from `issuer`, which trusts that and `trusted`.
 fn certified(sites: &Sites, site: usize, issuer: &Authority, trusted: &Authority) -> Setup<Tally> {
     let [cert, key, ca] = ["crt", "key", "ca"].map(|kind| sites.dir(site).with_extension(kind));
     let issued = issuer.issue(&Request::new(["127.0.0.1"])).expect("a certificate");
-    issued.write(&cert, &key).and_then(|()| trusted.write_ca(&ca)).expect("they are written");
+    issued.write(&cert, &key).expect("they are written");
+    std::fs::write(&ca, [issuer.pem(), trusted.pem()].concat()).expect("it is written");
     sites.at(site).tls(cert, key, ca)
 }
 
@@ -45,7 +46,9 @@ fn certificates_need_https_urls_and_readable_files() {
     let started = certified(&sites, 0, &ca, &ca).found(&sites.urls).wait();
     assert!(started.is_err(), "V5: it admits every joiner, without TLS");
     fails(started, "must be https://HOST:PORT");
-    let sites = secure_sites(1);
+    let mut sites = secure_sites(1);
+    sites.urls[0] = sites.urls[0].replace("127.0.0.1", "localhost");
+    fails(certified(&sites, 0, &ca, &ca).found(&sites.urls).wait(), "localhost");
     let missing = sites.at::<Tally>(0).tls("no.crt", "no.key", "no.ca");
     fails(missing.found(&sites.urls).wait(), "no.");
 }

@@ -47,6 +47,7 @@ pub struct TlsOptions {
     pub(super) dialler: Option<(PathBuf, PathBuf)>,
     pub(super) trust: Trust,
     pub(super) ignores_ca_limits: bool,
+    pub(super) refuses_own_faults: bool,
     pub(super) revoked: Option<PathBuf>,
     pub(super) allowed_hosts: Vec<String>,
     pub(super) allowed_names: Vec<String>,
@@ -68,6 +69,7 @@ impl TlsOptions {
             dialler: None,
             trust: Trust::AcceptOnly,
             ignores_ca_limits: false,
+            refuses_own_faults: false,
             revoked: None,
             allowed_hosts: Vec::new(),
             allowed_names: Vec::new(),
@@ -100,6 +102,14 @@ impl TlsOptions {
     #[must_use]
     pub const fn ignore_ca_limits(mut self, ignore: bool) -> Self {
         self.ignores_ca_limits = ignore;
+        self
+    }
+
+    /// With `true`, [`Tls::check_own`](super::Tls::check_own) fails for every fault of this side's certificates, such
+    /// as a wrong host or an untrusted issuer. Use it if all members trust the same CAs. Defaults to `false`.
+    #[must_use]
+    pub const fn refuse_own_faults(mut self, refuse: bool) -> Self {
+        self.refuses_own_faults = refuse;
         self
     }
 

@@ -77,8 +77,8 @@ fn wrong_host(certificate: &Certificate, hosts: &[String]) -> Option<HandshakeFa
 
 /// The error for a fault that prevents a start: one that an earlier release may have overlooked, so that an upgrade
 /// would cut a working member off. With any other fault it starts as before, since its peers may trust other CAs.
-pub(super) fn refusal(path: &Path, fault: &HandshakeFault) -> Option<TlsError> {
-    matches!(fault, HandshakeFault::UnfitIssuer { .. } | HandshakeFault::Revoked)
+pub(super) fn refusal(path: &Path, fault: &HandshakeFault, refuses_all: bool) -> Option<TlsError> {
+    (refuses_all || matches!(fault, HandshakeFault::UnfitIssuer { .. } | HandshakeFault::Revoked))
         .then(|| TlsError::Refused { path: path.into(), fault: fault.clone() })
 }
 

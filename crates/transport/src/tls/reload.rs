@@ -73,7 +73,9 @@ impl Tls {
     pub fn check_own(&self, role: Role) -> Result<(), TlsError> {
         let loaded = self.0.loaded.read();
         let faults = loaded.own.faults(&role);
-        if let Some(error) = faults.iter().find_map(|(path, fault)| own::refusal(path, fault)) {
+        let all = self.0.options.refuses_own_faults;
+        if let Some(error) = faults.iter().find_map(|(path, fault)| own::refusal(path, fault, all))
+        {
             return Err(error);
         }
         if self.0.role.set(role).is_ok() {
