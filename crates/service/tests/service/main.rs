@@ -1,9 +1,10 @@
-//! Members of services on real files and sockets, in one process.
+//! Members of services on real files and sockets.
 
 mod backups;
 mod commands;
 mod first_program;
 mod members;
+mod processes;
 mod simulation;
 mod snapshots;
 mod support;
