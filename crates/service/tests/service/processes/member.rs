@@ -21,6 +21,9 @@ pub(super) const REPORT: &str = "report: ";
 const PATIENT_CALLERS: usize = 3;
 /// The timeout of one more caller. It is shorter than an election, so both kinds of errors occur.
 const HASTE: Duration = Duration::from_millis(60);
+/// An attempt that is given up during an election often takes effect afterwards, so only the session keeps its repeat
+/// from counting. With the default, the node below outlasts the election, and next to nothing is repeated.
+const ATTEMPT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Begin {
@@ -113,6 +116,7 @@ fn run<S: Service<Output = usize>>(settings: &[&str], program: &Program<S>) -> R
     let setup = Node::<S>::at(dir, url(site))
         .config(|config| config.heartbeat_interval(Duration::from_millis(30)))
         .config(|config| config.snapshot_count(50).snapshot_catchup_entries(20))
+        .config(|config| config.request_timeout(ATTEMPT))
         .raftnode(|node| node.founding_delay(Duration::ZERO).join_timeout(BOUND));
     report("starting");
     let start = match begin.parse::<u8>().expect("a number") {
