@@ -4,6 +4,7 @@ mod backups;
 mod commands;
 mod first_program;
 mod members;
+mod nesting;
 mod processes;
 mod simulation;
 mod snapshots;

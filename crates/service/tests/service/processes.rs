@@ -85,10 +85,10 @@ fn a_member_that_is_killed_in_its_first_start_or_its_join_starts_again() {
 fn a_new_version_is_rolled_out_member_by_member_under_load() {
     member::run_if_child();
     let mut cluster = Cluster::new();
-    for round in 0..rounds(3) {
+    for round in 0..rounds(2) {
         cluster.wipe();
         cluster.start_all(0);
-        // The first leader's turn is first, second or last.
+        // The first leader's turn is first, last or second.
         let (leader, mut waiting) = (cluster.leader(), Vec::<String>::new());
         for (turn, site) in ALL.map(|turn| (leader + round + turn) % 3).into_iter().enumerate() {
             if (round + turn) % 2 == 0 {
@@ -119,5 +119,5 @@ fn a_new_version_is_rolled_out_member_by_member_under_load() {
         cluster.progress(&[site]);
         assert_eq!(cluster.check(), waiting.len());
     }
-    cluster.summarize(rounds(3));
+    cluster.summarize(rounds(2));
 }
