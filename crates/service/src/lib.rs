@@ -22,6 +22,9 @@ pub use call::Call;
 mod read;
 pub use read::Read;
 
+mod ending;
+pub use ending::Ending;
+
 mod error;
 pub use error::{Error, Unknown};
 

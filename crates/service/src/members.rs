@@ -58,6 +58,7 @@ impl<S: Service> Node<S> {
 
     /// [Removes](Self::remove) this member, which then ends. A leader hands over first.
     pub fn leave(&self) -> Call<()> {
+        self.expect_end();
         self.spawn(|node| {
             node.remove_id(node.handle().id())?;
             node.stop().wait()

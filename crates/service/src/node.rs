@@ -3,15 +3,16 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::sessions::Outcome;
-use oarlock_raftnode::{Bytes, NodeEnd, NodeHandle, Subscription, WaitError};
+use oarlock_raftnode::{Bytes, NodeHandle, Subscription};
 
 use crate::codec::{self, CodecError};
 use crate::machine::SharedState;
 use crate::proposer::Proposer;
-use crate::{Call, Error, Read, Service, Setup, backup};
+use crate::{Call, Ending, Error, Read, Service, Setup, backup};
 
 /// Twice the time after which a node gives up an attempt by default, so that a second one fits.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,6 +35,7 @@ struct Member<S: Service> {
     proposer: Arc<Proposer<S::Output>>,
     state: SharedState<S>,
     has_tls: bool,
+    is_end_wanted: Arc<AtomicBool>,
 }
 
 impl<S: Service> Drop for Member<S> {
@@ -55,7 +57,10 @@ impl<S: Service> Node<S> {
         has_tls: bool,
     ) -> Result<Self, Error> {
         let proposer = Proposer::start(handle).map_err(Error::Thread)?;
-        Ok(Self { member: Arc::new(Member { proposer, state, has_tls }), timeout: DEFAULT_TIMEOUT })
+        Ok(Self {
+            member: Arc::new(Member { proposer, state, has_tls, is_end_wanted: Arc::default() }),
+            timeout: DEFAULT_TIMEOUT,
+        })
     }
 
     /// Proposes a command, and gives its answer once a majority has it on disk and this member has applied it.
@@ -77,7 +82,8 @@ impl<S: Service> Node<S> {
 
     /// Reads the state with every command that was answered before this call, on any member: the read is linearizable.
     ///
-    /// This member applies no command while `look` runs. So keep it short, and wait for no other call in it.
+    /// This member applies no command while `look` runs. So keep it short, and make no other call of the member in it:
+    /// another read there can deadlock.
     pub fn read<T, F: FnOnce(&S) -> T>(&self, look: F) -> Read<S, F> {
         let confirmation = self.handle().read_index_by(self.deadline());
         Read { node: self.clone(), confirmation, look: Some(look) }
@@ -117,22 +123,15 @@ impl<S: Service> Node<S> {
     }
 
     /// Stops this member, after a leader has handed over. It stays a member, and can be started again.
-    ///
-    /// # Errors
-    /// The reason, if the member had failed before.
-    pub fn stop(&self) -> Call<()> {
-        let patience = 2 * self.handle().config().election_timeout();
-        let end = self.handle().request_shutdown(patience);
-        Call::spawn(|| ended(end.wait()))
+    pub fn stop(&self) -> Ending {
+        self.expect_end();
+        let end = self.handle().request_shutdown(2 * self.handle().config().election_timeout());
+        Ending { end, is_wanted: Arc::clone(&self.member.is_end_wanted) }
     }
 
     /// Resolves when this member has stopped, has been removed, or has failed. It has no timeout.
-    ///
-    /// # Errors
-    /// The reason for a failure, such as a full disk or an entry that this program cannot read.
-    pub fn until_end(&self) -> Call<()> {
-        let end = self.handle().until_end();
-        Call::spawn(|| ended(end.wait()))
+    pub fn until_end(&self) -> Ending {
+        Ending { end: self.handle().until_end(), is_wanted: Arc::clone(&self.member.is_end_wanted) }
     }
 
     /// The node below, for the members, the leader, the status and maintenance. Propose through it only what
@@ -159,6 +158,11 @@ impl<S: Service> Node<S> {
         Instant::now() + self.timeout
     }
 
+    /// From now on, a removal is no failure.
+    pub(crate) fn expect_end(&self) {
+        self.member.is_end_wanted.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn has_tls(&self) -> bool {
         self.member.has_tls
     }
@@ -180,13 +184,6 @@ impl<S: Service> Node<S> {
 
 fn unreadable(error: &CodecError) -> Error {
     Error::Encoding { reason: error.to_string() }
-}
-
-fn ended(end: Result<NodeEnd, WaitError>) -> Result<(), Error> {
-    match end.map_err(Error::Wait)? {
-        NodeEnd::Stopped | NodeEnd::Removed => Ok(()),
-        failed => Err(Error::ended(failed)),
-    }
 }
 
 impl<S: Service> Clone for Node<S> {

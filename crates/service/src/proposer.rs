@@ -47,8 +47,9 @@ impl<O: Send + 'static> Proposer<O> {
     }
 
     pub(crate) fn propose(&self, data: Bytes, version: u32, deadline: Instant) -> Call<O> {
-        let (resolver, call) = Call::new();
+        let ((resolver, call), has_leader) = (Call::new(), self.handle.leader() != 0);
         let mut state = self.shared.state.lock();
+        state.queue.has_leader = has_leader;
         if version > state.queue.version() {
             let reached = MutexGuard::unlocked(&mut state, || self.handle.levels().machine);
             state.queue.raise_version(reached);
@@ -108,8 +109,9 @@ impl<O: Send + 'static> Proposer<O> {
         if let Some(end) = self.handle.end() {
             return self.end(end);
         }
-        let version = self.handle.levels().machine;
+        let (version, has_leader) = (self.handle.levels().machine, self.handle.leader() != 0);
         let mut state = self.shared.state.lock();
+        state.queue.has_leader = has_leader;
         let late = state.queue.tick(Instant::now(), version);
         deliver(state);
         for Command { version, resolver, .. } in late {

@@ -61,6 +61,8 @@ pub(crate) struct Queue<O> {
     session: Session,
     /// Why no session could be opened last.
     refusal: ProposeError,
+    /// Whether the member knows a leader. Without one, an attempt would only make the outcome unknown.
+    pub(crate) has_leader: bool,
     /// The version that all members have.
     version: u32,
     /// Commands of later versions. They have no number yet, which would hold up the session's window.
@@ -83,6 +85,7 @@ impl<O> Queue<O> {
         Self {
             session: Session::Closed,
             refusal: ProposeError::NoLeader,
+            has_leader: true,
             version: 0,
             held: Vec::new(),
             numbered: BTreeMap::new(),
@@ -126,7 +129,8 @@ impl<O> Queue<O> {
 
     /// The first due number, unless the session would refuse it as too far ahead.
     fn next_due(&self) -> Option<u64> {
-        self.due.first().copied().filter(|due| due - self.finished() <= SESSION_LIMITS.answers)
+        let first = self.due.first().copied().filter(|_| self.has_leader);
+        first.filter(|due| due - self.finished() <= SESSION_LIMITS.answers)
     }
 
     pub(crate) fn has_attempt(&self) -> bool {
@@ -208,8 +212,9 @@ impl<O> Queue<O> {
         let is_late = |command: &Command<O>| command.deadline <= now;
         let late = self.numbered.iter().filter(|(_, numbered)| is_late(&numbered.command));
         for number in late.map(|(number, _)| *number).collect::<Vec<_>>() {
-            // Without an attempt, the command lacked a session or a place in its window.
+            // Without an attempt, the command lacked a leader, a session, or a place in its window.
             let waited_for = match self.session {
+                _ if !self.has_leader => ProposeError::NoLeader,
                 Session::Open(_) => ProposeError::Busy(Busy::Requests),
                 _ => self.refusal.clone(),
             };

@@ -100,7 +100,8 @@ impl<S: Service> Setup<S> {
         self
     }
 
-    /// Lets every process that reaches this member's port join without an invitation, and so read the state.
+    /// Lets every process that reaches this member's port join without an invitation, and so read the state. Nothing
+    /// checks that it runs the same service.
     pub fn open_joins(self) -> Self {
         self.raftnode(NodeSetup::open_joins)
     }
@@ -170,8 +171,12 @@ pub(crate) fn check_url(url: &str, has_tls: bool) -> Result<(), Error> {
         (false, true) => "https://HOST:PORT, because this member has TLS",
         (true, false) => "http://HOST:PORT, unless `tls` gives this member certificates",
         _ if check_peer_url(url).is_ok() => return Ok(()),
-        (true, true) => "https://HOST:PORT, with nothing after the port",
-        (false, false) => "http://HOST:PORT, with nothing after the port",
+        (true, true) => {
+            "https://HOST:PORT, with a lower-case scheme, a port above 0, and nothing after it"
+        }
+        (false, false) => {
+            "http://HOST:PORT, with a lower-case scheme, a port above 0, and nothing after it"
+        }
     };
     Err(Error::Url { url: url.to_owned(), form })
 }

@@ -29,6 +29,9 @@ pub enum SetupError {
         /// This member's URL.
         url: String,
     },
+    /// The path of the data directory is empty, as from a variable that is not set.
+    #[error("the path of the data directory is empty: name one")]
+    NoDirectory,
     /// The log cannot be opened or created.
     #[error("cannot open the data directory {}: {source}", dir.display())]
     Open {

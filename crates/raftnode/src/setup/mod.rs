@@ -250,6 +250,9 @@ impl NodeSetup {
 
     fn open(&self) -> Result<WalStore, SetupError> {
         checked_urls(&[&self.url])?;
+        if self.dir.as_os_str().is_empty() {
+            return Err(SetupError::NoDirectory);
+        }
         if self.dir.join(DUPLICATE_MARKER).exists() {
             return Err(SetupError::Superseded { dir: self.dir.clone() }); // M9
         }

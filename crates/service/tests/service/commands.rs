@@ -117,6 +117,19 @@ fn without_a_majority_the_outcome_is_unknown_only_if_the_command_was_proposed() 
     assert!(counts.values().all(|count| *count == 1) && !counts.contains_key(&2), "{counts:?}");
 }
 
+#[test]
+fn a_command_is_definitely_refused_while_no_leader_is_known() {
+    let sites = Sites::new(2);
+    let node = {
+        let mut nodes = sites.found::<Tally>(2);
+        nodes[0].propose(1).wait().expect("it opens a session");
+        nodes.remove(0)
+    };
+    until("the leader's end", || (node.handle().leader() == 0).then_some(()));
+    let refused = node.with_timeout(Duration::from_millis(100)).propose(2).wait();
+    assert!(matches!(refused, Err(Error::Refused(ProposeError::NoLeader))), "{refused:?}");
+}
+
 /// V1.
 #[test]
 fn a_forgotten_session_gives_an_unknown_outcome_and_no_repetition() {

@@ -36,8 +36,8 @@ fn only_an_invited_url_joins_and_it_is_a_learner_until_it_has_caught_up() {
 fn a_joiner_that_hears_no_leader_says_so() {
     let sites = Sites::new(2);
     let a = &sites.found::<Tally>(1)[0];
-    a.invite(&sites.urls[1]).wait().expect("it is invited");
     a.handle().pause();
+    a.invite(&sites.urls[1]).wait().expect("a sole member needs no connection");
     fails(sites.at::<Tally>(1).join(&sites.urls).wait(), "the leader does not reach it at");
     a.handle().resume();
     assert_eq!(total(&started(sites.at(1).join(&sites.urls))), 0);
@@ -77,11 +77,12 @@ fn mistakes_in_urls_and_directories_are_named() {
     let found = |url: &str, all: &[&str]| Node::<Tally>::at(sites.dir(0), url).found(all).wait();
     let (own, other) = (sites.urls[0].as_str(), sites.urls[1].as_str());
     fails(found("127.0.0.1:7001", &[own]), r#""127.0.0.1:7001" must be http://HOST:PORT"#);
-    fails(found(own, &[own, "http://b:1/"]), "nothing after the port");
+    fails(found(own, &[own, "http://b:1/"]), "and nothing after it");
     fails(found(own, &[own, "https://b:1"]), "unless `tls` gives");
     fails(found(own, &[other]), "is not among the founders");
     fails(found(own, &[own, own]), "occurs twice");
     fails(found(own, &[]), "has no members");
+    fails(Node::<Tally>::at("", own).found(&[own]).wait(), "directory is empty: name one");
     assert!(!holds_member(&sites, 0));
 
     let a = &sites.found::<Tally>(1)[0];
@@ -176,7 +177,11 @@ fn a_leader_leaves_and_its_url_joins_again_at_once() {
     let leaving = nodes.remove(site);
     leaving.propose(1).wait().expect("it is applied");
     leaving.leave().wait().expect("it hands over");
+    leaving.until_end().wait().expect("it was asked for");
     fails(leaving.propose(2).wait(), "the member has ended");
+    drop(leaving);
+    let again = sites.at::<Tally>(site).found(&sites.urls).wait();
+    fails(again.and_then(|node| node.until_end().wait()), "removed");
     assert_eq!((total(&nodes[0]), nodes[0].handle().cluster().members().len()), (1, 2));
 
     sites.wipe(site);
