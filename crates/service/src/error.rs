@@ -85,7 +85,9 @@ pub enum Error {
         url: String,
     },
     /// The removal would leave no majority that runs.
-    #[error("the removal would stop the cluster: {0}")]
+    #[error(
+        "the removal would stop the cluster: {0}; first start or remove the members that are down"
+    )]
     Majority(NotReady),
     /// The member did not reach the awaited state in time.
     #[error("the member did not finish the call: {0}")]
@@ -101,7 +103,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The member has ended. After a failure, remove the cause and start it again.
-    #[error("the member has ended: {0}")]
+    #[error("the member has ended: {0}{}", advice(.0))]
     Ended(NodeEnd),
     /// The operating system could not start a thread.
     #[error("cannot start a thread")]
@@ -109,6 +111,13 @@ pub enum Error {
     /// The service's own code has panicked, in `apply` or in an implementation of serde or `Default`.
     #[error("the service has panicked")]
     Panicked,
+}
+
+const fn advice(end: &NodeEnd) -> &'static str {
+    match end {
+        NodeEnd::Removed => "; it can only join anew, with an empty directory",
+        _ => "",
+    }
 }
 
 /// Why the outcome of a command is unknown.

@@ -43,7 +43,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Removes the member at `url`, running or not, or withdraws its invitation. To come back, it needs an empty
-    /// directory and a new invitation.
+    /// directory, and joins as a new member.
     ///
     /// # Errors
     /// [`Error::Majority`], if most of the remaining voters are not connected to this member.
@@ -57,6 +57,9 @@ impl<S: Service> Node<S> {
     }
 
     /// [Removes](Self::remove) this member, which then ends. A leader hands over first.
+    ///
+    /// # Errors
+    /// As for `remove`.
     pub fn leave(&self) -> Call<()> {
         self.expect_end();
         self.spawn(|node| {

@@ -73,8 +73,8 @@ pub enum SetupError {
     },
     /// The directory is that of a removed member, or of a founder that has begun again beside its cluster.
     #[error(
-        "{} holds a member that the cluster does not have: move the directory away, remove the member's URL on another \
-         one if it is listed there, invite it again, and let it join",
+        "{} holds a member that has left the cluster, or never was in it: move the directory away, remove the member's \
+         URL on another one if it is listed there, invite it again, and let it join",
         dir.display()
     )]
     Superseded {

@@ -136,7 +136,7 @@ fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
     drop(a);
     let again = sites.at::<Tally>(0).found(&sites.urls[..1]).wait();
     assert!(again.is_err(), "M9: it takes writes until it is dialled again");
-    fails(again, "holds a member that the cluster does not have");
+    fails(again, "or never was in it");
 }
 
 /// M9. After the removal nobody dials the founder, so it founds again.
