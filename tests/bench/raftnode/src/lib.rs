@@ -1,14 +1,18 @@
-//! `cargo xtask bench raftnode`: oarlock-raftnode beside bare raft-rs, a synchronous loop and the physical limit.
+//! `cargo xtask bench raftnode`: oarlock-raftnode beside openraft, bare raft-rs, a synchronous loop and the physical limit.
 //!
 //! Two programs share this: the bench itself, and one that counts every allocation, which would slow the bench down.
 
 mod bare;
+mod direct;
 mod disk;
 mod looped;
 mod machine;
 mod memory;
 mod nodes;
+mod open;
 mod service;
+mod stepped;
+mod tasks;
 mod watched;
 mod work;
 

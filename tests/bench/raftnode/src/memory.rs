@@ -52,10 +52,14 @@ impl LogStore for MemoryLog {
 
     fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
         self.write(|held| {
+            if let Some(mark) = &batch.install {
+                held.entries.clear();
+                (held.state.last_index, held.state.snapshot) = (mark.index, Some(mark.clone()));
+            }
             let next = held.state.last_index + 1;
             let first = batch.entries.first().map_or(next, |entry| entry.index);
-            if batch.install.is_some() || first > next || first < held.first() {
-                return Err(LogError::Gap { found: first, expected: next }); // not in this bench
+            if first > next || first < held.first() {
+                return Err(LogError::Gap { found: first, expected: next });
             }
             if let Some(metadata) = &batch.metadata {
                 held.state.metadata = metadata.clone();

@@ -18,10 +18,11 @@ use oarlock_raftnode::{
 use crate::disk::Disk;
 use crate::machine::Counter;
 use crate::service::Service;
+use crate::tasks::Writer;
 use crate::watched::{Heartbeats, Watched};
 
 /// How long a cluster may take to find a leader.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// One member.
 pub(crate) type Node = NodeHandle<u64>;
@@ -35,6 +36,13 @@ impl Service for Node {
 
     fn wait(answer: Self::Answer) -> Result<()> {
         answer.wait()?;
+        Ok(())
+    }
+}
+
+impl Writer for Node {
+    async fn write(&self, data: &[u8]) -> Result<()> {
+        Self::propose(self, Bytes::copy_from_slice(data)).await?;
         Ok(())
     }
 }

@@ -64,7 +64,7 @@ pub(super) const MEMORY: Work = Work {
             row.cell(*name, summary(samples));
         }
         let speed = row.p50(BARE) / row.p50(OURS);
-        row.check("speed vs bare", speed, Bound::AtLeast(0.5));
+        row.check("speed vs bare", speed, Bound::AtLeast(0.6));
         let each = |thread: &str| used_by.get(thread).copied().unwrap_or(0) / turns;
         row.note(format!(
             "processor time for a proposal: {} ns in the node's thread, {} ns where it is applied, {} ns at the \

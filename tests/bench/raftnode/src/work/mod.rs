@@ -2,7 +2,9 @@
 
 mod alone;
 mod behind;
+mod lone;
 mod memory;
+mod openraft;
 mod slow;
 mod stall;
 mod three;
@@ -16,8 +18,8 @@ use oarlock_bench_harness::{Bench, Result};
 /// The bench.
 pub const BENCH: Bench = Bench {
     name: "raftnode",
-    title: "oarlock-raftnode beside bare raft-rs, a synchronous loop and the physical limit",
-    about: "Times are per proposal of 128 B. All members and callers share one process and one disk.",
+    title: "oarlock-raftnode beside openraft, bare raft-rs, a synchronous loop and the physical limit",
+    about: "Times are per proposal, of 128 B unless stated. All members and callers share one process and one disk.",
     works: ALL,
     real_time: true,
     peer_version: |_| None,
@@ -26,7 +28,10 @@ pub const BENCH: Bench = Bench {
 
 /// All workloads, in the order in which they run.
 const ALL: &[Work] = &[
+    openraft::IN_MEMORY,
+    openraft::SYNCED,
     memory::MEMORY,
+    lone::LONE,
     alone::ONE,
     alone::MANY,
     three::THREE,

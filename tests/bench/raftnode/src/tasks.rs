@@ -1,0 +1,56 @@
+//! Callers as openraft's benchmark has them: tasks on a tokio runtime of one thread, each with one write in flight.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use oarlock_bench_harness::Result;
+use tokio::runtime::{Builder, Runtime};
+
+/// A handle of a leader.
+pub(crate) trait Writer: Clone + Send + Sync + 'static {
+    /// Proposes a copy of `data`, and ends when that is applied.
+    fn write(&self, data: &[u8]) -> impl Future<Output = Result<()>> + Send;
+}
+
+pub(crate) fn runtime(name: &str, workers: usize) -> Result<Runtime> {
+    Ok(Builder::new_multi_thread()
+        .worker_threads(workers)
+        .thread_name(name)
+        .enable_all()
+        .build()?)
+}
+
+/// The load of one turn.
+pub(crate) struct Tasks<'a> {
+    pub(crate) runtime: &'a Runtime,
+    pub(crate) callers: usize,
+    /// Writes of each caller.
+    pub(crate) writes: usize,
+    pub(crate) data: Bytes,
+}
+
+impl Tasks<'_> {
+    /// Returns the mean nanoseconds for a write.
+    pub(crate) fn run(&self, writer: &impl Writer) -> Result<f64> {
+        let (writer, data) = (writer.clone(), self.data.clone());
+        let Self { callers, writes, .. } = *self;
+        // A task, so that no thread but the runtime's is woken while the time runs.
+        let turn = self.runtime.spawn(async move {
+            let begun = Instant::now();
+            let caller = |_| {
+                let (writer, data) = (writer.clone(), data.clone());
+                tokio::spawn(async move {
+                    for _ in 0..writes {
+                        writer.write(&data).await?;
+                    }
+                    Result::<_>::Ok(())
+                })
+            };
+            for caller in (0..callers).map(caller).collect::<Vec<_>>() {
+                caller.await??;
+            }
+            Ok(begun.elapsed().as_nanos() as f64 / (callers * writes) as f64)
+        });
+        self.runtime.block_on(turn)?
+    }
+}

@@ -1,0 +1,77 @@
+//! Three members in one process beside openraft's, with the same callers and the same kind of network.
+
+use std::path::Path;
+
+use oarlock_bench_harness::data::Noise;
+use oarlock_bench_harness::report::{Bound, Report, Row, Unit};
+use oarlock_bench_harness::turns::{Turn, summary, take_turns};
+use oarlock_bench_harness::work::{Setting, Work};
+use oarlock_bench_harness::{Error, Result};
+use oarlock_raftnode::Config;
+
+use super::LEN;
+use crate::direct::DirectNodes;
+use crate::nodes::without_snapshots;
+use crate::open::OpenNodes;
+use crate::tasks::{Tasks, Writer, runtime};
+
+/// The worker threads of openraft's runtime. Its benchmark has 16; on few cores, fewer are faster.
+const WORKERS: [usize; 3] = [1, 2, 16];
+
+pub(super) const IN_MEMORY: Work = Work {
+    name: "openraft-memory",
+    title: "three members, all in memory, empty writes",
+    notes: "",
+    run: |setting, report| {
+        let cases = [(1, 512, 1.0), (256, 128, 1.5), (4096, 32, 1.5)];
+        compare(setting, report, IN_MEMORY.name, None, cases)
+    },
+};
+
+pub(super) const SYNCED: Work = Work {
+    name: "openraft-synced",
+    title: "three members, synced, both over oarlock-wal",
+    notes: "",
+    run: |setting, report| {
+        let cases = [(1, 64, 1.2), (64, 64, 1.5), (1024, 32, 1.5)];
+        compare(setting, report, SYNCED.name, Some(setting.dir), cases)
+    },
+};
+
+/// A case has the callers, the writes of each in a turn, and the target. Without a `dir`, writes are empty.
+fn compare(
+    setting: &Setting<'_>,
+    report: &mut Report,
+    name: &str,
+    dir: Option<&Path>,
+    cases: [(usize, usize, f64); 3],
+) -> Result<()> {
+    let below = |name: &str| dir.map(|dir| dir.join(name));
+    let (config, len) = dir.map_or((Config::new(), 0), |_| (without_snapshots(), LEN));
+    let mut theirs = Vec::new();
+    for workers in WORKERS {
+        theirs.push(OpenNodes::start(workers, below(&workers.to_string()).as_deref())?);
+    }
+    let ours = DirectNodes::start(&config, below("ours").as_deref())?;
+    let shared = DirectNodes::start(&config.shared_passes(true), below("shared").as_deref())?;
+    let (runtime, data) = (runtime("callers", 1)?, Noise::new().payload(0, len));
+    for (callers, writes, target) in cases {
+        let tasks = Tasks { runtime: &runtime, callers, writes, data: data.clone() };
+        let mut contenders: Vec<_> = theirs.iter().map(|it| turn(&tasks, &it.leader)).collect();
+        contenders.extend([turn(&tasks, &ours.leader), turn(&tasks, &shared.leader)]);
+        let samples = take_turns(&mut contenders, setting.args.longer(200))?;
+        let mut row = Row::new(name, format!("{callers} at once"), Unit::PerSecond);
+        let names = WORKERS.map(|workers| format!("openraft, {workers}"));
+        let names = names.into_iter().chain(["ours".into(), "shared".into()]);
+        names.zip(&samples).for_each(|(name, samples)| row.cell(name, summary(samples)));
+        let times = row.cells[..WORKERS.len()].iter().map(|cell| cell.summary.p50);
+        let speed = times.fold(f64::INFINITY, f64::min) / row.p50("ours");
+        row.check("speed vs openraft", speed, Bound::AtLeast(target));
+        report.rows.push(row);
+    }
+    Ok(())
+}
+
+fn turn<'a>(tasks: &'a Tasks<'_>, writer: &'a impl Writer) -> Turn<'a, Error> {
+    Box::new(|samples| tasks.run(writer).map(|took| samples.push(took)))
+}
