@@ -124,6 +124,9 @@ impl Core {
         }
         let (view, max_bytes) = (self.raw.store(), self.max_apply_bytes);
         let entries = self.pipeline.apply_cursor.take(|due| view.in_memory(due, max_bytes));
+        if entries.is_empty() {
+            return entries;
+        }
         assert!(!must_persist_before_apply(&entries, self.pipeline.durable_index())); // O3
         self.raw.raft.reduce_uncommitted_size(&entries); // raft-rs saw a stand-in without data
         self.resolve_positions(&entries);

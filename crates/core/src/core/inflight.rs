@@ -25,8 +25,7 @@
 //! repetition is the question above, and a rejection has them sent again at once. Otherwise it asks for that entry, as
 //! the probe does, and raft-rs goes on from the answer.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound::{Excluded, Unbounded};
+use std::collections::VecDeque;
 
 use oarlock_membership::Configuration;
 use raft::eraftpb::{Message, MessageType};
@@ -51,8 +50,22 @@ pub(super) struct Inflight {
     term: u64,
     /// How many messages at the front of raft-rs's outgoing ones have been counted.
     seen: usize,
-    windows: BTreeMap<u64, InflightWindow>,
+    windows: Windows,
     pauses: u64,
+}
+
+/// The window of each follower, by ascending id. A list, because a group has few and each Ready visits all of them.
+#[derive(Debug, Default)]
+struct Windows(Vec<(u64, InflightWindow)>);
+
+impl Windows {
+    fn get(&self, to: &u64) -> Option<&InflightWindow> {
+        self.0.iter().find_map(|(id, window)| (id == to).then_some(window))
+    }
+
+    fn get_mut(&mut self, to: &u64) -> Option<&mut InflightWindow> {
+        self.0.iter_mut().find_map(|(id, window)| (id == to).then_some(window))
+    }
 }
 
 /// The messages in flight to one follower.
@@ -188,19 +201,20 @@ impl Inflight {
             retry_heartbeats: config.election_ticks,
             term: 0,
             seen: 0,
-            windows: BTreeMap::new(),
+            windows: Windows::default(),
             pauses: 0,
         }
     }
 
     /// Keeps a window for each other member of the configuration: all those that raft-rs may send to.
     pub(super) fn follow(&mut self, own: u64, configuration: &Configuration) {
-        self.windows.retain(|id, _| configuration.contains(*id));
+        self.windows.0.retain(|(id, _)| configuration.contains(*id));
         for id in configuration.ids() {
-            if id != own {
-                self.windows.entry(id).or_default();
+            if id != own && self.windows.get(&id).is_none() {
+                self.windows.0.push((id, InflightWindow::default()));
             }
         }
+        self.windows.0.sort_by_key(|(id, _)| *id);
     }
 
     /// raft-rs's outgoing messages were taken out with a Ready.
@@ -270,10 +284,8 @@ impl Core {
             return;
         }
         self.count_sent();
-        let mut next = self.inflight.windows.keys().next().copied();
-        while let Some(to) = next {
-            self.pace_one(to);
-            next = self.inflight.windows.range((Excluded(to), Unbounded)).next().map(|(id, _)| *id);
+        for at in 0..self.inflight.windows.0.len() {
+            self.pace_one(self.inflight.windows.0[at].0);
         }
     }
 
@@ -281,7 +293,7 @@ impl Core {
     /// between.
     fn begin_inflight(&mut self, term: u64) {
         self.inflight.term = term;
-        for (id, window) in &mut self.inflight.windows {
+        for (id, window) in &mut self.inflight.windows.0 {
             window.forget();
             window.open = true;
             self.raw.raft.adjust_max_inflight_msgs(*id, self.inflight.max_messages);
@@ -305,6 +317,9 @@ impl Core {
     }
 
     fn count_sent(&mut self) {
+        if self.inflight.seen == self.raw.raft.msgs.len() {
+            return;
+        }
         let mut messages = std::mem::take(&mut self.raw.raft.msgs);
         let mut at = self.inflight.seen;
         while let Some(message) = messages.get_mut(at) {

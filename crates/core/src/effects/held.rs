@@ -44,7 +44,7 @@ impl Held {
                     && stage.await_change.is_none_or(|index| index <= change_applied)
             })
             .count();
-        self.stages.drain(..due).collect()
+        if due == 0 { Vec::new() } else { self.stages.drain(..due).collect() }
     }
 
     /// How many stages wait.

@@ -1,7 +1,5 @@
 //! The positions of conf changes in the log.
 
-use std::collections::BTreeSet;
-
 use oarlock_logstore::{LogError, LogReader};
 use raft::eraftpb::{Entry, EntryType};
 
@@ -11,14 +9,15 @@ const CHUNK: u64 = 1 << 20;
 /// The indexes of the conf changes of a log, up to an index after which the log was not searched.
 #[derive(Clone, Debug)]
 pub(crate) struct ConfChangeIndex {
-    indexes: BTreeSet<u64>,
+    /// Ascending.
+    indexes: Vec<u64>,
     through: u64,
 }
 
 impl ConfChangeIndex {
     /// No conf changes up to `index`.
     pub(crate) const fn none_through(index: u64) -> Self {
-        Self { indexes: BTreeSet::new(), through: index }
+        Self { indexes: Vec::new(), through: index }
     }
 
     /// Continues the search, in pieces, up to the entry at `last`.
@@ -38,9 +37,7 @@ impl ConfChangeIndex {
     /// Applies appended entries, which replace all entries from their first index on.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
-        if self.indexes.last().is_some_and(|change| *change >= first.index) {
-            self.indexes.split_off(&first.index);
-        }
+        self.indexes.truncate(self.count_before(first.index));
         let change = |entry: &&Entry| entry.get_entry_type() != EntryType::EntryNormal;
         self.indexes.extend(entries.iter().filter(change).map(|entry| entry.index));
         self.through = last.index;
@@ -48,13 +45,19 @@ impl ConfChangeIndex {
 
     /// Forgets the changes up to `index`.
     pub(super) fn drop_through(&mut self, index: u64) {
-        while self.indexes.first().is_some_and(|first| *first <= index) {
-            self.indexes.pop_first();
-        }
+        self.indexes.retain(|change| *change > index);
     }
 
     /// The changes in `[low, high)`.
     pub(super) fn within(&self, low: u64, high: u64) -> impl DoubleEndedIterator<Item = u64> {
-        self.indexes.range(low..high).copied()
+        let from_low = &self.indexes[self.count_before(low)..];
+        from_low[..from_low.partition_point(|change| *change < high)].iter().copied()
+    }
+
+    fn count_before(&self, index: u64) -> usize {
+        match self.indexes.last() {
+            Some(last) if *last >= index => self.indexes.partition_point(|change| *change < index),
+            _ => self.indexes.len(), // for nearly every Ready
+        }
     }
 }

@@ -126,7 +126,11 @@ impl Tail {
 
     /// The cached entries in `[low, high)`.
     pub(super) fn range(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
-        let from = self.batches.partition_point(|batch| batch.held.end <= low);
+        // Most reads are of the newest batch, and a follower's cache may have thousands.
+        let from = match self.batches.back() {
+            Some(last) if last.held.start <= low => self.batches.len() - 1,
+            _ => self.batches.partition_point(|batch| batch.held.end <= low),
+        };
         let batches = self.batches.range(from..).take_while(move |batch| batch.held.start < high);
         batches.flat_map(move |batch| batch.within(low, high))
     }
