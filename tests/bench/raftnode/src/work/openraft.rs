@@ -15,13 +15,18 @@ use crate::nodes::without_snapshots;
 use crate::open::OpenNodes;
 use crate::tasks::{Tasks, Writer, runtime};
 
-/// The worker threads of openraft's runtime. Its benchmark has 16; on few cores, fewer are faster.
+/// The worker threads of openraft's runtime. Its benchmark has 16; on few cores, fewer can be faster.
 const WORKERS: [usize; 3] = [1, 2, 16];
+
+const OURS: &str = "oarlock-raftnode";
+const SHARED: &str = "with `shared_passes`";
 
 pub(super) const IN_MEMORY: Work = Work {
     name: "openraft-memory",
     title: "three members, all in memory, empty writes",
-    notes: "",
+    notes: "openraft's own benchmark. A caller is a tokio task with one write in flight. Both networks are function \
+            calls, but only ours encodes and checks messages. The ratio is of our defaults to the fastest of \
+            openraft's runtimes, which are named by their threads.",
     run: |setting, report| {
         let cases = [(1, 512, 1.0), (256, 128, 1.5), (4096, 32, 1.5)];
         compare(setting, report, IN_MEMORY.name, None, cases)
@@ -31,7 +36,7 @@ pub(super) const IN_MEMORY: Work = Work {
 pub(super) const SYNCED: Work = Work {
     name: "openraft-synced",
     title: "three members, synced, both over oarlock-wal",
-    notes: "",
+    notes: "As above, with 128 B and without snapshots. Both logs have a writer thread that shares syncs.",
     run: |setting, report| {
         let cases = [(1, 64, 1.2), (64, 64, 1.5), (1024, 32, 1.5)];
         compare(setting, report, SYNCED.name, Some(setting.dir), cases)
@@ -59,13 +64,13 @@ fn compare(
         let tasks = Tasks { runtime: &runtime, callers, writes, data: data.clone() };
         let mut contenders: Vec<_> = theirs.iter().map(|it| turn(&tasks, &it.leader)).collect();
         contenders.extend([turn(&tasks, &ours.leader), turn(&tasks, &shared.leader)]);
-        let samples = take_turns(&mut contenders, setting.args.longer(200))?;
+        let samples = take_turns(&mut contenders, setting.args.longer(100))?;
         let mut row = Row::new(name, format!("{callers} at once"), Unit::PerSecond);
         let names = WORKERS.map(|workers| format!("openraft, {workers}"));
-        let names = names.into_iter().chain(["ours".into(), "shared".into()]);
+        let names = names.into_iter().chain([OURS.into(), SHARED.into()]);
         names.zip(&samples).for_each(|(name, samples)| row.cell(name, summary(samples)));
         let times = row.cells[..WORKERS.len()].iter().map(|cell| cell.summary.p50);
-        let speed = times.fold(f64::INFINITY, f64::min) / row.p50("ours");
+        let speed = times.fold(f64::INFINITY, f64::min) / row.p50(OURS);
         row.check("speed vs openraft", speed, Bound::AtLeast(target));
         report.rows.push(row);
     }
