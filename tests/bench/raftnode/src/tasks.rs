@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use oarlock_bench_harness::Result;
+use oarlock_bench_harness::turns::Turn;
+use oarlock_bench_harness::{Error, Result};
 use tokio::runtime::{Builder, Runtime};
 
 /// A handle of a leader.
@@ -30,6 +31,10 @@ pub(crate) struct Tasks<'a> {
 }
 
 impl Tasks<'_> {
+    pub(crate) fn turn<'a>(&'a self, writer: &'a impl Writer) -> Turn<'a, Error> {
+        Box::new(|samples| self.run(writer).map(|took| samples.push(took)))
+    }
+
     /// Returns the mean nanoseconds for a write.
     pub(crate) fn run(&self, writer: &impl Writer) -> Result<f64> {
         let (writer, data) = (writer.clone(), self.data.clone());

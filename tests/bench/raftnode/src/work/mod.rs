@@ -8,6 +8,7 @@ mod openraft;
 mod slow;
 mod stall;
 mod three;
+mod typed;
 
 use std::path::Path;
 use std::process::Command;
@@ -35,6 +36,7 @@ const ALL: &[Work] = &[
     alone::ONE,
     alone::MANY,
     three::THREE,
+    typed::TYPED,
     slow::SLOW,
     behind::BEHIND,
     stall::STALLED,

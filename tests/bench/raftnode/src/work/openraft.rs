@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
+use oarlock_bench_harness::Result;
 use oarlock_bench_harness::data::Noise;
 use oarlock_bench_harness::report::{Bound, Report, Row, Unit};
-use oarlock_bench_harness::turns::{Turn, summary, take_turns};
+use oarlock_bench_harness::turns::{summary, take_turns};
 use oarlock_bench_harness::work::{Setting, Work};
-use oarlock_bench_harness::{Error, Result};
 use oarlock_raftnode::Config;
 
 use super::LEN;
 use crate::direct::DirectNodes;
 use crate::nodes::without_snapshots;
 use crate::open::OpenNodes;
-use crate::tasks::{Tasks, Writer, runtime};
+use crate::tasks::{Tasks, runtime};
 
 /// The worker threads of openraft's runtime. Its benchmark has 16; on few cores, fewer can be faster.
 const WORKERS: [usize; 3] = [1, 2, 16];
@@ -62,8 +62,8 @@ fn compare(
     let (runtime, data) = (runtime("callers", 1)?, Noise::new().payload(0, len));
     for (callers, writes, target) in cases {
         let tasks = Tasks { runtime: &runtime, callers, writes, data: data.clone() };
-        let mut contenders: Vec<_> = theirs.iter().map(|it| turn(&tasks, &it.leader)).collect();
-        contenders.extend([turn(&tasks, &ours.leader), turn(&tasks, &shared.leader)]);
+        let mut contenders: Vec<_> = theirs.iter().map(|it| tasks.turn(&it.leader)).collect();
+        contenders.extend([tasks.turn(&ours.leader), tasks.turn(&shared.leader)]);
         let samples = take_turns(&mut contenders, setting.args.longer(100))?;
         let mut row = Row::new(name, format!("{callers} at once"), Unit::PerSecond);
         let names = WORKERS.map(|workers| format!("openraft, {workers}"));
@@ -75,8 +75,4 @@ fn compare(
         report.rows.push(row);
     }
     Ok(())
-}
-
-fn turn<'a>(tasks: &'a Tasks<'_>, writer: &'a impl Writer) -> Turn<'a, Error> {
-    Box::new(|samples| tasks.run(writer).map(|took| samples.push(took)))
 }

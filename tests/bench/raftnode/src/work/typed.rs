@@ -1,0 +1,73 @@
+//! What oarlock-service adds to a write: serde, a session, and a lock around the state.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::turns::{summary, take_turns};
+use oarlock_bench_harness::work::Work;
+use oarlock_bench_harness::{Error, Result};
+use oarlock_raftnode::Config;
+use oarlock_service::{Node, Service};
+use serde::{Deserialize, Serialize};
+
+use super::LEN;
+use crate::nodes::{Nodes, PATIENCE, founders};
+use crate::tasks::{Tasks, Writer, runtime};
+
+const RAFTNODE: &str = "oarlock-raftnode";
+const SERVICE: &str = "oarlock-service";
+
+pub(super) const TYPED: Work = Work {
+    name: "service",
+    title: "oarlock-service, three members over TCP, synced",
+    notes: "Both run with their defaults. A caller is a tokio task at the leader; the service's command is a `String`.",
+    run: |setting, report| {
+        let nodes = Nodes::start(&Config::new(), &setting.dir.join(RAFTNODE), 3)?;
+        let services = start(&setting.dir.join(SERVICE))?;
+        let leader = services[0].handle().wait_leader(PATIENCE);
+        let service = services.iter().find(|node| Some(node.handle().id()) == leader);
+        let (node, service) = (&nodes.nodes[nodes.leader()?], service.ok_or("no leader")?);
+        let (runtime, data) = (runtime("callers", 1)?, Bytes::from(vec![b'x'; LEN]));
+        let tasks = Tasks { runtime: &runtime, callers: 64, writes: 32, data };
+        let mut contenders = [tasks.turn(node), tasks.turn(service)];
+        let samples = take_turns(&mut contenders, setting.args.longer(1000))?;
+        let mut row = Row::new(TYPED.name, "64 at once", Unit::PerSecond);
+        row.cell(RAFTNODE, summary(&samples[0]));
+        row.cell(SERVICE, summary(&samples[1]));
+        let speed = row.p50(RAFTNODE) / row.p50(SERVICE);
+        row.check("speed vs raftnode", speed, Bound::AtLeast(0.85));
+        report.rows.push(row);
+        Ok(())
+    },
+};
+
+/// Counts the applied commands.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Counter(u64);
+
+impl Service for Counter {
+    type Command = String;
+    type Output = u64;
+
+    fn apply(&mut self, _: String) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+impl Writer for Node<Counter> {
+    async fn write(&self, data: &[u8]) -> Result<()> {
+        self.propose(str::from_utf8(data)?.to_owned()).await?;
+        Ok(())
+    }
+}
+
+/// Three founders, with their files below `dir`.
+fn start(dir: &Path) -> Result<Vec<Node<Counter>>> {
+    let (cluster, _) = founders(3)?; // frees the ports again
+    let urls: Vec<_> = cluster.members().flat_map(|member| member.peer_urls.clone()).collect();
+    let found = |(n, url): (usize, _)| Node::at(dir.join(n.to_string()), url).found(&urls);
+    let calls: Vec<_> = urls.iter().enumerate().map(found).collect();
+    calls.into_iter().map(|call| call.wait().map_err(Error::from)).collect()
+}
