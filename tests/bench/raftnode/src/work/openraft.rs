@@ -24,7 +24,7 @@ const SHARED: &str = "with `shared_passes`";
 pub(super) const IN_MEMORY: Work = Work {
     name: "openraft-memory",
     title: "three members, all in memory, empty writes",
-    notes: "openraft's own benchmark. A caller is a tokio task with one write in flight. Both networks are function \
+    notes: "Set up as openraft's benchmark. A caller is a tokio task with one write in flight. Both networks are function \
             calls, but only ours encodes and checks messages. The ratio is of our defaults to the fastest of \
             openraft's runtimes, which are named by their threads.",
     run: |setting, report| {
@@ -38,7 +38,8 @@ pub(super) const SYNCED: Work = Work {
     title: "three members, synced, both over oarlock-wal",
     notes: "As above, with 128 B and without snapshots. Both logs have a writer thread that shares syncs.",
     run: |setting, report| {
-        let cases = [(1, 64, 1.2), (64, 64, 1.5), (1024, 32, 1.5)];
+        // Short turns, so that the preparation of a segment, by any of the logs, disturbs few of them.
+        let cases = [(1, 16, 1.2), (64, 16, 1.5), (1024, 8, 1.5)];
         compare(setting, report, SYNCED.name, Some(setting.dir), cases)
     },
 };
@@ -64,7 +65,7 @@ fn compare(
         let tasks = Tasks { runtime: &runtime, callers, writes, data: data.clone() };
         let mut contenders: Vec<_> = theirs.iter().map(|it| tasks.turn(&it.leader)).collect();
         contenders.extend([tasks.turn(&ours.leader), tasks.turn(&shared.leader)]);
-        let samples = take_turns(&mut contenders, setting.args.longer(100))?;
+        let samples = take_turns(&mut contenders, setting.args.longer(60))?;
         let mut row = Row::new(name, format!("{callers} at once"), Unit::PerSecond);
         let names = WORKERS.map(|workers| format!("openraft, {workers}"));
         let names = names.into_iter().chain([OURS.into(), SHARED.into()]);
