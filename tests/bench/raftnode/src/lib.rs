@@ -1,4 +1,4 @@
-//! `cargo xtask bench raftnode`: oarlock-raftnode beside openraft, bare raft-rs, a synchronous loop and the physical limit.
+//! `cargo xtask bench raftnode`: oarlock-raftnode beside openraft, bare raft-rs, a synchronous loop and the disk.
 //!
 //! Two programs share this: the bench itself, and one that counts every allocation, which would slow the bench down.
 

@@ -24,9 +24,9 @@ const SHARED: &str = "with `shared_passes`";
 pub(super) const IN_MEMORY: Work = Work {
     name: "openraft-memory",
     title: "three members, all in memory, empty writes",
-    notes: "Set up as openraft's benchmark. A caller is a tokio task with one write in flight. Both networks are function \
-            calls, but only ours encodes and checks messages. The ratio is of our defaults to the fastest of \
-            openraft's runtimes, which are named by their threads.",
+    notes: "Set up as openraft's benchmark. A caller is a tokio task with one write in flight. Both networks are \
+            function calls, but only ours encodes and checks messages. The ratio is of our defaults to the fastest \
+            of openraft's runtimes, which are named by their threads.",
     run: |setting, report| {
         let cases = [(1, 512, 1.0), (256, 128, 1.5), (4096, 32, 1.5)];
         compare(setting, report, IN_MEMORY.name, None, cases)
