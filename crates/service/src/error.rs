@@ -103,7 +103,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The member has ended. After a failure, remove the cause and start it again.
-    #[error("the member has ended: {0}{}", advice(.0))]
+    #[error("the member has ended: {}{}", .0, advice(.0))]
     Ended(NodeEnd),
     /// The operating system could not start a thread.
     #[error("cannot start a thread")]
