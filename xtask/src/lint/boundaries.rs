@@ -27,7 +27,8 @@ const LAYERS: &[Layer] = &[
     // Pure values: nothing that locks, draws numbers or makes files.
     Layer { shuns: &["parking_lot", "fastrand", "rand", "tempfile"], ..layer("membership", &[]) },
     layer("transport", &[]),
-    Layer { shuns: &["fastrand", "rand", "tempfile"], ..layer("kv", &[]) },
+    Layer { shuns: &["parking_lot", "fastrand", "rand", "tempfile"], ..layer("auth", &[]) },
+    Layer { shuns: &["fastrand", "rand", "tempfile"], ..layer("kv", &["auth"]) },
     layer("linearizability", &[]),
     Layer { brings: RAFT, ..layer("logstore", &["membership", "wal"]) },
     layer("wire", &["logstore", "transport"]),

@@ -1,0 +1,102 @@
+//! The changes of users and roles.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::Permission;
+
+/// A change of users and roles, as a log holds it. All but [`Login`](Self::Login) need the role `root` while users are
+/// enabled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each field is the name of a user or role, or says what it is")]
+pub enum Change {
+    /// From now on, callers are checked.
+    Enable,
+    /// Callers are no longer checked, and all credentials end. Users and roles stay.
+    Disable,
+    /// Adds a user. One without a password is known only by a certificate.
+    AddUser { user: String, password: Option<PasswordHash> },
+    /// Deletes a user.
+    DeleteUser { user: String },
+    /// Replaces a password, which ends the user's credentials. A user without a password stays without one.
+    ChangePassword { user: String, password: PasswordHash },
+    /// Gives a role to a user. The role `root` need not exist.
+    GrantRole { user: String, role: String },
+    /// Takes a role from a user.
+    RevokeRole { user: String, role: String },
+    /// Adds a role without permissions.
+    AddRole { role: String },
+    /// Deletes a role, and takes it from all users.
+    DeleteRole { role: String },
+    /// Adds a permission, or replaces the access of the one with the same key and end.
+    GrantPermission { role: String, permission: Permission },
+    /// Removes the permission with exactly this key and end.
+    RevokePermission { role: String, key: Bytes, range_end: Bytes },
+    /// Changes nothing, and succeeds if the caller's credentials are still valid. The owner of the log then admits the
+    /// token, unless the time of its issue, in seconds since 1970, shows that the entry is only replayed.
+    Login { token: TokenHash, issued: u64 },
+}
+
+/// A password's hash, such as bcrypt's text. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PasswordHash(pub(crate) Bytes);
+
+impl PasswordHash {
+    /// A copy of these bytes.
+    #[must_use]
+    pub fn new(hash: &[u8]) -> Self {
+        Self(Bytes::copy_from_slice(hash))
+    }
+
+    /// The bytes, to verify a password or to write a backup.
+    #[must_use]
+    pub fn expose(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// A token's hash, such as its SHA-256. `Debug` does not show it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct TokenHash(pub [u8; 32]);
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash(..)")
+    }
+}
+
+impl fmt::Debug for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenHash(..)")
+    }
+}
+
+/// One line for people, without hashes. Names and keys are quoted and escaped.
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let range = |key: &[u8], end: &[u8]| match end {
+            [] => format!("\"{}\"", key.escape_ascii()),
+            _ => format!("\"{}\" to \"{}\"", key.escape_ascii(), end.escape_ascii()),
+        };
+        match self {
+            Self::Enable => f.write_str("enable users"),
+            Self::Disable => f.write_str("disable users"),
+            Self::AddUser { user, .. } => write!(f, "add user {user:?}"),
+            Self::DeleteUser { user } => write!(f, "delete user {user:?}"),
+            Self::ChangePassword { user, .. } => write!(f, "change the password of user {user:?}"),
+            Self::GrantRole { user, role } => write!(f, "grant role {role:?} to user {user:?}"),
+            Self::RevokeRole { user, role } => write!(f, "revoke role {role:?} from user {user:?}"),
+            Self::AddRole { role } => write!(f, "add role {role:?}"),
+            Self::DeleteRole { role } => write!(f, "delete role {role:?}"),
+            Self::GrantPermission { role, permission: Permission { access, key, range_end } } => {
+                write!(f, "grant {access:?} on {} to role {role:?}", range(key, range_end))
+            }
+            Self::RevokePermission { role, key, range_end } => {
+                write!(f, "revoke {} from role {role:?}", range(key, range_end))
+            }
+            Self::Login { .. } => f.write_str("log in"),
+        }
+    }
+}

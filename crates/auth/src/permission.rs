@@ -1,0 +1,139 @@
+//! Permissions on ranges of keys, and the roles that hold them.
+
+use bytes::Bytes;
+
+/// The end of a range that has none, as etcd writes it.
+const OPEN_END: &[u8] = b"\0";
+
+/// What a permission allows, or a request needs. The numbers are etcd's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Reading, comparing and watching.
+    Read = 0,
+    /// Putting and deleting.
+    Write = 1,
+    /// Both.
+    ReadWrite = 2,
+}
+
+impl Access {
+    /// The access with etcd's number.
+    #[must_use]
+    pub fn from_number(number: i32) -> Option<Self> {
+        [Self::Read, Self::Write, Self::ReadWrite].into_iter().find(|it| *it as i32 == number)
+    }
+}
+
+/// An access to a range of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Permission {
+    /// What is allowed.
+    pub access: Access,
+    /// The first key.
+    pub key: Bytes,
+    /// The first key beyond the range. Empty for `key` alone, and `\0` for all keys from `key` on.
+    pub range_end: Bytes,
+}
+
+impl Permission {
+    /// A permission with copies of the keys, so that it keeps no larger buffer in memory.
+    #[must_use]
+    pub fn new(access: Access, key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) -> Self {
+        let [key, range_end] = [key.as_ref(), range_end.as_ref()].map(Bytes::copy_from_slice);
+        Self { access, key, range_end }
+    }
+
+    /// Whether the range has a key: etcd's `isValidPermissionRange`.
+    pub(crate) fn is_valid(&self) -> bool {
+        let has_keys = self.range_end.is_empty() || self.range_end == OPEN_END;
+        !self.key.is_empty() && (has_keys || self.key < self.range_end)
+    }
+
+    pub(crate) fn range(&self) -> (&[u8], &[u8]) {
+        (&self.key, &self.range_end)
+    }
+}
+
+/// The end of a range. The order of the variants makes an open end the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum End<K> {
+    Before(K),
+    Open,
+}
+
+/// Ranges that ascend, and neither overlap nor touch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ranges(Vec<(Bytes, End<Bytes>)>);
+
+impl Ranges {
+    /// The union of permissions that ascend by key.
+    fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
+        let mut ranges: Vec<(Bytes, End<Bytes>)> = Vec::new();
+        for Permission { key, range_end, .. } in permissions {
+            let end = match &range_end[..] {
+                [] => End::Before([key, &b"\0"[..]].concat().into()),
+                OPEN_END => End::Open,
+                _ => End::Before(range_end.clone()),
+            };
+            match ranges.last_mut() {
+                Some((_, last)) if End::Before(key.clone()) <= *last => {
+                    *last = end.max(last.clone());
+                }
+                _ => ranges.push((key.clone(), end)),
+            }
+        }
+        Self(ranges)
+    }
+
+    /// The end of the range that holds `key`.
+    pub(crate) fn end_after(&self, key: &[u8]) -> Option<End<&[u8]>> {
+        let after = self.0.partition_point(|(first, _)| **first <= *key);
+        match &self.0[after.checked_sub(1)?].1 {
+            End::Before(end) => (*key < **end).then_some(End::Before(end)),
+            End::Open => Some(End::Open),
+        }
+    }
+}
+
+/// The end of a request's range; `None` for a single key.
+pub(crate) fn end_of(range_end: &[u8]) -> Option<End<&[u8]>> {
+    match range_end {
+        [] => None,
+        OPEN_END => Some(End::Open),
+        end => Some(End::Before(end)),
+    }
+}
+
+/// A set of permissions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Role {
+    permissions: Vec<Permission>,
+    pub(crate) readable: Ranges,
+    pub(crate) writable: Ranges,
+}
+
+impl Role {
+    /// A role with these permissions. Those of the same key and end become one, which allows what any of them does.
+    /// Those without a key in their range, which old versions of etcd took, allow nothing, and are left out.
+    #[must_use]
+    pub fn new(mut permissions: Vec<Permission>) -> Self {
+        permissions.retain(Permission::is_valid);
+        permissions.sort_by(|a, b| a.range().cmp(&b.range()));
+        permissions.dedup_by(|later, kept| {
+            let is_same = later.range() == kept.range();
+            if is_same && later.access != kept.access {
+                kept.access = Access::ReadWrite;
+            }
+            is_same
+        });
+        let without = |other| Ranges::of(permissions.iter().filter(|it| it.access != other));
+        Self { readable: without(Access::Write), writable: without(Access::Read), permissions }
+    }
+
+    /// The permissions, ascending by key and end.
+    #[must_use]
+    pub fn permissions(&self) -> &[Permission] {
+        &self.permissions
+    }
+}

@@ -1,0 +1,162 @@
+//! Who a caller is, and what it may do.
+
+use std::sync::Arc;
+
+use crate::permission::{End, Ranges, end_of};
+use crate::{Access, AuthError, ROOT, Role, User, Users};
+
+/// The caller of a request, after its credentials were verified.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Identity {
+    /// A caller without credentials.
+    #[default]
+    Anonymous,
+    /// The server's own work, such as the end of a lease. It may do everything.
+    Server,
+    /// A user.
+    User {
+        /// The user's name, which is not empty.
+        name: Arc<str>,
+        /// The [revision](Users::revision) at which the credentials were verified. They are valid for no later user of
+        /// that name, and for no later password.
+        revision: u64,
+    },
+}
+
+impl Identity {
+    /// The user that has this name at any time, as a certificate names one.
+    #[must_use]
+    pub fn by_name(name: &str) -> Self {
+        if name.is_empty() { Self::Anonymous } else { Self::from_parts(name, u64::MAX) }
+    }
+
+    /// The identity with these [parts](Self::parts).
+    #[must_use]
+    pub fn from_parts(name: &str, revision: u64) -> Self {
+        match (name, revision) {
+            ("", u64::MAX) => Self::Server,
+            ("", _) => Self::Anonymous,
+            _ => Self::User { name: name.into(), revision },
+        }
+    }
+
+    /// A name and a revision, to store or send the identity. Both are empty for an anonymous caller.
+    #[must_use]
+    pub fn parts(&self) -> (&str, u64) {
+        match self {
+            Self::Anonymous => ("", 0),
+            Self::Server => ("", u64::MAX),
+            Self::User { name, .. } if name.is_empty() => ("", 0), // never the server
+            Self::User { name, revision } => (name, *revision),
+        }
+    }
+}
+
+/// What one caller may do, from [`Users::rights`].
+#[derive(Clone, Copy, Debug)]
+pub struct Rights<'a> {
+    users: &'a Users,
+    /// `None` for a caller that may do everything.
+    user: Option<&'a User>,
+}
+
+impl Users {
+    /// The rights of a caller for a new request. While users are not enabled, every caller has all.
+    ///
+    /// # Errors
+    /// [`AuthError::UserEmpty`] for an anonymous caller, [`PermissionDenied`](AuthError::PermissionDenied) for an
+    /// unknown user, and [`OldRevision`](AuthError::OldRevision) for credentials that have ended.
+    pub fn rights(&self, caller: &Identity) -> Result<Rights<'_>, AuthError> {
+        self.rights_since(caller, |user| user.password_since.max(self.disabled_at))
+    }
+
+    /// The rights of a caller for work that it has begun earlier, such as a watch. That outlives a new password, but
+    /// not its user.
+    ///
+    /// # Errors
+    /// As for [`rights`](Self::rights); a later user of the same name counts as unknown.
+    pub fn continued_rights(&self, caller: &Identity) -> Result<Rights<'_>, AuthError> {
+        self.rights_since(caller, |user| user.created).map_err(|error| match error {
+            AuthError::OldRevision => AuthError::PermissionDenied,
+            other => other,
+        })
+    }
+
+    fn rights_since(
+        &self,
+        caller: &Identity,
+        since: impl Fn(&User) -> u64,
+    ) -> Result<Rights<'_>, AuthError> {
+        let user = match caller {
+            _ if !self.is_enabled => None,
+            Identity::Server => None,
+            Identity::Anonymous => return Err(AuthError::UserEmpty),
+            Identity::User { name, revision } => {
+                let user = self.user(name).ok_or(AuthError::PermissionDenied)?;
+                if *revision < since(user) {
+                    return Err(AuthError::OldRevision); // U2
+                }
+                Some(user).filter(|user| !user.has_role(ROOT))
+            }
+        };
+        Ok(Rights { users: self, user })
+    }
+}
+
+impl Rights<'_> {
+    /// Whether the caller may do everything.
+    #[must_use]
+    pub const fn is_root(&self) -> bool {
+        self.user.is_none()
+    }
+
+    /// Succeeds if the caller may do everything.
+    ///
+    /// # Errors
+    /// [`AuthError::PermissionDenied`].
+    pub const fn check_root(&self) -> Result<(), AuthError> {
+        if self.is_root() { Ok(()) } else { Err(AuthError::PermissionDenied) }
+    }
+
+    /// Whether the caller has this role, or may do everything.
+    #[must_use]
+    pub fn has_role(&self, role: &str) -> bool {
+        self.user.is_none_or(|user| user.has_role(role))
+    }
+
+    /// Succeeds if the caller's roles together allow `access` to a range: to `key` alone if `range_end` is empty, and
+    /// to all keys from `key` on if that is `\0`. A range without keys needs the access to `key`.
+    ///
+    /// # Errors
+    /// [`AuthError::PermissionDenied`].
+    pub fn check(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+        let Some(user) = self.user else { return Ok(()) };
+        let end = end_of(range_end);
+        let may_read = || self.covers(user, |role| &role.readable, key, end);
+        let may_write = || self.covers(user, |role| &role.writable, key, end);
+        let is_allowed = match access {
+            Access::Read => may_read(),
+            Access::Write => may_write(),
+            Access::ReadWrite => may_read() && may_write(),
+        };
+        if is_allowed { Ok(()) } else { Err(AuthError::PermissionDenied) }
+    }
+
+    /// Walks from `key` to the furthest end that any role reaches from there, and on from that end.
+    fn covers<'a>(
+        &'a self,
+        user: &'a User,
+        ranges: impl Fn(&Role) -> &Ranges,
+        mut key: &'a [u8],
+        end: Option<End<&[u8]>>,
+    ) -> bool {
+        loop {
+            let roles = user.roles().filter_map(|role| self.users.role(role));
+            match roles.filter_map(|role| ranges(role).end_after(key)).max() {
+                None => return false,
+                Some(End::Before(reached)) if end > Some(End::Before(reached)) => key = reached,
+                Some(_) => return true,
+            }
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! Users and roles, and the one place where they change. The rules are those of etcd's `server/auth/store.go`.
+
+use std::collections::BTreeSet;
+
+use rpds::RedBlackTreeMapSync;
+
+use crate::record::{role_digest, user_digest};
+use crate::{AuthError, Change, Identity, PasswordHash, Permission, Role};
+
+/// The name of the user that enabling needs, and of the role that may do everything.
+pub const ROOT: &str = "root";
+
+/// A user's password and roles.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    pub(crate) password: Option<PasswordHash>,
+    pub(crate) roles: BTreeSet<String>,
+    /// The revision that added the user.
+    pub(crate) created: u64,
+    /// The revision that set the password.
+    pub(crate) password_since: u64,
+}
+
+impl User {
+    /// The hash of the password; `None` for a user that only a certificate can name.
+    #[must_use]
+    pub const fn password(&self) -> Option<&PasswordHash> {
+        self.password.as_ref()
+    }
+
+    /// The names of the user's roles, ascending.
+    pub fn roles(&self) -> impl Iterator<Item = &str> {
+        self.roles.iter().map(String::as_str)
+    }
+
+    pub(crate) fn has_role(&self, role: &str) -> bool {
+        self.roles.contains(role)
+    }
+}
+
+/// All users and roles, and whether callers are checked. The default has none, and checks nobody.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Users {
+    pub(crate) is_enabled: bool,
+    pub(crate) revision: u64,
+    /// The revision that disabled users last; 0 if none has.
+    pub(crate) disabled_at: u64,
+    users: RedBlackTreeMapSync<String, User>,
+    roles: RedBlackTreeMapSync<String, Role>,
+    /// The sum of the digests of all users and roles.
+    digest: u64,
+}
+
+impl Default for Users {
+    fn default() -> Self {
+        let (users, roles) = Default::default();
+        Self { is_enabled: false, revision: 1, disabled_at: 0, users, roles, digest: 0 }
+    }
+}
+
+impl Users {
+    /// The users and roles of a backup, at its revision. Each user comes with its password and the names of its roles.
+    ///
+    /// # Errors
+    /// A name is empty or occurs twice, or users are enabled without `root`, who alone could change that.
+    pub fn from_parts(
+        is_enabled: bool,
+        revision: u64,
+        roles: impl IntoIterator<Item = (String, Role)>,
+        users: impl IntoIterator<Item = (String, Option<PasswordHash>, Vec<String>)>,
+    ) -> Result<Self, AuthError> {
+        // The highest revision stands for certificates.
+        let revision = revision.clamp(1, u64::MAX / 2);
+        let mut all = Self { revision, ..Self::default() };
+        for (name, role) in roles {
+            all.add_role(&name, role)?;
+        }
+        for (name, password, roles) in users {
+            let roles = roles.into_iter().collect();
+            all.add_user(
+                &name,
+                User { password, roles, created: revision, password_since: revision },
+            )?;
+        }
+        if is_enabled {
+            all.enable()?;
+        }
+        Ok(all)
+    }
+
+    /// Whether callers are checked.
+    #[must_use]
+    pub const fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Begins at 1, and rises with every change of a user or role, and with disabling, but not with enabling.
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// A number that rises with every change, enabling included. While it is the same, so are all rights.
+    #[must_use]
+    pub const fn generation(&self) -> u64 {
+        self.revision.wrapping_mul(2).wrapping_add(self.is_enabled as u64)
+    }
+
+    /// A hash of the whole state, to compare copies. It is 0 for the default.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let state = (self.generation() - 2) ^ self.disabled_at.rotate_left(32);
+        self.digest.wrapping_add(state.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    /// The user with this name.
+    #[must_use]
+    pub fn user(&self, name: &str) -> Option<&User> {
+        self.users.get(name)
+    }
+
+    /// The role with this name.
+    #[must_use]
+    pub fn role(&self, name: &str) -> Option<&Role> {
+        self.roles.get(name)
+    }
+
+    /// All users, ascending by name.
+    pub fn users(&self) -> impl Iterator<Item = (&str, &User)> {
+        self.users.iter().map(|(name, user)| (name.as_str(), user))
+    }
+
+    /// All roles, ascending by name.
+    pub fn roles(&self) -> impl Iterator<Item = (&str, &Role)> {
+        self.roles.iter().map(|(name, role)| (name.as_str(), role))
+    }
+
+    /// Makes a change, if `caller` may.
+    ///
+    /// # Errors
+    /// The change has no effect.
+    pub fn apply(&mut self, caller: &Identity, change: &Change) -> Result<(), AuthError> {
+        if let Change::Login { .. } = change {
+            return if self.is_enabled {
+                self.rights(caller).map(drop)
+            } else {
+                Err(AuthError::NotEnabled)
+            };
+        }
+        self.rights(caller)?.check_root()?; // U1
+        let next = self.revision + 1;
+        if self.change(change, next)? {
+            self.revision = next;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the change makes the revision `next`.
+    fn change(&mut self, change: &Change, next: u64) -> Result<bool, AuthError> {
+        let takes_root = match change {
+            Change::DeleteUser { user: name } | Change::DeleteRole { role: name } => name == ROOT,
+            Change::RevokeRole { user, role } => user == ROOT && role == ROOT,
+            _ => false,
+        };
+        if self.is_enabled && takes_root {
+            return Err(AuthError::InvalidManagement);
+        }
+        match change {
+            Change::Login { .. } => return Ok(false),
+            Change::Enable => return self.enable().map(|()| false),
+            Change::Disable if !self.is_enabled => return Ok(false),
+            Change::Disable => (self.is_enabled, self.disabled_at) = (false, next),
+            Change::AddUser { user, password } => {
+                let (password, roles) = (password.clone(), BTreeSet::new());
+                self.add_user(user, User { password, roles, created: next, password_since: next })?;
+            }
+            Change::DeleteUser { user } => {
+                self.existing_user(user)?;
+                self.set_user(user, None);
+            }
+            Change::ChangePassword { user: name, password } => {
+                let mut user = self.existing_user(name)?;
+                user.password = user.password.map(|_| password.clone());
+                self.set_user(name, Some(User { password_since: next, ..user }));
+            }
+            Change::GrantRole { user: name, role } => {
+                let mut user = self.existing_user(name)?;
+                if role != ROOT && self.role(role).is_none() {
+                    return Err(AuthError::RoleNotFound);
+                }
+                if !user.roles.insert(role.clone()) {
+                    return Ok(false);
+                }
+                self.set_user(name, Some(user));
+            }
+            Change::RevokeRole { user, role } => self.revoke_role(user, role)?,
+            Change::AddRole { role } => self.add_role(role, Role::default())?,
+            Change::DeleteRole { role } => {
+                self.role(role).ok_or(AuthError::RoleNotFound)?;
+                self.set_role(role, None);
+                for (name, _) in self.clone().users().filter(|(_, user)| user.has_role(role)) {
+                    self.revoke_role(name, role)?;
+                }
+            }
+            Change::GrantPermission { permission, .. } if !permission.is_valid() => {
+                return Err(AuthError::InvalidManagement);
+            }
+            Change::GrantPermission { role, permission } => {
+                let mut others = self.permissions_but(role, permission.range())?;
+                others.push(permission.clone());
+                self.set_role(role, Some(Role::new(others)));
+            }
+            Change::RevokePermission { role, key, range_end } => {
+                let others = self.permissions_but(role, (key, range_end))?;
+                if self.role(role).is_some_and(|role| role.permissions().len() == others.len()) {
+                    return Err(AuthError::PermissionNotGranted);
+                }
+                self.set_role(role, Some(Role::new(others)));
+            }
+        }
+        Ok(true)
+    }
+
+    pub(crate) fn enable(&mut self) -> Result<(), AuthError> {
+        if !self.user(ROOT).ok_or(AuthError::NoRootUser)?.has_role(ROOT) {
+            return Err(AuthError::NoRootRole);
+        }
+        self.is_enabled = true;
+        Ok(())
+    }
+
+    pub(crate) fn add_user(&mut self, name: &str, user: User) -> Result<(), AuthError> {
+        match name {
+            "" => Err(AuthError::UserEmpty),
+            _ if self.user(name).is_some() => Err(AuthError::UserExists),
+            _ => {
+                self.set_user(name, Some(user));
+                Ok(())
+            }
+        }
+    }
+
+    pub(crate) fn add_role(&mut self, name: &str, role: Role) -> Result<(), AuthError> {
+        match name {
+            "" => Err(AuthError::RoleEmpty),
+            _ if self.role(name).is_some() => Err(AuthError::RoleExists),
+            _ => {
+                self.set_role(name, Some(role));
+                Ok(())
+            }
+        }
+    }
+
+    fn existing_user(&self, name: &str) -> Result<User, AuthError> {
+        self.user(name).cloned().ok_or(AuthError::UserNotFound)
+    }
+
+    fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), AuthError> {
+        let mut user = self.existing_user(name)?;
+        if !user.roles.remove(role) {
+            return Err(AuthError::RoleNotGranted);
+        }
+        self.set_user(name, Some(user));
+        Ok(())
+    }
+
+    /// The permissions of a role, without the one on `range`.
+    fn permissions_but(
+        &self,
+        role: &str,
+        range: (&[u8], &[u8]),
+    ) -> Result<Vec<Permission>, AuthError> {
+        let all = self.role(role).ok_or(AuthError::RoleNotFound)?.permissions();
+        Ok(all.iter().filter(|permission| permission.range() != range).cloned().collect())
+    }
+
+    fn set_user(&mut self, name: &str, user: Option<User>) {
+        self.digest = self.digest.wrapping_add(replace(&mut self.users, name, user, user_digest));
+    }
+
+    fn set_role(&mut self, name: &str, role: Option<Role>) {
+        self.digest = self.digest.wrapping_add(replace(&mut self.roles, name, role, role_digest));
+    }
+}
+
+/// Sets or removes the value of `name`. Returns what that adds to the sum of the digests.
+fn replace<T>(
+    map: &mut RedBlackTreeMapSync<String, T>,
+    name: &str,
+    value: Option<T>,
+    digest: fn(&str, &T) -> u64,
+) -> u64 {
+    let [new, old] = [value.as_ref(), map.get(name)].map(|it| it.map_or(0, |it| digest(name, it)));
+    match value {
+        Some(value) => map.insert_mut(name.to_owned(), value),
+        None => _ = map.remove_mut(name),
+    }
+    new.wrapping_sub(old)
+}
