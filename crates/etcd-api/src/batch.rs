@@ -23,16 +23,16 @@ use axum::{
     response::Response,
 };
 use oarlock_grpc::{CallSink, Reservation, Responder, deadline, route};
-use oarlock_kv::{Reply, ReplyPin, pb::RangeRequest};
+use oarlock_kv::{Reply, ReplyPin};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::Status;
 
 use crate::{
-    admission::{Caller, ConnectionWatches, MemberState, requires_leader},
+    admission::{Caller, ConnectionWatches, MemberState, Token, requires_leader},
     error::Error,
     node::{Backend, ReplyQueue},
-    services::{Api, ClientVersion, Dispatch, Method, complete_header, mismatch},
+    services::{AdmittedRead, Api, ClientVersion, Dispatch, Method, complete_header, mismatch},
 };
 
 /// How often the task looks for calls whose reply is overdue.
@@ -52,10 +52,11 @@ pub(crate) struct CallHead {
     /// Whether the client wants no answer from a member without a leader.
     requires_leader: bool,
     version: ClientVersion,
+    token: Option<Token>,
 }
 
 fn caller_of(call: &Call) -> Caller {
-    Caller::of_peer(call.peer.clone(), call.head.requires_leader)
+    Caller::of_peer(call.peer.clone(), call.head.requires_leader, call.head.token.clone())
 }
 
 /// The calls and replies that wait for the task.
@@ -74,6 +75,7 @@ impl CallSink for CallQueue {
             method: Method::at(request.uri.path())?,
             requires_leader: requires_leader(&request.headers),
             version: ClientVersion::of(&request.headers),
+            token: Token::of(&request.headers),
         })
     }
 
@@ -146,6 +148,7 @@ struct BatchLoop<B> {
 
 struct PendingWrite {
     call: Call,
+    caller: Caller,
     /// Keeps the keys of the answer, if it can have any.
     pin: Option<ReplyPin>,
     since: Instant,
@@ -158,7 +161,7 @@ struct Round {
 }
 
 struct WaitingRead {
-    request: RangeRequest,
+    read: AdmittedRead,
     call: Call,
     since: Instant,
 }
@@ -176,14 +179,17 @@ impl<B: Backend> BatchLoop<B> {
     fn drain_queue(&mut self) {
         let state = self.api.member_state();
         for (number, reply) in self.queue.replies.drain() {
-            let Some(PendingWrite { mut call, pin, .. }) = self.writes.remove(&number) else {
+            let Some(PendingWrite { mut call, caller, pin, .. }) = self.writes.remove(&number) else {
                 continue;
             };
             match reply {
                 Ok(reply) => self.answer_write(call, reply, pin, &state),
                 // It had no effect. The service proposes it until the next leader takes it (S3).
                 Err(Error::LeaderChanged) => self.pass_on(call),
-                Err(error) => self.responder.error(&mut call, error),
+                Err(error) => {
+                    self.api.note(&caller, &error);
+                    self.responder.error(&mut call, error);
+                }
             }
         }
         let calls = std::mem::take(&mut *self.queue.calls.lock());
@@ -196,18 +202,20 @@ impl<B: Backend> BatchLoop<B> {
             if let Some(deadline) = call.deadline.filter(|deadline| *deadline < self.next_check) {
                 self.next_check = self.next_check.min(deadline + DEADLINE_SLACK);
             }
-            match self.api.begin(&state, is_full, &caller_of(&call), call.head.method, &call.body) {
+            let (caller, generation) = (caller_of(&call), state.users.generation);
+            match self.api.begin(&state, is_full, &caller, call.head.method, &call.body) {
                 Ok(Dispatch::Write { command, pin }) => {
                     self.next += 1;
                     commands.push((self.next, command));
-                    self.writes.insert(self.next, PendingWrite { call, pin, since });
+                    self.writes.insert(self.next, PendingWrite { call, caller, pin, since });
                 }
                 Ok(Dispatch::Read(request)) if request.serializable => {
-                    serializable.push((request, call));
+                    serializable.push((AdmittedRead { request, caller, generation }, call));
                 }
                 Ok(Dispatch::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
                     self.read_bytes += READ_OVERHEAD + call.body.len();
-                    self.reads.push(WaitingRead { request, call, since });
+                    let read = AdmittedRead { request, caller, generation };
+                    self.reads.push(WaitingRead { read, call, since });
                 }
                 Ok(Dispatch::Read(_) | Dispatch::Service) => self.pass_on(call),
                 Err(error @ Error::NotSupportedForLearner) => {
@@ -270,7 +278,7 @@ impl<B: Backend> BatchLoop<B> {
 
     fn end_round(&mut self, confirmed: &Result<(), Error>) {
         let Some(Round { reads, .. }) = self.round.take() else { return };
-        let reads = reads.into_iter().map(|read| (read.request, read.call));
+        let reads = reads.into_iter().map(|waiting| (waiting.read, waiting.call));
         match confirmed {
             Ok(()) => self.read(reads.collect(), &self.api.member_state()),
             Err(error) => {
@@ -280,18 +288,18 @@ impl<B: Backend> BatchLoop<B> {
     }
 
     /// Answers reads from the present state, which is new enough for them.
-    fn read(&mut self, reads: Vec<(RangeRequest, Call)>, state: &MemberState) {
+    fn read(&mut self, reads: Vec<(AdmittedRead, Call)>, state: &MemberState) {
         if reads.len() > 1 {
-            self.api.prefetch(reads.iter().map(|(request, _)| request));
+            self.api.prefetch(reads.iter().map(|(read, _)| &read.request));
         }
-        for (request, mut call) in reads {
-            match self.api.read_few(&request, call.peer.budget(), state) {
+        for (read, mut call) in reads {
+            match self.api.read_few(&read, call.peer.budget(), state) {
                 Ok(Some((response, reservation))) => {
                     self.responder.send(&mut call, &response, reservation);
                 }
                 Ok(None) => {
                     let budget = call.peer.budget().clone();
-                    self.spawn(self.api.clone().read_many(request, budget), call);
+                    self.spawn(self.api.clone().read_many(read, budget), call);
                 }
                 Err(error) => self.responder.error(&mut call, error),
             }

@@ -1,18 +1,46 @@
 //! The sender of a request.
 
-use axum::http::{Extensions, HeaderMap, HeaderName};
+use std::{fmt, sync::OnceLock};
+
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use oarlock_grpc::{ConnectionBudget, Peer};
+use oarlock_kv::auth::Identity;
 
 use super::ConnectionWatches;
 
 // A name that is given as text would be parsed for each request.
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+static TOKEN: HeaderName = HeaderName::from_static("token");
+
+/// A token as a client sent it. `Debug` does not show it.
+#[derive(Clone)]
+pub(crate) struct Token(HeaderValue);
+
+impl Token {
+    /// The token in a request's metadata, under either of etcd's names.
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+        headers.get(&TOKEN).or_else(|| headers.get(AUTHORIZATION)).cloned().map(Self)
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.0.as_bytes().strip_prefix(b"Bearer ").unwrap_or(self.0.as_bytes())
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token(..)")
+    }
+}
 
 /// The client on whose behalf a request is carried out. The default is a test that calls the API directly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Caller {
     /// Whether the client wants no answer from a member without a leader.
     pub(crate) requires_leader: bool,
+    pub(super) token: Option<Token>,
+    /// Set by the first admission that finds it, while users are enabled.
+    pub(super) identity: OnceLock<Identity>,
     peer: Option<Peer>,
     /// `None` over HTTP/1, which has one stream at a time, and for calls in batches, which make no watches.
     watches: Option<ConnectionWatches>,
@@ -25,20 +53,27 @@ impl Caller {
     pub(crate) fn of_request(headers: &HeaderMap, mut extensions: Extensions) -> Self {
         extensions.remove().unwrap_or_else(|| Self {
             requires_leader: requires_leader(headers),
+            token: Token::of(headers),
             peer: extensions.remove(),
             watches: extensions.remove(),
-            is_detached: false,
+            ..Self::default()
         })
     }
 
     /// The caller of a call in a batch.
-    pub(crate) fn of_peer(peer: Peer, requires_leader: bool) -> Self {
-        Self { requires_leader, peer: Some(peer), watches: None, is_detached: false }
+    pub(crate) fn of_peer(peer: Peer, requires_leader: bool, token: Option<Token>) -> Self {
+        Self { requires_leader, token, peer: Some(peer), ..Self::default() }
     }
 
-    /// The same client, for work that goes on after its connection is closed, and so uses none of its limits.
-    pub(crate) fn detached(&self) -> Self {
-        Self { watches: None, is_detached: true, ..self.clone() }
+    /// The server, which cleans up after this client. That goes on when the client's connection is closed or its rights
+    /// have ended, and so uses neither.
+    pub(crate) fn cleanup(&self) -> Self {
+        Self { identity: Identity::Server.into(), watches: None, is_detached: true, ..self.clone() }
+    }
+
+    /// Who the client is, as an admission has found. Anonymous while users are not enabled.
+    pub(crate) fn identity(&self) -> Identity {
+        self.identity.get().cloned().unwrap_or_default()
     }
 
     /// The client's address, and the name in its certificate.

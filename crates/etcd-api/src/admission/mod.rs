@@ -4,13 +4,20 @@
 //! stream, and the reads and writes that a lock or an election makes for its caller. A handler takes an [`Admitted`]
 //! request, which no other module can make. [`rules`] has the checks for each kind of request.
 //!
+//! Rights are checked here by this member's state, which may be behind. So a write carries its caller, and is judged
+//! again when it is applied; a read, after it was made; and a renewal, by the leader.
+//!
 //! The quota is checked afterwards, because that may wait for memory to be freed, and propose an alarm. Probes of
-//! health, and renewals that another member has admitted and passes on to the leader, do not come here.
+//! health do not come here.
 
 mod caller;
-pub(crate) use caller::{Caller, requires_leader};
+pub(crate) use caller::{Caller, Token, requires_leader};
 
 mod level_0;
+
+mod rights;
+use rights::UsersCache;
+pub(crate) use rights::{Applicant, KnownUsers, is_about_caller};
 
 mod rules;
 pub(crate) use rules::Rules;
@@ -18,7 +25,7 @@ pub(crate) use rules::Rules;
 mod watch_limits;
 pub(crate) use watch_limits::{ConnectionWatches, WatchShare};
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use oarlock_kv::{Level, Shared, Store};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -27,6 +34,7 @@ use crate::{
     error::Error,
     limits::RequestLimits,
     node::{Backend, Vitals},
+    users::UserAccess,
 };
 
 /// The limit for the operations of all large transactions in progress. A single one may have more.
@@ -39,6 +47,8 @@ const UNCOUNTED_OPERATIONS: usize = 1000;
 pub(crate) struct Admission {
     limits: RequestLimits,
     store: Shared,
+    users: UsersCache,
+    access: UserAccess,
     /// The operations that large transactions may still have.
     operations: Semaphore,
     /// The type and the remote address of each request so far.
@@ -50,6 +60,8 @@ pub(crate) struct Admission {
 pub(crate) struct Admitted<'a, R> {
     pub(crate) caller: &'a Caller,
     pub(crate) request: R,
+    /// The generation of the users that have allowed it.
+    pub(crate) generation: u64,
     /// Counts the operations of a large transaction until this is dropped.
     _operations: Option<SemaphorePermit<'a>>,
 }
@@ -58,14 +70,17 @@ pub(crate) struct Admitted<'a, R> {
 pub(crate) struct MemberState {
     pub(crate) vitals: Vitals,
     pub(crate) is_learner: bool,
+    pub(crate) users: Arc<KnownUsers>,
     /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
     level: OnceLock<Level>,
 }
 
 impl Admission {
-    pub(crate) fn new(limits: RequestLimits, store: Shared) -> Self {
+    pub(crate) fn new(limits: RequestLimits, store: Shared, access: UserAccess) -> Self {
         Self {
             limits,
+            users: UsersCache::new(&store),
+            access,
             store,
             operations: Semaphore::new(MAX_OPERATIONS),
             #[cfg(test)]
@@ -73,8 +88,8 @@ impl Admission {
         }
     }
 
-    /// Checks a request: first the member's role, then the leader, then the load, then the request's content. Runs on
-    /// the threads of the connections too, so it never waits.
+    /// Checks a request: first the member's role, then the leader, the load, the request's content, and the caller's rights.
+    /// Runs on the threads of the connections too, so it never waits.
     ///
     /// # Errors
     /// The error for the client. The request has no effect.
@@ -98,7 +113,8 @@ impl Admission {
         }
         let operations = self.reserve_operations(request.operations())?;
         request.check(self, member)?;
-        Ok(Admitted { caller, request, _operations: operations })
+        self.authorize(&member.users.users, caller, &request)?;
+        Ok(Admitted { caller, request, generation: member.users.generation, _operations: operations })
     }
 
     /// Counts the operations of a large transaction until the permit is dropped. Each takes about 500 bytes while it
@@ -125,10 +141,10 @@ impl Admission {
 }
 
 impl MemberState {
-    pub(crate) fn of(backend: &impl Backend) -> Self {
+    pub(crate) fn of(backend: &impl Backend, admission: &Admission) -> Self {
         let vitals = backend.vitals();
         let is_learner =
             backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);
-        Self { vitals, is_learner, level: OnceLock::new() }
+        Self { vitals, is_learner, users: admission.users(), level: OnceLock::new() }
     }
 }

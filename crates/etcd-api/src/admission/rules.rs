@@ -1,19 +1,22 @@
 //! The checks for each kind of request. A type without [`Rules`] cannot be admitted, and so cannot be served.
 
-use oarlock_etcd_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use oarlock_etcd_proto::{etcdserverpb as pb, etcdserverpb::alarm_request::AlarmAction, v3electionpb as election, v3lockpb as lock};
 use oarlock_kv::{
     Level, check_delete_range, check_put, check_range, check_txn, is_read_only,
-    pb::request_op::Request,
+    auth::Access,
+    pb::{request_op::Request, watch_request::RequestUnion},
+    rights,
 };
 use oarlock_membership::check_peer_url;
 use oarlock_transport::check_peer_urls;
 use tonic::Streaming;
 
-use super::{Admission, MemberState, level_0};
+use super::{Admission, Applicant, MemberState, level_0};
 use crate::error::Error;
 
 /// The longest lease in seconds, as in etcd.
 const MAX_TTL_SECS: i64 = 9_000_000_000;
+
 /// What [`Admission::admit`] demands of a kind of request.
 pub(crate) trait Rules {
     /// The members that serve the request.
@@ -28,6 +31,9 @@ pub(crate) trait Rules {
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
         Ok(())
     }
+
+    /// Checks the caller, while users are enabled. It has no default, so that no request is open by an oversight.
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error>;
 }
 
 /// What a member needs in order to serve a request.
@@ -37,30 +43,39 @@ pub(crate) struct Needs {
     pub(super) voter: bool,
     /// A member without a leader refuses the request, if that has the header `hasleader`.
     pub(super) leader_if_asked: bool,
+    /// The request is not judged when it is applied, so its caller has to be checked against the newest users.
+    pub(crate) current_users: bool,
 }
 
 impl Needs {
-    const NOTHING: Self = Self { voter: false, leader_if_asked: false };
-    const VOTER: Self = Self { voter: true, leader_if_asked: false };
-    const VOTER_AND_LEADER: Self = Self { voter: true, leader_if_asked: true };
+    const NOTHING: Self = Self { voter: false, leader_if_asked: false, current_users: false };
+    const VOTER: Self = Self { voter: true, ..Self::NOTHING };
+    const CURRENT_VOTER: Self = Self { current_users: true, ..Self::VOTER };
+    const VOTER_AND_LEADER: Self = Self { leader_if_asked: true, ..Self::VOTER };
 }
 
-/// The rules of requests whose content needs no check.
+/// The rules of requests whose content needs no check. `$who` is the method of [`Applicant`] that must succeed.
 macro_rules! needs {
-    ($needs:ident: $($request:ty),+ $(,)?) => {$(
+    ($needs:ident, $who:ident: $($request:ty),+ $(,)?) => {$(
         impl Rules for $request {
             fn needs(&self) -> Needs {
                 Needs::$needs
+            }
+
+            fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+                caller.$who().map(|_| ())
             }
         }
     )+};
 }
 
-needs!(VOTER_AND_LEADER:
-    pb::CompactionRequest,
-    pb::LeaseRevokeRequest,
-    pb::LeaseTimeToLiveRequest,
-    pb::LeaseLeasesRequest,
+needs!(VOTER_AND_LEADER, root: pb::CompactionRequest);
+
+// The rights to a lease's keys are checked where those are current: at apply, or by the handler after its read.
+needs!(VOTER_AND_LEADER, user: pb::LeaseRevokeRequest, pb::LeaseTimeToLiveRequest, pb::LeaseLeasesRequest);
+
+// Each message of a stream, and each read and write for a lock or an election, is admitted by itself.
+needs!(VOTER_AND_LEADER, anybody:
     Streaming<pb::WatchRequest>,
     Streaming<pb::LeaseKeepAliveRequest>,
     lock::LockRequest,
@@ -69,33 +84,93 @@ needs!(VOTER_AND_LEADER:
     election::LeaderRequest,
 );
 
-needs!(VOTER:
-    pb::MemberRemoveRequest,
-    pb::MemberListRequest,
-    pb::MemberPromoteRequest,
-    pb::AlarmRequest,
-    pb::DefragmentRequest,
-    pb::HashRequest,
-    pb::HashKvRequest,
-    pb::MoveLeaderRequest,
-);
+// A missing leader key is reported first. The transaction behind these is admitted afterwards.
+needs!(NOTHING, anybody: election::ProclaimRequest, election::ResignRequest);
+
+needs!(VOTER, user: pb::MemberListRequest);
+needs!(CURRENT_VOTER, root: pb::MemberRemoveRequest, pb::MemberPromoteRequest);
+needs!(VOTER, root: pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::MoveLeaderRequest);
 
 // Learners serve these too, as in etcd.
-needs!(NOTHING: pb::StatusRequest, pb::SnapshotRequest);
+needs!(NOTHING, user: pb::StatusRequest);
+needs!(NOTHING, root: pb::SnapshotRequest);
 
-// The messages of an admitted stream. The stream outlives a short time without a leader.
-needs!(NOTHING: pb::WatchRequest, pb::LeaseKeepAliveRequest);
+// An admitted stream outlives a short time without a leader. The leader checks the rights to the lease's keys.
+needs!(NOTHING, user: pb::LeaseKeepAliveRequest);
 
-// A missing leader key is reported first. The transaction behind these is admitted afterwards.
-needs!(NOTHING: election::ProclaimRequest, election::ResignRequest);
+// A client sends its expired token with the request for a new one.
+needs!(NOTHING, anybody: pb::AuthenticateRequest);
+
+needs!(VOTER_AND_LEADER, root:
+    pb::AuthEnableRequest,
+    pb::AuthDisableRequest,
+    pb::AuthStatusRequest,
+    pb::AuthUserAddRequest,
+    pb::AuthUserListRequest,
+    pb::AuthUserDeleteRequest,
+    pb::AuthUserChangePasswordRequest,
+    pb::AuthUserGrantRoleRequest,
+    pb::AuthUserRevokeRoleRequest,
+    pb::AuthRoleAddRequest,
+    pb::AuthRoleListRequest,
+    pb::AuthRoleDeleteRequest,
+    pb::AuthRoleGrantPermissionRequest,
+    pb::AuthRoleRevokePermissionRequest,
+);
+
+impl Rules for pb::AuthUserGetRequest {
+    fn needs(&self) -> Needs {
+        Needs::VOTER_AND_LEADER
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        if caller.is(&self.name) { Ok(()) } else { caller.root() }
+    }
+}
+
+impl Rules for pb::AuthRoleGetRequest {
+    fn needs(&self) -> Needs {
+        Needs::VOTER_AND_LEADER
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        if caller.user().is_ok_and(|it| it.has_role(&self.role)) { Ok(()) } else { caller.root() }
+    }
+}
+
+impl Rules for pb::AlarmRequest {
+    fn needs(&self) -> Needs {
+        Needs::VOTER
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        if self.action() == AlarmAction::Get { caller.user().map(|_| ()) } else { caller.root() }
+    }
+}
+
+impl Rules for pb::WatchRequest {
+    fn needs(&self) -> Needs {
+        Needs::NOTHING
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        let Some(RequestUnion::CreateRequest(create)) = &self.request_union else { return Ok(()) };
+        let key = if create.key.is_empty() { &[0][..] } else { &create.key }; // as the watch reads it
+        Ok(caller.user()?.check(Access::Read, key, &create.range_end)?)
+    }
+}
 
 impl Rules for pb::RangeRequest {
     fn needs(&self) -> Needs {
-        Needs { voter: !self.serializable, leader_if_asked: true }
+        Needs { voter: !self.serializable, ..Needs::VOTER_AND_LEADER }
     }
 
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
         Ok(check_range(self)?)
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        Ok(rights::range(&caller.user()?, self)?)
     }
 }
 
@@ -107,6 +182,10 @@ impl Rules for pb::PutRequest {
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
         Ok(check_put(self)?)
     }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        Ok(rights::put(&caller.user()?, self)?)
+    }
 }
 
 impl Rules for pb::DeleteRangeRequest {
@@ -116,6 +195,10 @@ impl Rules for pb::DeleteRangeRequest {
 
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
         Ok(check_delete_range(self)?)
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        Ok(rights::delete_range(&caller.user()?, self)?)
     }
 }
 
@@ -142,6 +225,10 @@ impl Rules for pb::TxnRequest {
         }
         Ok(())
     }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        Ok(rights::txn(&caller.user()?, self)?)
+    }
 }
 
 impl Rules for pb::LeaseGrantRequest {
@@ -152,25 +239,37 @@ impl Rules for pb::LeaseGrantRequest {
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
         if self.ttl > MAX_TTL_SECS { Err(Error::LeaseTooLong) } else { Ok(()) }
     }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        caller.user().map(|_| ())
+    }
 }
 
 impl Rules for pb::MemberAddRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER
+        Needs::CURRENT_VOTER
     }
 
     fn check(&self, admission: &Admission, _: &MemberState) -> Result<(), Error> {
         check_urls(&self.peer_ur_ls, admission.limits.members_use_tls)
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        caller.root()
     }
 }
 
 impl Rules for pb::MemberUpdateRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER
+        Needs::CURRENT_VOTER
     }
 
     fn check(&self, admission: &Admission, _: &MemberState) -> Result<(), Error> {
         check_urls(&self.peer_ur_ls, admission.limits.members_use_tls)
+    }
+
+    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+        caller.root()
     }
 }
 

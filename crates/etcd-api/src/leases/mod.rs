@@ -6,4 +6,4 @@ pub(crate) use expiry::revoke_when_due;
 mod question;
 #[cfg(test)]
 pub(crate) use question::answer_member;
-pub(crate) use question::{LeaseQuestion, answer_members, ask};
+pub(crate) use question::{DENIED, LeaseQuestion, answer_members, ask};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use oarlock_kv::{Shared, auth::{Access, Identity}};
 use prost::Message;
 use tokio::{
     sync::mpsc::UnboundedReceiver,
@@ -31,12 +32,36 @@ pub(crate) struct LeaseQuestion {
     /// Answer when no revocation of these leases is on its way, which would end new leases with the same ids.
     #[prost(int64, repeated, tag = "3")]
     pub(crate) settle: Vec<i64>,
+    /// Who renews, as the [parts](Identity::parts) of an identity.
+    #[prost(string, tag = "4")]
+    pub(crate) user: String,
+    #[prost(uint64, tag = "5")]
+    pub(crate) users_revision: u64,
+}
+
+/// The seconds of a renewal whose caller may not write all keys of the lease.
+pub(crate) const DENIED: i64 = -1;
+
+impl LeaseQuestion {
+    pub(crate) fn renewal(renew: Vec<i64>, caller: &Identity) -> Self {
+        let (user, users_revision) = caller.parts();
+        Self { renew, user: user.to_owned(), users_revision, ..Self::default() }
+    }
+
+    /// Whether the caller may renew each lease, by this member's state.
+    fn allowed(&self, store: &Shared) -> Vec<bool> {
+        let caller = Identity::from_parts(&self.user, self.users_revision);
+        if self.renew.is_empty() || store.users().rights(&caller).is_ok_and(|it| it.is_root()) {
+            return vec![true; self.renew.len()];
+        }
+        self.renew.iter().map(|id| store.check_lease(&caller, *id, Access::Write).is_ok()).collect()
+    }
 }
 
 /// The leader's answer. If it lacks a number for some lease in the question, the member was not the leader: ask again.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct LeaseAnswer {
-    /// The seconds that each renewed lease has again; 0 if there is no such lease.
+    /// The seconds that each renewed lease has again; 0 if there is no such lease, or [`DENIED`].
     #[prost(int64, repeated, tag = "1")]
     pub(crate) renewed: Vec<i64>,
     /// Whole seconds that each lease lasts; -1 if there is no such lease.
@@ -110,7 +135,8 @@ pub(crate) async fn answer_member(backend: &impl Backend, question: Bytes) -> By
 /// Answers if this member leads.
 async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<LeaseAnswer, Error> {
     let leases = backend.leases();
-    leases.prolong(&question.renew);
+    let allowed = question.renew.iter().zip(question.allowed(backend.kv()));
+    leases.prolong(&allowed.filter_map(|(id, is_allowed)| is_allowed.then_some(*id)).collect::<Vec<_>>());
     let mut renewed = vec![None; question.renew.len()];
     loop {
         // One round serves all leases. It begins after the question arrived, so no other leader has ended these leases
@@ -118,6 +144,10 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
         let term = backend.confirm_leadership().await?;
         if !leases.begin(term, backend.kv()) {
             return Err(Error::LeaderChanged);
+        }
+        // The state is current now, unlike that of the member that admitted the renewals (U3).
+        for (renewed, is_allowed) in renewed.iter_mut().zip(question.allowed(backend.kv())) {
+            *renewed = renewed.or((!is_allowed).then_some(DENIED));
         }
         let mut ending = Vec::new();
         for (id, renewed) in question.renew.iter().zip(&mut renewed).filter(|(_, it)| it.is_none())

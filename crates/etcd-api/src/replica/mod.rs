@@ -4,12 +4,14 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use oarlock_kv::{Answer, Level, Refusal, Reply, Shared, SharedImage, Store, command};
+use oarlock_kv::{Answer, Level, Refusal, Rejection, Reply, Shared, SharedImage, Store, auth::{Change, Identity}, command::{self, Action, Entry}, pb::command::Op};
 use oarlock_raftnode::{
     ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 use twox_hash::XxHash3_64 as Xxh3;
+
+use crate::users::Tokens;
 
 mod lease_deadlines;
 pub(crate) use lease_deadlines::{LeaseDeadlines, LeaseStats, RenewalResult};
@@ -26,11 +28,16 @@ pub(crate) mod quota;
 /// second, in which members rarely apply as much.
 const READER_HISTORY_BYTES: u64 = 64 << 20;
 
-/// The highest level of commands and images that this program reads: that of [`Level::ChangedRanges`].
-const MAX_LEVEL: u32 = 2;
+/// The highest level of commands and images that this program reads: that of [`Level::Users`].
+const MAX_LEVEL: u32 = 3;
 
 /// The result of a command: a reply, or a refusal, which is the same on every member.
-pub type CommandResult = Result<Reply, Refusal>;
+pub type CommandResult = Result<Reply, Rejection>;
+
+/// The entry for the server's own work, which needs no user's rights (U6).
+pub(crate) fn own_command(op: Op) -> Result<Bytes, Refusal> {
+    Entry { caller: Identity::Server, action: Action::Op(op) }.encode()
+}
 
 /// The applied state, for readers. Clones share it.
 #[derive(Clone, Debug)]
@@ -40,6 +47,8 @@ pub struct PublishedState {
     /// The deadlines of leases, while this member leads.
     pub(crate) leases: LeaseDeadlines,
     pub(crate) purger: Purger,
+    /// The tokens of the logins that this member has applied.
+    pub(crate) tokens: Tokens,
     applied: Arc<Mutex<AppliedPosition>>,
 }
 
@@ -79,13 +88,20 @@ impl KvMachine {
     fn with_leases(leases: LeaseDeadlines) -> Self {
         let store = Shared::new(Store::new(Level::Latest), READER_HISTORY_BYTES);
         let purger = Purger::new(store.clone());
-        let published = PublishedState { store, purger, leases, applied: Arc::default() };
+        let published = PublishedState { store, purger, leases, tokens: Tokens::default(), applied: Arc::default() };
         Self { published, preload: None }
     }
 
     /// An empty machine. It restores the snapshot that `preload` has read without reading it again.
     pub fn with_preload(preload: Option<Preload>) -> Self {
         Self { preload, ..Self::default() }
+    }
+
+    /// Gives the applied logins to `tokens`. Call it before [`published`](Self::published).
+    #[must_use]
+    pub fn with_tokens(mut self, tokens: Tokens) -> Self {
+        self.published.tokens = tokens;
+        self
     }
 
     /// The published state.
@@ -106,12 +122,18 @@ impl KvMachine {
         answer: Answer,
     ) -> Result<CommandResult, command::CommandError> {
         let level = self.published.store.with(Store::level);
-        let op = command::decode(data.clone(), level, term)?;
+        let entry = Entry::decode(data.clone(), level, term)?;
         let mut applied = self.published.applied.lock();
         let digest = chain(level, applied.digest, index, data);
-        let outcome = op.and_then(|op| {
-            let reply = self.published.store.apply(&op, answer)?;
-            self.published.leases.applied(&op);
+        let outcome = entry.map_err(Rejection::from).and_then(|entry| {
+            let reply = self.published.store.apply_entry(&entry, answer)?; // U1
+            match &entry.action {
+                Action::Op(op) => self.published.leases.applied(op),
+                Action::Users(Change::Login { token, issued }) => {
+                    self.published.tokens.logged_in(index, &entry.caller, *token, *issued);
+                }
+                _ => {}
+            }
             Ok(reply)
         });
         *applied = AppliedPosition { index, digest };
@@ -173,7 +195,8 @@ impl StateMachine for KvMachine {
         self.published.store.raise(match level {
             0 => Level::Latest,
             1 => Level::History,
-            _ => Level::ChangedRanges,
+            2 => Level::ChangedRanges,
+            _ => Level::Users,
         });
     }
 }

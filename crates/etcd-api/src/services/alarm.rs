@@ -8,20 +8,21 @@ use oarlock_kv::{
 use tonic::Response;
 
 use super::{Api, RpcResult};
-use crate::{error::Error, node::Backend, replica::quota};
+use crate::{admission::Admitted, error::Error, node::Backend, replica::{own_command, quota}};
 
 impl<B: Backend> Api<B> {
     /// Answers a request to list the alarms, or to raise or clear one.
     pub(super) async fn change_or_list_alarms(
         &self,
-        request: AlarmRequest,
+        admitted: Admitted<'_, AlarmRequest>,
     ) -> RpcResult<AlarmResponse> {
+        let request = admitted.request;
         let action = request.action();
         if self.backend.kv().with(Store::level) < Level::History {
             return self.alarms_at_level_0(action);
         }
         if action == AlarmAction::Get {
-            self.backend.read_index().await?; // O24
+            self.confirm(&admitted).await?; // O24
             let asked = request.alarm();
             let mut alarms = self.alarms();
             alarms.retain(|alarm| asked == AlarmType::None || alarm.alarm() == asked);
@@ -29,7 +30,7 @@ impl<B: Backend> Api<B> {
         }
         let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let change = AlarmChange { alarm: Some(alarm), raised: action == AlarmAction::Activate };
-        match self.write(Op::Alarm(change)).await? {
+        match self.write(admitted.caller, Op::Alarm(change)).await? {
             Reply::Alarm(revision, changed) => {
                 let (header, alarms) = (self.header_at(revision), changed.into_iter().collect());
                 Ok(Response::new(AlarmResponse { header: Some(header), alarms }))
@@ -80,7 +81,8 @@ impl<B: Backend> Api<B> {
                 "keys and their history take the whole quota, so puts are refused on every member: delete keys or \
                  compact, then clear the alarm (etcdctl alarm disarm)"
             );
-            self.write(Op::Alarm(AlarmChange { alarm: Some(alarm), raised: true })).await?;
+            let change = AlarmChange { alarm: Some(alarm), raised: true };
+            self.backend.propose(own_command(Op::Alarm(change))?).await?;
         }
         Err(Error::NoSpace)
     }

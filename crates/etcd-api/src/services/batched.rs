@@ -9,14 +9,14 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Buf, Bytes};
 use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, Reservation};
 use oarlock_kv::{
-    PendingReply, Reply, ReplyPin, is_read_only,
+    PendingReply, Reply, ReplyPin, command::Action, is_read_only,
     pb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, command::Op},
 };
 use prost::Message;
 
 use super::{Api, kv};
 use crate::{
-    admission::{Caller, MemberState, Rules},
+    admission::{Caller, MemberState, Rules, is_about_caller},
     error::Error,
     node::{Backend, ReplyQueue},
     replica::quota,
@@ -65,6 +65,14 @@ pub(crate) fn complete_header(reply: &mut Reply, member: &MemberState) {
     }
 }
 
+/// A read that was admitted in a batch.
+pub(crate) struct AdmittedRead {
+    pub(crate) request: RangeRequest,
+    pub(crate) caller: Caller,
+    /// The generation of the users that have allowed it.
+    pub(crate) generation: u64,
+}
+
 /// How an admitted call is served.
 pub(crate) enum Dispatch {
     /// The command is to be proposed. `pin` keeps the keys of its answer.
@@ -92,6 +100,21 @@ impl<B: Backend> Api<B> {
     /// # Errors
     /// The error for the client. The call has no effect.
     pub(crate) fn begin(
+        &self,
+        member: &MemberState,
+        is_full: bool,
+        caller: &Caller,
+        method: Method,
+        body: &Bytes,
+    ) -> Result<Dispatch, Error> {
+        match self.dispatch(member, is_full, caller, method, body) {
+            // The service catches up before it refuses a caller.
+            Err(error) if is_about_caller(&error) => Ok(Dispatch::Service),
+            dispatch => dispatch,
+        }
+    }
+
+    fn dispatch(
         &self,
         member: &MemberState,
         is_full: bool,
@@ -136,7 +159,7 @@ impl<B: Backend> Api<B> {
             }
         };
         let pin = self.backend.kv().pin_reply(&op);
-        Ok(Dispatch::Write { command: self.command(op)?, pin })
+        Ok(Dispatch::Write { command: self.command(caller.identity(), Action::Op(op))?, pin })
     }
 
     /// Reads the keys of `reply`, and returns their memory.
@@ -185,7 +208,7 @@ impl<B: Backend> Api<B> {
     /// The error for the client.
     pub(crate) fn read_few(
         &self,
-        request: &RangeRequest,
+        AdmittedRead { request, caller, generation }: &AdmittedRead,
         budget: &ConnectionBudget,
         state: &MemberState,
     ) -> Result<Option<(RangeResponse, Option<Reservation>)>, Error> {
@@ -200,6 +223,7 @@ impl<B: Backend> Api<B> {
         if !reading.is_complete() {
             return Ok(None);
         }
+        self.admission.authorize_again(*generation, caller, request)?;
         let mut response = reading.finish();
         let bytes = if response.kvs.is_empty() { 0 } else { response.encoded_len() };
         let Ok(reservation) = reserve_small(budget, bytes) else { return Ok(None) };

@@ -17,7 +17,7 @@ pub(super) struct Changes<B> {
 
 impl<B: Backend> Changes<B> {
     /// Watches `key`, or the keys from there up to `range_end`, from `revision` on.
-    pub(super) fn new(
+    pub(super) async fn new(
         api: &Api<B>,
         caller: &Caller,
         key: Bytes,
@@ -27,7 +27,7 @@ impl<B: Backend> Changes<B> {
         let mut watch = api.session(caller);
         let create =
             WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
-        watch.receive(RequestUnion::CreateRequest(create).into())?;
+        watch.receive(RequestUnion::CreateRequest(create).into()).await?;
         Ok(Self { watch, events: VecDeque::new() })
     }
 
@@ -39,7 +39,7 @@ impl<B: Backend> Changes<B> {
             }
             let response = self.watch.next().await?;
             if response.canceled && response.compact_revision == 0 {
-                return Err(Error::Refused(response.cancel_reason).into());
+                return Err(self.watch.denial.take().unwrap_or(Error::Refused(response.cancel_reason)).into());
             }
             if response.canceled {
                 return Ok(None);

@@ -85,7 +85,7 @@ impl<B: Backend> Api<B> {
         admitted: Admitted<'_, MemberListRequest>,
     ) -> RpcResult<MemberListResponse> {
         if admitted.request.linearizable {
-            self.backend.read_index().await?; // O24
+            self.confirm(&admitted).await?; // O24
         }
         Ok(Response::new(MemberListResponse {
             header: self.members_header(),

@@ -31,7 +31,7 @@ impl<B: Backend> Api<B> {
         admitted: Admitted<'_, CampaignRequest>,
     ) -> RpcResult<CampaignResponse> {
         let caller = admitted.caller;
-        let lease = self.lease_for(admitted.request.lease).await.map_err(lock_status)?;
+        let lease = self.lease_for(caller, admitted.request.lease).await.map_err(lock_status)?;
         let CampaignRequest { name, value, .. } = admitted.request;
         let prefix = prefix(&name);
         let Enqueued { queue_key, mut header, is_first, waiter } =
@@ -62,7 +62,7 @@ impl<B: Backend> Api<B> {
         admitted: Admitted<'_, LeaderRequest>,
     ) -> RpcResult<LeaderResponse> {
         let first = first(&prefix(&admitted.request.name));
-        let first = self.admit(admitted.caller, first).map_err(lock_status)?;
+        let first = self.admit(admitted.caller, first).await.map_err(lock_status)?;
         let found = self.range(first).await.map_err(lock_status)?;
         let (leader, header) = first_of(found.into_inner());
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
@@ -120,7 +120,7 @@ impl<B: Backend> Api<B> {
             success: vec![op(Op::RequestPut(put))],
             failure: Vec::new(),
         };
-        let txn = self.admit(caller, txn).map_err(lock_status)?;
+        let txn = self.admit(caller, txn).await.map_err(lock_status)?;
         let answer = self.txn(txn).await.map_err(lock_status)?.into_inner();
         if answer.succeeded { Ok(answer.header.unwrap_or_default()) } else { Err(not_leader()) }
     }
@@ -178,7 +178,7 @@ impl<B: Backend> Observer<B> {
     /// Reads the leader at the revision that was reached, so that no short-lived leader is skipped.
     async fn find_leader(&mut self) -> Result<Option<KeyValue>, Status> {
         let request = RangeRequest { revision: self.revision, ..first(&self.prefix) };
-        let found = match self.api.range(self.api.admit(&self.caller, request)?).await {
+        let found = match self.api.range(self.api.admit(&self.caller, request).await?).await {
             Err(error) if error.code() == Code::OutOfRange && self.revision > 0 => {
                 self.revision = 0; // compacted
                 return Ok(None);
@@ -195,7 +195,7 @@ impl<B: Backend> Observer<B> {
             None => (self.prefix.clone(), prefix_end(&self.prefix)),
         };
         let next = self.revision + 1;
-        self.changes = Some(Changes::new(&self.api, &self.caller, key, end, next)?);
+        self.changes = Some(Changes::new(&self.api, &self.caller, key, end, next).await?);
         Ok(leader)
     }
 }

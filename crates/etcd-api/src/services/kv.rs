@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use oarlock_etcd_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use oarlock_kv::{
-    ReadError, Reply, command, is_read_only,
+    Level, ReadError, Reply, auth::{Change, Identity}, command::{Action, Entry}, is_read_only,
     pb::{
         Compaction, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
         RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, command::Op, request_op,
@@ -12,25 +12,25 @@ use oarlock_kv::{
 use tonic::Response;
 
 use super::{Api, RpcResult, reads::respond};
-use crate::{admission::Admitted, error::Error, node::Backend};
+use crate::{admission::{Admitted, Caller}, error::Error, node::Backend};
 
 impl<B: Backend> Api<B> {
     pub(super) async fn range(
         &self,
         admitted: Admitted<'_, RangeRequest>,
     ) -> RpcResult<RangeResponse> {
-        let (request, budget) = (admitted.request, admitted.caller.budget());
+        let (request, budget) = (admitted.request.clone(), admitted.caller.budget());
         if !request.serializable {
-            self.backend.read_index().await?; // O24
+            self.confirm(&admitted).await?; // O24
         }
         let (response, memory) = self.read_range(request, budget).await?;
+        self.authorize_again(&admitted)?;
         Ok(respond(response, memory))
     }
 
     pub(super) async fn put(&self, admitted: Admitted<'_, PutRequest>) -> RpcResult<PutResponse> {
-        let (request, budget) = (admitted.request, admitted.caller.budget());
         self.check_quota().await?;
-        match self.write_and_read(Op::Put(request), budget).await? {
+        match self.write_and_read(admitted.caller, Op::Put(admitted.request)).await? {
             (Reply::Put(response), memory) => Ok(respond(response, memory)),
             (other, _) => Err(mismatch(&other)),
         }
@@ -40,29 +40,29 @@ impl<B: Backend> Api<B> {
         &self,
         admitted: Admitted<'_, DeleteRangeRequest>,
     ) -> RpcResult<DeleteRangeResponse> {
-        let (request, budget) = (admitted.request, admitted.caller.budget());
-        match self.write_and_read(Op::DeleteRange(request), budget).await? {
+        match self.write_and_read(admitted.caller, Op::DeleteRange(admitted.request)).await? {
             (Reply::DeleteRange(response), memory) => Ok(respond(response, memory)),
             (other, _) => Err(mismatch(&other)),
         }
     }
 
     pub(super) async fn txn(&self, admitted: Admitted<'_, TxnRequest>) -> RpcResult<TxnResponse> {
-        let (request, budget) = (admitted.request, admitted.caller.budget());
-        if !is_read_only(&request) {
-            if any(&request, &|op| matches!(op, request_op::Request::RequestPut(_))) {
+        let (request, caller) = (&admitted.request, admitted.caller);
+        if !is_read_only(request) {
+            if any(request, &|op| matches!(op, request_op::Request::RequestPut(_))) {
                 self.check_quota().await?;
             }
-            return match self.write_and_read(Op::Txn(request), budget).await? {
+            return match self.write_and_read(caller, Op::Txn(admitted.request)).await? {
                 (Reply::Txn(response), memory) => Ok(respond(response, memory)),
                 (other, _) => Err(mismatch(&other)),
             };
         }
         // A transaction that only reads needs no entry in the log.
-        if !is_serializable(&request) {
-            self.backend.read_index().await?; // O24
+        if !is_serializable(request) {
+            self.confirm(&admitted).await?; // O24
         }
-        let (response, memory) = self.read_txn(&request, budget).await?;
+        let (response, memory) = self.read_txn(request, caller.budget()).await?;
+        self.authorize_again(&admitted)?;
         Ok(respond(response, memory))
     }
 
@@ -72,7 +72,7 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<CompactionResponse> {
         let CompactionRequest { revision, physical } = admitted.request;
         self.backend.need_machine_level(1).await?;
-        let revision = match self.write(Op::Compaction(Compaction { revision })).await? {
+        let revision = match self.write(admitted.caller, Op::Compaction(Compaction { revision })).await? {
             Reply::Done(revision) => revision,
             other => return Err(mismatch(&other)),
         };
@@ -82,9 +82,9 @@ impl<B: Backend> Api<B> {
         Ok(Response::new(CompactionResponse { header: Some(self.header_at(revision)) }))
     }
 
-    /// The entry for `op`, unless that is too large.
-    pub(super) fn command(&self, op: Op) -> Result<Bytes, Error> {
-        let command = command::encode(op)?;
+    /// The entry for an action of `caller`, unless that is too large.
+    pub(super) fn command(&self, caller: Identity, action: Action) -> Result<Bytes, Error> {
+        let command = Entry { caller, action }.encode()?;
         if command.len() > self.limits.max_request_bytes {
             Err(Error::TooLarge)
         } else {
@@ -92,9 +92,25 @@ impl<B: Backend> Api<B> {
         }
     }
 
+    /// Replicates a change of users or roles, once all members read such changes.
+    pub(super) async fn change_users(
+        &self,
+        caller: &Caller,
+        change: Change,
+    ) -> Result<ResponseHeader, Error> {
+        let level = self.backend.need_machine_level(Level::Users as u32).await;
+        level.map_err(|error| error.with_names(&self.backend.cluster()))?;
+        Ok(self.header_at(self.replicate(caller, Action::Users(change)).await?.revision()))
+    }
+
+    async fn replicate(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {
+        let reply = self.backend.propose(self.command(caller.identity(), action)?).await;
+        reply.inspect_err(|error| self.note(caller, error))
+    }
+
     /// Replicates `op`. Answers when it is durable on a majority and applied on this member. The reply has no keys.
-    pub(super) async fn write(&self, op: Op) -> Result<Reply, Error> {
-        let mut reply = self.backend.propose(self.command(op)?).await?;
+    pub(super) async fn write(&self, caller: &Caller, op: Op) -> Result<Reply, Error> {
+        let mut reply = self.replicate(caller, Action::Op(op)).await?;
         if let Some(header) = header(&mut reply) {
             *header = self.header_at(header.revision);
         }

@@ -19,10 +19,11 @@ use oarlock_etcd_proto::etcdserverpb::{
 use oarlock_grpc::{ConnectionBudget, ResponseMemory};
 use oarlock_kv::{
     Refusal, Reply, Store,
+    auth::{Access, AuthError, Identity},
     pb::{Grant, Revoke, command::Op},
 };
 use parking_lot::Mutex;
-use tokio::task::yield_now;
+use tokio::task::{coop::consume_budget, yield_now};
 use tonic::{
     Response, Status, Streaming,
     codegen::{BoxStream, tokio_stream::Stream},
@@ -38,7 +39,7 @@ use super::{
 use crate::{
     admission::{Admitted, Caller},
     error::Error,
-    leases::{LeaseQuestion, ask},
+    leases::{DENIED, LeaseQuestion, ask},
     node::Backend,
 };
 
@@ -52,8 +53,7 @@ impl<B: Backend> Api<B> {
         &self,
         admitted: Admitted<'_, LeaseGrantRequest>,
     ) -> RpcResult<LeaseGrantResponse> {
-        let LeaseGrantRequest { id, ttl } = admitted.request;
-        let (revision, grant) = self.grant(id, ttl).await?;
+        let (revision, grant) = self.grant(admitted).await?;
         Ok(Response::new(LeaseGrantResponse {
             header: Some(self.header_at(revision)),
             id: grant.id,
@@ -68,7 +68,7 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<LeaseRevokeResponse> {
         self.backend.need_machine_level(1).await?;
         let revoke = Revoke { id: admitted.request.id };
-        match self.write(Op::Revoke(revoke)).await? {
+        match self.write(admitted.caller, Op::Revoke(revoke)).await? {
             Reply::Done(revision) => {
                 Ok(Response::new(LeaseRevokeResponse { header: Some(self.header_at(revision)) }))
             }
@@ -99,9 +99,10 @@ impl<B: Backend> Api<B> {
         let question = LeaseQuestion { left: vec![id], ..LeaseQuestion::default() };
         let left = ask(&self.backend, &question, self.limits.request_timeout).await?.left;
         // This member may lag behind the leader, which knows of a lease as soon as it is granted.
-        self.backend.read_index().await?; // O24
+        self.confirm(&admitted).await?; // O24
         let (keys, memory) =
             if keys { self.lease_keys(id, budget).await? } else { Default::default() };
+        self.check_keys(admitted.caller, &keys)?;
         let (revision, lease) = self.backend.kv().with(|store| (store.revision(), store.lease(id)));
         let ttl = left.first().copied().filter(|_| lease.is_some()).unwrap_or(-1);
         let response = LeaseTimeToLiveResponse {
@@ -122,11 +123,35 @@ impl<B: Backend> Api<B> {
         let bytes = self.backend.kv().with(Store::lease_count) * size_of::<LeaseStatus>();
         let memory = reserve(admitted.caller.budget(), bytes).await?;
         let (revision, leases) = self.backend.kv().with(|store| (store.revision(), store.leases()));
+        let leases: Vec<_> = leases.map(|lease| LeaseStatus { id: lease.id }).collect();
+        self.check_leases(admitted.caller, &leases).await?;
         let response = LeaseLeasesResponse {
             header: Some(self.header_at(revision)),
-            leases: leases.map(|lease| LeaseStatus { id: lease.id }).collect(),
+            leases,
         };
         Ok(respond(response, memory))
+    }
+
+    /// Checks that `caller` may read the keys of an answer.
+    fn check_keys(&self, caller: &Caller, keys: &[Bytes]) -> Result<(), Error> {
+        let known = self.admission.users();
+        let rights = known.users.rights(&caller.identity());
+        let checked = rights.and_then(|it| keys.iter().try_for_each(|key| it.check(Access::Read, key, b"")));
+        checked.map_err(Error::from).inspect_err(|error| self.note(caller, error))
+    }
+
+    /// Checks that `caller` may read the keys of all these leases.
+    async fn check_leases(&self, caller: &Caller, leases: &[LeaseStatus]) -> Result<(), Error> {
+        let identity = caller.identity();
+        if self.admission.users().users.rights(&identity)?.is_root() {
+            return Ok(());
+        }
+        for lease in leases {
+            let checked = self.backend.kv().check_lease(&identity, lease.id, Access::Read);
+            checked.map_err(Error::from).inspect_err(|error| self.note(caller, error))?;
+            consume_budget().await;
+        }
+        Ok(())
     }
 
     /// The keys of the lease `id`, ascending, with their memory.
@@ -153,7 +178,8 @@ impl<B: Backend> Api<B> {
 
     /// Grants a lease of `ttl` seconds, but at least of the shortest length. If `id` is 0, chooses an unused id.
     /// Returns the latest revision and the grant.
-    pub(super) async fn grant(&self, id: i64, ttl: i64) -> Result<(i64, Grant), Error> {
+    pub(super) async fn grant(&self, admitted: Admitted<'_, LeaseGrantRequest>) -> Result<(i64, Grant), Error> {
+        let LeaseGrantRequest { id, ttl } = admitted.request;
         self.backend.need_machine_level(1).await?;
         self.check_quota().await?;
         let ttl = ttl.max(self.limits.min_lease_ttl_secs);
@@ -170,7 +196,7 @@ impl<B: Backend> Api<B> {
         }
         loop {
             let grant = Grant { id: if id == 0 { self.lease_ids.next() } else { id }, ttl };
-            match self.write(Op::Grant(grant)).await {
+            match self.write(admitted.caller, Op::Grant(grant)).await {
                 Err(Error::Rejected(Refusal::LeaseExists)) if id == 0 => {}
                 Ok(Reply::Done(revision)) => return Ok((revision, grant)),
                 Ok(_) => return Err(Error::WrongReply),
@@ -249,8 +275,19 @@ async fn renew_next<B: Backend>(
     }
     // The revision is from before the renewal, so that no success seems to come after the lease's end.
     let header = api.header();
-    let question = LeaseQuestion { renew, ..LeaseQuestion::default() };
-    let ttls = ask(&api.backend, &question, api.limits.request_timeout).await?.renewed;
+    let question = LeaseQuestion::renewal(renew, &caller.identity());
+    let mut ttls = ask(&api.backend, &question, api.limits.request_timeout).await?.renewed;
+    if let Some(denied) = ttls.iter().position(|ttl| *ttl == DENIED) {
+        // Users may have been enabled since the admission. A client with a password then fetches a token.
+        let is_anonymous = caller.identity() == Identity::Anonymous;
+        let error = Error::from(if is_anonymous { AuthError::UserEmpty } else { AuthError::PermissionDenied });
+        api.note(caller, &error);
+        if denied == 0 {
+            return Err(error.into());
+        }
+        ttls.truncate(denied);
+        *failed = Some(error.into());
+    }
     let answer = |(id, ttl)| LeaseKeepAliveResponse { header, id, ttl };
     Ok(question.renew.into_iter().zip(ttls).map(answer).collect())
 }
@@ -267,11 +304,11 @@ async fn next_ids<B: Backend>(
         return Err(error);
     }
     let Some(first) = requests.message().await? else { return Ok(Vec::new()) };
+    let mut ids = vec![api.admit(caller, first).await?.request.id];
     let member = api.member_state();
     let admit = |request: LeaseKeepAliveRequest| {
         Ok::<_, Status>(api.admission.admit(&member, caller, request)?.request.id)
     };
-    let mut ids = vec![admit(first)?];
     while ids.len() < RENEWAL_BATCH {
         let next = |cx: &mut std::task::Context<'_>| {
             Poll::Ready(match Pin::new(&mut *requests).poll_next(cx) {

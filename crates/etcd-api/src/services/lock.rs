@@ -17,7 +17,7 @@ impl<B: Backend> Api<B> {
         admitted: Admitted<'_, LockRequest>,
     ) -> RpcResult<LockResponse> {
         let caller = admitted.caller;
-        let lease = self.lease_for(admitted.request.lease).await.map_err(lock_status)?;
+        let lease = self.lease_for(caller, admitted.request.lease).await.map_err(lock_status)?;
         let prefix = prefix(&admitted.request.name);
         let Enqueued { queue_key, mut header, is_first, waiter } =
             self.enqueue(caller, &prefix, lease, Bytes::new()).await.map_err(lock_status)?;
@@ -36,7 +36,7 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<UnlockResponse> {
         let caller = admitted.caller;
         let delete = DeleteRangeRequest { key: admitted.request.key, ..Default::default() };
-        let delete = self.admit(caller, delete).map_err(lock_status)?;
+        let delete = self.admit(caller, delete).await.map_err(lock_status)?;
         let answer = self.delete_range(delete).await.map_err(lock_status)?;
         Ok(Response::new(UnlockResponse { header: answer.into_inner().header }))
     }

@@ -5,6 +5,7 @@
 //! other.
 
 use bytes::Bytes;
+use oarlock_etcd_proto::etcdserverpb::LeaseGrantRequest;
 use oarlock_kv::{
     pb::{
         Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp,
@@ -46,8 +47,12 @@ pub(super) struct Enqueued<B: Backend> {
 
 impl<B: Backend> Api<B> {
     /// The lease `id`, or a new one for 0.
-    pub(super) async fn lease_for(&self, id: i64) -> Result<i64, Error> {
-        if id == 0 { Ok(self.grant(0, DEFAULT_LEASE_TTL_SECS).await?.1.id) } else { Ok(id) }
+    pub(super) async fn lease_for(&self, caller: &Caller, id: i64) -> Result<i64, Error> {
+        if id != 0 {
+            return Ok(id);
+        }
+        let request = LeaseGrantRequest { id: 0, ttl: DEFAULT_LEASE_TTL_SECS };
+        Ok(self.grant(self.admit(caller, request).await?).await?.1.id)
     }
 
     /// Writes the key of `lease` below `prefix`. An existing key keeps its position in the queue, and gets the `value`.
@@ -81,7 +86,7 @@ impl<B: Backend> Api<B> {
         // Writes an existing key too, because the waiter of an earlier call may be about to delete it.
         let ops = [Op::RequestPut(put), Op::RequestRange(own), Op::RequestRange(first(prefix))];
         let txn = TxnRequest { success: ops.map(op).into(), ..Default::default() };
-        let answer = self.txn(self.admit(caller, txn)?).await?.into_inner();
+        let answer = self.txn(self.admit(caller, txn).await?).await?.into_inner();
         let [own, first] = [1, 2].map(|at| key_in(&answer, at));
         let own = own.unwrap_or_default();
         let is_first = first.is_none_or(|first| first.create_revision == own.create_revision);
@@ -109,16 +114,16 @@ impl<B: Backend> Api<B> {
             ..first(prefix)
         };
         loop {
-            let found = self.range(self.admit(caller, before.clone())?).await?.into_inner();
+            let found = self.range(self.admit(caller, before.clone()).await?).await?.into_inner();
             let (Some(before), header) = first_of(found) else { break };
             let next = header.revision + 1;
-            let mut changes = Changes::new(self, caller, before.key, Bytes::new(), next)?;
+            let mut changes = Changes::new(self, caller, before.key, Bytes::new(), next).await?;
             while let Some(change) = changes.next().await?
                 && change.r#type() != EventType::Delete
             {}
         }
         let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
-        let (own, header) = first_of(self.range(self.admit(caller, own)?).await?.into_inner());
+        let (own, header) = first_of(self.range(self.admit(caller, own).await?).await?.into_inner());
         Ok(own.filter(|own| own.create_revision == queue_key.created).map(|_| header))
     }
 
@@ -143,7 +148,7 @@ impl<B: Backend> Api<B> {
             success: vec![op(Op::RequestDeleteRange(delete))],
             failure: Vec::new(),
         };
-        let answer = self.txn(self.admit(caller, txn)?).await?.into_inner();
+        let answer = self.txn(self.admit(caller, txn).await?).await?.into_inner();
         Ok(answer.header.unwrap_or_default())
     }
 }
@@ -161,8 +166,7 @@ pub(super) struct Waiter<B: Backend> {
 
 impl<B: Backend> Waiter<B> {
     fn new(api: &Api<B>, caller: &Caller, unless_called_again: Compare) -> Self {
-        // The caller's connection may be closed by the time that the key is deleted.
-        let caller = caller.detached();
+        let caller = caller.cleanup();
         Self {
             api: api.clone(),
             waits: Some((caller, unless_called_again)),

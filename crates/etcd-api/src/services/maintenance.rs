@@ -21,7 +21,7 @@ impl<B: Backend> Api<B> {
         &self,
         admitted: Admitted<'_, AlarmRequest>,
     ) -> RpcResult<AlarmResponse> {
-        self.change_or_list_alarms(admitted.request).await
+        self.change_or_list_alarms(admitted).await
     }
 
     pub(super) async fn status(&self, _: Admitted<'_, StatusRequest>) -> RpcResult<StatusResponse> {

@@ -4,6 +4,7 @@
 //! [`Backend`].
 
 mod alarm;
+mod auth;
 mod backups;
 mod batched;
 mod changes;
@@ -27,13 +28,13 @@ mod throttle;
 mod unserved;
 mod watch;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use oarlock_kv::{Store, pb::ResponseHeader};
 use tonic::Status;
 
 pub(crate) use backups::Backups;
-pub(crate) use batched::{Dispatch, Method, complete_header};
+pub(crate) use batched::{AdmittedRead, Dispatch, Method, complete_header};
 pub(crate) use kv::mismatch;
 pub(crate) use learner::ClientVersion;
 use lease::LeaseIds;
@@ -45,7 +46,11 @@ use crate::{
     error::Error,
     limits::RequestLimits,
     node::Backend,
+    users::{Passwords, Refusals, Tokens, UserAccess, UsersConfig},
 };
+
+/// How long a member tries to catch up before it refuses a caller.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of a method.
 type RpcResult<T> = Result<tonic::Response<T>, Status>;
@@ -61,6 +66,10 @@ pub(crate) struct Api<B> {
     lease_ids: Arc<LeaseIds>,
     stream_shutdown: StreamShutdown,
     backups: Backups,
+    passwords: Passwords,
+    tokens: Tokens,
+    refusals: Refusals,
+    users: Arc<UsersConfig>,
 }
 
 impl<B: Backend> Api<B> {
@@ -69,23 +78,55 @@ impl<B: Backend> Api<B> {
         limits: RequestLimits,
         stream_shutdown: StreamShutdown,
         backups: Backups,
+        access: UserAccess,
     ) -> Self {
-        let admission = Arc::new(Admission::new(limits, backend.kv().clone()));
+        let admission = Arc::new(Admission::new(limits, backend.kv().clone(), access.clone()));
+        let UserAccess { passwords, tokens, refusals, config: users } = access;
         let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
-        Self { backend, limits, admission, raising, lease_ids, stream_shutdown, backups }
+        Self { backend, limits, admission, raising, lease_ids, stream_shutdown, backups, passwords, tokens, refusals, users }
     }
 
     pub(crate) fn member_state(&self) -> MemberState {
-        MemberState::of(&self.backend)
+        MemberState::of(&self.backend, &self.admission)
     }
 
-    /// [`Admission::admit`] for a single request, with the member's present state.
-    fn admit<'a, R: Rules>(
+    /// [`Admission::admit`] for a single request. This member may lack a login or a grant that another one has
+    /// acknowledged, so it catches up before it refuses a caller.
+    async fn admit<'a, R: Rules>(
         &'a self,
         caller: &'a Caller,
         request: R,
     ) -> Result<Admitted<'a, R>, Error> {
-        self.admission.admit(&self.member_state(), caller, request)
+        let mut member = self.member_state();
+        let users = &member.users.users;
+        if request.needs().current_users && users.revision() > 1 {
+            self.backend.read_index().await?;
+            member = self.member_state();
+        } else if self.admission.authorize(users, caller, &request).is_err()
+            && member.vitals.leader != 0
+            && !self.backend.is_state_current()
+        {
+            // Without a majority, this member's state decides.
+            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.backend.read_index()).await;
+            member = self.member_state();
+        }
+        self.admission.admit(&member, caller, request).inspect_err(|error| self.note(caller, error))
+    }
+
+    /// Waits until the state shows everything that was acknowledged before (O24), and checks the caller against it.
+    async fn confirm<R: Rules>(&self, admitted: &Admitted<'_, R>) -> Result<(), Error> {
+        self.backend.read_index().await?;
+        self.authorize_again(admitted)
+    }
+
+    /// See [`Admission::authorize_again`].
+    fn authorize_again<R: Rules>(&self, admitted: &Admitted<'_, R>) -> Result<(), Error> {
+        self.admission.authorize_again(admitted.generation, admitted.caller, &admitted.request)
+    }
+
+    /// See [`Admission::note`].
+    pub(crate) fn note(&self, caller: &Caller, error: &Error) {
+        self.admission.note(caller, error);
     }
 
     /// The header of an answer made at `revision`.

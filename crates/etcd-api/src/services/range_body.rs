@@ -23,7 +23,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::{
-    Api,
+    AdmittedRead, Api,
     reads::{check_size, reserve},
     throttle::ReadThrottle,
 };
@@ -37,17 +37,18 @@ impl<B: Backend> Api<B> {
     /// Answers a read for which [`Api::read_few`] returned `None`. This may take long, so it belongs on a worker.
     pub(crate) async fn read_many(
         self,
-        request: RangeRequest,
+        AdmittedRead { request, caller, generation }: AdmittedRead,
         budget: ConnectionBudget,
     ) -> Response {
-        into_http(match self.list(&request, &budget).await {
+        let answer = match self.list(&request, &budget).await {
             Ok(Some(answer)) => Ok(answer),
             Ok(None) => {
-                let answer = self.read_range(request, Some(&budget)).await;
+                let answer = self.read_range(request.clone(), Some(&budget)).await;
                 answer.and_then(|(message, memory)| Ok((RangeBody::whole(&message)?, memory)))
             }
             Err(error) => Err(error),
-        })
+        };
+        into_http(self.admission.authorize_again(generation, &caller, &request).and(answer))
     }
 
     /// Answers a write whose keys [`Api::complete_few`] did not read. This belongs on a worker, too.

@@ -11,7 +11,7 @@ use oarlock_kv::{
 use tonic::Response;
 
 use super::{Api, throttle::ReadThrottle};
-use crate::{error::Error, node::Backend};
+use crate::{admission::Caller, error::Error, node::Backend};
 
 /// The largest answer that etcd's clients accept, in bytes (`defaultMaxCallRecvMsgSize` in their `options.go`).
 pub(super) const MAX_ANSWER_BYTES: usize = i32::MAX as usize;
@@ -47,13 +47,13 @@ impl<B: Backend> Api<B> {
     /// As [`write`](Self::write), with the keys that `op` asks for.
     pub(super) async fn write_and_read(
         &self,
+        caller: &Caller,
         op: Op,
-        budget: Option<&ConnectionBudget>,
     ) -> Result<(Reply, ResponseMemory), Error> {
         let pin = self.backend.kv().pin_reply(&op);
-        let reply = self.write(op).await?;
+        let reply = self.write(caller, op).await?;
         match pin {
-            Some(pin) => self.read_after_write(pin.resume(reply), budget).await,
+            Some(pin) => self.read_after_write(pin.resume(reply), caller.budget()).await,
             None => Ok((reply, ResponseMemory::default())),
         }
     }

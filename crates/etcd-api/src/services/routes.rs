@@ -4,10 +4,8 @@
 //!
 //! 1. Declare it in `crates/etcd-proto/proto`, and run `cargo xtask codegen`.
 //! 2. List it below, and give it a JSON path in `gateway/paths.rs`.
-//! 3. Give its request [`Rules`](crate::admission::Rules) in `admission/rules.rs`.
+//! 3. Give its request [`Rules`](crate::admission::Rules) in `admission/rules.rs`, which say who may call it.
 //! 4. Write its handler, of the same name, in the file of its service.
-
-use std::future::ready;
 
 use axum::{Router, middleware, routing::any};
 use oarlock_etcd_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
@@ -32,7 +30,7 @@ macro_rules! services {
             async fn $method(&self, request: Request<$request>) -> RpcResult<$response> {
                 let (metadata, extensions, request) = request.into_parts();
                 let caller = Caller::of_request(&metadata.into_headers(), extensions);
-                self.0.$method(self.0.admit(&caller, request)?).await
+                self.0.$method(self.0.admit(&caller, request).await?).await
             }
         )+}
     )+};
@@ -69,6 +67,25 @@ services! {
         snapshot(pb::SnapshotRequest) -> BoxStream<pb::SnapshotResponse>;
         move_leader(pb::MoveLeaderRequest) -> pb::MoveLeaderResponse;
     }
+    pb::auth_server::Auth {
+        auth_enable(pb::AuthEnableRequest) -> pb::AuthEnableResponse;
+        auth_disable(pb::AuthDisableRequest) -> pb::AuthDisableResponse;
+        auth_status(pb::AuthStatusRequest) -> pb::AuthStatusResponse;
+        authenticate(pb::AuthenticateRequest) -> pb::AuthenticateResponse;
+        user_add(pb::AuthUserAddRequest) -> pb::AuthUserAddResponse;
+        user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse;
+        user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse;
+        user_delete(pb::AuthUserDeleteRequest) -> pb::AuthUserDeleteResponse;
+        user_change_password(pb::AuthUserChangePasswordRequest) -> pb::AuthUserChangePasswordResponse;
+        user_grant_role(pb::AuthUserGrantRoleRequest) -> pb::AuthUserGrantRoleResponse;
+        user_revoke_role(pb::AuthUserRevokeRoleRequest) -> pb::AuthUserRevokeRoleResponse;
+        role_add(pb::AuthRoleAddRequest) -> pb::AuthRoleAddResponse;
+        role_get(pb::AuthRoleGetRequest) -> pb::AuthRoleGetResponse;
+        role_list(pb::AuthRoleListRequest) -> pb::AuthRoleListResponse;
+        role_delete(pb::AuthRoleDeleteRequest) -> pb::AuthRoleDeleteResponse;
+        role_grant_permission(pb::AuthRoleGrantPermissionRequest) -> pb::AuthRoleGrantPermissionResponse;
+        role_revoke_permission(pb::AuthRoleRevokePermissionRequest) -> pb::AuthRoleRevokePermissionResponse;
+    }
     lock::lock_server::Lock {
         lock(lock::LockRequest) -> lock::LockResponse;
         unlock(lock::UnlockRequest) -> lock::UnlockResponse;
@@ -103,9 +120,10 @@ impl<B: Backend> Api<B> {
             .add_service(limited!(election::election_server::ElectionServer::new(services.clone())))
             .add_service(limited!(pb::cluster_server::ClusterServer::new(services.clone())))
             .add_service(limited!(pb::maintenance_server::MaintenanceServer::new(services.clone())))
+            .add_service(limited!(pb::auth_server::AuthServer::new(services.clone())))
             .add_service(limited!(health))
             .into_axum_router()
-            .route(watch::PATH, any(move |request| ready(self.watch(request))))
+            .route(watch::PATH, any(move |request| self.clone().watch(request)))
             .layer(middleware::from_fn(deadline::enforce))
             .layer(middleware::from_fn(unserved::explain_unserved))
     }

@@ -84,7 +84,7 @@ impl Served {
         let stream_shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping.clone());
         let data_dir = tempfile::tempdir().expect("a directory");
         let backups = Backups::new(data_dir.path().to_owned());
-        let api = Api::new(fake.clone(), limits, stream_shutdown, backups);
+        let api = Api::new(fake.clone(), limits, stream_shutdown, backups, fake.user_access());
         let grpc = api.clone().routes();
         let http = json(grpc.clone()).merge(health::routes(fake.clone(), limits.quota_bytes));
         let app = http::beside_grpc(grpc, http, access);

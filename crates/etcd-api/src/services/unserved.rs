@@ -27,8 +27,7 @@ pub(crate) fn speaks_grpc(request: &Request) -> bool {
         && is_grpc(request.headers())
 }
 
-/// Adds an explanation to every answer with `UNIMPLEMENTED`. tonic answers unknown methods with the code only, and
-/// users should learn that this server has no users yet.
+/// Adds an explanation to every answer with `UNIMPLEMENTED`. tonic answers unknown methods with the code only.
 pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
     if !speaks_grpc(&request) {
         // A browser gets a plain HTTP answer, and nothing is done: no rule for host names has been applied.
@@ -50,10 +49,6 @@ pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
     } else if !unserved || response.headers().contains_key(GRPC_MESSAGE) {
         return reword(response);
     }
-    if path == "/etcdserverpb.Auth/Authenticate" {
-        // With this code and text, etcd's clients that were given a password continue without one.
-        response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(FAILED_PRECONDITION));
-    }
     response.headers_mut().insert(GRPC_MESSAGE, HeaderValue::from_static(reason(&path)));
     response
 }
@@ -63,9 +58,6 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// The gRPC status code `INVALID_ARGUMENT`.
 const INVALID_ARGUMENT: &str = "3";
-
-/// The gRPC status code `FAILED_PRECONDITION`.
-const FAILED_PRECONDITION: &str = "9";
 
 /// The gRPC status code `RESOURCE_EXHAUSTED`.
 const RESOURCE_EXHAUSTED: &str = "8";
@@ -104,10 +96,6 @@ fn reason(path: &str) -> &'static str {
     match path {
         "/etcdserverpb.Maintenance/Downgrade" => {
             "oarlock: going back is not prepared by a request, but by --max-levels before the upgrade"
-        }
-        "/etcdserverpb.Auth/Authenticate" => "etcdserver: authentication is not enabled",
-        _ if path.starts_with("/etcdserverpb.Auth/") => {
-            "oarlock: users and roles are not served yet"
         }
         _ => "oarlock: there is no such method",
     }

@@ -16,6 +16,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use oarlock_grpc::{ResponseMemory, trailers};
 use oarlock_kv::{
+    auth::{Access, Rights},
     pb::{WatchRequest, WatchResponse, watch_request::RequestUnion},
     watch::{Next, Settings},
 };
@@ -34,7 +35,7 @@ use super::{
     stream_shutdown::Ended,
 };
 use crate::{
-    admission::{Caller, WatchShare},
+    admission::{Caller, WatchShare, is_about_caller},
     error::Error,
     node::Backend,
 };
@@ -50,7 +51,7 @@ pub(super) const COALESCE_WINDOW: Duration = Duration::from_millis(1);
 
 impl<B: Backend> Api<B> {
     /// Answers a call of [`PATH`]. tonic would keep the buffer of the largest response for as long as the stream lasts.
-    pub(super) fn watch(&self, request: extract::Request) -> Response {
+    pub(super) async fn watch(self, request: extract::Request) -> Response {
         let (head, body) = request.into_parts();
         let (encoding, is_supported) =
             match head.headers.get("grpc-encoding").map(|name| name.as_bytes()) {
@@ -62,7 +63,7 @@ impl<B: Backend> Api<B> {
         let requests =
             Streaming::new_request(decoder, body, encoding, Some(self.limits.max_message_bytes()));
         let caller = Caller::of_request(&head.headers, head.extensions);
-        let requests = match self.admit(&caller, requests) {
+        let requests = match self.admit(&caller, requests).await {
             Ok(admitted) => admitted.request,
             Err(error) => return Status::from(error).into_http(),
         };
@@ -93,8 +94,15 @@ impl<B: Backend> Api<B> {
             memory: ResponseMemory::default(),
             has_fragments: false,
             last_events: None,
+            generation: self.backend.kv().users_generation(),
+            denial: None,
         }
     }
+}
+
+/// An error as Go prints a gRPC status. etcd's clients compare that text, and fetch a new token after some.
+fn cancel_reason(error: &Error) -> String {
+    format!("rpc error: code = {:?} desc = {error}", error.code())
 }
 
 /// Adds up to a tenth to `interval`, as in etcd, to spread the progress notifications of clients that connect together.
@@ -123,6 +131,10 @@ pub(super) struct Session<B> {
     has_fragments: bool,
     /// When the last response with events was made.
     last_events: Option<Instant>,
+    /// The generation of the users that allow all its watches.
+    generation: u64,
+    /// Why a watch was last refused or ended for lack of rights.
+    pub(super) denial: Option<Error>,
 }
 
 impl<B: Backend> Session<B> {
@@ -140,13 +152,13 @@ impl<B: Backend> Session<B> {
                 biased;
                 error = &mut self.ended => return Err(error.into()),
                 request = next_request(&mut self.requests), if takes_requests => {
-                    self.receive(request?)?;
+                    self.receive(request?).await?;
                     continue;
                 }
                 () = ready(()) => {}
             }
             let bytes = reserved.unwrap_or_else(|| self.unreserved());
-            match self.watches.next_within(self.begun.elapsed(), bytes) {
+            match self.next_allowed(bytes) {
                 Next::Response(response) => return Ok(self.complete(response)),
                 Next::Needs(bytes) => {
                     self.reserve(bytes).await?;
@@ -159,7 +171,7 @@ impl<B: Backend> Session<B> {
             tokio::select! {
                 error = &mut self.ended => return Err(error.into()),
                 request = next_request(&mut self.requests), if takes_requests => {
-                    self.receive(request?)?;
+                    self.receive(request?).await?;
                 }
                 // A long history is read in pieces, and others have their turn between them.
                 () = self.woken.notified() => self.gather().await,
@@ -177,8 +189,16 @@ impl<B: Backend> Session<B> {
     }
 
     /// Admits a message of the stream, and acts on it. An error ends the stream.
-    pub(super) fn receive(&mut self, request: WatchRequest) -> Result<(), Error> {
-        let request = self.api.admit(&self.caller, request)?.request;
+    pub(super) async fn receive(&mut self, request: WatchRequest) -> Result<(), Error> {
+        let request = match self.api.admit(&self.caller, request).await {
+            Ok(admitted) => admitted.request,
+            Err(error) if is_about_caller(&error) => {
+                self.watches.refuse(cancel_reason(&error));
+                self.denial = Some(error);
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) if !self.share.has_room(create) => {
                 self.watches
@@ -188,6 +208,42 @@ impl<B: Backend> Session<B> {
         }
         self.share.set(self.watches.watches(), self.watches.key_bytes());
         Ok(())
+    }
+
+    /// The next response of a watch that the caller still may have. The rights are checked after it was made, because it
+    /// may hold changes that were applied after a revocation (U5).
+    fn next_allowed(&mut self, reserved: usize) -> Next {
+        loop {
+            let next = self.watches.next_within(self.begun.elapsed(), reserved);
+            if self.generation == self.api.backend.kv().users_generation() {
+                return next;
+            }
+            let ended = self.end_denied_watches();
+            match &next {
+                Next::Response(it) if it.events.is_empty() || !ended.contains(&it.watch_id) => return next,
+                _ if ended.is_empty() => return next,
+                _ => {}
+            }
+        }
+    }
+
+    /// Ends the watches that the present users do not allow, and returns their ids.
+    fn end_denied_watches(&mut self) -> Vec<i64> {
+        let known = self.api.admission.users();
+        self.generation = known.generation;
+        let rights = self.api.admission.continued_rights(&known.users, &self.caller);
+        if rights.as_ref().is_ok_and(Rights::is_root) {
+            return Vec::new();
+        }
+        let ended = self.watches.cancel_where(|key, range_end| {
+            let checked = rights.clone().and_then(|it| Ok(it.check(Access::Read, key, range_end)?));
+            Some(cancel_reason(self.denial.insert(checked.err()?)))
+        });
+        if let Some(denial) = self.denial.as_ref().filter(|_| !ended.is_empty()) {
+            self.api.note(&self.caller, denial);
+        }
+        self.share.set(self.watches.watches(), self.watches.key_bytes());
+        ended
     }
 
     /// How many bytes of events may be made before they are reserved: none while the connection waits for memory.
@@ -230,11 +286,7 @@ impl<B: Backend> Session<B> {
             if frame.len() >= most {
                 break;
             }
-            let Next::Response(next) =
-                self.watches.next_within(self.begun.elapsed(), SMALL_RESPONSE_BYTES)
-            else {
-                break;
-            };
+            let Next::Response(next) = self.next_allowed(SMALL_RESPONSE_BYTES) else { break };
             response = self.complete(next);
         }
         self.memory.note_progress();

@@ -118,7 +118,7 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
         let Some(seen) = measure_history(backend.kv(), backend.purger()).await else { continue };
         let due = compactor.due(now, seen);
         let Some(revision) = due.filter(|_| backend.vitals().is_leader()) else { continue };
-        let Ok(entry) = command::encode(Op::Compaction(Compaction { revision })) else { continue };
+        let Ok(entry) = own_command(Op::Compaction(Compaction { revision })) else { continue };
         match backend.propose(entry).await {
             Ok(_) => {
                 log::info!(

@@ -40,7 +40,7 @@ pub(crate) async fn raise_alarms(
         }
         for alarm in missing {
             let op = Op::Alarm(AlarmChange { alarm: Some(alarm), raised: true });
-            let Ok(entry) = command::encode(op) else { continue };
+            let Ok(entry) = own_command(op) else { continue };
             if let Err(error) = backend.propose(entry).await {
                 log::warn!(
                     target: "oarlock_server::corruption",

@@ -19,6 +19,7 @@ use crate::{
     leases::answer_member,
     node::{Backend, ReplyQueue, Vitals},
     replica::{KvMachine, LeaseDeadlines, PublishedState, Purger},
+    users::UserAccess,
 };
 
 /// Member 1 of a one-member cluster. It fails when the test tells it to.
@@ -92,6 +93,11 @@ impl Fake {
             is_cut_off: AtomicBool::new(false),
             is_current: AtomicBool::new(false),
         }))
+    }
+
+    /// Passwords and tokens for an API on this member.
+    pub(super) fn user_access(&self) -> UserAccess {
+        UserAccess { tokens: self.0.published.tokens.clone(), ..UserAccess::default() }
     }
 
     /// Makes another member the leader, which applies the same entries at the same time.
