@@ -2,6 +2,7 @@
 //! here.
 
 use bytes::Bytes;
+use oarlock_auth::{Change, DecodeError, Identity};
 use prost::Message;
 
 use self::depth::is_too_deep;
@@ -24,9 +25,85 @@ pub enum CommandError {
     /// A kind from a newer version: run that version.
     #[error("the entry holds a command of a kind that this version does not know")]
     UnknownKind,
+    /// The change of users and roles is damaged, or from a newer version.
+    #[error(transparent)]
+    Users(#[from] DecodeError),
 }
 
 crate::chain::debug_as_message!(CommandError);
+
+/// What an entry of the log holds, for [`Store::apply_entry`](crate::Store::apply_entry).
+#[derive(Clone, Debug, PartialEq)]
+pub struct Entry {
+    /// Who asked. The owner of the log has verified the credentials; the store judges the rights.
+    pub caller: Identity,
+    /// What is to be done.
+    pub action: Action,
+}
+
+/// What an [`Entry`] does.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// A command on keys, leases or alarms.
+    Op(Op),
+    /// A change of users and roles. Propose it only at [`Level::Users`]: earlier versions stop at its entry.
+    Users(Change),
+}
+
+/// The field of an entry that stands in place of [`Command::op`], whose released variants cannot grow.
+#[derive(Message)]
+#[prost(skip_debug)]
+struct UsersField {
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    change: Option<Bytes>,
+}
+
+impl Entry {
+    /// The entry as bytes. For a command of an anonymous caller they are those of [`encode`].
+    ///
+    /// # Errors
+    /// As for [`encode`].
+    pub fn encode(self) -> Result<Bytes, Refusal> {
+        let envelope = envelope_of(&self.caller);
+        match self.action {
+            Action::Op(op) => encode_in(op, &envelope),
+            Action::Users(change) => {
+                let field = UsersField { change: Some(change.encode().into()) };
+                Ok([field.encode_to_vec(), envelope.encode_to_vec()].concat().into())
+            }
+        }
+    }
+
+    /// Decodes `entry` with its caller, and otherwise as [`decode`] does.
+    ///
+    /// # Errors
+    /// [`CommandError`], for bytes that no version up to this one wrote.
+    pub fn decode(
+        entry: Bytes,
+        level: Level,
+        term: u64,
+    ) -> Result<Result<Self, Refusal>, CommandError> {
+        let action = match read(entry.clone())? {
+            Ok(action) => action,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let mut caller = Identity::Anonymous;
+        if level > Level::Latest {
+            let Envelope { user, users_revision, only_in_term: only } = Envelope::decode(entry)?;
+            if only != 0 && only != term {
+                return Ok(Err(Refusal::OtherTerm));
+            }
+            caller = Identity::from_parts(&user, users_revision);
+        }
+        Ok(Ok(Self { caller, action }))
+    }
+}
+
+/// The envelope that names `caller`.
+pub(crate) fn envelope_of(caller: &Identity) -> Envelope {
+    let (user, users_revision) = caller.parts();
+    Envelope { user: user.to_owned(), users_revision, only_in_term: 0 }
+}
 
 /// Encodes `op`. For a transaction, the only kind that nests, it checks that [`decode`] can read the entry. An
 /// unreadable entry in the log would end every member, and again at each start.
@@ -66,38 +143,45 @@ pub(crate) fn join(op: Op, envelope: &Envelope) -> Bytes {
 /// accepted but could not decode.
 ///
 /// # Errors
-/// [`CommandError`], for bytes that no version up to this one wrote.
+/// [`CommandError`], for bytes that no version up to this one wrote, and for a change of users: a log that has those
+/// needs [`Entry::decode`].
 pub fn decode(entry: Bytes, level: Level, term: u64) -> Result<Result<Op, Refusal>, CommandError> {
-    let op = match read(entry.clone())? {
-        Ok(op) => op,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
-    if level > Level::Latest {
-        let only = Envelope::decode(entry)?.only_in_term;
-        if only != 0 && only != term {
-            return Ok(Err(Refusal::OtherTerm));
-        }
+    match Entry::decode(entry, level, term)?.map(|entry| entry.action) {
+        Ok(Action::Op(op)) => Ok(Ok(op)),
+        Ok(Action::Users(_)) => Err(CommandError::UnknownKind),
+        Err(refusal) => Ok(Err(refusal)),
     }
-    Ok(Ok(op))
 }
 
-/// The command in `entry`, whatever its envelope says.
-fn read(entry: Bytes) -> Result<Result<Op, Refusal>, CommandError> {
+/// The action in `entry`, whatever its envelope says.
+fn read(entry: Bytes) -> Result<Result<Action, Refusal>, CommandError> {
     if is_too_deep(&entry) {
         return Ok(Err(Refusal::TooDeep));
     }
-    Command::decode(entry)?.op.map(Ok).ok_or(CommandError::UnknownKind)
+    if let Some(op) = Command::decode(entry.clone())?.op {
+        return Ok(Ok(Action::Op(op)));
+    }
+    let change = UsersField::decode(entry)?.change.ok_or(CommandError::UnknownKind)?;
+    Ok(Ok(Action::Users(Change::decode(&change)?)))
 }
 
-/// The command in `entry` in a few words, for people; keys are shown, values are not.
+/// The action in `entry` and its user in a few words, for people; keys are shown, values and hashes are not.
 #[must_use]
 pub fn describe(entry: Bytes) -> String {
-    let key = |key: &Bytes| format!("{:?}", String::from_utf8_lossy(key));
-    let op = match read(entry) {
-        Ok(Ok(op)) => op,
+    let action = match read(entry.clone()) {
+        Ok(Ok(Action::Op(op))) => describe_op(op),
+        Ok(Ok(Action::Users(change))) => change.to_string(),
         Ok(Err(refusal)) => return refusal.to_string(),
         Err(error) => return error.to_string(),
     };
+    match Envelope::decode(entry) {
+        Ok(Envelope { user, .. }) if !user.is_empty() => format!("{action}, by user {user:?}"),
+        _ => action,
+    }
+}
+
+fn describe_op(op: Op) -> String {
+    let key = |key: &Bytes| format!("{:?}", String::from_utf8_lossy(key));
     match op {
         Op::Put(put) => format!("put {}, {} bytes", key(&put.key), put.value.len()),
         Op::DeleteRange(delete) if delete.range_end.is_empty() => {

@@ -35,6 +35,12 @@
 //! range     6 u8 | length u32 | first key | length u32 | last key
 //!           ascending; at most 1,024, with keys cut to 256 bytes
 //! ```
+//!
+//! At `Level::Users` the format is 4. It is format 3 with one record before the footer:
+//!
+//! ```text
+//! users     7 u8 | length u32 | users and roles, as `oarlock-auth` encodes them
+//! ```
 
 mod input;
 mod read;
@@ -47,6 +53,7 @@ const MAGIC: &[u8; 6] = b"OARLKV";
 const LATEST: u16 = 1;
 const HISTORY: u16 = 2;
 const CHANGED_RANGES: u16 = 3;
+const USERS: u16 = 4;
 /// Bytes of the longest key or value: many times what a request can carry.
 pub(crate) const MAX_LEN: u32 = 1 << 30;
 /// The last revision that an image can have: enough for a million changes a second in 140,000 years.
@@ -61,4 +68,5 @@ mod tag {
     pub(super) const PUT: u8 = 4;
     pub(super) const DELETION: u8 = 5;
     pub(super) const CHANGED_RANGE: u8 = 6;
+    pub(super) const USERS: u8 = 7;
 }

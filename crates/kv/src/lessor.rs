@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use oarlock_auth::Identity;
 
 use crate::{
     Lease, command,
@@ -156,10 +157,12 @@ impl Lessor {
         Some(id)
     }
 
-    /// The entry that ends the lease `id`. It has no effect if it is appended in another term.
+    /// The entry that ends the lease `id`. It has no effect if it is appended in another term. Its caller is
+    /// [`Identity::Server`].
     #[must_use]
     pub fn revocation(&self, id: i64) -> Bytes {
-        let envelope = Envelope { only_in_term: self.term, ..Envelope::default() };
+        let envelope =
+            Envelope { only_in_term: self.term, ..command::envelope_of(&Identity::Server) };
         command::join(Op::Revoke(Revoke { id }), &envelope)
     }
 

@@ -1,4 +1,5 @@
-//! etcd's data model as a deterministic state machine: keys with revisions and history, transactions, leases, alarms.
+//! etcd's data model as a deterministic state machine: keys with revisions and history, transactions, leases, alarms,
+//! users.
 //!
 //! A [`Store`] is a value. The same commands in the same order give the same state, the same answers and the same
 //! refusals everywhere, so it can stand behind any replicated log, or behind none. Requests and answers are etcd's
@@ -24,6 +25,8 @@
 //! time it is: a [`Lessor`] then knows which leases have to end.
 #![warn(missing_debug_implementations)]
 
+pub use oarlock_auth as auth;
+
 pub mod backup;
 
 mod chain;
@@ -42,7 +45,9 @@ pub use lessor::{Lessor, Renewal};
 pub mod pb;
 
 mod refusal;
-pub use refusal::Refusal;
+pub use refusal::{Refusal, Rejection};
+
+pub mod rights;
 
 mod shared;
 pub use shared::{

@@ -1,5 +1,7 @@
 //! Why a well-formed request has no effect.
 
+use oarlock_auth::AuthError;
+
 /// Why a request was refused. It changed nothing, and every copy of the store refuses it alike.
 ///
 /// The texts are those of etcd's `rpctypes`, which clients compare.
@@ -42,8 +44,7 @@ pub enum Refusal {
     /// The revision has not been made yet: this copy of the store may be behind.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// The store is at [`Level::Latest`](crate::Level::Latest), whose members do not know this command: raise the level
-    /// first.
+    /// The store is at a [`Level`](crate::Level) whose members do not know this command: raise the level first.
     #[error("oarlock: a member of an earlier version does not know this request yet")]
     LevelTooLow,
     /// The command is bound to another term of the log, whose leader was replaced. The present leader decides again.
@@ -66,3 +67,17 @@ pub enum Refusal {
 }
 
 crate::chain::debug_as_message!(Refusal);
+
+/// Why an [`Entry`](crate::command::Entry) had no effect. Every copy of the store rejects it alike.
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Rejection {
+    /// The keys, leases, alarms or level of the store rule it out.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The users and roles rule it out.
+    #[error(transparent)]
+    Denied(#[from] AuthError),
+}
+
+crate::chain::debug_as_message!(Rejection);

@@ -1,7 +1,16 @@
 //! A store for one writer and many readers. This module has the locks, but starts no thread and knows no async runtime.
 
-use std::{fmt, hash::Hasher, io, sync::Arc};
+use std::{
+    fmt,
+    hash::Hasher,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
+use oarlock_auth::{Access, AuthError, Identity, Users};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use twox_hash::XxHash3_64 as Xxh3;
 
@@ -10,7 +19,8 @@ use self::{
     pins::{Pin, PinState, Pins},
 };
 use crate::{
-    Answer, Fingerprint, Level, Refusal, Reply, Store,
+    Answer, Fingerprint, Level, Refusal, Rejection, Reply, Store,
+    command::Entry,
     id::Id,
     image::Image,
     pb::{RangeRequest, RangeResponse, command::Op},
@@ -45,6 +55,8 @@ pub(crate) struct SharedStore {
     pub(crate) allowance: u64,
     pub(crate) hub: Hub,
     watchers: RwLock<Vec<Watcher>>,
+    /// Rises only while `store` is locked for writing.
+    users_generation: AtomicU64,
 }
 
 type Watcher = Box<dyn Fn(&Store) + Send + Sync>;
@@ -77,6 +89,7 @@ impl Shared {
             allowance,
             hub: Hub::default(),
             watchers: RwLock::default(),
+            users_generation: AtomicU64::new(0),
         }))
     }
 
@@ -85,13 +98,63 @@ impl Shared {
     /// # Errors
     /// The refusal of a command that has no effect.
     pub fn apply(&self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
+        self.change(|store| store.apply(op, answer))
+    }
+
+    /// Judges and carries out an entry, as [`Store::apply_entry`] does.
+    ///
+    /// # Errors
+    /// The entry has no effect.
+    pub fn apply_entry(&self, entry: &Entry, answer: Answer) -> Result<Reply, Rejection> {
+        self.change(|store| store.apply_entry(entry, answer))
+    }
+
+    fn change<R>(&self, apply: impl FnOnce(&mut Store) -> R) -> R {
         let mut store = self.writable();
-        let before = (store.revision(), store.compacted());
-        let reply = store.apply(op, answer);
-        if before != (store.revision(), store.compacted()) {
+        let (before, users) = ((store.revision(), store.compacted()), store.users.generation());
+        let reply = apply(&mut store);
+        if users != store.users.generation() {
+            self.0.users_generation.fetch_add(1, Ordering::SeqCst);
+            drop(store);
+            self.0.hub.wake_all();
+        } else if before != (store.revision(), store.compacted()) {
             self.notify(store);
         }
         reply
+    }
+
+    /// The users and roles as they are now. This takes constant time.
+    #[must_use]
+    pub fn users(&self) -> Users {
+        self.with(|store| store.users.clone())
+    }
+
+    /// A number that changes whenever rights may have changed, before any reader sees that. It takes no lock. Read it
+    /// before [`users`](Self::users): their value is current for as long as the number stays.
+    ///
+    /// A change of the users wakes all [watch streams](Self::watch).
+    #[must_use]
+    pub fn users_generation(&self) -> u64 {
+        self.0.users_generation.load(Ordering::SeqCst)
+    }
+
+    /// Checks that `caller` has `access` to every key that is attached to `lease`, in pieces. An unknown lease has no
+    /// keys. A key that is attached meanwhile may be missed.
+    ///
+    /// # Errors
+    /// Those of [`Users::rights`], and [`AuthError::PermissionDenied`].
+    pub fn check_lease(
+        &self,
+        caller: &Identity,
+        lease: i64,
+        access: Access,
+    ) -> Result<(), AuthError> {
+        let mut next = Some(Id::MIN);
+        while let Some(from) = next {
+            next =
+                self.with(|store| store.check_lease_keys(caller, (lease, access), from, PIECE))?;
+        }
+        Ok(())
     }
 
     /// Raises the level, as [`Store::raise`] does.
@@ -117,7 +180,12 @@ impl Shared {
         let mut present = self.0.store.write();
         self.0.pins.lock().replace();
         let former = std::mem::replace(&mut *present, store);
+        self.0.users_generation.fetch_add(1, Ordering::SeqCst);
+        let has_other_users = present.users.digest() != former.users.digest();
         self.notify(present);
+        if has_other_users {
+            self.0.hub.wake_all();
+        }
         drop(former); // takes long, and needs no lock
     }
 
@@ -369,7 +437,7 @@ impl SharedImage {
             .with_table(|table| self.image.step(table, &mut piece))
             .map_err(io::Error::other)??
         {
-            self.image.seal(&mut piece);
+            self.image.seal(&mut piece)?;
             to.write_all(&piece)?;
             piece.clear();
         }

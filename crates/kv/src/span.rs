@@ -53,6 +53,15 @@ impl Span {
         Self { from: key.clone(), end }
     }
 
+    /// The `range_end` that [`new`](Self::new) was given.
+    pub(crate) fn range_end(&self) -> &[u8] {
+        match &self.end {
+            End::Here => &[],
+            End::Before(end) => end,
+            End::Never => &[0],
+        }
+    }
+
     /// Whether `key` is in the span.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {

@@ -1,6 +1,10 @@
-//! The store: keys with their history, leases and alarms, and the one place where they change.
+//! The store: keys with their history, leases, alarms and users, and the one place where they change.
 
-use self::{alarm::Alarms, changed_ranges::ChangedRanges, lease::Leases, txn::Write};
+use oarlock_auth::Users;
+
+use self::{
+    alarm::Alarms, changed_ranges::ChangedRanges, judge::Verdicts, lease::Leases, txn::Write,
+};
 use crate::{
     Refusal,
     pb::{AlarmMember, DeleteRangeResponse, PutResponse, TxnResponse, command::Op},
@@ -11,6 +15,7 @@ pub(crate) mod alarm;
 pub(crate) mod changed_ranges;
 pub(crate) mod changes;
 pub(crate) mod hash;
+mod judge;
 pub(crate) mod lease;
 mod prefetch;
 pub(crate) mod proto_len;
@@ -39,6 +44,8 @@ pub enum Level {
     /// As `History`. Images also say which keys a large compacted revision changed, so that watches of other keys can
     /// begin there in a store that was read from an image.
     ChangedRanges = 2,
+    /// As `ChangedRanges`, with users and roles.
+    Users = 3,
 }
 
 /// Whether a caller waits for the answer. A command's effect, and whether it is refused, do not depend on this.
@@ -61,7 +68,7 @@ pub enum Reply {
     DeleteRange(DeleteRangeResponse),
     /// The response to a transaction.
     Txn(TxnResponse),
-    /// The revision after a compaction, a grant or a revocation.
+    /// The revision after a compaction, a grant, a revocation or a change of users.
     Done(i64),
     /// The latest revision after a change of an alarm, and the alarm that is raised or was cleared.
     Alarm(i64, Option<AlarmMember>),
@@ -90,6 +97,8 @@ pub struct Store {
     pub(crate) table: Table,
     pub(crate) leases: Leases,
     pub(crate) alarms: Alarms,
+    pub(crate) users: Users,
+    verdicts: Verdicts,
     pub(crate) level: Level,
     pub(crate) revision: i64,
     /// The first revision that can be read; -1 if nothing was ever compacted, as in etcd.
@@ -116,6 +125,8 @@ impl Store {
             table: Table::default(),
             leases: Leases::default(),
             alarms: Alarms::default(),
+            users: Users::default(),
+            verdicts: Verdicts::default(),
             level,
             revision: 1,
             compacted: -1,
@@ -136,7 +147,7 @@ impl Store {
         if self.level == Level::Latest && level > self.level {
             self.forget_history(); // a member that was restored from an image has no history
         }
-        if level > self.level {
+        if self.level < Level::ChangedRanges && level > self.level {
             self.changed_ranges = ChangedRanges::default(); // nor does it have these
         }
         self.level = self.level.max(level);
@@ -160,16 +171,20 @@ impl Store {
         self.table.size
     }
 
-    /// A 64-bit hash of the live keys, leases and alarms, independent of their history. Compare it between copies that
-    /// have applied the same commands. Equal revisions are not enough, because leases and alarms change without a new
+    /// A 64-bit hash of the live keys, leases, alarms and users, independent of the keys' history. Compare it between
+    /// copies that have applied the same commands. Equal revisions are not enough, because only keys change with a new
     /// one: see [`hash`](Self::hash) for that.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let (leases, alarms) = (self.leases.digest(), self.alarms.digest());
-        self.table.digest.wrapping_add(leases).wrapping_add(alarms)
+        self.table
+            .digest
+            .wrapping_add(leases)
+            .wrapping_add(alarms)
+            .wrapping_add(self.users.digest())
     }
 
-    /// Carries out the command `op`.
+    /// Carries out the command `op`, whatever the users and roles allow: see [`apply_entry`](Self::apply_entry).
     ///
     /// The caller makes the checks that need no state, such as [`check_put`](crate::check_put), before a command enters
     /// the log.

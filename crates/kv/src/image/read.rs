@@ -3,8 +3,9 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use oarlock_auth::Users;
 
-use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_REVISION, input::Input, tag};
+use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_REVISION, USERS, input::Input, tag};
 use crate::{
     Level, Store,
     id::Id,
@@ -31,7 +32,7 @@ pub enum ImageError {
     #[error("this is not a key-value image")]
     NotAnImage,
     /// A newer version wrote the image: read it with that one.
-    #[error("the key-value image has format {0}; this version reads up to format {CHANGED_RANGES}")]
+    #[error("the key-value image has format {0}; this version reads up to format {USERS}")]
     UnknownFormat(u16),
     /// The content contradicts itself: take another image.
     #[error("the key-value image is damaged after {keys} keys: {what}")]
@@ -69,6 +70,7 @@ impl Store {
             LATEST => Level::Latest,
             HISTORY => Level::History,
             CHANGED_RANGES => Level::ChangedRanges,
+            USERS => Level::Users,
             _ => return Err(ImageError::UnknownFormat(format)),
         };
         let revision = input.i64()?;
@@ -221,12 +223,23 @@ impl Loader {
                     let (modified, sub_revision) = (input.i64()?, input.u32()?);
                     self.delete(modified, sub_revision)?;
                 }
-                tag::END => break,
+                tag::USERS if self.store.level >= Level::Users => break self.users(input)?,
+                tag::END => {
+                    break self.check(self.store.level < Level::Users, "the users are missing")?;
+                }
                 _ => return self.check(false, "a record is of an unknown kind"),
             }
         }
         self.store.changed_ranges = ChangedRanges(ranges.into());
         self.finish(input.u64()?)
+    }
+
+    /// Reads the users, and the tag of the footer that follows them.
+    fn users(&mut self, input: &mut Input<'_>) -> Result<(), ImageError> {
+        let len = input.u32()?;
+        let damaged = ImageError::Damaged { keys: self.keys, what: "the users cannot be read" };
+        self.store.users = Users::decode(input.bytes(len)?).or(Err(damaged))?;
+        self.check(input.array()? == [tag::END], "a record follows the users")
     }
 
     /// Begins `key`, whose first version follows.

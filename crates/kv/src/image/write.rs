@@ -3,9 +3,10 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
+use oarlock_auth::Users;
 use rpds::RedBlackTreeMapSync;
 
-use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_LEN, tag};
+use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_LEN, USERS, tag};
 use crate::{
     Level, Store,
     store::{alarm::Alarms, changed_ranges::ChangedRanges},
@@ -34,6 +35,7 @@ pub(crate) struct Image {
     /// Seconds of each lease.
     leases: RedBlackTreeMapSync<i64, i64>,
     alarms: Alarms,
+    users: Users,
     position: Position,
     crc: crc32fast::Hasher,
 }
@@ -67,6 +69,7 @@ impl Image {
             note,
             leases: store.leases.ttls(),
             alarms: store.alarms.clone(),
+            users: store.users.clone(),
             position: Position::Header,
             crc: crc32fast::Hasher::new(),
         }
@@ -99,8 +102,15 @@ impl Image {
         Ok(true)
     }
 
-    /// Adds `piece` to the checksum. Appends the footer if it is the last piece.
-    pub(crate) fn seal(&mut self, piece: &mut Vec<u8>) {
+    /// Adds `piece` to the checksum. Appends the users and the footer if it is the last piece. It needs no lock, so
+    /// many users delay no write.
+    pub(crate) fn seal(&mut self, piece: &mut Vec<u8>) -> io::Result<()> {
+        if matches!(self.position, Position::End) && self.level >= Level::Users {
+            let users = self.users.encode();
+            piece.push(tag::USERS);
+            piece.extend(length(&users)?.to_le_bytes());
+            piece.extend(users);
+        }
         if matches!(self.position, Position::End) && self.level > Level::Latest {
             piece.push(tag::END);
             piece.extend(self.digest.to_le_bytes());
@@ -109,6 +119,7 @@ impl Image {
         if matches!(self.position, Position::End) {
             piece.extend(self.crc.clone().finalize().to_le_bytes());
         }
+        Ok(())
     }
 
     fn header(&self, out: &mut Vec<u8>) {
@@ -116,6 +127,7 @@ impl Image {
             Level::Latest => LATEST,
             Level::History => HISTORY,
             Level::ChangedRanges => CHANGED_RANGES,
+            Level::Users => USERS,
         };
         out.extend(MAGIC);
         out.extend(format.to_le_bytes());
@@ -127,7 +139,7 @@ impl Image {
         }
         out.extend(self.compacted.to_le_bytes());
         out.extend(self.first_change.to_le_bytes());
-        for (first, last) in self.changed_ranges.0.iter().filter(|_| format == CHANGED_RANGES) {
+        for (first, last) in self.changed_ranges.0.iter().filter(|_| format >= CHANGED_RANGES) {
             out.push(tag::CHANGED_RANGE);
             for key in [first, last] {
                 out.extend((key.len() as u32).to_le_bytes());
@@ -238,7 +250,7 @@ impl Store {
         let mut image = Image::new(self, note);
         let mut piece = Vec::with_capacity(2 * PIECE);
         while image.step(&self.table, &mut piece)? {
-            image.seal(&mut piece);
+            image.seal(&mut piece)?;
             to.write_all(&piece)?;
             piece.clear();
         }

@@ -144,6 +144,12 @@ impl Hub {
         inner.unpinned.remove(&stream);
     }
 
+    /// Wakes every stream, whatever it watches.
+    pub(crate) fn wake_all(&self) {
+        let streams: Vec<_> = self.0.lock().streams.values().cloned().collect();
+        streams.iter().for_each(|stream| (stream.wake)());
+    }
+
     /// Notes that a stream is behind, and has no pin of its own.
     pub(crate) fn mark_unpinned(&self, stream: u64) {
         self.0.lock().unpinned.insert(stream);

@@ -68,6 +68,7 @@ impl<'a> Write<'a> {
         }
         self.store.lease_keys(id).iter().for_each(|name| self.delete(name));
         self.store.leases.end(id);
+        self.store.verdicts.ended(id);
         Ok(self.store.revision)
     }
 
@@ -114,6 +115,9 @@ impl<'a> Write<'a> {
         let key = self.store.table.change(lookup, name, revision, self.changes, change);
         if let Some(key) = key {
             self.store.leases.attach(key, from, to);
+            if to != 0 && to != from {
+                self.store.verdicts.attached(&self.store.users, to, key, name);
+            }
             self.changes += 1;
             self.store.revision = revision;
         }

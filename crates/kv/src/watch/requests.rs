@@ -62,7 +62,9 @@ impl Stream {
         let store = shared.0.store.read();
         match &request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, &store),
-            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, &store),
+            Some(RequestUnion::CancelRequest(request)) => {
+                self.cancel(request.watch_id, store.revision(), String::new())
+            }
             Some(RequestUnion::ProgressRequest(_)) => self.is_progress_requested = true,
             None => {}
         }
@@ -73,6 +75,29 @@ impl Stream {
     pub fn refuse(&mut self, reason: impl Into<String>) {
         let revision = self.shared.with(Store::revision);
         self.push_refusal(reason.into(), revision);
+    }
+
+    /// Ends each watch for which `deny` gives a reason, and returns their ids. `deny` gets the watch's key and range
+    /// end; an empty key comes as `\0`. Call this when [`users_generation`](crate::Shared::users_generation) has changed.
+    ///
+    /// The client gets a response with `canceled` and the reason. No further event of the watch is sent, not even the
+    /// rest of a response that was split.
+    pub fn cancel_where(
+        &mut self,
+        mut deny: impl FnMut(&[u8], &[u8]) -> Option<String>,
+    ) -> Vec<i64> {
+        let denied = self.watches.iter().filter_map(|(id, watch)| {
+            let span = &watch.as_ref()?.cursor.span;
+            Some((*id, deny(&span.from, span.range_end())?))
+        });
+        let denied: Vec<(i64, String)> = denied.collect();
+        let revision = self.shared.with(Store::revision);
+        let cancel = |(id, reason)| {
+            self.parts.retain(|part| part.watch_id != id);
+            self.cancel(id, revision, reason);
+            id
+        };
+        denied.into_iter().map(cancel).collect()
     }
 
     fn push_refusal(&mut self, cancel_reason: String, revision: i64) {
@@ -162,11 +187,17 @@ impl Stream {
         }
     }
 
-    fn cancel(&mut self, watch_id: i64, store: &Store) {
+    fn cancel(&mut self, watch_id: i64, revision: i64, cancel_reason: String) {
         self.end(watch_id);
         if self.watches.remove(&watch_id).is_some() {
-            let header = header(store.revision());
-            let response = WatchResponse { header, watch_id, canceled: true, ..Default::default() };
+            let header = header(revision);
+            let response = WatchResponse {
+                header,
+                watch_id,
+                canceled: true,
+                cancel_reason,
+                ..Default::default()
+            };
             self.answers.push_back(response);
         }
     }
@@ -180,12 +211,7 @@ impl Stream {
             self.forget_behind(watch.ticket);
         }
         self.progress_watches -= usize::from(watch.wants_progress);
-        let Span { from, end } = &watch.cursor.span;
-        let end = match end {
-            End::Here => 0,
-            End::Before(end) => end.len(),
-            End::Never => 1,
-        };
-        self.key_bytes -= from.len() + end;
+        let span = &watch.cursor.span;
+        self.key_bytes -= span.from.len() + span.range_end().len();
     }
 }

@@ -108,7 +108,7 @@ pub struct Stream {
     /// Answers to requests, in their order.
     pub(super) answers: VecDeque<WatchResponse>,
     /// The rest of a response that was split: nothing may come between its parts.
-    parts: VecDeque<WatchResponse>,
+    pub(super) parts: VecDeque<WatchResponse>,
     /// The watches that may have changes to read, by their tickets. They are served round-robin.
     behind: BTreeMap<u64, i64>,
     next_ticket: u64,

@@ -1,0 +1,160 @@
+//! Judges an entry by the users and roles at its place in the log, before it is applied.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use oarlock_auth::{Access, AuthError, Identity, Rights, Users};
+
+use crate::{
+    Answer, Level, Refusal, Rejection, Reply, Store,
+    command::{Action, Entry},
+    id::Id,
+    pb::{TxnRequest, command::Op, request_op::Request},
+    rights::{self, both_branches},
+};
+
+/// The keys of a lease that are checked anew each time. So the many leases with few keys take no memory here.
+const FEW_KEYS: usize = 8;
+
+/// Whether a user may write all keys of a lease, by lease and user. Without it, attaching `n` keys would take `n`
+/// squared checks.
+///
+/// It is a cache: no outcome depends on it, and no image holds it.
+#[derive(Debug, Default)]
+pub(crate) struct Verdicts(BTreeMap<i64, BTreeMap<Arc<str>, Verdict>>);
+
+#[derive(Clone, Copy, Debug)]
+enum Verdict {
+    Allowed,
+    /// This key was in the way. It may have left the lease since.
+    DeniedBy(Id),
+}
+
+impl Verdicts {
+    /// Notes that the key `id` with this name was attached to `lease`, by any caller.
+    pub(crate) fn attached(&mut self, users: &Users, lease: i64, id: Id, name: &[u8]) {
+        for (user, verdict) in self.0.get_mut(&lease).into_iter().flatten() {
+            let user = Identity::User { name: Arc::clone(user), revision: u64::MAX };
+            if users.rights(&user).and_then(|it| it.check(Access::Write, name, &[])).is_err() {
+                *verdict = Verdict::DeniedBy(id);
+            }
+        }
+    }
+
+    pub(crate) fn ended(&mut self, lease: i64) {
+        self.0.remove(&lease);
+    }
+}
+
+impl Store {
+    /// The users and roles.
+    #[must_use]
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    /// Carries out `entry`, if the present users and roles allow it to its caller. A change of them answers
+    /// [`Reply::Done`].
+    ///
+    /// A command needs the [rights] of its request. One that revokes a lease, or puts a key with a lease in any branch,
+    /// also needs to write every key that is attached to that lease.
+    ///
+    /// # Errors
+    /// The entry has no effect. For a change of users below [`Level::Users`] that is [`Refusal::LevelTooLow`].
+    pub fn apply_entry(&mut self, entry: &Entry, answer: Answer) -> Result<Reply, Rejection> {
+        match &entry.action {
+            Action::Op(op) => {
+                self.judge(&entry.caller, op)?;
+                Ok(self.apply(op, answer)?)
+            }
+            Action::Users(_) if self.level < Level::Users => Err(Refusal::LevelTooLow.into()),
+            Action::Users(change) => {
+                let before = self.users.generation();
+                self.users.apply(&entry.caller, change)?;
+                if self.users.generation() != before {
+                    self.verdicts = Verdicts::default();
+                }
+                Ok(Reply::Done(self.revision))
+            }
+        }
+    }
+
+    fn judge(&mut self, caller: &Identity, op: &Op) -> Result<(), AuthError> {
+        let rights = self.users.rights(caller)?;
+        let (Identity::User { name, .. }, false) = (caller, rights.is_root()) else {
+            return Ok(());
+        };
+        rights::op(&rights, op)?;
+        for lease in leases_of(op) {
+            let verdict = self.verdict(name, &rights, lease);
+            if self.leases.keys(lease, Id::MIN).nth(FEW_KEYS).is_some() {
+                self.verdicts.0.entry(lease).or_default().insert(Arc::clone(name), verdict);
+            }
+            if let Verdict::DeniedBy(_) = verdict {
+                return Err(AuthError::PermissionDenied);
+            }
+        }
+        Ok(())
+    }
+
+    fn verdict(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Verdict {
+        self.known_verdict(user, rights, lease).unwrap_or_else(|| {
+            let mut keys = self.leases.keys(lease, Id::MIN);
+            let denied = keys.find(|key| !self.allows(rights, Access::Write, *key));
+            denied.map_or(Verdict::Allowed, Verdict::DeniedBy)
+        })
+    }
+
+    fn known_verdict(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Option<Verdict> {
+        let verdict = *self.verdicts.0.get(&lease)?.get(user)?;
+        let Verdict::DeniedBy(key) = verdict else { return Some(verdict) };
+        // Another key may have the id by now.
+        let is_attached = self.leases.keys(lease, key).next() == Some(key);
+        (is_attached && !self.allows(rights, Access::Write, key)).then_some(verdict)
+    }
+
+    /// Checks the access to `count` keys of `lease`, from the id `from` on. Returns the id of the next one.
+    pub(crate) fn check_lease_keys(
+        &self,
+        caller: &Identity,
+        (lease, access): (i64, Access),
+        from: Id,
+        count: usize,
+    ) -> Result<Option<Id>, AuthError> {
+        let rights = self.users.rights(caller)?;
+        let known = || self.known_verdict(caller.parts().0, &rights, lease);
+        if rights.is_root() || access == Access::Write && matches!(known(), Some(Verdict::Allowed))
+        {
+            return Ok(None);
+        }
+        let mut keys = self.leases.keys(lease, from);
+        let is_allowed = keys.by_ref().take(count).all(|key| self.allows(&rights, access, key));
+        if is_allowed { Ok(keys.next()) } else { Err(AuthError::PermissionDenied) }
+    }
+
+    fn allows(&self, rights: &Rights<'_>, access: Access, key: Id) -> bool {
+        rights.check(access, &self.table.keys[key].name, &[]).is_ok()
+    }
+}
+
+/// The leases whose keys `op` has to be allowed to write, each once.
+fn leases_of(op: &Op) -> Vec<i64> {
+    fn gather(txn: &TxnRequest, leases: &mut Vec<i64>) {
+        for operation in both_branches(txn) {
+            match operation {
+                Request::RequestPut(put) if put.lease != 0 => leases.push(put.lease),
+                Request::RequestTxn(nested) => gather(nested, leases),
+                _ => {}
+            }
+        }
+    }
+    let mut leases = Vec::new();
+    match op {
+        Op::Put(put) if put.lease != 0 => leases.push(put.lease),
+        Op::Revoke(revoke) => leases.push(revoke.id),
+        Op::Txn(txn) => gather(txn, &mut leases),
+        _ => {}
+    }
+    leases.sort_unstable();
+    leases.dedup();
+    leases
+}
