@@ -7,7 +7,16 @@ use std::{error::Error, fs, path::Path};
 /// The crates with `.proto` files, each with its folder for generated code, and those files in its folder `proto`.
 const CRATES: [(&str, &str, &[&str]); 2] = [
     ("kv", "src/pb", &["kv.proto"]),
-    ("etcd-proto", "src/generated", &["rpc.proto", "lock.proto", "election.proto"]),
+    ("etcd-proto", "src/generated", &["rpc.proto", "auth.proto", "lock.proto", "election.proto"]),
+];
+
+/// The messages with a password, hash or token. Their `Debug` is in `redacted.rs` of `oarlock-etcd-proto`.
+const WITH_SECRETS: [&str; 5] = [
+    ".authpb.User",
+    ".etcdserverpb.AuthenticateRequest",
+    ".etcdserverpb.AuthenticateResponse",
+    ".etcdserverpb.AuthUserAddRequest",
+    ".etcdserverpb.AuthUserChangePasswordRequest",
 ];
 
 /// Parses the `.proto` files under `root` (the workspace) and writes messages, servers and clients to their
@@ -42,6 +51,7 @@ fn generate(
     let mut builder = tonic_prost_build::configure().bytes(".").generate_default_stubs(true);
     if name != "kv" {
         builder = builder.extern_path(".oarlockkv", "::oarlock_kv::pb"); // the messages of `kv.proto`
+        builder = builder.skip_debug(WITH_SECRETS);
     }
     builder.out_dir(&fresh).emit_rerun_if_changed(false).compile_fds(descriptors)?;
     for entry in fs::read_dir(&fresh)? {

@@ -43,6 +43,21 @@ pub mod mvccpb {
     pub use oarlock_kv::pb::{Event, KeyValue, event};
 }
 
+/// The API's package `authpb`.
+#[allow(
+    clippy::all,
+    clippy::use_self,
+    clippy::semicolon_if_nothing_returned,
+    missing_docs,
+    unreachable_pub,
+    elided_lifetimes_in_paths
+)]
+#[rustfmt::skip]
+#[path = "generated/authpb.rs"]
+pub mod authpb;
+
+mod redacted;
+
 pub mod schema;
 
 pub mod oarlockpb;

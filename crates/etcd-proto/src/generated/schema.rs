@@ -26,6 +26,23 @@ pub static METHODS: &[Method] = &[
     Method { path: "/etcdserverpb.Maintenance/HashKV", request: &HASH_KV_REQUEST, answer: &HASH_KV_RESPONSE, streams_requests: false, streams_answers: false },
     Method { path: "/etcdserverpb.Maintenance/Snapshot", request: &SNAPSHOT_REQUEST, answer: &SNAPSHOT_RESPONSE, streams_requests: false, streams_answers: true },
     Method { path: "/etcdserverpb.Maintenance/MoveLeader", request: &MOVE_LEADER_REQUEST, answer: &MOVE_LEADER_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/AuthEnable", request: &AUTH_ENABLE_REQUEST, answer: &AUTH_ENABLE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/AuthDisable", request: &AUTH_DISABLE_REQUEST, answer: &AUTH_DISABLE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/AuthStatus", request: &AUTH_STATUS_REQUEST, answer: &AUTH_STATUS_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/Authenticate", request: &AUTHENTICATE_REQUEST, answer: &AUTHENTICATE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/UserAdd", request: &AUTH_USER_ADD_REQUEST, answer: &AUTH_USER_ADD_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/UserGet", request: &AUTH_USER_GET_REQUEST, answer: &AUTH_USER_GET_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/UserList", request: &AUTH_USER_LIST_REQUEST, answer: &AUTH_USER_LIST_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/UserDelete", request: &AUTH_USER_DELETE_REQUEST, answer: &AUTH_USER_DELETE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/UserChangePassword", request: &AUTH_USER_CHANGE_PASSWORD_REQUEST, answer: &AUTH_USER_CHANGE_PASSWORD_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/UserGrantRole", request: &AUTH_USER_GRANT_ROLE_REQUEST, answer: &AUTH_USER_GRANT_ROLE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/UserRevokeRole", request: &AUTH_USER_REVOKE_ROLE_REQUEST, answer: &AUTH_USER_REVOKE_ROLE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/RoleAdd", request: &AUTH_ROLE_ADD_REQUEST, answer: &AUTH_ROLE_ADD_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/RoleGet", request: &AUTH_ROLE_GET_REQUEST, answer: &AUTH_ROLE_GET_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/RoleList", request: &AUTH_ROLE_LIST_REQUEST, answer: &AUTH_ROLE_LIST_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/RoleDelete", request: &AUTH_ROLE_DELETE_REQUEST, answer: &AUTH_ROLE_DELETE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/RoleGrantPermission", request: &AUTH_ROLE_GRANT_PERMISSION_REQUEST, answer: &AUTH_ROLE_GRANT_PERMISSION_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.Auth/RoleRevokePermission", request: &AUTH_ROLE_REVOKE_PERMISSION_REQUEST, answer: &AUTH_ROLE_REVOKE_PERMISSION_RESPONSE, streams_requests: false, streams_answers: false },
     Method { path: "/v3lockpb.Lock/Lock", request: &LOCK_REQUEST, answer: &LOCK_RESPONSE, streams_requests: false, streams_answers: false },
     Method { path: "/v3lockpb.Lock/Unlock", request: &UNLOCK_REQUEST, answer: &UNLOCK_RESPONSE, streams_requests: false, streams_answers: false },
     Method { path: "/v3electionpb.Election/Campaign", request: &CAMPAIGN_REQUEST, answer: &CAMPAIGN_RESPONSE, streams_requests: false, streams_answers: false },
@@ -544,6 +561,273 @@ static MOVE_LEADER_REQUEST: Message = Message {
 
 static MOVE_LEADER_RESPONSE: Message = Message {
     name: "etcdserverpb.MoveLeaderResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ENABLE_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthEnableRequest",
+    fields: &[
+    ],
+};
+
+static AUTH_ENABLE_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthEnableResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_DISABLE_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthDisableRequest",
+    fields: &[
+    ],
+};
+
+static AUTH_DISABLE_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthDisableResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_STATUS_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthStatusRequest",
+    fields: &[
+    ],
+};
+
+static AUTH_STATUS_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthStatusResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+        Field { number: 2, name: "enabled", json_name: "enabled", kind: Kind::Bool, is_list: false, group: 1 },
+        Field { number: 3, name: "authRevision", json_name: "authRevision", kind: Kind::Uint64, is_list: false, group: 2 },
+    ],
+};
+
+static AUTHENTICATE_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthenticateRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+        Field { number: 2, name: "password", json_name: "password", kind: Kind::String, is_list: false, group: 1 },
+    ],
+};
+
+static AUTHENTICATE_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthenticateResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+        Field { number: 2, name: "token", json_name: "token", kind: Kind::String, is_list: false, group: 1 },
+    ],
+};
+
+static AUTH_USER_ADD_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthUserAddRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+        Field { number: 2, name: "password", json_name: "password", kind: Kind::String, is_list: false, group: 1 },
+        Field { number: 3, name: "options", json_name: "options", kind: Kind::Message(&USER_ADD_OPTIONS), is_list: false, group: 2 },
+        Field { number: 4, name: "hashedPassword", json_name: "hashedPassword", kind: Kind::String, is_list: false, group: 3 },
+    ],
+};
+
+static USER_ADD_OPTIONS: Message = Message {
+    name: "authpb.UserAddOptions",
+    fields: &[
+        Field { number: 1, name: "no_password", json_name: "noPassword", kind: Kind::Bool, is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_USER_ADD_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthUserAddResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_USER_GET_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthUserGetRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_USER_GET_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthUserGetResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+        Field { number: 2, name: "roles", json_name: "roles", kind: Kind::String, is_list: true, group: 1 },
+    ],
+};
+
+static AUTH_USER_LIST_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthUserListRequest",
+    fields: &[
+    ],
+};
+
+static AUTH_USER_LIST_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthUserListResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+        Field { number: 2, name: "users", json_name: "users", kind: Kind::String, is_list: true, group: 1 },
+    ],
+};
+
+static AUTH_USER_DELETE_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthUserDeleteRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_USER_DELETE_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthUserDeleteResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_USER_CHANGE_PASSWORD_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthUserChangePasswordRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+        Field { number: 2, name: "password", json_name: "password", kind: Kind::String, is_list: false, group: 1 },
+        Field { number: 3, name: "hashedPassword", json_name: "hashedPassword", kind: Kind::String, is_list: false, group: 2 },
+    ],
+};
+
+static AUTH_USER_CHANGE_PASSWORD_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthUserChangePasswordResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_USER_GRANT_ROLE_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthUserGrantRoleRequest",
+    fields: &[
+        Field { number: 1, name: "user", json_name: "user", kind: Kind::String, is_list: false, group: 0 },
+        Field { number: 2, name: "role", json_name: "role", kind: Kind::String, is_list: false, group: 1 },
+    ],
+};
+
+static AUTH_USER_GRANT_ROLE_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthUserGrantRoleResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_USER_REVOKE_ROLE_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthUserRevokeRoleRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+        Field { number: 2, name: "role", json_name: "role", kind: Kind::String, is_list: false, group: 1 },
+    ],
+};
+
+static AUTH_USER_REVOKE_ROLE_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthUserRevokeRoleResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ROLE_ADD_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthRoleAddRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ROLE_ADD_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthRoleAddResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ROLE_GET_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthRoleGetRequest",
+    fields: &[
+        Field { number: 1, name: "role", json_name: "role", kind: Kind::String, is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ROLE_GET_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthRoleGetResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+        Field { number: 2, name: "perm", json_name: "perm", kind: Kind::Message(&PERMISSION), is_list: true, group: 1 },
+    ],
+};
+
+static PERMISSION: Message = Message {
+    name: "authpb.Permission",
+    fields: &[
+        Field { number: 1, name: "permType", json_name: "permType", kind: Kind::Enum(&[("READ", 0), ("WRITE", 1), ("READWRITE", 2)]), is_list: false, group: 0 },
+        Field { number: 2, name: "key", json_name: "key", kind: Kind::Bytes, is_list: false, group: 1 },
+        Field { number: 3, name: "range_end", json_name: "rangeEnd", kind: Kind::Bytes, is_list: false, group: 2 },
+    ],
+};
+
+static AUTH_ROLE_LIST_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthRoleListRequest",
+    fields: &[
+    ],
+};
+
+static AUTH_ROLE_LIST_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthRoleListResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+        Field { number: 2, name: "roles", json_name: "roles", kind: Kind::String, is_list: true, group: 1 },
+    ],
+};
+
+static AUTH_ROLE_DELETE_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthRoleDeleteRequest",
+    fields: &[
+        Field { number: 1, name: "role", json_name: "role", kind: Kind::String, is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ROLE_DELETE_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthRoleDeleteResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ROLE_GRANT_PERMISSION_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthRoleGrantPermissionRequest",
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_list: false, group: 0 },
+        Field { number: 2, name: "perm", json_name: "perm", kind: Kind::Message(&PERMISSION), is_list: false, group: 1 },
+    ],
+};
+
+static AUTH_ROLE_GRANT_PERMISSION_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthRoleGrantPermissionResponse",
+    fields: &[
+        Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
+    ],
+};
+
+static AUTH_ROLE_REVOKE_PERMISSION_REQUEST: Message = Message {
+    name: "etcdserverpb.AuthRoleRevokePermissionRequest",
+    fields: &[
+        Field { number: 1, name: "role", json_name: "role", kind: Kind::String, is_list: false, group: 0 },
+        Field { number: 2, name: "key", json_name: "key", kind: Kind::Bytes, is_list: false, group: 1 },
+        Field { number: 3, name: "range_end", json_name: "rangeEnd", kind: Kind::Bytes, is_list: false, group: 2 },
+    ],
+};
+
+static AUTH_ROLE_REVOKE_PERMISSION_RESPONSE: Message = Message {
+    name: "etcdserverpb.AuthRoleRevokePermissionResponse",
     fields: &[
         Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&RESPONSE_HEADER), is_list: false, group: 0 },
     ],
