@@ -20,6 +20,7 @@ use oarlock_raftnode::testing::{
 
 mod history;
 mod locks;
+mod users;
 mod watchers;
 
 use super::{CommandResult, KvMachine};

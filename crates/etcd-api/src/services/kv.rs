@@ -99,8 +99,29 @@ impl<B: Backend> Api<B> {
         change: Change,
     ) -> Result<ResponseHeader, Error> {
         let level = self.backend.need_machine_level(Level::Users as u32).await;
-        level.map_err(|error| error.with_names(&self.backend.cluster()))?;
+        level.map_err(|error| self.name_outdated(error))?;
         Ok(self.header_at(self.replicate(caller, Action::Users(change)).await?.revision()))
+    }
+
+    /// Names the members that keep the cluster from the level of users.
+    fn name_outdated(&self, error: Error) -> Error {
+        let Error::Level(level) = &error else { return error };
+        let cluster = self.backend.cluster();
+        let outdated = level.held_back_by.iter().map(|held| {
+            let (id, name) = (held.id, cluster.member(held.id).map_or("", |member| &member.name));
+            match held.reads {
+                Some(reads) => format!("member {name} ({id:x}) reads up to level {reads}"),
+                None => format!("member {name} ({id:x}) is not connected"),
+            }
+        });
+        match outdated.collect::<Vec<_>>().join(", ") {
+            outdated if outdated.is_empty() => error,
+            outdated => Error::Refused(format!(
+                "users and roles need machine level {} on every member, but {outdated}: upgrade or start it, or lift \
+                 its --max-levels",
+                level.needed.machine
+            )),
+        }
     }
 
     async fn replicate(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {

@@ -10,6 +10,7 @@ mod leases;
 mod locks;
 mod protocol;
 mod snapshot;
+mod users;
 
 use std::{
     sync::{

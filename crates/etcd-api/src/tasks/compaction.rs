@@ -6,7 +6,7 @@ use std::{
 };
 
 use oarlock_kv::{
-    Level, Refusal, Shared, command,
+    Level, Refusal, Shared,
     pb::{Compaction, command::Op},
 };
 use tokio::time::{MissedTickBehavior, interval};
@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::{
     error::Error,
     node::Backend,
-    replica::{Purger, quota},
+    replica::{Purger, own_command, quota},
 };
 
 /// How often the size of the history is looked at.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use oarlock_kv::{
-    Level, command,
+    Level,
     pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
 };
 use oarlock_raftnode::Difference;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::node::Backend;
+use crate::{node::Backend, replica::own_command};
 
 /// How often the result of the last comparison is looked at.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
