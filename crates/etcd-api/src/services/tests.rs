@@ -439,10 +439,6 @@ async fn what_is_not_served_says_so_in_a_sentence() {
     let served = Served::start(LIMITS).await;
     let unimplemented = |path, sentence| (path, Code::Unimplemented, sentence);
     for (path, code, sentence) in [
-        unimplemented(
-            "/etcdserverpb.Auth/AuthEnable",
-            "oarlock: users and roles are not served yet",
-        ),
         (
             "/etcdserverpb.Auth/Authenticate",
             Code::FailedPrecondition,
