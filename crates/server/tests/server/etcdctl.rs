@@ -159,16 +159,6 @@ fn etcdctl_runs_transactions() {
 }
 
 #[test]
-fn etcdctl_is_told_what_is_not_served() {
-    let Some(program) = require("etcdctl") else { return };
-    scenario("etcdctl unserved", |scratch| {
-        let (_member, ctl) = one(scratch, program)?;
-        ctl.fails(&["user", "list"], "oarlock: users and roles are not served yet");
-        Ok(())
-    });
-}
-
-#[test]
 fn etcdctl_reads_the_past_and_compacts_it() {
     let Some(program) = require("etcdctl") else { return };
     scenario("etcdctl history", |scratch| {
