@@ -18,6 +18,7 @@ use crate::{
         compaction::{self, Retention},
         corruption, level_warning, quota_warning,
     },
+    users::{UserAccess, UsersConfig},
 };
 
 /// The settings of the API.
@@ -35,6 +36,8 @@ pub struct ApiConfig {
     pub election_timeout: Duration,
     /// An existing directory for the files of backups, while they are being sent.
     pub backup_dir: PathBuf,
+    /// How passwords are hashed, and callers are named.
+    pub users: UsersConfig,
 }
 
 /// The open ports of the API.
@@ -73,7 +76,6 @@ impl EtcdApi {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn start(node: NodeParts, config: ApiConfig) -> Self {
-        let (node, questions) = Node::new(node);
         let ApiConfig {
             limits,
             retention,
@@ -81,10 +83,15 @@ impl EtcdApi {
             json_gateway,
             election_timeout,
             backup_dir,
+            users,
         } = config;
+        let (tokens, refusals) = (node.published.tokens.clone(), node.metrics.refusals().clone());
+        let access = UserAccess::new(users, tokens, refusals);
+        let (node, questions) = Node::new(node);
         let (stop, stopping) = watch::channel(false);
         let stream_shutdown = StreamShutdown::new(node.clone(), election_timeout, stopping);
-        let api = Api::new(node.clone(), limits, stream_shutdown.clone(), Backups::new(backup_dir));
+        let backups = Backups::new(backup_dir);
+        let api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
 
         let grpc = api.clone().routes();
         let mut http = http::routes(node.clone(), limits.quota_bytes);

@@ -40,4 +40,7 @@ mod services;
 mod tasks;
 pub use tasks::compaction::Retention;
 
+mod users;
+pub use users::{Jwt, JwtError, TokenKind, Tokens, UsersConfig};
+
 mod version;

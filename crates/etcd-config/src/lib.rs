@@ -14,11 +14,14 @@ mod cli;
 pub use cli::{
     Cli, CliError, DumpFlags, Form, LogLocation, Parsed, Payload, PlanFlags, RepairFlags,
     RescueFlags, RestoreFlags, SaveFlags, ServeFlags, SnapshotTool, StatusFlags, TailChoice,
-    TlsFlags, Tool, VerifyFlags, WalTool, parse,
+    TlsFlags, Tool, UsersFlags, VerifyFlags, WalTool, parse,
 };
 
 mod config;
-pub use config::{Certificates, Config, ForceNew, InitialState, ListenUrl, Retention, member_dir};
+pub use config::{
+    Certificates, Config, ForceNew, InitialState, ListenUrl, Retention, TokenKind, UsersConfig,
+    member_dir,
+};
 
 mod error;
 pub use error::{ConfigError, ErrorKind};

@@ -2,7 +2,7 @@
 
 mod node;
 
-use oarlock_kv::{ReadError, Refusal};
+use oarlock_kv::{ReadError, Refusal, Rejection, auth::AuthError};
 use oarlock_membership::ChangeError;
 use oarlock_raftnode::{AskError, LevelError};
 use tonic::{Code, Status};
@@ -16,6 +16,30 @@ pub(crate) enum Error {
     /// The key-value state refused the request.
     #[error(transparent)]
     Rejected(#[from] Refusal),
+    /// The users refused the caller, or a change of users and roles.
+    #[error(transparent)]
+    Auth(#[from] AuthError),
+    /// The token is unknown or has ended. The client has to log in again.
+    #[error("etcdserver: invalid auth token")]
+    InvalidToken,
+    /// The name or the password of a login is wrong.
+    #[error("etcdserver: authentication failed, invalid user ID or password")]
+    AuthFailed,
+    /// A login of a user that only a certificate can name.
+    #[error("auth: authentication failed, password was given for no password user")]
+    NoPasswordUser,
+    /// A new password is longer than bcrypt reads.
+    #[error("bcrypt: password length exceeds 72 bytes")]
+    PasswordTooLong,
+    /// A grant has no permission, or one of an unknown type.
+    #[error("etcdserver: permission not given")]
+    PermissionNotGiven,
+    /// This member has only the public key for JWTs.
+    #[error("auth: token signing attempted with verify-only key")]
+    VerifyOnly,
+    /// The system gives no random numbers for this step, or its library fails otherwise. Nothing was done.
+    #[error("oarlock: cannot {0}")]
+    Crypto(&'static str),
     /// A long read did not reach its end. The client has to read again.
     #[error(transparent)]
     ReadAgain(ReadError),
@@ -128,7 +152,14 @@ impl Error {
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::Rejected(refusal) => code(*refusal),
-            Self::TooLarge | Self::BadUrls => Code::InvalidArgument,
+            Self::Auth(error) => auth_code(*error),
+            Self::InvalidToken => Code::Unauthenticated,
+            // etcd has no code for these.
+            Self::NoPasswordUser | Self::PasswordTooLong | Self::VerifyOnly => Code::Unknown,
+            Self::Crypto(_) => Code::Internal,
+            Self::TooLarge | Self::BadUrls | Self::AuthFailed | Self::PermissionNotGiven => {
+                Code::InvalidArgument
+            }
             Self::TooManyRequests
             | Self::NoSpace
             | Self::AnswerTooLarge { .. }
@@ -183,6 +214,28 @@ fn code(refusal: Refusal) -> Code {
         Refusal::Corrupt => Code::DataLoss,
         Refusal::LevelTooLow | Refusal::OtherTerm => Code::Unavailable,
         _ => Code::Internal, // no request leads to others
+    }
+}
+
+/// The gRPC code of a refusal by the users.
+fn auth_code(error: AuthError) -> Code {
+    match error {
+        AuthError::PermissionDenied => Code::PermissionDenied,
+        AuthError::UserEmpty
+        | AuthError::RoleEmpty
+        | AuthError::OldRevision
+        | AuthError::InvalidManagement => Code::InvalidArgument,
+        _ => Code::FailedPrecondition,
+    }
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Refused(refusal) => refusal.into(),
+            Rejection::Denied(error) => error.into(),
+            other => Self::Refused(other.to_string()),
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use prometheus::{
     Registry, TextEncoder, core::Collector, exponential_buckets,
 };
 
-use crate::{replica::LeaseStats, version::API_VERSION};
+use crate::{replica::LeaseStats, users::Refusals, version::API_VERSION};
 
 /// Records durations, and holds the values that are constant while the process runs.
 #[derive(Clone, Debug)]
@@ -28,6 +28,7 @@ pub struct Metrics {
     started: SystemTime,
     quota_bytes: Option<u64>,
     refused_clients: RefusalCounters,
+    refusals: Refusals,
 }
 
 /// The values of the other metrics at the time of the request.
@@ -71,12 +72,17 @@ impl Metrics {
         .buckets(exponential_buckets(0.001, 2.0, 14)?);
         let fsync = Histogram::with_opts(options)?;
         let (started, refused_clients) = (SystemTime::now(), RefusalCounters::default());
-        Ok(Self { fsync, started, quota_bytes, refused_clients })
+        Ok(Self { fsync, started, quota_bytes, refused_clients, refusals: Refusals::default() })
     }
 
     /// Counts the clients that are refused.
     pub(crate) const fn refused_clients(&self) -> &RefusalCounters {
         &self.refused_clients
+    }
+
+    /// Counts the requests that are refused for their credentials or rights.
+    pub(crate) const fn refusals(&self) -> &Refusals {
+        &self.refusals
     }
 
     /// All metrics, with the values of `reading`.
@@ -95,6 +101,12 @@ impl Metrics {
             "Connections of clients that were refused before their first request.",
             "reason",
             self.refused_clients.counts(),
+        )?;
+        page.counters(
+            "oarlock_auth_refused_total",
+            "Requests that were refused for their credentials or rights.",
+            "reason",
+            self.refusals.counts(),
         )?;
         page.process(self.started)?;
         let mut text = Vec::new();
@@ -398,6 +410,7 @@ mod tests {
     fn the_page_has_etcds_names_and_buckets() {
         let metrics = Metrics::new(Some(100)).expect("valid names");
         metrics.fsync(Duration::from_millis(3));
+        metrics.refusals().note("ada", None, &crate::error::Error::AuthFailed);
         let reading = Reading {
             id: 0x8e9e,
             vitals: Vitals::default(),
@@ -432,6 +445,8 @@ mod tests {
             "etcd_server_quota_backend_bytes 100",
             "oarlock_log_bytes 5",
             "oarlock_leases 3",
+            "oarlock_auth_refused_total{reason=\"login_failed\"} 1",
+            "oarlock_auth_refused_total{reason=\"permission_denied\"} 0",
             "etcd_debugging_lease_granted_total 4",
             "etcd_debugging_server_lease_expired_total 1",
             "oarlock_follower_stuck_seconds{To=\"ab\"} 7",

@@ -59,15 +59,6 @@ const GROUPS: &[Group] = &[
              it connects",
         ),
     },
-    // Authentication and authorization.
-    Group {
-        names: &["auth-token"],
-        defaults: &["simple"],
-        treatment: Refused(
-            "this version has no users: every client that reaches the client port may do everything",
-        ),
-    },
-    Group { names: &["auth-token-ttl", "bcrypt-cost"], defaults: &[], treatment: Harmless },
     // Identity and discovery of members.
     Group {
         names: &["discovery", "discovery-srv", "discovery-endpoints", "discovery-proxy"],
@@ -329,7 +320,6 @@ mod tests {
             ("wal-dir", "/w"),
             ("config-file", "/etc/etcd.yml"),
             ("enable-v2", "True"),
-            ("auth-token", "jwt,pub-key=k"),
             ("discovery-srv", "example.com"),
             ("log-outputs", "/var/log/etcd.log"),
             ("listen-client-http-urls", "http://127.0.0.1:2381"),
@@ -341,7 +331,6 @@ mod tests {
         for (name, value) in [
             ("enable-v2", "False"),
             ("proxy", "off"),
-            ("auth-token", "simple"),
             ("log-outputs", "stderr"),
             ("max-wals", "5"),
             ("experimental-compaction-batch-limit", "100"),

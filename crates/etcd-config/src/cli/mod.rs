@@ -12,9 +12,11 @@ mod etcd_flags;
 pub(crate) mod go;
 mod snapshot;
 mod tls;
+mod users;
 mod wal;
 pub use snapshot::{Form, RestoreFlags, SaveFlags, SnapshotTool, StatusFlags};
 pub use tls::TlsFlags;
+pub use users::UsersFlags;
 pub use wal::{DumpFlags, LogLocation, Payload, RepairFlags, VerifyFlags, WalTool};
 
 /// The prefix of the environment variables for flags, as in etcd.
@@ -220,6 +222,9 @@ pub struct ServeFlags {
     /// what matters of it.
     #[arg(long, value_name = "FILTER", default_value = "info,raft=warn")]
     pub log_level: String,
+    /// Passwords and tokens.
+    #[command(flatten)]
+    pub users: UsersFlags,
     /// The certificates of both ports.
     #[command(flatten)]
     pub tls: TlsFlags,

@@ -21,6 +21,10 @@ mod self_signed;
 mod urls;
 pub use urls::ListenUrl;
 use urls::{check_tls, dialable, hosts, listen, urls};
+
+mod users;
+pub use users::{TokenKind, UsersConfig};
+
 mod warnings;
 
 /// The default number of entries kept behind a snapshot, as in etcd.
@@ -146,6 +150,8 @@ pub struct Config {
     pub client_certificates: Option<Certificates>,
     /// The certificates for connections between members.
     pub peer_certificates: Option<Certificates>,
+    /// Passwords and tokens.
+    pub users: UsersConfig,
 }
 
 impl Config {
@@ -170,6 +176,7 @@ impl Config {
         if flags.max_request_bytes == 0 || flags.max_request_bytes > 512 << 20 {
             return Err(invalid("--max-request-bytes must be between 1 and 512 MiB"));
         }
+        let users = UsersConfig::new(flags)?;
         let data_dir =
             flags.data_dir.clone().unwrap_or_else(|| format!("{}.oarlock", flags.name).into());
         let advertise_peer =
@@ -265,6 +272,7 @@ impl Config {
             data_dir,
             client_certificates,
             peer_certificates,
+            users,
         })
     }
 

@@ -4,7 +4,7 @@ use super::{Config, ListenUrl};
 
 /// The warnings about combinations of flags, which are logged at the start.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = config.users.warnings.clone();
     let has_only_http = |urls: &[ListenUrl]| urls.iter().all(|url| !url.is_secure);
     if config.client_certificates.is_some()
         && has_only_http(&config.listen_client)

@@ -8,8 +8,8 @@ mod start;
 use std::{thread, time::Duration};
 
 use oarlock_etcd_api::{
-    AllowList, ApiConfig, BrowserAccess, ClientPorts, CommandResult, EtcdApi, RequestLimits,
-    Retention,
+    AllowList, ApiConfig, BrowserAccess, ClientPorts, CommandResult, EtcdApi, Jwt, RequestLimits,
+    Retention, TokenKind, UsersConfig,
 };
 use oarlock_etcd_config::{self as flags, Config, InitialState};
 use oarlock_grpc::{ConnectionSlots, ConnectionThreads};
@@ -43,13 +43,14 @@ pub(crate) fn run(config: &Config) -> Result<(), Failure> {
     for warning in config.warnings() {
         log::warn!("{warning}");
     }
+    let users = users_config(&config.users)?;
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
     let peer_listeners = listen::listen("--listen-peer-urls", &config.listen_peer)?;
     let client_ports = client_ports::open(config, slots)?;
     // Handles signals from here on, so that a stop also works while a long log is being read.
     let mut signals = runtime.block_on(async { Signals::new() })?;
-    let booted = config.clone();
-    let boot = runtime.spawn_blocking(move || start::start(&booted, peer_listeners));
+    let (booted, tokens) = (config.clone(), users.tokens.clone());
+    let boot = runtime.spawn_blocking(move || start::start(&booted, tokens, peer_listeners));
     let started = runtime.block_on(async {
         tokio::select! {
             started = boot => started.map(Some),
@@ -72,7 +73,7 @@ pub(crate) fn run(config: &Config) -> Result<(), Failure> {
     };
     let Some(node) = node else { return Ok(()) };
     let handle = node.handle.clone();
-    let api = runtime.block_on(async { EtcdApi::start(node, api_config(config)) });
+    let api = runtime.block_on(async { EtcdApi::start(node, api_config(config, users)) });
     let result = runtime.block_on(serve(config, &handle, &api, client_ports, signals));
     handle.shutdown(); // for early returns; a second call has no effect
     runtime.shutdown_timeout(DRAIN);
@@ -158,7 +159,7 @@ async fn serve(
 }
 
 /// The part of the configuration that the API needs. Neither crate knows the other's types.
-fn api_config(config: &Config) -> ApiConfig {
+fn api_config(config: &Config, users: UsersConfig) -> ApiConfig {
     ApiConfig {
         limits: RequestLimits {
             max_request_bytes: config.max_request_bytes,
@@ -183,7 +184,23 @@ fn api_config(config: &Config) -> ApiConfig {
         json_gateway: config.json_gateway,
         election_timeout: config.election_timeout(),
         backup_dir: config.data_dir.clone(),
+        users,
     }
+}
+
+/// The settings for users, with the keys that `--auth-token` names.
+fn users_config(config: &flags::UsersConfig) -> Result<UsersConfig, Failure> {
+    let tokens = match &config.tokens {
+        flags::TokenKind::Simple { ttl } => TokenKind::Simple { ttl: *ttl },
+        flags::TokenKind::Jwt { method, private_key, public_key, ttl } => {
+            let jwt = Jwt::load(method, private_key.as_deref(), public_key.as_deref(), *ttl);
+            TokenKind::Jwt(
+                jwt.map_err(|error| Failure::new(Kind::Usage, error).context("--auth-token"))?,
+            )
+        }
+    };
+    let flags::UsersConfig { bcrypt_cost, names_from_certificates, .. } = *config;
+    Ok(UsersConfig { tokens, bcrypt_cost, names_from_certificates })
 }
 
 /// Runs a blocking function on a new thread. If it returns `None`, the future never resolves.

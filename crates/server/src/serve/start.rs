@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload};
+use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens};
 use oarlock_etcd_config::{Config, InitialState};
 use oarlock_grpc::Port;
 use oarlock_membership::Cluster;
@@ -32,6 +32,7 @@ use crate::{
 /// What prevents the start. Nothing is written before the flags are checked and the peers have answered.
 pub(crate) fn start(
     config: &Config,
+    tokens: TokenKind,
     peer_listeners: Vec<Port>,
 ) -> Result<Option<NodeParts>, Failure> {
     let metrics = Metrics::new(config.quota_bytes)
@@ -85,6 +86,7 @@ pub(crate) fn start(
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &boot_as).map_err(|error| fault::boot(&error))?;
     let machine = KvMachine::with_preload(preload.filter(|_| recovered.snapshot.is_some()));
+    let machine = machine.with_tokens(Tokens::new(tokens, recovered.last_index));
     run(config, machine, recovered, store, (peer_listeners, network), metrics).map(Some)
 }
 

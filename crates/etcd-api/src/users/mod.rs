@@ -1,0 +1,61 @@
+//! Credentials: the hashing of passwords, the tokens, and the record of refusals. Rights are in `oarlock-auth`.
+
+mod jwt;
+pub use jwt::{Jwt, JwtError};
+
+mod passwords;
+pub(crate) use passwords::{Passwords, Secret};
+
+mod pool;
+
+mod refusals;
+pub(crate) use refusals::Refusals;
+
+mod sessions;
+
+mod tokens;
+pub use tokens::{TokenKind, Tokens};
+
+use std::sync::Arc;
+
+/// The settings for users. The defaults are etcd's.
+#[derive(Clone, Debug)]
+pub struct UsersConfig {
+    /// The kind of token that a login gets. All members need the same.
+    pub tokens: TokenKind,
+    /// The cost of new hashes of passwords, from 4 to 31. Each step doubles the time.
+    pub bcrypt_cost: u32,
+    /// Whether the common name of a client's certificate names a user.
+    pub names_from_certificates: bool,
+}
+
+impl Default for UsersConfig {
+    fn default() -> Self {
+        Self { tokens: TokenKind::default(), bcrypt_cost: 10, names_from_certificates: false }
+    }
+}
+
+/// The parts with which the services check credentials.
+#[derive(Clone, Debug)]
+pub(crate) struct UserAccess {
+    pub(crate) passwords: Passwords,
+    /// The same as in the state machine, which adds the tokens of other members' logins.
+    pub(crate) tokens: Tokens,
+    pub(crate) refusals: Refusals,
+    pub(crate) config: Arc<UsersConfig>,
+}
+
+impl UserAccess {
+    pub(crate) fn new(config: UsersConfig, tokens: Tokens, refusals: Refusals) -> Self {
+        let passwords = Passwords::new(config.bcrypt_cost);
+        Self { passwords, tokens, refusals, config: Arc::new(config) }
+    }
+}
+
+#[cfg(test)]
+impl Default for UserAccess {
+    fn default() -> Self {
+        let config = UsersConfig { bcrypt_cost: 4, ..UsersConfig::default() };
+        Self::new(config, Tokens::default(), Refusals::default())
+    }
+}

@@ -1,0 +1,159 @@
+//! Hashes and verifies passwords with bcrypt, away from the threads that serve requests.
+
+use std::{fmt, thread};
+
+use bcrypt::{HashParts, Version};
+use oarlock_kv::auth::PasswordHash;
+use zeroize::Zeroizing;
+
+use super::pool::{Pool, Queue};
+use crate::error::Error;
+
+/// bcrypt ignores further bytes.
+const MAX_PASSWORD_BYTES: usize = 72;
+
+/// The limit for the pool on a large machine. Smaller ones give it half of their cores.
+const MAX_THREADS: usize = 8;
+
+/// A password, which is overwritten when it is dropped. It has no `Debug`.
+#[derive(Clone)]
+pub(crate) struct Secret(Zeroizing<String>);
+
+impl From<String> for Secret {
+    fn from(password: String) -> Self {
+        Self(Zeroizing::new(password))
+    }
+}
+
+impl Secret {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn is_too_long(&self) -> bool {
+        self.0.len() > MAX_PASSWORD_BYTES
+    }
+}
+
+/// Hashes and verifies passwords. Clones share one pool of threads.
+#[derive(Clone)]
+pub(crate) struct Passwords {
+    cost: u32,
+    pool: Pool,
+}
+
+impl Passwords {
+    pub(crate) fn new(cost: u32) -> Self {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        Self { cost, pool: Pool::new((cores / 2).clamp(1, MAX_THREADS)) }
+    }
+
+    /// A hash with a new salt, in the form that etcd writes.
+    pub(crate) async fn hash(&self, password: Secret) -> Result<PasswordHash, Error> {
+        if password.is_too_long() {
+            return Err(Error::PasswordTooLong);
+        }
+        let cost = self.cost;
+        let hash = move || bcrypt::hash_with_result(&*password.0, cost);
+        let parts = self.pool.run(Queue::Changes, hash).await?;
+        let parts = parts.map_err(|_| Error::Crypto("hash the password"))?;
+        Ok(PasswordHash::new(parts.format_for_version(Version::TwoA).as_bytes()))
+    }
+
+    /// Whether `hash` is that of `password`. Without a hash, or with a malformed one, the refusal takes as long as for
+    /// a hash of this member's cost, so that its time does not tell which names exist.
+    pub(crate) async fn verify(
+        &self,
+        password: Secret,
+        hash: Option<&PasswordHash>,
+    ) -> Result<bool, Error> {
+        if password.is_too_long() {
+            return Ok(false);
+        }
+        let hash = hash.and_then(|hash| str::from_utf8(hash.expose()).ok());
+        let hash = hash.filter(|hash| hash.parse::<HashParts>().is_ok()).map(str::to_owned);
+        let cost = self.cost;
+        let verify = move || match hash {
+            Some(hash) => bcrypt::verify(&*password.0, &hash).unwrap_or(false),
+            None => {
+                drop(std::hint::black_box(bcrypt::hash_with_salt(&*password.0, cost, [0; 16])));
+                false
+            }
+        };
+        self.pool.run(Queue::Logins, verify).await
+    }
+}
+
+impl fmt::Debug for Passwords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Passwords").field("cost", &self.cost).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn secret(password: &str) -> Secret {
+        password.to_owned().into()
+    }
+
+    #[tokio::test]
+    async fn a_hash_is_salted_and_fits_only_its_password() {
+        let passwords = Passwords::new(4);
+        for password in ["", "sesame", "with\0zero"] {
+            let hash = passwords.hash(secret(password)).await.expect(password);
+            assert!(hash.expose().starts_with(b"$2a$04$"));
+            assert_ne!(passwords.hash(secret(password)).await, Ok(hash.clone()));
+            assert_eq!(passwords.verify(secret(password), Some(&hash)).await, Ok(true));
+            assert_eq!(passwords.verify(secret("with"), Some(&hash)).await, Ok(false));
+            assert_eq!(passwords.verify(secret(password), None).await, Ok(false));
+        }
+        let locked = PasswordHash::new(b"");
+        assert_eq!(passwords.verify(secret(""), Some(&locked)).await, Ok(false));
+    }
+
+    /// etcd 3.4.23 cut a password, so that its first 72 bytes were enough to log in.
+    #[tokio::test]
+    async fn a_password_beyond_72_bytes_is_refused_and_never_cut() {
+        let (passwords, longest) = (Passwords::new(4), "x".repeat(72));
+        let longer = || secret(&format!("{longest}y"));
+        assert_eq!(passwords.hash(longer()).await, Err(Error::PasswordTooLong));
+        let hash = passwords.hash(secret(&longest)).await.expect("72 bytes");
+        assert_eq!(passwords.verify(secret(&longest), Some(&hash)).await, Ok(true));
+        let is_admitted = passwords.verify(longer(), Some(&hash)).await;
+        assert_eq!(is_admitted, Ok(false), "the password was cut");
+    }
+
+    /// Compares the processor time of the pool's thread, which other load on the machine does not change.
+    #[tokio::test]
+    async fn an_unknown_name_costs_as_much_as_a_wrong_password() {
+        let passwords = Passwords { cost: 8, pool: Pool::new(1) };
+        let hash = passwords.hash(secret("sesame")).await.expect("short");
+        let malformed = PasswordHash::new(b"x");
+        let mut costs = Vec::new();
+        for hash in [Some(&hash), None, Some(&malformed)] {
+            costs.push(processor_time(&passwords, hash).await);
+        }
+        assert!(costs.iter().all(|cost| *cost > costs[0] / 4), "refused faster: {costs:?}");
+    }
+
+    async fn processor_time(passwords: &Passwords, hash: Option<&PasswordHash>) -> Duration {
+        let clock = || {
+            let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+            Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+        };
+        // The first job keeps the thread until the other two are queued.
+        let (queued, are_queued) = std::sync::mpsc::channel::<()>();
+        let before = passwords.pool.run(Queue::Logins, move || (are_queued.recv(), clock()).1);
+        let (is_right, after) = tokio::join!(biased; passwords.verify(secret("wrong"), hash), async {
+            let after = passwords.pool.run(Queue::Logins, clock);
+            drop(queued);
+            after.await
+        });
+        assert_eq!(is_right, Ok(false));
+        after.expect("queued") - before.await.expect("queued")
+    }
+}

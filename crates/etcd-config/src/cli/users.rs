@@ -1,0 +1,21 @@
+//! The flags for passwords and tokens.
+
+use clap::Args;
+
+use super::go;
+
+/// The flags for users. [`Config::new`](crate::Config::new) checks them.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Users")]
+pub struct UsersFlags {
+    /// The tokens that logins get, alike on all members: "simple", or JSON Web Tokens with
+    /// "jwt,sign-method=RS256,priv-key=FILE", and optionally ",pub-key=FILE" and ",ttl=5m".
+    #[arg(long, value_name = "KIND", default_value = "simple")]
+    pub auth_token: String,
+    /// Seconds after its last use on this member at which a simple token ends here; 0 means 300.
+    #[arg(long, value_parser = go::number::<u64>, value_name = "SECONDS", default_value_t = 300)]
+    pub auth_token_ttl: u64,
+    /// The cost of the hashes of new passwords, from 4 to 31. Each step doubles the time of a login.
+    #[arg(long, value_parser = go::number::<u64>, value_name = "N", default_value_t = 10)]
+    pub bcrypt_cost: u64,
+}
