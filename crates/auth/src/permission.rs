@@ -44,8 +44,9 @@ impl Permission {
         Self { access, key, range_end }
     }
 
-    /// Whether the range has a key: etcd's `isValidPermissionRange`.
-    pub(crate) fn is_valid(&self) -> bool {
+    /// Whether the range has a key, and can be granted: etcd's `isValidPermissionRange`.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
         let has_keys = self.range_end.is_empty() || self.range_end == OPEN_END;
         !self.key.is_empty() && (has_keys || self.key < self.range_end)
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use twox_hash::XxHash3_64 as Xxh3;
 
+use crate::users::MAX_REVISION;
 use crate::{Access, Change, DecodeError, PasswordHash, Permission, Role, TokenHash, User, Users};
 
 #[derive(Message)]
@@ -88,10 +89,10 @@ impl Users {
     /// Reads what [`encode`](Self::encode) wrote.
     ///
     /// # Errors
-    /// The bytes are no state that changes can lead to.
+    /// The bytes are no state that changes can lead to, or not as this version encodes it.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let record = UsersRecord::decode(bytes).map_err(|_| MALFORMED)?;
-        if !(1..u64::MAX / 4 * 3).contains(&record.revision) {
+        if !(1..=MAX_REVISION).contains(&record.revision) {
             return Err(DecodeError("its revision is impossible"));
         }
         let mut all = Self::default();
@@ -111,7 +112,12 @@ impl Users {
         if record.is_enabled {
             all.enable().map_err(|_| DecodeError("users are enabled without root"))?;
         }
-        Ok(all)
+        // Protobuf skips unknown fields, and a restriction of a newer version must not get lost so.
+        if all.encode() == bytes {
+            Ok(all)
+        } else {
+            Err(DecodeError("it has unknown or disordered fields"))
+        }
     }
 }
 

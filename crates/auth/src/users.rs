@@ -10,6 +10,9 @@ use crate::{AuthError, Change, Identity, PasswordHash, Permission, Role};
 /// The name of the user that enabling needs, and of the role that may do everything.
 pub const ROOT: &str = "root";
 
+/// The highest revision that is read. Twice as much still fits a generation, and no revision is that of certificates.
+pub(crate) const MAX_REVISION: u64 = u64::MAX / 4;
+
 /// A user's password and roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
@@ -69,8 +72,7 @@ impl Users {
         roles: impl IntoIterator<Item = (String, Role)>,
         users: impl IntoIterator<Item = (String, Option<PasswordHash>, Vec<String>)>,
     ) -> Result<Self, AuthError> {
-        // The highest revision stands for certificates.
-        let revision = revision.clamp(1, u64::MAX / 2);
+        let revision = revision.clamp(1, MAX_REVISION / 2); // the rest is room for changes
         let mut all = Self { revision, ..Self::default() };
         for (name, role) in roles {
             all.add_role(&name, role)?;

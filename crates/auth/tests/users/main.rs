@@ -1,0 +1,6 @@
+//! Users and roles through their public API.
+
+mod model;
+mod records;
+mod rules;
+mod script;
