@@ -2,7 +2,7 @@
 //! here.
 
 use bytes::Bytes;
-use oarlock_auth::{Change, DecodeError, Identity};
+use oarlock_auth::{Change, DecodeError, Identity, PasswordHash};
 use prost::Message;
 
 use self::depth::is_too_deep;
@@ -178,6 +178,23 @@ pub fn describe(entry: Bytes) -> String {
         Ok(Envelope { user, .. }) if !user.is_empty() => format!("{action}, by user {user:?}"),
         _ => action,
     }
+}
+
+/// `entry` with `*` for each byte of its hash of a password or token, if it has one. Call it before showing the bytes.
+#[must_use]
+pub fn redact(entry: Bytes) -> Bytes {
+    let Ok(Ok(mut decoded)) = Entry::decode(entry.clone(), Level::Users, 0) else { return entry };
+    match &mut decoded.action {
+        Action::Users(
+            Change::AddUser { password: Some(password), .. }
+            | Change::ChangePassword { password, .. },
+        ) => {
+            *password = PasswordHash::new(&vec![b'*'; password.expose().len()]);
+        }
+        Action::Users(Change::Login { token, .. }) => token.0.fill(b'*'),
+        _ => return entry,
+    }
+    decoded.encode().unwrap_or_default()
 }
 
 fn describe_op(op: Op) -> String {

@@ -5,8 +5,8 @@ use oarlock_kv::pb::{
 };
 use oarlock_kv::{
     Answer, Level, Store,
-    backup::{self, Checksum, Origin},
-    command,
+    backup::{self, Checksum, Origin, UsersPolicy},
+    command::{self, Action, Entry},
 };
 
 use super::bytes::Bytes;
@@ -20,17 +20,19 @@ fn image(store: &Store, note: u64) -> Vec<u8> {
 /// Entries of a log, each a byte with its length and then its bytes. The first byte is the level.
 pub fn kv_entries(data: &[u8]) {
     let mut data = Bytes(data);
-    let level = if data.byte() % 2 == 0 { Level::Latest } else { Level::History };
+    let level =
+        [Level::Latest, Level::History, Level::Latest, Level::Users][usize::from(data.byte() % 4)];
     let [mut asked, mut follower] = [Store::new(level), Store::new(level)];
     while !data.is_empty() {
         let len = usize::from(data.byte());
         let entry = data.take(len).to_vec();
         let _ = command::describe(entry.clone().into());
-        let Ok(Ok(op)) = command::decode(entry.into(), level, 1) else { continue };
-        let answer = asked.apply(&op, Answer::Wanted);
-        assert_eq!(follower.apply(&op, Answer::Unwanted).err(), answer.err(), "{op:?}");
+        let _ = command::redact(entry.clone().into());
+        let Ok(Ok(entry)) = Entry::decode(entry.into(), level, 1) else { continue };
+        let answer = asked.apply_entry(&entry, Answer::Wanted);
+        assert_eq!(follower.apply_entry(&entry, Answer::Unwanted).err(), answer.err(), "{entry:?}");
         follower.purge(usize::MAX);
-        if let Op::Txn(txn) = &op {
+        if let Action::Op(Op::Txn(txn)) = &entry.action {
             let _ = asked.read_txn(txn);
         }
     }
@@ -71,10 +73,13 @@ pub fn kv_backup(data: &[u8]) {
     bytes.resize(pages as usize * PAGE, 0);
 
     let _ = backup::status(&&bytes[..]);
-    let Ok(restored) = backup::read(&&bytes[..], Checksum::Ignored) else { return };
+    let Ok(restored) = backup::read_with(&&bytes[..], Checksum::Ignored, UsersPolicy::Keep) else {
+        return;
+    };
     let mut file = std::io::Cursor::new(Vec::new());
     restored.store.write_backup(Origin::default(), &mut file).expect("memory");
-    let again = backup::read(&&file.into_inner()[..], Checksum::Required).expect("just written");
+    let again = backup::read_with(&&file.into_inner()[..], Checksum::Required, UsersPolicy::Keep)
+        .expect("just written");
     assert_eq!(image(&again.store, 0), image(&restored.store, 0), "written, but as another store");
     kv_image(&[&[0], &image(&restored.store, 0)[..]].concat());
 }

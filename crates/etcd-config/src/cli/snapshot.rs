@@ -1,8 +1,9 @@
 //! The command line of `oarlock snapshot`, with the flags of `etcdctl` and `etcdutl`.
 
-use std::{path::PathBuf, time::Duration};
+use std::{fmt, path::PathBuf, time::Duration};
 
 use clap::{ArgAction::Set, Args, Subcommand, ValueEnum};
+use oarlock_membership::Levels;
 
 use super::go;
 
@@ -48,6 +49,42 @@ pub struct SaveFlags {
     /// Give up after this time [default: never].
     #[arg(long, value_name = "TIME", value_parser = go::duration)]
     pub command_timeout: Option<Duration>,
+    /// A user with the role root, if users are enabled.
+    #[arg(long, value_name = "NAME[:PASSWORD]", env = "ETCDCTL_USER", hide_env_values = true)]
+    #[arg(allow_hyphen_values = true)]
+    user: Option<Hidden>,
+    /// The password of --user, which is then only a name. Prefer the variable: other processes can read flags.
+    #[arg(long, value_name = "PASSWORD", env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    #[arg(allow_hyphen_values = true)]
+    password: Option<Hidden>,
+}
+
+impl SaveFlags {
+    /// The name of the user if one is given, with the password if that is. As for `etcdctl`, an empty flag is none.
+    pub fn credentials(&self) -> Option<(&str, Option<&str>)> {
+        let [user, password] = [&self.user, &self.password]
+            .map(|flag| flag.as_ref().map(|it| it.0.as_str()).filter(|it| !it.is_empty()));
+        Some(match user?.split_once(':') {
+            Some((name, rest)) if password.is_none() => (name, Some(rest)),
+            _ => (user?, password),
+        })
+    }
+}
+
+/// The value of a flag that may hold a password. `Debug` does not show it.
+#[derive(Clone)]
+struct Hidden(String);
+
+impl From<String> for Hidden {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl fmt::Debug for Hidden {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
 }
 
 /// The flags of `oarlock snapshot status`.
@@ -120,7 +157,44 @@ pub struct RestoreFlags {
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
     #[arg(default_missing_value = "true", default_value = "false")]
     pub mark_compacted: bool,
+    /// Leave out the backup's users and roles: the way back in after a lost root password. Everybody who reaches the
+    /// new cluster can then read and write all keys, until users are enabled again.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    pub without_users: bool,
+    /// The limit with which the member will be started. The restore is refused if the backup needs more: 1.1, or 1.3
+    /// with users or roles.
+    #[arg(long, value_name = "LIBRARY.MACHINE")]
+    pub max_levels: Option<Levels>,
     /// Has no effect: the data is not mapped.
     #[arg(long, value_name = "BYTES", hide = true)]
     pub initial_memory_map_size: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Save {
+        #[command(flatten)]
+        flags: SaveFlags,
+    }
+
+    #[test]
+    fn credentials_are_read_as_by_etcdctl_and_never_shown() {
+        for (words, expected) in [
+            (&["--user", "ann:se:cret"][..], Some(("ann", Some("se:cret")))),
+            (&["--user", "ann:", "--password="], Some(("ann", Some("")))),
+            (&["--user", "a:n", "--password", "-secret"], Some(("a:n", Some("-secret")))),
+            (&["--user", "ann", "--password="], Some(("ann", None))),
+            (&["--user=", "--password", "secret"], None),
+        ] {
+            let Save { flags } = Save::parse_from([&["save", "file"], words].concat());
+            assert_eq!(flags.credentials(), expected);
+            assert!(!format!("{flags:?}").contains("cret"), "{flags:?}");
+        }
+    }
 }

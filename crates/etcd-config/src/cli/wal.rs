@@ -63,7 +63,7 @@ pub struct DumpFlags {
     /// Last index to print.
     #[arg(long, value_name = "INDEX")]
     pub to: Option<u64>,
-    /// How to print payloads.
+    /// How to print payloads. Hashes of passwords and tokens are left out, or replaced by `*`.
     #[arg(long, value_enum, value_name = "HOW", default_value = "describe")]
     pub payload: Payload,
     /// Print JSON, one object in each line. Positions are the same as in the text, with segment and offset in

@@ -52,11 +52,10 @@ pub enum BackupError {
         /// The rule that the entry breaks.
         what: &'static str,
     },
-    /// The data was protected by users and roles, which the store does not have: everybody could read it. Restore the
-    /// backup with etcd, disable its users, and save it again.
+    /// The data was protected by users and roles, which were not asked for: everybody could read it. Choose what
+    /// becomes of them, with [`read_with`](super::read_with).
     #[error(
-        "the backup has users enabled, which are not served yet: restored here, everybody could read and write its \
-         data. Restore it with etcd, run `etcdctl auth disable` there, and save it again"
+        "the backup has users enabled: restored without them, everybody could read and write its data"
     )]
     UsersEnabled,
 }

@@ -2,6 +2,7 @@
 //!
 //! A backup is a bbolt database file, followed by the SHA-256 of its bytes. [`read`] makes a [`Store`](crate::Store) of
 //! one, and [`status()`] tells what it holds. Both take a [`Source`], such as a file, and trust none of its bytes.
+//! [`read_with`] can keep its users and roles too.
 //!
 //! ```no_run
 //! use oarlock_kv::backup::{self, Checksum};
@@ -26,11 +27,12 @@ mod source;
 mod status;
 #[cfg(test)]
 mod tests;
+mod users;
 mod versions;
 
 pub use error::BackupError;
 pub use origin::{Member, Origin};
-pub use restore::{Restored, read};
+pub use restore::{Restored, UsersPolicy, read, read_with};
 pub use save::{SaveError, SharedBackup};
 pub use skip::TooManyRevisions;
 pub use source::{Checksum, Source};

@@ -8,9 +8,10 @@ use super::{
     bolt::{Bucket, Database},
     schema::{self, RevisionKey},
     source::{database_len, verify, without_checksum},
+    users::UsersLoader,
 };
 use crate::{
-    Store,
+    Level, Store,
     id::Id,
     pb::{AlarmChange, AlarmMember, KeyValue},
     table::{
@@ -32,13 +33,41 @@ pub struct Restored {
     /// Keys that were attached to a lease that had ended. Like etcd, the store keeps them; here they belong to no
     /// lease.
     pub detached: u64,
+    /// Permissions that are left out because they allow nothing, in etcd too: their range is empty, or their access
+    /// unknown.
+    pub void_permissions: u64,
+}
+
+/// What becomes of the users and roles of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UsersPolicy {
+    /// The store gets them, with their passwords, and is at [`Level::Users`] if there are any. Its owner has to check
+    /// callers: see [`Store::apply_entry`] and [`rights`](crate::rights).
+    Keep,
+    /// They are [left out](Restored::left_out), even if they are enabled.
+    LeaveOut,
+    /// They are left out, and enabled users are [an error](BackupError::UsersEnabled).
+    RefuseEnabled,
+}
+
+/// Reads a backup for an owner that checks no callers: [`read_with`] with [`UsersPolicy::RefuseEnabled`].
+///
+/// # Errors
+/// [`BackupError`]
+pub fn read(from: &dyn Source, checksum: Checksum) -> Result<Restored, BackupError> {
+    read_with(from, checksum, UsersPolicy::RefuseEnabled)
 }
 
 /// Reads a backup of etcd 3.4 or later, or of Oarlock. Memory grows with the bytes read, never with a length field.
 ///
 /// # Errors
 /// [`BackupError`]
-pub fn read(from: &dyn Source, checksum: Checksum) -> Result<Restored, BackupError> {
+pub fn read_with(
+    from: &dyn Source,
+    checksum: Checksum,
+    policy: UsersPolicy,
+) -> Result<Restored, BackupError> {
     let (len, has_checksum) = database_len(from)?;
     let mut database = Database::open(from, len)?;
     if checksum == Checksum::Required {
@@ -48,9 +77,12 @@ pub fn read(from: &dyn Source, checksum: Checksum) -> Result<Restored, BackupErr
         verify(from, len)?;
     }
     let buckets = database.buckets()?;
-    let mut loader = Loader::new();
-    let known = [schema::AUTH, schema::META, schema::LEASE, schema::ALARM, schema::KEY];
-    for name in known {
+    let mut loader = Loader::new(policy);
+    let mut known = vec![schema::AUTH, schema::META, schema::LEASE, schema::ALARM, schema::KEY];
+    if policy == UsersPolicy::Keep {
+        known.extend([schema::ROLES, schema::USERS]);
+    }
+    for &name in &known {
         if let Some((_, bucket)) = buckets.iter().find(|(bucket, _)| bucket == name.as_bytes()) {
             loader.bucket(&mut database, name, bucket)?;
         }
@@ -70,8 +102,14 @@ pub fn read(from: &dyn Source, checksum: Checksum) -> Result<Restored, BackupErr
             left_out.push((String::from_utf8_lossy(name).into_owned(), entries));
         }
     }
-    let (store, detached) = loader.finish();
-    Ok(Restored { store, left_out, detached })
+    let users = std::mem::take(&mut loader.users);
+    let (mut store, detached) = loader.finish();
+    let void_permissions = users.void_permissions;
+    if let Some(users) = users.finish()? {
+        store.raise(Level::Users);
+        store.users = users;
+    }
+    Ok(Restored { store, left_out, detached, void_permissions })
 }
 
 /// A store that is being read.
@@ -81,11 +119,14 @@ struct Loader {
     last: (i64, u32),
     /// The versions made after the compacted revision, in order.
     changes: Vec<Id>,
+    policy: UsersPolicy,
+    users: UsersLoader,
 }
 
 impl Loader {
-    fn new() -> Self {
-        Self { store: Store::default(), last: (1, 0), changes: Vec::new() }
+    fn new(policy: UsersPolicy) -> Self {
+        let (store, users) = Default::default();
+        Self { store, last: (1, 0), changes: Vec::new(), policy, users }
     }
 
     fn bucket(
@@ -97,9 +138,13 @@ impl Loader {
         let mut entry = 0;
         database.each(bucket, &mut |key, value| {
             let taken = match name {
+                schema::AUTH if self.policy == UsersPolicy::Keep => self.users.setting(key, value),
+                schema::AUTH if self.policy == UsersPolicy::LeaveOut => Ok(()),
                 schema::AUTH if key == schema::AUTH_ENABLED && value == [1] => {
                     return Err(BackupError::UsersEnabled);
                 }
+                schema::ROLES => self.users.role(key, value),
+                schema::USERS => self.users.user(key, value),
                 schema::META => self.meta(key, value),
                 schema::LEASE => self.lease(value),
                 schema::ALARM => self.alarm(key),

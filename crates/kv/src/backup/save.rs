@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
+use oarlock_auth::Users;
 use prost::Message;
 use rpds::RedBlackTreeMapSync;
 use sha2::{Digest, Sha256};
@@ -41,6 +42,7 @@ struct Contents {
     /// Seconds of each lease.
     leases: RedBlackTreeMapSync<i64, i64>,
     alarms: Alarms,
+    users: Users,
     origin: Origin,
 }
 
@@ -56,19 +58,18 @@ impl Contents {
             revision: store.revision,
             leases: store.leases.ttls(),
             alarms: store.alarms.clone(),
+            users: store.users.clone(),
             origin,
         }
     }
 
     /// Writes the backup to `to`, which has to be empty, with its checksum. Returns its length.
     fn write_to(self, to: &mut dyn File, look: &mut WithTable<'_>) -> Result<u64, SaveError> {
-        let Self { mut versions, compacted, revision, leases, alarms, origin } = self;
+        let Self { mut versions, compacted, revision, leases, alarms, users, origin } = self;
         let mut writer = Writer::new(to)?;
         let alarms = alarms.iter().map(|alarm| (alarm.encode_to_vec(), String::new()));
         bucket(&mut writer, schema::ALARM, alarms.collect())?;
-        for name in [schema::AUTH, schema::ROLES, schema::USERS] {
-            bucket(&mut writer, name, Vec::new())?;
-        }
+        super::users::write(&mut writer, &users)?;
         let version = (b"clusterVersion".to_vec(), origin.version.clone());
         bucket(&mut writer, schema::CLUSTER, vec![version])?;
 

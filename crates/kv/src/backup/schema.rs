@@ -25,6 +25,8 @@ pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCo
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// In [`AUTH`]: one byte, 1 or 0.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
+/// In [`AUTH`]: eight bytes, big-endian.
+pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
 /// The end of a deletion's key in [`KEY`].
 const DELETION: u8 = b't';

@@ -5,11 +5,12 @@ use std::io::Cursor;
 use prost::Message;
 
 use super::{
-    BackupError, Checksum, Restored,
+    BackupError, Checksum, Restored, UsersPolicy,
     bolt::{Database, Writer},
-    read,
+    read, read_with,
     schema::{self, Lease, RevisionKey},
     status,
+    users::{PermissionEntry, RoleEntry, UserEntry},
 };
 use crate::{Store, pb::KeyValue};
 
@@ -155,6 +156,84 @@ fn data_without_a_place_is_named() {
     assert_eq!(left_out, [("authUsers".to_owned(), 1), ("notes".to_owned(), 2)]);
     let error = backup(1).expect_err("everybody could read the data");
     assert!(matches!(error, BackupError::UsersEnabled), "{error:?}");
+}
+
+/// The entries of the buckets `auth`, `authRoles` and `authUsers`.
+fn users_of(bytes: &[u8]) -> Vec<Entries> {
+    let mut database = Database::open(&bytes, bytes.len() as u64 - 32).expect("whole");
+    let buckets = database.buckets().expect("whole");
+    let buckets =
+        buckets.iter().filter(|(name, _)| name.starts_with(b"auth")).map(|(_, bucket)| {
+            let mut entries = Entries::new();
+            let mut visit = |key: &[u8], value: &[u8]| {
+                entries.push((key.to_vec(), value.to_vec()));
+                Ok(())
+            };
+            database.each(bucket, &mut visit).expect("whole");
+            entries
+        });
+    buckets.collect()
+}
+
+#[test]
+fn users_are_written_with_the_entries_that_they_were_read_from() {
+    let entry = |key: &str, value: &[u8]| (key.as_bytes().to_vec(), value.to_vec());
+    // As etcd 3.5.30 wrote them, but for the short hash.
+    let expected = [
+        vec![entry("authEnabled", &[1]), entry("authRevision", &14_u64.to_be_bytes())],
+        vec![entry("shop", b"\n\x04shop\x12\x06\x12\x04menu\x12\x08\x08\x01\x12\x01z\x1a\x01\0")],
+        vec![
+            entry("cert", b"\n\x04cert\x22\x02\x08\x01"),
+            entry("root", b"\n\x04root\x12\x03$2a\x1a\x04root\x22\0"),
+        ],
+    ];
+    let names = [schema::AUTH, schema::ROLES, schema::USERS];
+    let bytes = database(&names.into_iter().zip(expected.clone()).collect::<Vec<_>>());
+    let store =
+        read_with(&&bytes[..], Checksum::Ignored, UsersPolicy::Keep).expect("a backup").store;
+    let mut file = Cursor::new(Vec::new());
+    store.write_backup(Default::default(), &mut file).expect("memory");
+    assert_eq!(users_of(file.get_ref()), expected);
+}
+
+#[test]
+fn users_of_old_versions_are_read_and_impossible_ones_can_only_be_left_out() {
+    let restored = |enabled: u8, key: &str, policy| {
+        let permission = |access, key: &'static str, end: &'static str| PermissionEntry {
+            access,
+            key: key.into(),
+            range_end: end.into(),
+        };
+        let permissions = vec![
+            permission(0, "a", ""),
+            permission(1, "a", ""),
+            permission(2, "x", "x"),
+            permission(7, "b", ""),
+        ];
+        let role = RoleEntry { name: "old".into(), permissions };
+        let user = UserEntry { name: "ann".into(), password: b"hash".into(), ..Default::default() };
+        let bytes = database(&[
+            (schema::AUTH, vec![(schema::AUTH_ENABLED.into(), vec![enabled])]),
+            (schema::ROLES, vec![(b"old".into(), role.encode_to_vec())]),
+            (schema::USERS, vec![(key.into(), user.encode_to_vec())]),
+        ]);
+        read_with(&&bytes[..], Checksum::Ignored, policy)
+    };
+    let Restored { store, void_permissions, .. } =
+        restored(0, "ann", UsersPolicy::Keep).expect("a backup");
+    let both = oarlock_auth::Permission::new(oarlock_auth::Access::ReadWrite, "a", "");
+    assert_eq!(
+        (store.users().role("old").expect("a role").permissions(), void_permissions),
+        (&[both][..], 2)
+    );
+    assert!(store.users().user("ann").expect("a user").password().is_some(), "it has no options");
+    for (enabled, key, expected) in
+        [(1, "ann", "without the user root"), (2, "ann", "neither"), (0, "bob", "name")]
+    {
+        let error = restored(enabled, key, UsersPolicy::Keep).expect_err(expected).to_string();
+        assert!(error.contains(expected), "{error}");
+        restored(enabled, key, UsersPolicy::LeaveOut).expect("the way back in");
+    }
 }
 
 /// etcd keeps such a key, and so does the store. The key is detached, because an image may only name leases that exist.

@@ -132,6 +132,8 @@ impl Store {
     }
 
     fn allows(&self, rights: &Rights<'_>, access: Access, key: Id) -> bool {
+        #[cfg(test)]
+        tests::CHECKS.set(tests::CHECKS.get() + 1);
         rights.check(access, &self.table.keys[key].name, &[]).is_ok()
     }
 }
@@ -157,4 +159,58 @@ fn leases_of(op: &Op) -> Vec<i64> {
     leases.sort_unstable();
     leases.dedup();
     leases
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use oarlock_auth::{Permission, Role};
+
+    use super::*;
+    use crate::{
+        Shared,
+        pb::{Grant, PutRequest, Revoke},
+    };
+
+    thread_local! {
+        /// How many keys of leases were checked.
+        pub(super) static CHECKS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    /// Two users take turns, and their keys lie in two ranges. Each put is checked before it is applied, too.
+    #[test]
+    fn the_checks_for_attaching_keys_to_one_lease_do_not_grow_with_them() {
+        let role = Role::new(vec![
+            Permission::new(Access::Write, "a", "b"),
+            Permission::new(Access::Write, "x", "y"),
+        ]);
+        let users = [("root", "root"), ("ann", "own"), ("bob", "own")];
+        let users = users.map(|(user, role)| (user.to_owned(), None, vec![role.to_owned()]));
+        let mut store = Store::new(Level::Users);
+        store.users =
+            Users::from_parts(true, 1, [("own".to_owned(), role)], users).expect("root is there");
+        let shared = Shared::new(store, 0);
+        let apply = |user, op| {
+            let entry = Entry { caller: Identity::by_name(user), action: Action::Op(op) };
+            shared.apply_entry(&entry, Answer::Unwanted).is_ok()
+        };
+        let put =
+            |key: String| Op::Put(PutRequest { key: key.into(), lease: 1, ..Default::default() });
+        assert!(apply("ann", Op::Grant(Grant { id: 1, ttl: 9 })));
+        for number in 0..1000 {
+            for (user, prefix) in [("ann", "a"), ("bob", "x")] {
+                assert_eq!(shared.check_lease(&Identity::by_name(user), 1, Access::Write), Ok(()));
+                assert!(apply(user, put(format!("{prefix}{number}"))));
+            }
+        }
+        let allowed = CHECKS.take();
+        assert!(allowed < 200, "{allowed} checks for 2,000 puts");
+
+        assert!(apply("root", put("foreign".to_owned())));
+        assert!((0..1000).all(|_| !apply("ann", put("a".to_owned()))));
+        assert_eq!(CHECKS.take(), 1000, "one check for each refusal");
+        assert!(apply("root", Op::Revoke(Revoke { id: 1 })));
+        assert!(shared.with(|store| store.verdicts.0.is_empty()), "verdicts outlive their lease");
+    }
 }

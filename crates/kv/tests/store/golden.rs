@@ -149,3 +149,34 @@ fn an_envelope_stands_beside_its_command_and_counts_from_level_1_on() {
     assert_eq!(read(Level::History, 8), Err(Refusal::OtherTerm));
     assert_eq!(read(Level::Latest, 8), Ok(revoke()), "as the first release read it");
 }
+
+/// The file has entries that add and enable users, each with the digest after it, and then the image of format 4.
+#[test]
+fn entries_and_images_with_users_are_written_as_they_always_were() {
+    let (mut store, mut lines) = (Store::new(Level::Users), String::new());
+    for entry in crate::users::protection() {
+        let bytes = entry.clone().encode().expect("not nested");
+        let read = command::Entry::decode(bytes.clone(), Level::Users, TERM).expect("an entry");
+        assert_eq!(read.as_ref(), Ok(&entry));
+        store.apply_entry(&entry, Answer::Unwanted).expect("valid");
+        lines += &format!("{} {:016x}\n", hex(&bytes), store.digest());
+    }
+    let bytes = image(&store, 7);
+    lines += &format!("{}\n", hex(&bytes));
+    assert_eq!(lines, include_str!("../golden/level-3.txt"));
+    let (read, _) = Store::read_image(&mut &bytes[..]).expect("whole");
+    assert_eq!((read.level(), read.users()), (Level::Users, store.users()));
+}
+
+#[test]
+fn a_rise_to_the_fourth_format_keeps_the_ranges_of_the_compacted_revision() {
+    let third = unhex(include_str!("../golden/image-3.txt").trim());
+    let (mut store, note) = Store::read_image(&mut &third[..]).expect("whole");
+    store.raise(Level::Users);
+    let (store, _) = Store::read_image(&mut &image(&store, note)[..]).expect("whole");
+    let (magic_and_format, footer) = (8, 13);
+    assert!(
+        image(&store, note)[magic_and_format..]
+            .starts_with(&third[magic_and_format..third.len() - footer])
+    );
+}

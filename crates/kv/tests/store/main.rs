@@ -12,6 +12,7 @@ mod replies;
 mod rules;
 mod shared;
 mod txn;
+mod users;
 mod watches;
 
 /// How many seeds a costly test tries: `long` with `OARLOCK_LONG` (`cargo xtask prove long`), or else a third.

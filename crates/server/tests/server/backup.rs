@@ -17,6 +17,8 @@ use serde_json::Value;
 
 use crate::sysexits::{EX_DATAERR, EX_IOERR, EX_USAGE};
 
+mod users;
+
 const BOUND: Duration = Duration::from_secs(20);
 
 /// Runs `oarlock snapshot` with these arguments.

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "a random history that fails says which it was")]
 
 mod costs;
+mod denied;
 mod histories;
 mod large;
 mod rules;

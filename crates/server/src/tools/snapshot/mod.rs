@@ -73,7 +73,9 @@ impl Source for BackupFile {
 fn refused(error: &BackupError, path: &Path) -> Failure {
     let (kind, help) = match error {
         BackupError::Io(_) => (Kind::Io, "look at the disk, or copy the file again"),
-        BackupError::UsersEnabled => (Kind::Usage, "nothing was written"),
+        BackupError::Contradiction { bucket, .. } if bucket.starts_with("auth") => {
+            (Kind::Damaged, "take another backup, or restore only the data with --without-users")
+        }
         BackupError::NoChecksum => (
             Kind::Damaged,
             "if it is member/snap/db of a stopped etcd, add --skip-hash-check; otherwise copy the backup again",

@@ -9,8 +9,11 @@ use std::{
 
 use oarlock_etcd_api::{snapshot_content, used_bytes};
 use oarlock_etcd_config::{Config, RestoreFlags, member_dir};
-use oarlock_kv::backup::{self, Checksum, Restored};
-use oarlock_membership::Cluster;
+use oarlock_kv::{
+    Level,
+    backup::{self, Checksum, Restored, UsersPolicy},
+};
+use oarlock_membership::{Cluster, Levels};
 use oarlock_raftnode::{LogStore, WalOptions, bootstrap::found_from_backup};
 
 use super::{BackupFile, refused};
@@ -28,6 +31,9 @@ const UNFINISHED: &str = "restore.unfinished";
 const NOTE: &str = "The restore of a backup into this directory has not finished. Delete the directory and restore \
     again.\n";
 
+/// The levels of a cluster whose backup has users or roles. Like [`LEVELS`], they are part of the cluster's id.
+const WITH_USERS: Levels = Levels::new(1, 3);
+
 /// Founds one member of a new cluster from a backup.
 ///
 /// # Errors
@@ -43,10 +49,11 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let target = Target::check(&config.data_dir)?;
 
     let store = read(flags)?;
-    let (revision, keys) = (store.revision(), store.size().keys);
+    let levels = levels(flags, &store)?;
+    let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
     warn_of_quota(flags, &config, used_bytes(&store));
     target.begin()?;
-    let founded = found(&config, id, &cluster.founded_at(LEVELS), store);
+    let founded = found(&config, id, &cluster.founded_at(levels), store);
     let cluster_id = match founded {
         Ok(cluster_id) => cluster_id,
         Err(failure) => {
@@ -56,10 +63,38 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     };
     target.finish()?;
     print(&format!(
-        "restored {keys} keys at revision {revision} to {}, as member {id:x} ({}) of the new cluster {cluster_id:x}\n",
+        "restored {keys} keys at revision {revision} to {}, as member {id:x} ({}) of the new cluster {cluster_id:x}\n\
+         {users}",
         config.data_dir.display(),
         config.name
     ))
+}
+
+/// The levels at which the cluster begins with `store`.
+fn levels(flags: &RestoreFlags, store: &oarlock_kv::Store) -> Result<Levels, Failure> {
+    let levels = if store.level() >= Level::Users { WITH_USERS } else { LEVELS };
+    let Some(limit) = flags.max_levels.filter(|limit| !limit.covers(levels)) else {
+        return Ok(levels);
+    };
+    let error =
+        format!("this backup needs level {levels}, which --max-levels={limit} does not allow");
+    let help = match limit.covers(LEVELS) {
+        true => {
+            "restore and start without --max-levels, or leave out its users and roles with --without-users"
+        }
+        false => "restore and start without --max-levels",
+    };
+    Err(Failure::new(Kind::Usage, error).help(help))
+}
+
+/// A line about the users and roles, if there are any.
+fn describe_users(store: &oarlock_kv::Store) -> String {
+    let all = store.users();
+    let state = if all.is_enabled() { "enabled" } else { "disabled" };
+    match (all.users().count(), all.roles().count()) {
+        (0, 0) => String::new(),
+        (users, roles) => format!("restored {users} users and {roles} roles; users are {state}\n"),
+    }
 }
 
 /// The configuration of a server that gets the same flags, so that they are judged as at its start.
@@ -113,9 +148,21 @@ fn warn_of_quota(flags: &RestoreFlags, config: &Config, used: u64) {
 fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
     let file = BackupFile::open(&flags.file)?;
     let checksum = if flags.skip_hash_check { Checksum::Ignored } else { Checksum::Required };
-    let Restored { mut store, left_out, detached, .. } =
-        backup::read(&file, checksum).map_err(|error| refused(&error, &flags.file))?;
-    for (bucket, entries) in left_out {
+    let users = if flags.without_users { UsersPolicy::LeaveOut } else { UsersPolicy::Keep };
+    let Restored { mut store, left_out, detached, void_permissions, .. } =
+        backup::read_with(&file, checksum, users).map_err(|error| refused(&error, &flags.file))?;
+    let (of_users, others): (Vec<_>, Vec<_>) = left_out
+        .into_iter()
+        .partition(|(bucket, _)| matches!(&**bucket, "authUsers" | "authRoles"));
+    if !of_users.is_empty() {
+        log::warn!(
+            "the users and roles of the backup are left out: everybody can read and write all keys"
+        );
+    }
+    if void_permissions > 0 {
+        log::warn!("{void_permissions} permissions of the backup allow nothing, and are left out");
+    }
+    for (bucket, entries) in others {
         log::warn!(
             "oarlock has no place for the bucket {bucket} of the backup: {entries} entries are left out"
         );

@@ -9,10 +9,15 @@ use std::{
 };
 
 use oarlock_etcd_config::SaveFlags;
-use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
+use oarlock_etcd_proto::etcdserverpb::{
+    AuthenticateRequest, SnapshotRequest, auth_client::AuthClient,
+    maintenance_client::MaintenanceClient,
+};
+use oarlock_kv::auth::AuthError;
 use sha2::{Digest, Sha256};
 use tonic::{
-    Status,
+    Code, Request, Status,
+    metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
 };
 
@@ -26,6 +31,8 @@ use crate::{
 const CONNECT: Duration = Duration::from_secs(5);
 /// Bytes of the checksum at the end, a SHA-256 of all before it.
 const CHECKSUM: usize = 32;
+/// The advice if a call fails before any byte of the backup.
+const AT_FIRST: &str = "make sure that --endpoints is a client URL of the member and not a peer URL; then save it again";
 
 /// Saves a backup of a member's state.
 ///
@@ -88,25 +95,57 @@ async fn connect(url: &str, flags: &SaveFlags) -> Result<Channel, Failure> {
     .map_err(unreachable)
 }
 
+/// The token for the user of the flags. `None` if they name none, or the member's users are not enabled.
+async fn log_in(
+    url: &str,
+    flags: &SaveFlags,
+    channel: Channel,
+) -> Result<Option<AsciiMetadataValue>, Failure> {
+    let Some((name, password)) = flags.credentials() else { return Ok(None) };
+    let Some(password) = password else {
+        let help = "set ETCDCTL_PASSWORD, or give --password or --user NAME:PASSWORD";
+        return Err(Failure::new(Kind::Usage, "the password of --user is missing").help(help));
+    };
+    let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+    let token = match AuthClient::new(channel).authenticate(request).await {
+        Ok(answer) => answer.into_inner().token,
+        Err(status) if status.message() == AuthError::NotEnabled.to_string() => return Ok(None),
+        Err(status) => return Err(refused(url, &status, AT_FIRST)),
+    };
+    let mut token = AsciiMetadataValue::try_from(token).map_err(|_| {
+        Failure::new(Kind::Io, format_args!("{url} has sent a token that is no text"))
+    })?;
+    token.set_sensitive(true);
+    Ok(Some(token))
+}
+
+/// The failure of a call. `help` is the advice unless the credentials are at fault.
+fn refused(url: &str, status: &Status, help: &'static str) -> Failure {
+    let (kind, help) = match status.code() {
+        // The request for a backup has no arguments, so etcd's `InvalidArgument` is about credentials too.
+        Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {
+            (Kind::Usage, "give a user with the role root as --user, and its password")
+        }
+        _ => (Kind::Io, help),
+    };
+    let failure = Failure::new(kind, format!("{:?}: {}", status.code(), status.message()));
+    failure.context(format_args!("{url} has sent no complete backup")).help(help)
+}
+
 /// Writes what the member sends to `part`, and returns the version that it names.
 async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Failure> {
-    let refused = |status: Status| {
-        let error = format!("{:?}: {}", status.code(), status.message());
-        let failure = Failure::new(Kind::Io, error);
-        failure.context(format_args!("{url} has sent no complete backup"))
-    };
     let channel = connect(url, flags).await?;
+    let mut request = Request::new(SnapshotRequest {});
+    if let Some(token) = log_in(url, flags, channel.clone()).await? {
+        request.metadata_mut().insert("token", token);
+    }
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
-    let parts = client.snapshot(SnapshotRequest {}).await;
-    let parts = parts.map_err(|status| {
-        refused(status).help("make sure that --endpoints is a client URL of the member and not a peer URL; then save \
-            it again")
-    });
-    let mut parts = parts?.into_inner();
+    let parts = client.snapshot(request).await;
+    let mut parts = parts.map_err(|status| refused(url, &status, AT_FIRST))?.into_inner();
     let (mut version, mut progress) = (String::new(), Progress::new());
     let (mut hash, mut tail, mut len) = (Sha256::new(), Vec::new(), 0);
     while let Some(next) =
-        parts.message().await.map_err(|status| refused(status).help("save it again"))?
+        parts.message().await.map_err(|status| refused(url, &status, "save it again"))?
     {
         part.write(&next.blob)?;
         len += next.blob.len() as u64;

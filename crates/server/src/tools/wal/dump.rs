@@ -143,8 +143,8 @@ impl<W: Write> Printer<W> {
         let payload = match self.payload {
             Payload::Describe if self.ours => Some(describe::entry(entry)),
             Payload::Describe | Payload::Len => None,
-            Payload::Text => Some(data.escape_ascii().to_string()),
-            Payload::Hex => Some(format!("{data:x}")),
+            Payload::Text => Some(describe::redacted(entry).escape_ascii().to_string()),
+            Payload::Hex => Some(format!("{:x}", describe::redacted(entry))),
         };
         if !self.json {
             let payload = payload.unwrap_or_else(|| format!("kind {kind}, {} bytes", data.len()));
