@@ -8,6 +8,7 @@ mod fake;
 mod history;
 mod leases;
 mod locks;
+mod logins;
 mod protocol;
 mod snapshot;
 mod users;

@@ -1,6 +1,8 @@
 //! Credentials: the hashing of passwords, the tokens, and the record of refusals. Rights are in `oarlock-auth`.
 
 mod jwt;
+#[cfg(test)]
+pub(crate) use jwt::tests::load as load_jwt;
 pub use jwt::{Jwt, JwtError};
 
 mod passwords;

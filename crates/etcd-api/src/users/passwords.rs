@@ -84,6 +84,18 @@ impl Passwords {
     }
 }
 
+#[cfg(test)]
+impl Passwords {
+    /// Keeps later logins waiting until the result is dropped.
+    pub(crate) fn occupy(&self) -> Vec<impl Sized + use<>> {
+        let block = |_| {
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            (release, self.pool.run(Queue::Logins, move || released.recv()))
+        };
+        (0..MAX_THREADS).map(block).collect()
+    }
+}
+
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Passwords").field("cost", &self.cost).finish_non_exhaustive()
@@ -145,9 +157,9 @@ mod tests {
             let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
             Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
         };
-        // The first job keeps the thread until the other two are queued.
-        let (queued, are_queued) = std::sync::mpsc::channel::<()>();
-        let before = passwords.pool.run(Queue::Logins, move || (are_queued.recv(), clock()).1);
+        // One thread has to run all three jobs, so it is kept until they are queued.
+        let queued = passwords.occupy();
+        let before = passwords.pool.run(Queue::Logins, clock);
         let (is_right, after) = tokio::join!(biased; passwords.verify(secret("wrong"), hash), async {
             let after = passwords.pool.run(Queue::Logins, clock);
             drop(queued);

@@ -205,7 +205,7 @@ fn hash(token: &[u8]) -> TokenHash {
     TokenHash(hash)
 }
 
-fn unix_time() -> Duration {
+pub(super) fn unix_time() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 

@@ -148,4 +148,4 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, JwtError> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
