@@ -46,7 +46,7 @@ use crate::{
     error::Error,
     limits::RequestLimits,
     node::Backend,
-    users::{Passwords, Refusals, Tokens, UserAccess, UsersConfig},
+    users::{Passwords, Refusals, Tokens, UserAccess},
 };
 
 /// How long a member tries to catch up before it refuses a caller.
@@ -69,7 +69,6 @@ pub(crate) struct Api<B> {
     passwords: Passwords,
     tokens: Tokens,
     refusals: Refusals,
-    users: Arc<UsersConfig>,
 }
 
 impl<B: Backend> Api<B> {
@@ -81,9 +80,20 @@ impl<B: Backend> Api<B> {
         access: UserAccess,
     ) -> Self {
         let admission = Arc::new(Admission::new(limits, backend.kv().clone(), access.clone()));
-        let UserAccess { passwords, tokens, refusals, config: users } = access;
+        let UserAccess { passwords, tokens, refusals, .. } = access;
         let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
-        Self { backend, limits, admission, raising, lease_ids, stream_shutdown, backups, passwords, tokens, refusals, users }
+        Self {
+            backend,
+            limits,
+            admission,
+            raising,
+            lease_ids,
+            stream_shutdown,
+            backups,
+            passwords,
+            tokens,
+            refusals,
+        }
     }
 
     pub(crate) fn member_state(&self) -> MemberState {
