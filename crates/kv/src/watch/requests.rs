@@ -63,7 +63,7 @@ impl Stream {
         match &request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, &store),
             Some(RequestUnion::CancelRequest(request)) => {
-                self.cancel(request.watch_id, store.revision(), String::new())
+                self.cancel(request.watch_id, store.revision(), String::new());
             }
             Some(RequestUnion::ProgressRequest(_)) => self.is_progress_requested = true,
             None => {}
@@ -78,7 +78,8 @@ impl Stream {
     }
 
     /// Ends each watch for which `deny` gives a reason, and returns their ids. `deny` gets the watch's key and range
-    /// end; an empty key comes as `\0`. Call this when [`users_generation`](crate::Shared::users_generation) has changed.
+    /// end; an empty key comes as `\0`. Call this when [`users_generation`](crate::Shared::users_generation) has
+    /// changed.
     ///
     /// The client gets a response with `canceled` and the reason. No further event of the watch is sent, not even the
     /// rest of a response that was split.

@@ -32,7 +32,8 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// Bytes of the checksum at the end, a SHA-256 of all before it.
 const CHECKSUM: usize = 32;
 /// The advice if a call fails before any byte of the backup.
-const AT_FIRST: &str = "make sure that --endpoints is a client URL of the member and not a peer URL; then save it again";
+const AT_FIRST: &str = "make sure that --endpoints is a client URL of the member and not a peer URL; then save it \
+    again";
 
 /// Saves a backup of a member's state.
 ///
