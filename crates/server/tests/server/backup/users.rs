@@ -12,7 +12,8 @@ use oarlock_kv::{
     backup::{self, Checksum, Origin, UsersPolicy},
     command::{Action, Entry},
 };
-use oarlock_raftnode::{Payload, ProposalId};
+use oarlock_membership::ProposalId;
+use oarlock_raftnode::Payload;
 use oarlock_tests::{
     Flags, Member, Outcome, Process, Scratch, etcdctl, eventually, require, scenario, server_binary,
 };
