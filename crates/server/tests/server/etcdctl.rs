@@ -14,6 +14,7 @@ use oarlock_tests::{
 
 mod beside_etcd;
 mod leases;
+mod users;
 
 const BOUND: Duration = Duration::from_secs(20);
 

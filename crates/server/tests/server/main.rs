@@ -18,4 +18,5 @@ mod sysexits;
 mod tls;
 #[cfg(target_os = "linux")]
 mod unit_file;
+mod users;
 mod wal_tools;

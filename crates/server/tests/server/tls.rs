@@ -20,6 +20,7 @@ mod etcdctl;
 mod hosts;
 mod ports;
 mod restore;
+mod users;
 mod warnings;
 
 const BOUND: Duration = Duration::from_secs(20);
