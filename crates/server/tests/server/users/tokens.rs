@@ -137,7 +137,7 @@ fn the_beginning_of_a_password_does_not_stand_for_it() {
     });
 }
 
-/// In etcd such a change stores no hash, and no password fits any more.
+/// As in etcd, such a change stores no hash, and no password fits any more.
 #[test]
 fn a_change_to_an_empty_password_ends_the_old_one() {
     scenario("empty passwords", |scratch| {
