@@ -10,6 +10,7 @@ mod leases;
 mod locks;
 mod protocol;
 mod snapshot;
+mod users;
 
 use std::{
     sync::{
@@ -84,7 +85,7 @@ impl Served {
         let stream_shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping.clone());
         let data_dir = tempfile::tempdir().expect("a directory");
         let backups = Backups::new(data_dir.path().to_owned());
-        let api = Api::new(fake.clone(), limits, stream_shutdown, backups);
+        let api = Api::new(fake.clone(), limits, stream_shutdown, backups, fake.user_access());
         let grpc = api.clone().routes();
         let http = json(grpc.clone()).merge(health::routes(fake.clone(), limits.quota_bytes));
         let app = http::beside_grpc(grpc, http, access);
@@ -438,10 +439,6 @@ async fn what_is_not_served_says_so_in_a_sentence() {
     let served = Served::start(LIMITS).await;
     let unimplemented = |path, sentence| (path, Code::Unimplemented, sentence);
     for (path, code, sentence) in [
-        unimplemented(
-            "/etcdserverpb.Auth/AuthEnable",
-            "oarlock: users and roles are not served yet",
-        ),
         (
             "/etcdserverpb.Auth/Authenticate",
             Code::FailedPrecondition,

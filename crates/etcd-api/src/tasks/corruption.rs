@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use oarlock_kv::{
-    Level, command,
+    Level,
     pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
 };
 use oarlock_raftnode::Difference;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::node::Backend;
+use crate::{node::Backend, replica::own_command};
 
 /// How often the result of the last comparison is looked at.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ pub(crate) async fn raise_alarms(
         }
         for alarm in missing {
             let op = Op::Alarm(AlarmChange { alarm: Some(alarm), raised: true });
-            let Ok(entry) = command::encode(op) else { continue };
+            let Ok(entry) = own_command(op) else { continue };
             if let Err(error) = backend.propose(entry).await {
                 log::warn!(
                     target: "oarlock_server::corruption",
