@@ -3,6 +3,7 @@
 use crate::{Outcome, pb};
 use bytes::{Buf, BufMut};
 use http_path::PathAndQuery;
+use parking_lot::Mutex;
 use prost::Message;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -13,12 +14,19 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-/// A client of one server. It never retries a call, so a test knows exactly which writes were acknowledged.
+mod users;
+pub use users::{Credentials, KeyRange, UserChange, is_denial};
+
+/// A client of one server. It never retries a call that may have had an effect, so a test knows exactly which writes
+/// were acknowledged.
 #[derive(Debug)]
 pub struct Client {
     runtime: Runtime,
     channel: Channel,
     deadline: Duration,
+    credentials: Option<Credentials>,
+    /// The token of the last login.
+    token: Mutex<Option<String>>,
 }
 
 /// A key as the server holds it.
@@ -167,7 +175,7 @@ impl Client {
             let _inside = runtime.enter();
             endpoint.connect_lazy()
         };
-        Ok(Self { runtime, channel, deadline })
+        Ok(Self { runtime, channel, deadline, credentials: None, token: Mutex::default() })
     }
 
     /// Calls `path`, such as `/etcdserverpb.KV/Txn`, with a request as its bytes, whatever they are.
@@ -175,15 +183,15 @@ impl Client {
     /// # Errors
     /// The server's error.
     pub fn send(&self, path: &'static str, request: Vec<u8>) -> Result<Vec<u8>, Status> {
-        self.call_by(path, request, RawCodec)
+        self.with_token(|token| self.call_by(path, request.clone(), RawCodec, token))
     }
 
     pub(crate) fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>
     where
-        Q: Message + 'static,
+        Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.call_by(path, request, ProstCodec::<Q, A>::default())
+        self.with_token(|token| self.call_by(path, request.clone(), ProstCodec::default(), token))
     }
 
     fn call_by<Q, A>(
@@ -191,16 +199,22 @@ impl Client {
         path: &'static str,
         request: Q,
         codec: impl Codec<Encode = Q, Decode = A> + 'static,
+        token: Option<&str>,
     ) -> Result<A, Status>
     where
         Q: Send + Sync + 'static,
         A: Send + Sync + 'static,
     {
         let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
+        let mut request = Request::new(request);
+        if let Some(token) = token {
+            let token = token.parse().map_err(|_| Status::internal("the token is no header"))?;
+            request.metadata_mut().insert("token", token);
+        }
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static(path);
-            grpc.unary(Request::new(request), path, codec).await
+            grpc.unary(request, path, codec).await
         };
         let bounded =
             self.runtime.block_on(async { tokio::time::timeout(self.deadline, call).await });

@@ -2,7 +2,9 @@
 
 use crate::client::MemberStatus;
 use crate::scratch::Scratch;
-use crate::{Client, Failure, Flags, Outcome, Process, eventually, http_get, server_binary};
+use crate::{
+    Client, Credentials, Failure, Flags, Outcome, Process, eventually, http_get, server_binary,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,6 +23,8 @@ pub struct Member {
     pub(crate) binary: PathBuf,
     log: PathBuf,
     process: Option<Process>,
+    /// The user of new clients.
+    credentials: Option<Credentials>,
 }
 
 impl Member {
@@ -35,7 +39,13 @@ impl Member {
     /// As [`new`](Self::new), with another server, such as a real etcd, and the log in `dir`.
     #[must_use]
     pub fn with_binary(dir: &Path, flags: Flags, binary: PathBuf) -> Self {
-        Self { log: dir.join(format!("{}.log", flags.name)), flags, binary, process: None }
+        Self {
+            log: dir.join(format!("{}.log", flags.name)),
+            flags,
+            binary,
+            process: None,
+            credentials: None,
+        }
     }
 
     /// Starts the process and returns at once; an earlier one is killed.
@@ -105,7 +115,8 @@ impl Member {
     /// # Errors
     /// If the client's runtime cannot be created.
     pub fn impatient_client(&self, deadline: Duration) -> Outcome<Client> {
-        Client::new(&self.flags.client_url(), deadline)
+        let client = Client::new(&self.flags.client_url(), deadline)?;
+        Ok(client.with_credentials(self.credentials.clone()))
     }
 
     /// Everything it printed since it was first started.
@@ -200,6 +211,13 @@ impl Cluster {
     /// If the client's runtime cannot be created.
     pub fn client(&self, position: usize) -> Outcome<Client> {
         self.members[position].client()
+    }
+
+    /// Lets new clients log in as `user` when a member asks for that.
+    pub fn call_as(&mut self, user: &str) {
+        for member in &mut self.members {
+            member.credentials = Some(Credentials::of(user));
+        }
     }
 
     /// All client URLs, as `etcdctl --endpoints` takes them.

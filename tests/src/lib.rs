@@ -23,7 +23,10 @@ mod churn;
 pub use churn::Churn;
 
 mod client;
-pub use client::{Client, KeyValue, ListedMember, MemberStatus, Page};
+pub use client::{
+    Client, Credentials, KeyRange, KeyValue, ListedMember, MemberStatus, Page, UserChange,
+    is_denial,
+};
 
 mod cluster;
 pub use cluster::{Cluster, Member};
@@ -76,6 +79,9 @@ pub use sharers::Sharers;
 
 mod upgrade;
 pub use upgrade::{UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_with_expired_ca};
+
+mod users;
+pub use users::Administrator;
 
 mod wait;
 pub use wait::eventually;

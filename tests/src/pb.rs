@@ -384,3 +384,41 @@ pub(crate) struct AlarmResponse {
     #[prost(message, repeated, tag = "2")]
     pub(crate) alarms: Vec<AlarmMember>,
 }
+
+/// Most requests of the `Auth` service look the same on the wire: up to three names, passwords or keys.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct AuthRequest {
+    #[prost(string, tag = "1")]
+    pub(crate) first: String,
+    #[prost(string, tag = "2")]
+    pub(crate) second: String,
+    #[prost(string, tag = "3")]
+    pub(crate) third: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct GrantPermissionRequest {
+    #[prost(string, tag = "1")]
+    pub(crate) role: String,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) permission: Option<Permission>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Permission {
+    #[prost(int32, tag = "1")]
+    pub(crate) access: i32,
+    #[prost(string, tag = "2")]
+    pub(crate) key: String,
+    #[prost(string, tag = "3")]
+    pub(crate) range_end: String,
+}
+
+/// The answer to `Authenticate`; that to a change has no token.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct AuthResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) header: Option<ResponseHeader>,
+    #[prost(string, tag = "2")]
+    pub(crate) token: String,
+}

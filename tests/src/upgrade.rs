@@ -5,10 +5,11 @@
 //! 2. It leads the other two, which are old. One of these is away for so long that it needs a snapshot, which the new
 //!    leader sends it.
 //! 3. The other two get the new version, one after the other. Only then do the levels rise, if it reads higher
-//!    ones.
+//!    ones. Until then, changes of users are refused with the name of the last old member.
 //! 4. If they have risen, the old version refuses to start on the data of a member. If not, it still runs on it. The
 //!    new one goes on.
-//! 5. The members move to TLS, and get new certificates.
+//! 5. Users are enabled, and the writers log in.
+//! 6. The members move to TLS, and get new certificates.
 //!
 //! Writers write all the time, through every member. Whatever was acknowledged must be there in the end, on every
 //! member, and no member may end by itself.
@@ -24,6 +25,7 @@ mod expired_ca;
 pub use expired_ca::upgrade_with_expired_ca;
 
 mod secure;
+mod users;
 
 /// A server, as a member is started with it.
 #[derive(Clone, Debug)]
@@ -98,10 +100,13 @@ pub fn upgrade(
     let mut cluster = Cluster::prepare(dir, 3, &flags, &options.from.binary)?;
     cluster.start_all()?;
     let mut rng = fastrand::Rng::with_seed(options.seed);
+    cluster.call_as(users::WRITER);
     let writers = Writers::start(&cluster, options.writers, 1, CALL_TIMEOUT, &mut rng);
     let mut this = Upgrade { options, cluster, writers };
     this.expect_progress()?;
     this.steps(say)?;
+    this.enable_users()?;
+    say("users are enabled, and the writers have logged in");
     this.secure(dir, say)?;
 
     let Upgrade { cluster, writers, .. } = this;
@@ -136,6 +141,9 @@ impl Upgrade<'_> {
         let before = self.levels(0, "now")?;
         if before != old {
             return Err(Failure::new(format!("levels {before} beside a member that reads {old}")));
+        }
+        if old.machine < users::USERS_LEVEL {
+            say(&format!("users are refused while m3 is old: {}", self.refuses_users(2)?));
         }
         self.restart(2, &to)?;
         say("m2 and m3 run the new version");

@@ -37,10 +37,10 @@ impl Writers {
         let (stop, acked): (Arc<AtomicBool>, Arc<AtomicU64>) = Default::default();
         let threads = (0..count).map(|number| {
             let member = &cluster.members[number % cluster.members.len()];
-            let url = member.flags.client_url();
+            let client = member.impatient_client(timeout);
             let tag = format!("{:08x}-{round}", rng.u32(..));
             let (stop, acked) = (Arc::clone(&stop), Arc::clone(&acked));
-            thread::spawn(move || match Client::new(&url, timeout) {
+            thread::spawn(move || match client {
                 Ok(client) => write(&client, &tag, round, number, &stop, &acked),
                 Err(_) => Seen::default(),
             })

@@ -20,4 +20,5 @@ mod stops;
 mod sync_before_answer;
 mod three;
 mod upgrade;
+mod users;
 mod util;

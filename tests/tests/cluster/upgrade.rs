@@ -11,7 +11,7 @@ fn an_upgrade_member_by_member_loses_nothing() {
     scenario("upgrade", |scratch| {
         let (binary, seed) = (server_binary()?, fastrand::u64(..));
         let from = Version { binary: binary.clone(), flags: vec!["--max-levels=0.0".into()] };
-        let to = Version { binary, flags: Vec::new() };
+        let to = Version { binary, flags: vec!["--bcrypt-cost=4".into()] };
         let options = UpgradeOptions { from, to, writers: 6, seed };
         let report = upgrade(scratch.path(), &options, &mut |line| eprintln!("{line}"))?;
         assert!(report.lost.is_empty(), "seed {seed}\n{}", report.lost.join("\n"));
