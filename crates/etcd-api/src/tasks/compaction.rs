@@ -6,7 +6,7 @@ use std::{
 };
 
 use oarlock_kv::{
-    Level, Refusal, Shared, command,
+    Level, Refusal, Shared,
     pb::{Compaction, command::Op},
 };
 use tokio::time::{MissedTickBehavior, interval};
@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::{
     error::Error,
     node::Backend,
-    replica::{Purger, quota},
+    replica::{Purger, own_command, quota},
 };
 
 /// How often the size of the history is looked at.
@@ -118,7 +118,7 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
         let Some(seen) = measure_history(backend.kv(), backend.purger()).await else { continue };
         let due = compactor.due(now, seen);
         let Some(revision) = due.filter(|_| backend.vitals().is_leader()) else { continue };
-        let Ok(entry) = command::encode(Op::Compaction(Compaction { revision })) else { continue };
+        let Ok(entry) = own_command(Op::Compaction(Compaction { revision })) else { continue };
         match backend.propose(entry).await {
             Ok(_) => {
                 log::info!(
