@@ -3,7 +3,9 @@
 //! 1. The databases come up, and switch over.
 //! 2. The leader of the members is killed. Then every member gets another version, one after the other. The databases
 //!    must not notice: the primary stays, and takes every write.
-//! 3. The primary is killed, with its Patroni. The other database takes over, and the former primary follows it.
+//! 3. Users are enabled, and Patroni is restarted with a user and a password. The leader of the members is killed
+//!    again, which the databases must not notice.
+//! 4. The primary is killed, with its Patroni. The other database takes over, and the former primary follows it.
 //!
 //! With [`Connections::Tls`], members and databases use TLS, and each has a certificate.
 //!
@@ -12,7 +14,10 @@
 mod certificates;
 mod database;
 
-use crate::{Cluster, Failure, Member, Outcome, Scratch, Version, eventually};
+use crate::{
+    Administrator, Cluster, Credentials, Failure, KeyRange, Member, Outcome, Scratch, Version,
+    eventually,
+};
 use certificates::ClientFiles;
 use database::{Database, Home};
 use std::fs;
@@ -68,6 +73,10 @@ const LOOP_WAIT_SECONDS: u64 = 2;
 /// How long a step may take: a lock that runs out, and a database that starts, on a busy machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Patroni's user, and the keys that it may read and write: those of its `namespace` and `scope`.
+const USER: &str = "patroni";
+const KEYS: &str = "/service/boats/";
+
 struct FailoverTest<'a> {
     cluster: Cluster,
     databases: [Database; 2],
@@ -111,7 +120,7 @@ pub fn patroni(
     let database = |name| Database::new(name, &home, scratch.path(), programs, &etcd3);
     let databases = [database("pg1")?, database("pg2")?];
     let mut test = FailoverTest { cluster, databases, primary: 0, rows: 0, say };
-    test.run(to)?;
+    test.run(to, &etcd3)?;
     test.databases.iter_mut().try_for_each(Database::stop)
 }
 
@@ -128,12 +137,8 @@ fn etcd3(cluster: &Cluster, files: Option<&ClientFiles>) -> String {
 }
 
 impl FailoverTest<'_> {
-    fn run(&mut self, to: &Version) -> Outcome {
-        self.databases.iter_mut().try_for_each(Database::start)?;
-        self.primary = eventually("a primary", STEP_TIMEOUT, || {
-            self.databases.iter().position(|database| database.has_role("primary"))
-        })?;
-        self.wait_for_roles()?;
+    fn run(&mut self, to: &Version, etcd3: &str) -> Outcome {
+        self.start_databases()?;
         self.databases[self.primary].sql("create table rows (number int primary key)")?;
         self.write()?;
         (self.say)("two databases are up, and replicate");
@@ -145,12 +150,7 @@ impl FailoverTest<'_> {
         self.write()?;
         (self.say)("they have switched over");
 
-        let leader = self.cluster.leader(STEP_TIMEOUT)?;
-        self.expect_same_primary(|cluster| {
-            cluster.members[leader].kill();
-            Ok(())
-        })?;
-        self.cluster.members[leader].start()?;
+        self.kill_leader()?;
         (self.say)("the leader of the members was killed, and the primary stayed");
 
         let before = levels(&self.cluster)?;
@@ -161,6 +161,11 @@ impl FailoverTest<'_> {
         (self.say)(&format!(
             "the members were upgraded from level {before} to {after}, and the primary stayed"
         ));
+
+        self.enable_users(etcd3)?;
+        (self.say)("users are enabled, and the databases are up with a user and a password");
+        self.kill_leader()?;
+        (self.say)("the leader of the members was killed again, and the primary stayed");
 
         self.databases[self.primary].kill();
         self.primary = 1 - self.primary;
@@ -184,6 +189,38 @@ impl FailoverTest<'_> {
         })?;
         (self.say)(&format!("both have all {} acknowledged rows", self.rows));
         Ok(())
+    }
+
+    fn start_databases(&mut self) -> Outcome {
+        self.databases.iter_mut().try_for_each(Database::start)?;
+        self.primary = eventually("a primary", STEP_TIMEOUT, || {
+            self.databases.iter().position(|database| database.has_role("primary"))
+        })?;
+        self.wait_for_roles()
+    }
+
+    /// Enables users while the databases are stopped, and adds Patroni's user to its section `etcd3`.
+    fn enable_users(&mut self, etcd3: &str) -> Outcome {
+        let Credentials { name, password } = Credentials::of(USER);
+        // Without `use_proxies`, Patroni 3.0 lists the members before it logs in, which etcd 3.5.30 refuses too.
+        let etcd3 = format!("{etcd3}, username: {name}, password: {password}, use_proxies: true");
+        for at in [1 - self.primary, self.primary] {
+            self.databases[at].stop()?;
+            self.databases[at].configure(&etcd3)?;
+        }
+        Administrator::enable(&mut self.cluster, &[(USER, &[KeyRange::prefix(KEYS)])])?;
+        self.start_databases()?;
+        self.write()
+    }
+
+    /// Kills the leader of the members, which the databases must not notice, and starts it again.
+    fn kill_leader(&mut self) -> Outcome {
+        let leader = self.cluster.leader(STEP_TIMEOUT)?;
+        self.expect_same_primary(|cluster| {
+            cluster.members[leader].kill();
+            Ok(())
+        })?;
+        self.cluster.members[leader].start()
     }
 
     /// Waits until the primary has the lock, and the other database replicates synchronously.

@@ -102,8 +102,13 @@ impl Database {
             api_port: free_port()?,
             patroni: None,
         };
-        fs::write(&this.config, this.configuration(etcd3))?;
+        this.configure(etcd3)?;
         Ok(this)
+    }
+
+    /// Writes the configuration for the next start.
+    pub(super) fn configure(&self, etcd3: &str) -> Outcome {
+        Ok(fs::write(&self.config, self.configuration(etcd3))?)
     }
 
     fn configuration(&self, etcd3: &str) -> String {
