@@ -49,6 +49,8 @@ pub(crate) struct Admission {
     store: Shared,
     users: UsersCache,
     access: UserAccess,
+    /// The commit index at the start.
+    replay_end: u64,
     /// The operations that large transactions may still have.
     operations: Semaphore,
     /// The type and the remote address of each request so far.
@@ -70,17 +72,21 @@ pub(crate) struct Admitted<'a, R> {
 pub(crate) struct MemberState {
     pub(crate) vitals: Vitals,
     pub(crate) is_learner: bool,
+    /// Whether the state is older than before the member's start, and so may be from before users were enabled.
+    pub(crate) is_replaying: bool,
     pub(crate) users: Arc<KnownUsers>,
     /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
     level: OnceLock<Level>,
 }
 
 impl Admission {
-    pub(crate) fn new(limits: RequestLimits, store: Shared, access: UserAccess) -> Self {
+    pub(crate) fn new(limits: RequestLimits, backend: &impl Backend, access: UserAccess) -> Self {
+        let store = backend.kv().clone();
         Self {
             limits,
             users: UsersCache::new(&store),
             access,
+            replay_end: backend.vitals().committed,
             store,
             operations: Semaphore::new(MAX_OPERATIONS),
             #[cfg(test)]
@@ -88,8 +94,8 @@ impl Admission {
         }
     }
 
-    /// Checks a request: first the member's role, then the leader, the load, the request's content, and the caller's rights.
-    /// Runs on the threads of the connections too, so it never waits.
+    /// Checks a request: first the member's role, then the leader, the load, the request's content, and the caller's
+    /// rights. Runs on the threads of the connections too, so it never waits.
     ///
     /// # Errors
     /// The error for the client. The request has no effect.
@@ -111,9 +117,18 @@ impl Admission {
         if needs.leader_if_asked && caller.requires_leader && member.vitals.leader == 0 {
             return Err(Error::NoLeader);
         }
+        if member.is_replaying {
+            return Err(Error::TimedOut); // U4
+        }
+        // A malformed request is reported first, as in etcd, unless it is costly to check.
+        let authorized = self.authorize(&member.users.users, caller, &request);
+        if self.is_large(request.operations()) {
+            authorized.clone()?;
+        }
         let operations = self.reserve_operations(request.operations())?;
         request.check(self, member)?;
-        self.authorize(&member.users.users, caller, &request)?;
+        authorized?;
+        request.check_cost(&self.store)?;
         Ok(Admitted {
             caller,
             request,
@@ -150,6 +165,7 @@ impl MemberState {
         let vitals = backend.vitals();
         let is_learner =
             backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);
-        Self { vitals, is_learner, users: admission.users(), level: OnceLock::new() }
+        let is_replaying = vitals.applied < admission.replay_end;
+        Self { vitals, is_learner, is_replaying, users: admission.users(), level: OnceLock::new() }
     }
 }

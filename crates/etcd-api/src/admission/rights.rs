@@ -8,7 +8,7 @@ use oarlock_kv::{
 };
 use parking_lot::Mutex;
 
-use super::{Admission, Caller, Rules};
+use super::{Admission, Caller, MemberState, Rules};
 use crate::error::Error;
 
 /// The users and roles at one time.
@@ -95,8 +95,8 @@ impl Admission {
         request.authorize(&Applicant { identity: self.identify(users, caller), users })
     }
 
-    /// Checks an admitted read once more, if the users have changed since `generation`. Call it after the state was read,
-    /// which may be newer than the admission (U4).
+    /// Checks an admitted read once more, if the users have changed since `generation`. Call it after the state was
+    /// read, which may be newer than the admission (U4).
     pub(crate) fn authorize_again(
         &self,
         generation: u64,
@@ -120,8 +120,8 @@ impl Admission {
         Ok(users.continued_rights(identity)?)
     }
 
-    /// A token outranks a certificate, and a bad one is never replaced by it. The first identity that is found stays, so
-    /// that a stream or a wait for a lock outlives its token.
+    /// A token outranks a certificate, and a bad one is never replaced by it. The first identity that is found stays,
+    /// so that a stream or a wait for a lock outlives its token.
     fn identify<'a>(&self, users: &Users, caller: &'a Caller) -> Result<&'a Identity, Error> {
         if let Some(known) = caller.identity.get() {
             return Ok(known);
@@ -135,6 +135,12 @@ impl Admission {
             (None, _) => Identity::Anonymous,
         };
         Ok(caller.identity.get_or_init(|| identity))
+    }
+
+    /// Whether finding out who `caller` is takes the check of a signature.
+    pub(crate) fn must_verify(&self, member: &MemberState, caller: &Caller) -> bool {
+        let token = caller.token.as_ref().filter(|_| member.users.users.is_enabled());
+        token.is_some_and(|token| self.access.tokens.must_verify(token.bytes()))
     }
 
     /// Counts and logs `error`, if it is about the caller's credentials or rights.

@@ -5,7 +5,7 @@ use oarlock_etcd_proto::{
     v3lockpb as lock,
 };
 use oarlock_kv::{
-    Level,
+    Level, Shared,
     auth::Access,
     check_delete_range, check_put, check_range, check_txn, is_read_only,
     pb::{request_op::Request, watch_request::RequestUnion},
@@ -36,6 +36,12 @@ pub(crate) trait Rules {
         Ok(())
     }
 
+    /// Checks what the request would cost with the present keys. The result tells of those, so only authorized
+    /// requests come here.
+    fn check_cost(&self, _: &Shared) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Checks the caller, while users are enabled. It has no default, so that no request is open by an oversight.
     fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error>;
 }
@@ -47,14 +53,11 @@ pub(crate) struct Needs {
     pub(super) voter: bool,
     /// A member without a leader refuses the request, if that has the header `hasleader`.
     pub(super) leader_if_asked: bool,
-    /// The request is not judged when it is applied, so its caller has to be checked against the newest users.
-    pub(crate) current_users: bool,
 }
 
 impl Needs {
-    const NOTHING: Self = Self { voter: false, leader_if_asked: false, current_users: false };
+    const NOTHING: Self = Self { voter: false, leader_if_asked: false };
     const VOTER: Self = Self { voter: true, ..Self::NOTHING };
-    const CURRENT_VOTER: Self = Self { current_users: true, ..Self::VOTER };
     const VOTER_AND_LEADER: Self = Self { leader_if_asked: true, ..Self::VOTER };
 }
 
@@ -92,7 +95,7 @@ needs!(VOTER_AND_LEADER, anybody:
 needs!(NOTHING, anybody: election::ProclaimRequest, election::ResignRequest);
 
 needs!(VOTER, user: pb::MemberListRequest);
-needs!(CURRENT_VOTER, root: pb::MemberRemoveRequest, pb::MemberPromoteRequest);
+needs!(VOTER, root: pb::MemberRemoveRequest, pb::MemberPromoteRequest);
 needs!(VOTER, root: pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::MoveLeaderRequest);
 
 // Learners serve these too, as in etcd.
@@ -224,10 +227,11 @@ impl Rules for pb::TxnRequest {
         if admission.level(member) < Level::History {
             level_0::check_txn(self, admission.limits.max_txn_ops)?;
         }
-        if !is_read_only(self) {
-            admission.store.check_cost(self)?;
-        }
         Ok(())
+    }
+
+    fn check_cost(&self, store: &Shared) -> Result<(), Error> {
+        if is_read_only(self) { Ok(()) } else { Ok(store.check_cost(self)?) }
     }
 
     fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
@@ -251,7 +255,7 @@ impl Rules for pb::LeaseGrantRequest {
 
 impl Rules for pb::MemberAddRequest {
     fn needs(&self) -> Needs {
-        Needs::CURRENT_VOTER
+        Needs::VOTER
     }
 
     fn check(&self, admission: &Admission, _: &MemberState) -> Result<(), Error> {
@@ -265,7 +269,7 @@ impl Rules for pb::MemberAddRequest {
 
 impl Rules for pb::MemberUpdateRequest {
     fn needs(&self) -> Needs {
-        Needs::CURRENT_VOTER
+        Needs::VOTER
     }
 
     fn check(&self, admission: &Admission, _: &MemberState) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! Questions about leases that only the leader can answer. `docs/protocol.md` describes the messages.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use oarlock_kv::{
@@ -10,6 +10,7 @@ use oarlock_kv::{
 use prost::Message;
 use tokio::{
     sync::mpsc::UnboundedReceiver,
+    task::coop::consume_budget,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
@@ -51,13 +52,18 @@ impl LeaseQuestion {
         Self { renew, user: user.to_owned(), users_revision, ..Self::default() }
     }
 
-    /// Whether the caller may renew each lease, by this member's state.
-    fn allowed(&self, store: &Shared) -> Vec<bool> {
+    /// The leases to renew whose keys the caller may not all write, by this member's state. Each is checked once.
+    async fn denied(&self, store: &Shared) -> BTreeSet<i64> {
         let caller = Identity::from_parts(&self.user, self.users_revision);
+        let mut denied = BTreeSet::new();
         if self.renew.is_empty() || store.users().rights(&caller).is_ok_and(|it| it.is_root()) {
-            return vec![true; self.renew.len()];
+            return denied;
         }
-        self.renew.iter().map(|id| store.check_lease(&caller, *id, Access::Write).is_ok()).collect()
+        for id in BTreeSet::from_iter(&self.renew) {
+            denied.extend(store.check_lease(&caller, *id, Access::Write).err().map(|_| *id));
+            consume_budget().await;
+        }
+        denied
     }
 }
 
@@ -138,10 +144,9 @@ pub(crate) async fn answer_member(backend: &impl Backend, question: Bytes) -> By
 /// Answers if this member leads.
 async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<LeaseAnswer, Error> {
     let leases = backend.leases();
-    let allowed = question.renew.iter().zip(question.allowed(backend.kv()));
-    leases.prolong(
-        &allowed.filter_map(|(id, is_allowed)| is_allowed.then_some(*id)).collect::<Vec<_>>(),
-    );
+    let denied = question.denied(backend.kv()).await;
+    leases
+        .prolong(&Vec::from_iter(question.renew.iter().copied().filter(|id| !denied.contains(id))));
     let mut renewed = vec![None; question.renew.len()];
     loop {
         // One round serves all leases. It begins after the question arrived, so no other leader has ended these leases
@@ -151,8 +156,9 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
             return Err(Error::LeaderChanged);
         }
         // The state is current now, unlike that of the member that admitted the renewals (U3).
-        for (renewed, is_allowed) in renewed.iter_mut().zip(question.allowed(backend.kv())) {
-            *renewed = renewed.or((!is_allowed).then_some(DENIED));
+        let denied = question.denied(backend.kv()).await;
+        for (id, renewed) in question.renew.iter().zip(&mut renewed) {
+            *renewed = renewed.or(denied.contains(id).then_some(DENIED));
         }
         let mut ending = Vec::new();
         for (id, renewed) in question.renew.iter().zip(&mut renewed).filter(|(_, it)| it.is_none())

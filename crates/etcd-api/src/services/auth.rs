@@ -29,6 +29,8 @@ impl<B: Backend> Api<B> {
         let pb::AuthenticateRequest { name, password } = admitted.request;
         let password = Secret::from(password);
         let address = admitted.caller.peer().map(|peer| peer.address());
+        let slot = self.login_slots.acquire(address.map(|address| address.ip())).await;
+        let _slot = slot.inspect_err(|error| self.refusals.note(&name, address, error))?;
         for _ in 0..LOGIN_ATTEMPTS {
             match self.log_in(&name, password.clone()).await {
                 Ok(token) => {

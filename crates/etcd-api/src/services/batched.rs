@@ -109,6 +109,10 @@ impl<B: Backend> Api<B> {
         method: Method,
         body: &Bytes,
     ) -> Result<Dispatch, Error> {
+        // The service waits for the replay, and verifies a signature away from the connections' thread.
+        if member.is_replaying || self.admission.must_verify(member, caller) {
+            return Ok(Dispatch::Service);
+        }
         match self.dispatch(member, is_full, caller, method, body) {
             // The service catches up before it refuses a caller.
             Err(error) if is_about_caller(&error) => Ok(Dispatch::Service),

@@ -27,7 +27,7 @@ impl<B: Backend> Api<B> {
         &self,
         admitted: Admitted<'_, MemberAddRequest>,
     ) -> RpcResult<MemberAddResponse> {
-        let request = admitted.request;
+        let request = admitted.request.clone();
         // The time is part of the id, so that the same URLs can be added again after a removal.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = Member::joining(request.peer_ur_ls, now);
@@ -39,6 +39,7 @@ impl<B: Backend> Api<B> {
             self.guard(|counts| cluster.ready_to_add_voter(counts))?;
             Change::AddVoter(member)
         };
+        self.confirm(&admitted).await?; // U4
         let cluster = self.backend.change_members(change).await?;
         Ok(Response::new(MemberAddResponse {
             header: self.members_header(),
@@ -61,6 +62,7 @@ impl<B: Backend> Api<B> {
         } else {
             self.guard(|counts| cluster.ready_to_remove(id, counts))?;
         }
+        self.confirm(&admitted).await?; // U4
         let cluster = self.backend.change_members(Change::Remove(id)).await?;
         Ok(Response::new(MemberRemoveResponse {
             header: self.members_header(),
@@ -72,6 +74,7 @@ impl<B: Backend> Api<B> {
         &self,
         admitted: Admitted<'_, MemberUpdateRequest>,
     ) -> RpcResult<MemberUpdateResponse> {
+        self.confirm(&admitted).await?; // U4
         let request = admitted.request;
         let cluster = self.backend.update_member(request.id, request.peer_ur_ls).await?;
         Ok(Response::new(MemberUpdateResponse {
@@ -108,6 +111,7 @@ impl<B: Backend> Api<B> {
         self.static_guard(|counts| {
             cluster.ready_to_promote(id, |member| member.id == id || counts(member))
         })?;
+        self.confirm(&admitted).await?; // U4
         let cluster = self.backend.change_members(Change::Promote(id)).await?;
         Ok(Response::new(MemberPromoteResponse {
             header: self.members_header(),

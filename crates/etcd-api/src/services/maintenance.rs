@@ -91,7 +91,7 @@ impl<B: Backend> Api<B> {
         &self,
         admitted: Admitted<'_, SnapshotRequest>,
     ) -> RpcResult<BoxStream<SnapshotResponse>> {
-        Ok(Response::new(Box::pin(self.send_snapshot(admitted.caller)?)))
+        Ok(Response::new(Box::pin(self.send_snapshot(&admitted)?)))
     }
 
     pub(super) async fn move_leader(

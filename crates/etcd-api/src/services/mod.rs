@@ -31,6 +31,7 @@ mod watch;
 use std::{sync::Arc, time::Duration};
 
 use oarlock_kv::{Store, pb::ResponseHeader};
+use tokio::time::Instant;
 use tonic::Status;
 
 pub(crate) use backups::Backups;
@@ -46,8 +47,11 @@ use crate::{
     error::Error,
     limits::RequestLimits,
     node::Backend,
-    users::{Passwords, Refusals, Tokens, UserAccess},
+    users::{LoginSlots, Passwords, Refusals, Tokens, UserAccess},
 };
+
+/// How often a request looks whether the log is replayed.
+const REPLAY_POLL: Duration = Duration::from_millis(5);
 
 /// How long a member tries to catch up before it refuses a caller.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,6 +70,7 @@ pub(crate) struct Api<B> {
     lease_ids: Arc<LeaseIds>,
     stream_shutdown: StreamShutdown,
     backups: Backups,
+    login_slots: Arc<LoginSlots>,
     passwords: Passwords,
     tokens: Tokens,
     refusals: Refusals,
@@ -79,7 +84,7 @@ impl<B: Backend> Api<B> {
         backups: Backups,
         access: UserAccess,
     ) -> Self {
-        let admission = Arc::new(Admission::new(limits, backend.kv().clone(), access.clone()));
+        let admission = Arc::new(Admission::new(limits, &backend, access.clone()));
         let UserAccess { passwords, tokens, refusals, .. } = access;
         let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
         Self {
@@ -90,6 +95,7 @@ impl<B: Backend> Api<B> {
             lease_ids,
             stream_shutdown,
             backups,
+            login_slots: Arc::default(),
             passwords,
             tokens,
             refusals,
@@ -100,19 +106,22 @@ impl<B: Backend> Api<B> {
         MemberState::of(&self.backend, &self.admission)
     }
 
-    /// [`Admission::admit`] for a single request. This member may lack a login or a grant that another one has
-    /// acknowledged, so it catches up before it refuses a caller.
+    /// [`Admission::admit`] for a single request, once the log is replayed. This member may lack a login or a grant
+    /// that another one has acknowledged, so it catches up before it refuses a caller.
     async fn admit<'a, R: Rules>(
         &'a self,
         caller: &'a Caller,
         request: R,
     ) -> Result<Admitted<'a, R>, Error> {
         let mut member = self.member_state();
-        let users = &member.users.users;
-        if request.needs().current_users && users.revision() > 1 {
-            self.backend.read_index().await?;
-            member = self.member_state();
-        } else if self.admission.authorize(users, caller, &request).is_err()
+        if member.is_replaying {
+            let deadline = Instant::now() + self.limits.request_timeout;
+            while member.is_replaying && Instant::now() < deadline {
+                tokio::time::sleep(REPLAY_POLL).await;
+                member = self.member_state();
+            }
+        }
+        if self.admission.authorize(&member.users.users, caller, &request).is_err()
             && member.vitals.leader != 0
             && !self.backend.is_state_current()
         {

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use oarlock_etcd_proto::etcdserverpb::SnapshotResponse;
+use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use oarlock_kv::backup::{Member, Origin};
 use tokio::sync::mpsc;
 use tonic::{Status, codegen::tokio_stream::wrappers::ReceiverStream};
@@ -12,7 +12,12 @@ use super::{
     Api,
     backups::{BackupFailure, BackupSlot},
 };
-use crate::{admission::Caller, error::Error, node::Backend, version::CLUSTER_VERSION};
+use crate::{
+    admission::{Admitted, Caller},
+    error::Error,
+    node::Backend,
+    version::CLUSTER_VERSION,
+};
 
 /// Bytes of a part, as in etcd.
 const PART_BYTES: usize = 32 << 10;
@@ -26,7 +31,11 @@ pub(crate) type Parts = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl<B: Backend> Api<B> {
     /// Begins to send a backup of this member's applied state. The member need not be the leader.
-    pub(super) fn send_snapshot(&self, caller: &Caller) -> Result<Parts, Status> {
+    pub(super) fn send_snapshot(
+        &self,
+        admitted: &Admitted<'_, SnapshotRequest>,
+    ) -> Result<Parts, Status> {
+        let (caller, generation) = (admitted.caller.clone(), admitted.generation);
         let slot = self.backups.slot()?;
         let (parts, sent) = mpsc::channel(1);
         let ended = self.stream_shutdown.ended(caller.requires_leader);
@@ -36,7 +45,7 @@ impl<B: Backend> Api<B> {
                 biased;
                 () = parts.closed() => return, // the client is gone
                 error = ended => Status::from(error),
-                result = api.send_parts(&slot, &parts) => match result {
+                result = api.send_parts(&slot, &parts, (&caller, generation)) => match result {
                     Ok(()) => return,
                     Err(error) => error,
                 },
@@ -54,6 +63,7 @@ impl<B: Backend> Api<B> {
         &self,
         slot: &Arc<BackupSlot>,
         parts: &mpsc::Sender<Result<SnapshotResponse, Status>>,
+        (caller, generation): (&Caller, u64),
     ) -> Result<(), Status> {
         let begun = Instant::now();
         let (api, into, wanted) = (self.clone(), Arc::clone(slot), parts.clone());
@@ -62,6 +72,7 @@ impl<B: Backend> Api<B> {
             api.backups.write(&into, api.backend.kv(), api.origin(), is_wanted)
         };
         let len = run_blocking(write).await?;
+        self.admission.authorize_again(generation, caller, &SnapshotRequest {})?;
         log::info!(
             target: "oarlock_server::api::snapshot",
             "a backup of {len} bytes was written in {:?}, and is being sent",

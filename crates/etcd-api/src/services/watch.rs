@@ -210,8 +210,8 @@ impl<B: Backend> Session<B> {
         Ok(())
     }
 
-    /// The next response of a watch that the caller still may have. The rights are checked after it was made, because it
-    /// may hold changes that were applied after a revocation (U5).
+    /// The next response of a watch that the caller still may have. The rights are checked after it was made, because
+    /// it may hold changes that were applied after a revocation (U5).
     fn next_allowed(&mut self, reserved: usize) -> Next {
         loop {
             let next = self.watches.next_within(self.begun.elapsed(), reserved);

@@ -5,6 +5,9 @@ mod jwt;
 pub(crate) use jwt::tests::load as load_jwt;
 pub use jwt::{Jwt, JwtError};
 
+mod login_slots;
+pub(crate) use login_slots::LoginSlots;
+
 mod passwords;
 pub(crate) use passwords::{Passwords, Secret};
 

@@ -122,10 +122,16 @@ impl Tokens {
         }
     }
 
+    /// Whether [`identify`](Self::identify) would check a signature.
+    pub(crate) fn must_verify(&self, token: &[u8]) -> bool {
+        let Provider::Signed(signed) = &*self.0 else { return false };
+        signed.verified.lock().get(token, unix_time()).is_none()
+    }
+
     /// The user of a token. A simple token lives longer by this use.
     ///
     /// # Errors
-    /// [`Error::InvalidToken`], or [`AuthError::OldRevision`] for a JWT from before the latest change of `users`.
+    /// [`Error::InvalidToken`], or [`AuthError::OldRevision`] for a JWT of another revision than that of `users`.
     pub(crate) fn identify(&self, token: &[u8], users: &Users) -> Result<Identity, Error> {
         match &*self.0 {
             Provider::Simple(simple) => {
@@ -135,7 +141,8 @@ impl Tokens {
             Provider::Signed(signed) => {
                 let identity = signed.verify(token, unix_time()).ok_or(Error::InvalidToken)?;
                 let (_, revision) = identity.parts();
-                if revision < users.revision() {
+                // A later revision is that of a cluster from before a restore, or this member is behind.
+                if revision != users.revision() {
                     return Err(AuthError::OldRevision.into());
                 }
                 Ok(identity)

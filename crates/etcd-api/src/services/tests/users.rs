@@ -1,5 +1,7 @@
 //! Rights that change while a request is under way. The binary's tests have the rights of each method.
 
+use std::pin::pin;
+
 use oarlock_etcd_proto::{
     etcdserverpb::{
         AuthUserAddRequest, AuthenticateRequest, LeaseKeepAliveRequest, WatchRequest,
@@ -17,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::{self, StreamExt};
 
 use super::*;
-use crate::replica::own_command;
+use crate::{admission::Caller, replica::own_command};
 
 const USER: &str = "user";
 const LEASE: i64 = 7;
@@ -157,6 +159,22 @@ async fn an_anonymous_read_or_change_of_members_is_refused_if_users_were_enabled
     let add = MemberAddRequest { peer_ur_ls: vec!["http://h2:1".into()], is_learner: true };
     let added = guarded.during_round(cluster.member_add(add), enable()).await.expect_err("U4");
     assert_eq!([read.message(), added.message()], ["etcdserver: user name is empty"; 2]);
+}
+
+/// U4.
+#[tokio::test]
+async fn a_member_serves_nothing_from_the_middle_of_its_replay() {
+    let fake = Fake::new();
+    fake.0.vitals.lock().committed = 5;
+    let (_stop, stopping) = tokio::sync::watch::channel(false);
+    let shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping);
+    let api =
+        Api::new(fake.clone(), LIMITS, shutdown, Backups::new("unused".into()), fake.user_access());
+    let caller = Caller::default();
+    let mut read = pin!(api.admit(&caller, RangeRequest { serializable: true, ..get("a") }));
+    assert!(timeout(Duration::from_millis(20), &mut read).await.is_err(), "U4");
+    fake.0.vitals.lock().applied = 5;
+    assert!(read.await.is_ok());
 }
 
 #[tokio::test]
