@@ -64,7 +64,8 @@ impl<B: Backend> Api<B> {
             return Err(AuthError::NotEnabled.into());
         }
         latest.rights(&Identity::from_parts(name, users.revision()))?;
-        self.tokens.issue(&self.backend, &Identity::from_parts(name, latest.revision())).await
+        let propose = |entry| self.backend.propose(entry);
+        self.tokens.issue(propose, &Identity::from_parts(name, latest.revision())).await
     }
 
     pub(super) async fn auth_enable(

@@ -10,8 +10,12 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
 use oarlock_kv::auth::{AuthError, Change, Identity, TokenHash, Users};
-use oarlock_kv::command::{Action, Entry};
+use oarlock_kv::{
+    Reply,
+    command::{Action, Entry},
+};
 use parking_lot::Mutex;
 use ring::{
     digest::{SHA256, digest},
@@ -23,7 +27,7 @@ use super::{
     Jwt,
     sessions::{Session, Sessions},
 };
-use crate::{error::Error, node::Backend};
+use crate::error::Error;
 
 /// The limit for simple tokens, which take about 15 MB then. Beyond it, those that were idle longest end early.
 const MAX_SIMPLE_TOKENS: usize = 100_000;
@@ -102,17 +106,17 @@ impl Tokens {
         }
     }
 
-    /// A new token for a user whose password was verified.
+    /// A new token for a user whose password was verified. `propose` replicates an entry, and waits for its outcome.
     ///
     /// # Errors
     /// [`Error::Auth`] if the credentials have ended before the login's entry.
-    pub(crate) async fn issue(
+    pub(crate) async fn issue<F: Future<Output = Result<Reply, Error>>>(
         &self,
-        backend: &impl Backend,
+        propose: impl FnOnce(Bytes) -> F,
         caller: &Identity,
     ) -> Result<String, Error> {
         match &*self.0 {
-            Provider::Simple(simple) => simple.issue(backend, caller).await,
+            Provider::Simple(simple) => simple.issue(propose, caller).await,
             Provider::Signed(signed) => {
                 // RSA takes milliseconds. The pool for passwords bounds the rate of these tasks.
                 let (jwt, caller) = (signed.jwt.clone(), caller.clone());
@@ -164,14 +168,18 @@ impl fmt::Debug for Tokens {
 }
 
 impl SimpleTokens {
-    async fn issue(&self, backend: &impl Backend, caller: &Identity) -> Result<String, Error> {
+    async fn issue<F: Future<Output = Result<Reply, Error>>>(
+        &self,
+        propose: impl FnOnce(Bytes) -> F,
+        caller: &Identity,
+    ) -> Result<String, Error> {
         let mut random = [0; 18];
         SystemRandom::new().fill(&mut random).map_err(|_| Error::Crypto("draw a token"))?;
         let token = URL_SAFE_NO_PAD.encode(random);
         let hashed = hash(token.as_bytes());
         let login = Change::Login { token: hashed, issued: unix_time().as_secs() };
         let entry = Entry { caller: caller.clone(), action: Action::Users(login) };
-        backend.propose(entry.encode()?).await?;
+        propose(entry.encode()?).await?;
         // The entry looks replayed if it has replaced an uncommitted one from before the start.
         self.admit(hashed, caller, self.ttl);
         Ok(token)
