@@ -179,7 +179,8 @@ impl<B: Backend> BatchLoop<B> {
     fn drain_queue(&mut self) {
         let state = self.api.member_state();
         for (number, reply) in self.queue.replies.drain() {
-            let Some(PendingWrite { mut call, caller, pin, .. }) = self.writes.remove(&number) else {
+            let Some(PendingWrite { mut call, caller, pin, .. }) = self.writes.remove(&number)
+            else {
                 continue;
             };
             match reply {

@@ -114,7 +114,12 @@ impl Admission {
         let operations = self.reserve_operations(request.operations())?;
         request.check(self, member)?;
         self.authorize(&member.users.users, caller, &request)?;
-        Ok(Admitted { caller, request, generation: member.users.generation, _operations: operations })
+        Ok(Admitted {
+            caller,
+            request,
+            generation: member.users.generation,
+            _operations: operations,
+        })
     }
 
     /// Counts the operations of a large transaction until the permit is dropped. Each takes about 500 bytes while it

@@ -115,7 +115,8 @@ impl Admission {
         users: &'a Users,
         caller: &Caller,
     ) -> Result<Rights<'a>, Error> {
-        let identity = if users.is_enabled() { self.identify(users, caller)? } else { &Identity::Anonymous };
+        let identity =
+            if users.is_enabled() { self.identify(users, caller)? } else { &Identity::Anonymous };
         Ok(users.continued_rights(identity)?)
     }
 
@@ -128,7 +129,9 @@ impl Admission {
         let certified = caller.peer().and_then(|peer| peer.certificate_name());
         let identity = match (&caller.token, certified) {
             (Some(token), _) => self.access.tokens.identify(token.bytes(), users)?,
-            (None, Some(name)) if self.access.config.names_from_certificates => Identity::by_name(name),
+            (None, Some(name)) if self.access.config.names_from_certificates => {
+                Identity::by_name(name)
+            }
             (None, _) => Identity::Anonymous,
         };
         Ok(caller.identity.get_or_init(|| identity))

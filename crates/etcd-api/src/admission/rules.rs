@@ -1,9 +1,13 @@
 //! The checks for each kind of request. A type without [`Rules`] cannot be admitted, and so cannot be served.
 
-use oarlock_etcd_proto::{etcdserverpb as pb, etcdserverpb::alarm_request::AlarmAction, v3electionpb as election, v3lockpb as lock};
+use oarlock_etcd_proto::{
+    etcdserverpb as pb, etcdserverpb::alarm_request::AlarmAction, v3electionpb as election,
+    v3lockpb as lock,
+};
 use oarlock_kv::{
-    Level, check_delete_range, check_put, check_range, check_txn, is_read_only,
+    Level,
     auth::Access,
+    check_delete_range, check_put, check_range, check_txn, is_read_only,
     pb::{request_op::Request, watch_request::RequestUnion},
     rights,
 };

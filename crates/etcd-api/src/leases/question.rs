@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_kv::{Shared, auth::{Access, Identity}};
+use oarlock_kv::{
+    Shared,
+    auth::{Access, Identity},
+};
 use prost::Message;
 use tokio::{
     sync::mpsc::UnboundedReceiver,
@@ -136,7 +139,9 @@ pub(crate) async fn answer_member(backend: &impl Backend, question: Bytes) -> By
 async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<LeaseAnswer, Error> {
     let leases = backend.leases();
     let allowed = question.renew.iter().zip(question.allowed(backend.kv()));
-    leases.prolong(&allowed.filter_map(|(id, is_allowed)| is_allowed.then_some(*id)).collect::<Vec<_>>());
+    leases.prolong(
+        &allowed.filter_map(|(id, is_allowed)| is_allowed.then_some(*id)).collect::<Vec<_>>(),
+    );
     let mut renewed = vec![None; question.renew.len()];
     loop {
         // One round serves all leases. It begins after the question arrived, so no other leader has ended these leases

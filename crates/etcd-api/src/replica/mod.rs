@@ -4,7 +4,12 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use oarlock_kv::{Answer, Level, Refusal, Rejection, Reply, Shared, SharedImage, Store, auth::{Change, Identity}, command::{self, Action, Entry}, pb::command::Op};
+use oarlock_kv::{
+    Answer, Level, Refusal, Rejection, Reply, Shared, SharedImage, Store,
+    auth::{Change, Identity},
+    command::{self, Action, Entry},
+    pb::command::Op,
+};
 use oarlock_raftnode::{
     ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
@@ -88,7 +93,13 @@ impl KvMachine {
     fn with_leases(leases: LeaseDeadlines) -> Self {
         let store = Shared::new(Store::new(Level::Latest), READER_HISTORY_BYTES);
         let purger = Purger::new(store.clone());
-        let published = PublishedState { store, purger, leases, tokens: Tokens::default(), applied: Arc::default() };
+        let published = PublishedState {
+            store,
+            purger,
+            leases,
+            tokens: Tokens::default(),
+            applied: Arc::default(),
+        };
         Self { published, preload: None }
     }
 

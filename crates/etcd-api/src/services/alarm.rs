@@ -8,7 +8,12 @@ use oarlock_kv::{
 use tonic::Response;
 
 use super::{Api, RpcResult};
-use crate::{admission::Admitted, error::Error, node::Backend, replica::{own_command, quota}};
+use crate::{
+    admission::Admitted,
+    error::Error,
+    node::Backend,
+    replica::{own_command, quota},
+};
 
 impl<B: Backend> Api<B> {
     /// Answers a request to list the alarms, or to raise or clear one.

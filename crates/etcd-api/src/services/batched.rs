@@ -9,7 +9,9 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Buf, Bytes};
 use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, Reservation};
 use oarlock_kv::{
-    PendingReply, Reply, ReplyPin, command::Action, is_read_only,
+    PendingReply, Reply, ReplyPin,
+    command::Action,
+    is_read_only,
     pb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, command::Op},
 };
 use prost::Message;

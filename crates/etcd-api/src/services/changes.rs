@@ -39,7 +39,12 @@ impl<B: Backend> Changes<B> {
             }
             let response = self.watch.next().await?;
             if response.canceled && response.compact_revision == 0 {
-                return Err(self.watch.denial.take().unwrap_or(Error::Refused(response.cancel_reason)).into());
+                return Err(self
+                    .watch
+                    .denial
+                    .take()
+                    .unwrap_or(Error::Refused(response.cancel_reason))
+                    .into());
             }
             if response.canceled {
                 return Ok(None);

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use oarlock_etcd_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use oarlock_kv::{
-    Level, ReadError, Reply, auth::{Change, Identity}, command::{Action, Entry}, is_read_only,
+    Level, ReadError, Reply,
+    auth::{Change, Identity},
+    command::{Action, Entry},
+    is_read_only,
     pb::{
         Compaction, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
         RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, command::Op, request_op,
@@ -12,7 +15,11 @@ use oarlock_kv::{
 use tonic::Response;
 
 use super::{Api, RpcResult, reads::respond};
-use crate::{admission::{Admitted, Caller}, error::Error, node::Backend};
+use crate::{
+    admission::{Admitted, Caller},
+    error::Error,
+    node::Backend,
+};
 
 impl<B: Backend> Api<B> {
     pub(super) async fn range(
@@ -72,10 +79,11 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<CompactionResponse> {
         let CompactionRequest { revision, physical } = admitted.request;
         self.backend.need_machine_level(1).await?;
-        let revision = match self.write(admitted.caller, Op::Compaction(Compaction { revision })).await? {
-            Reply::Done(revision) => revision,
-            other => return Err(mismatch(&other)),
-        };
+        let revision =
+            match self.write(admitted.caller, Op::Compaction(Compaction { revision })).await? {
+                Reply::Done(revision) => revision,
+                other => return Err(mismatch(&other)),
+            };
         if physical {
             self.backend.purger().free_all().await;
         }

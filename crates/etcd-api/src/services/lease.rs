@@ -125,10 +125,7 @@ impl<B: Backend> Api<B> {
         let (revision, leases) = self.backend.kv().with(|store| (store.revision(), store.leases()));
         let leases: Vec<_> = leases.map(|lease| LeaseStatus { id: lease.id }).collect();
         self.check_leases(admitted.caller, &leases).await?;
-        let response = LeaseLeasesResponse {
-            header: Some(self.header_at(revision)),
-            leases,
-        };
+        let response = LeaseLeasesResponse { header: Some(self.header_at(revision)), leases };
         Ok(respond(response, memory))
     }
 
@@ -136,7 +133,8 @@ impl<B: Backend> Api<B> {
     fn check_keys(&self, caller: &Caller, keys: &[Bytes]) -> Result<(), Error> {
         let known = self.admission.users();
         let rights = known.users.rights(&caller.identity());
-        let checked = rights.and_then(|it| keys.iter().try_for_each(|key| it.check(Access::Read, key, b"")));
+        let checked =
+            rights.and_then(|it| keys.iter().try_for_each(|key| it.check(Access::Read, key, b"")));
         checked.map_err(Error::from).inspect_err(|error| self.note(caller, error))
     }
 
@@ -178,7 +176,10 @@ impl<B: Backend> Api<B> {
 
     /// Grants a lease of `ttl` seconds, but at least of the shortest length. If `id` is 0, chooses an unused id.
     /// Returns the latest revision and the grant.
-    pub(super) async fn grant(&self, admitted: Admitted<'_, LeaseGrantRequest>) -> Result<(i64, Grant), Error> {
+    pub(super) async fn grant(
+        &self,
+        admitted: Admitted<'_, LeaseGrantRequest>,
+    ) -> Result<(i64, Grant), Error> {
         let LeaseGrantRequest { id, ttl } = admitted.request;
         self.backend.need_machine_level(1).await?;
         self.check_quota().await?;
@@ -280,7 +281,11 @@ async fn renew_next<B: Backend>(
     if let Some(denied) = ttls.iter().position(|ttl| *ttl == DENIED) {
         // Users may have been enabled since the admission. A client with a password then fetches a token.
         let is_anonymous = caller.identity() == Identity::Anonymous;
-        let error = Error::from(if is_anonymous { AuthError::UserEmpty } else { AuthError::PermissionDenied });
+        let error = Error::from(if is_anonymous {
+            AuthError::UserEmpty
+        } else {
+            AuthError::PermissionDenied
+        });
         api.note(caller, &error);
         if denied == 0 {
             return Err(error.into());

@@ -123,7 +123,8 @@ impl<B: Backend> Api<B> {
             {}
         }
         let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
-        let (own, header) = first_of(self.range(self.admit(caller, own).await?).await?.into_inner());
+        let (own, header) =
+            first_of(self.range(self.admit(caller, own).await?).await?.into_inner());
         Ok(own.filter(|own| own.create_revision == queue_key.created).map(|_| header))
     }
 

@@ -83,7 +83,19 @@ impl<B: Backend> Api<B> {
         let admission = Arc::new(Admission::new(limits, backend.kv().clone(), access.clone()));
         let UserAccess { passwords, tokens, refusals, config: users } = access;
         let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
-        Self { backend, limits, admission, raising, lease_ids, stream_shutdown, backups, passwords, tokens, refusals, users }
+        Self {
+            backend,
+            limits,
+            admission,
+            raising,
+            lease_ids,
+            stream_shutdown,
+            backups,
+            passwords,
+            tokens,
+            refusals,
+            users,
+        }
     }
 
     pub(crate) fn member_state(&self) -> MemberState {

@@ -220,7 +220,9 @@ impl<B: Backend> Session<B> {
             }
             let ended = self.end_denied_watches();
             match &next {
-                Next::Response(it) if it.events.is_empty() || !ended.contains(&it.watch_id) => return next,
+                Next::Response(it) if it.events.is_empty() || !ended.contains(&it.watch_id) => {
+                    return next;
+                }
                 _ if ended.is_empty() => return next,
                 _ => {}
             }
@@ -236,7 +238,8 @@ impl<B: Backend> Session<B> {
             return Vec::new();
         }
         let ended = self.watches.cancel_where(|key, range_end| {
-            let checked = rights.clone().and_then(|it| Ok(it.check(Access::Read, key, range_end)?));
+            let checked =
+                rights.clone().and_then(|it| Ok(it.check(Access::Read, key, range_end)?));
             Some(cancel_reason(self.denial.insert(checked.err()?)))
         });
         if let Some(denial) = self.denial.as_ref().filter(|_| !ended.is_empty()) {

@@ -109,7 +109,8 @@ async fn only_posts_to_known_paths_are_served() {
 #[tokio::test]
 async fn methods_that_are_not_served_say_so_as_in_grpc() {
     let served = served().await;
-    let text = "oarlock: going back is not prepared by a request, but by --max-levels before the upgrade";
+    let text =
+        "oarlock: going back is not prepared by a request, but by --max-levels before the upgrade";
     let unserved = post(&served, "maintenance/downgrade", "{}").await.parsed();
     assert_eq!(
         (unserved.status, &unserved.body["code"]),

@@ -58,7 +58,9 @@ impl SequentialModel for Writers {
                 (State { value, ..*state }, Told::Done)
             }
             Operation::Put(_) => (*state, Told::Denied),
-            Operation::SetPermission(has_permission) => (State { has_permission, ..*state }, Told::Done),
+            Operation::SetPermission(has_permission) => {
+                (State { has_permission, ..*state }, Told::Done)
+            }
             Operation::SetRole(has_role) => (State { has_role, ..*state }, Told::Done),
             Operation::Read => (*state, Told::Value(state.value)),
         };
@@ -82,7 +84,11 @@ fn entry(operation: Operation) -> Entry {
             Change::RevokePermission { role, key: KEY.into(), range_end: Bytes::new() }
         }
         Operation::Put(value) => {
-            let put = PutRequest { key: KEY.into(), value: value.to_string().into(), ..Default::default() };
+            let put = PutRequest {
+                key: KEY.into(),
+                value: value.to_string().into(),
+                ..Default::default()
+            };
             return Entry { caller: Identity::by_name(WRITER), action: Action::Op(Op::Put(put)) };
         }
         Operation::Read => panic!("reads are not replicated"),
@@ -127,7 +133,10 @@ impl Clients<KvMachine> for Writers {
 
     fn written(&self, _: &Operation, output: CommandResult) -> Told {
         match output {
-            Ok(_) | Err(Rejection::Denied(AuthError::RoleNotGranted | AuthError::PermissionNotGranted)) => Told::Done,
+            Ok(_)
+            | Err(Rejection::Denied(AuthError::RoleNotGranted | AuthError::PermissionNotGranted)) => {
+                Told::Done
+            }
             Err(Rejection::Denied(AuthError::PermissionDenied)) => Told::Denied,
             Err(other) => panic!("{other}"),
         }

@@ -36,7 +36,11 @@ impl Guarded {
         served.fake.kv().raise(Level::Users);
         let mut client = AuthClient::new(served.channel.clone());
         for name in [ROOT, USER] {
-            let user = AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() };
+            let user = AuthUserAddRequest {
+                name: name.into(),
+                password: "secret".into(),
+                ..Default::default()
+            };
             client.user_add(user).await.expect("users are not enabled yet");
         }
         let mut guarded = Self { served, token: String::new() };
@@ -63,7 +67,8 @@ impl Guarded {
     }
 
     async fn put(&self, key: &'static str, lease: i64) {
-        self.write(command::Op::Put(PutRequest { key: key.into(), lease, ..Default::default() })).await;
+        self.write(command::Op::Put(PutRequest { key: key.into(), lease, ..Default::default() }))
+            .await;
     }
 
     async fn grant(&self) {
@@ -83,7 +88,11 @@ impl Guarded {
     }
 
     /// The result of `call`, during whose round of reads `meanwhile` happens.
-    async fn during_round<T>(&self, call: impl Future<Output = T>, meanwhile: impl Future<Output = ()>) -> T {
+    async fn during_round<T>(
+        &self,
+        call: impl Future<Output = T>,
+        meanwhile: impl Future<Output = ()>,
+    ) -> T {
         let fake = &self.served.fake.0;
         let (held, before) = (fake.reading.lock().await, fake.reads.load(Ordering::Relaxed));
         let meanwhile = async {
@@ -95,7 +104,8 @@ impl Guarded {
     }
 
     fn keys_below(&self, key: &'static str, range_end: &'static str) -> usize {
-        let range = RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() };
+        let range =
+            RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() };
         self.served.fake.kv().range(&range).expect("the latest revision").kvs.len()
     }
 }
@@ -124,7 +134,10 @@ async fn a_read_is_refused_if_its_right_is_revoked_while_it_waits() {
     let mut kv = guarded.served.kv();
     for range in [few, sorted] {
         kv.range(guarded.request(range.clone())).await.expect("it is allowed");
-        assert_denied(guarded.during_round(kv.range(guarded.request(range)), guarded.revoke()).await, "U4");
+        assert_denied(
+            guarded.during_round(kv.range(guarded.request(range)), guarded.revoke()).await,
+            "U4",
+        );
         guarded.grant().await;
     }
     let txn = kv.txn(guarded.request(TxnRequest { success, ..Default::default() }));
@@ -168,7 +181,8 @@ async fn the_leader_judges_a_renewal_that_a_follower_has_admitted() {
         client.lease_keep_alive(guarded.request(requests)).await?.into_inner().message().await
     };
     assert_eq!(renew().await.expect("it is allowed").map(|it| it.ttl), Some(600));
-    let (held, before) = (leader.0.confirming.lock().await, leader.0.rounds.load(Ordering::Relaxed));
+    let (held, before) =
+        (leader.0.confirming.lock().await, leader.0.rounds.load(Ordering::Relaxed));
     let attach_another_key = async {
         until(|| leader.0.rounds.load(Ordering::Relaxed) > before).await;
         guarded.put("z", LEASE).await;

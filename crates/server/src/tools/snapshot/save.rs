@@ -122,12 +122,14 @@ async fn log_in(
 
 /// The failure of a call. `help` is the advice unless the credentials are at fault.
 fn refused(url: &str, status: &Status, help: &'static str) -> Failure {
-    let (kind, help) = match status.code() {
-        // The request for a backup has no arguments, so etcd's `InvalidArgument` is about credentials too.
-        Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {
-            (Kind::Usage, "give a user with the role root as --user, and its password")
-        }
-        _ => (Kind::Io, help),
+    let is_denied = match status.code() {
+        // The request for a backup has no arguments, so `InvalidArgument` is about credentials too.
+        Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => true,
+        _ => status.message().starts_with("auth: "), // etcd 3.5 gives these no code
+    };
+    let (kind, help) = match is_denied {
+        true => (Kind::Usage, "give a user with the role root as --user, and its password"),
+        false => (Kind::Io, help),
     };
     let failure = Failure::new(kind, format!("{:?}: {}", status.code(), status.message()));
     failure.context(format_args!("{url} has sent no complete backup")).help(help)

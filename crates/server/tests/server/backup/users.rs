@@ -202,9 +202,8 @@ fn a_backup_with_users_is_not_served_below_their_level() {
 
         let (mut member, _) = restored(scratch, "m1", &locked, &["--max-levels=1.3"])?;
         member.flags.extra = vec!["--max-levels=4.2".into()];
-        let status = member.spawn()?.wait(BOUND)?;
-        let log = member.log_text();
-        assert!(!status.success() && log.contains("1.3") && log.contains("--max-levels"), "{log}");
+        member.start()?; // a limit never lowers the level of data
+        assert!(member.client()?.put("key", "other").is_err(), "D4: everybody can write the data");
         Ok(())
     });
 }
