@@ -191,7 +191,7 @@ fn a_restore_without_users_is_the_way_back_in() {
 }
 
 #[test]
-fn a_backup_with_users_is_not_served_below_their_level() {
+fn a_limit_of_levels_refuses_a_restore_of_users_and_never_drops_them() {
     scenario("users above the limit", |scratch| {
         let [locked, data] = ["locked.db", "data"].map(|name| scratch.path().join(name));
         write_locked(&locked)?;
