@@ -11,6 +11,8 @@ use crate::{
     pb::{Command, Envelope, command::Op},
 };
 
+pub use crate::store::judge::{Action, Entry};
+
 pub(crate) mod check;
 mod depth;
 
@@ -31,24 +33,6 @@ pub enum CommandError {
 }
 
 crate::chain::debug_as_message!(CommandError);
-
-/// What an entry of the log holds, for [`Store::apply_entry`](crate::Store::apply_entry).
-#[derive(Clone, Debug, PartialEq)]
-pub struct Entry {
-    /// Who asked. The owner of the log has verified the credentials; the store judges the rights.
-    pub caller: Identity,
-    /// What is to be done.
-    pub action: Action,
-}
-
-/// What an [`Entry`] does.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Action {
-    /// A command on keys, leases or alarms.
-    Op(Op),
-    /// A change of users and roles. Propose it only at [`Level::Users`]: earlier versions stop at its entry.
-    Users(Change),
-}
 
 /// The field of an entry that stands in place of [`Command::op`], whose released variants cannot grow.
 #[derive(Message)]

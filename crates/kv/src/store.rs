@@ -15,7 +15,7 @@ pub(crate) mod alarm;
 pub(crate) mod changed_ranges;
 pub(crate) mod changes;
 pub(crate) mod hash;
-mod judge;
+pub(crate) mod judge;
 pub(crate) mod lease;
 mod prefetch;
 pub(crate) mod proto_len;

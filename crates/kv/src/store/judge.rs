@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use oarlock_auth::{Access, AuthError, Identity, Rights, Users};
+use oarlock_auth::{Access, AuthError, Change, Identity, Rights, Users};
 
 use crate::{
     Answer, Level, Refusal, Rejection, Reply, Store,
-    command::{Action, Entry},
     id::Id,
     pb::{TxnRequest, command::Op, request_op::Request},
     rights::{self, both_branches},
@@ -14,6 +13,24 @@ use crate::{
 
 /// The keys of a lease that are checked anew each time. So the many leases with few keys take no memory here.
 const FEW_KEYS: usize = 8;
+
+/// What an entry of the log holds, for [`Store::apply_entry`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct Entry {
+    /// Who asked. The owner of the log has verified the credentials; the store judges the rights.
+    pub caller: Identity,
+    /// What is to be done.
+    pub action: Action,
+}
+
+/// What an [`Entry`] does.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// A command on keys, leases or alarms.
+    Op(Op),
+    /// A change of users and roles. Propose it only at [`Level::Users`]: earlier versions stop at its entry.
+    Users(Change),
+}
 
 /// Whether a user may write all keys of a lease, by lease and user. Without it, attaching `n` keys would take `n`
 /// squared checks.
