@@ -10,7 +10,7 @@ use super::hex::Hex;
 ///
 /// `context` is added to every record, and to the text of raft-rs's panics; name the group and the member there. What
 /// raft-rs logs at debug or trace is compiled out of release builds, unless the binary turns on slog's feature
-/// `release_max_level_debug` or `_trace`.
+/// `release_max_level_debug` or `_trace`. The payloads of entries are never logged.
 ///
 /// raft-rs writes member ids in decimal, while `etcdctl` and everything here write them in hexadecimal. So that one
 /// search finds a member in all lines, numbers of 16 digits or more are rewritten: nearly all ids that are derived from
@@ -105,6 +105,8 @@ struct Line(String);
 
 impl Serializer for Line {
     fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
-        Ok(write!(self.0, ", {key}: {value}")?)
+        // A message or an entry is cut off before its payload, which may hold a secret.
+        let value = value.to_string();
+        Ok(write!(self.0, ", {key}: {}", value.split("data: ").next().unwrap_or_default())?)
     }
 }
