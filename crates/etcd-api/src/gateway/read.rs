@@ -25,7 +25,7 @@ pub(super) fn read(
     out: &mut Vec<u8>,
 ) -> Result<(), serde_json::Error> {
     let mut json = serde_json::Deserializer::from_slice(json);
-    json.deserialize_map(Object { message, out })?;
+    json.deserialize_any(Object { message, out })?;
     json.end()
 }
 
@@ -39,6 +39,11 @@ impl<'de> Visitor<'de> for Object<'_> {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "an object for {}", self.message.name)
+    }
+
+    /// The error does not quote the string: a login that was encoded twice holds a password.
+    fn visit_str<E: Error>(self, _: &str) -> Result<(), E> {
+        Err(E::invalid_type(Unexpected::Other("string"), &self))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
@@ -198,7 +203,8 @@ impl<'de> Visitor<'de> for Value<'_> {
 
 impl Value<'_> {
     fn unexpected<E: Error>(&self, found: Unexpected<'_>) -> E {
-        E::invalid_type(found, self)
+        let is_secret = self.field.name == "password"; // such as digits without quotes
+        E::invalid_type(if is_secret { Unexpected::Other("a value") } else { found }, self)
     }
 
     /// Refuses a single value in place of a list.
