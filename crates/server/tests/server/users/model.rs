@@ -184,7 +184,10 @@ impl Model {
         let known = |is_known| unless(is_known, Code::NotFound, "requested lease not found");
         Ok(match method {
             "Range" => json!({"count": count}),
-            "Watch" => json!({"created": true, "canceled": false}),
+            "Watch" => match range(&request["create_request"]) {
+                (key, end) if holds((key, end), key) => json!({"created": true, "canceled": false}),
+                _ => return Err("mvcc: watcher range is empty".to_owned()),
+            },
             "Put" => {
                 let lease = number(request, "lease");
                 known(lease == 0 || self.leases.contains(&lease))?;

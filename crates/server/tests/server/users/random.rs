@@ -221,6 +221,8 @@ fn differs_in_etcd(model: &Model, token: Token, method: &str, request: &Value) -
         }
         // etcd asks for no credentials in a transaction that names no key.
         "Txn" if matches!(token, Token::None) && !request.to_string().contains("key") => true,
+        // etcd takes a caller without credentials for the user without a name, who may ask for itself.
+        "UserGet" => matches!(token, Token::None) && request["name"] == "",
         "Range" | "DeleteRange" | "Txn" => flattened(method, request)
             .iter()
             .any(|(_, op)| is_empty(op) || list(op, "compare").iter().any(is_empty)),

@@ -34,7 +34,7 @@ fn assert_free_of(secrets: &[String], what: &str, text: &str) {
 
 /// Sends passwords and tokens in every way, right and wrong. Returns these secrets, and the errors.
 fn use_secrets(member: &Member) -> Outcome<(Vec<String>, String)> {
-    let mut secrets = vec![IN_PASSWORDS.to_owned()];
+    let mut secrets = vec![IN_PASSWORDS.to_owned(), "314159265358".to_owned()];
     let mut errors = String::new();
     let mut root = enable(member)?;
     for (name, via) in ["ann", "bob", "cy"].into_iter().zip(Via::ALL) {
@@ -69,6 +69,7 @@ fn use_secrets(member: &Member) -> Outcome<(Vec<String>, String)> {
         r#"{"name":"ann","password":"Sesame","password":"Sesame"}"#,
         r#"{"name":"ann","password":"Sesame\x"}"#,
         r#"{"name":"ann","password":Sesame}"#,
+        r#"{"name":"ann","password":314159265358}"#,
         r#""{\"name\":\"ann\",\"password\":\"Sesame\"}""#,
         "name=ann&password=Sesame",
     ] {
