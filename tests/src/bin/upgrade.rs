@@ -27,8 +27,10 @@ fn run(args: Vec<String>) -> Result<(), String> {
         [from, to, seed] => (from, to, seed.parse().map_err(|_| USAGE.to_owned())?),
         _ => return Err(USAGE.to_owned()),
     };
-    let version = |binary: &String| Version { binary: binary.into(), flags: Vec::new() };
-    let options = UpgradeOptions { from: version(from), to: version(to), writers: 8, seed };
+    let from = Version { binary: from.into(), flags: Vec::new() };
+    // Passwords are verified at low priority: at the default cost, logins time out on an overloaded machine.
+    let to = Version { binary: to.into(), flags: vec!["--bcrypt-cost=4".into()] };
+    let options = UpgradeOptions { from, to, writers: 8, seed };
     let scratch = Scratch::new("upgrade").map_err(|failure| failure.to_string())?;
     println!("seed {seed}, data in {}", scratch.path().display());
     let say = &mut |line: &str| println!("{line}");
