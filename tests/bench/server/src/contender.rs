@@ -52,7 +52,7 @@ impl Contender {
         Ok(earlier.into_iter().chain([Self::ours(args)?]).collect())
     }
 
-    fn ours(args: &Args) -> Result<Self> {
+    pub(crate) fn ours(args: &Args) -> Result<Self> {
         let ours = args.program("oarlock").ok_or("--program oarlock=PATH must name the server")?;
         Ok(Self { name: OURS, program: ours.into() })
     }
@@ -112,6 +112,18 @@ impl Member {
     pub(crate) fn with_long_log(contender: &Contender, dir: &Path) -> Result<Self> {
         let rarely = |flags: &mut Flags| flags.extra.push("--snapshot-count=10000000".into());
         Ok(Self::cluster_with(contender, dir, 1, rarely)?.remove(0))
+    }
+
+    /// A cluster of one member with further flags, and a name that sets it apart from others of its program.
+    pub(crate) fn with_flags(
+        contender: &Contender,
+        dir: &Path,
+        name: &'static str,
+        extra: &[String],
+    ) -> Result<Self> {
+        let contender = Contender { name, ..contender.clone() };
+        Ok(Self::cluster_with(&contender, dir, 1, |flags| flags.extra.extend_from_slice(extra))?
+            .remove(0))
     }
 
     /// A new cluster of `count` members. The leader is the first.
@@ -237,6 +249,6 @@ fn start(program: &Path, flags: &Flags, log: &Path) -> Result<Process> {
     Process::spawn(&flags.name, &mut flags.command(program), log).map_err(failed)
 }
 
-fn failed(failure: Failure) -> Error {
+pub(crate) fn failed(failure: Failure) -> Error {
     failure.to_string().into()
 }

@@ -35,13 +35,24 @@ impl Load {
         if generator == Generator::Tonic {
             return block_on(Writers::spread(urls, clients, data, call)).map(Self::Tonic);
         }
+        Self::light(urls, &[], clients, data, call)
+    }
+
+    /// The light load generator, whose connections send `tokens`, if any, by turns.
+    pub(crate) fn light(
+        urls: &[String],
+        tokens: &[String],
+        clients: usize,
+        data: Data,
+        call: Call,
+    ) -> Result<Self> {
         let urls: Vec<_> = urls.iter().cycle().take(clients.min(CONNECTIONS)).cloned().collect();
         let path = match call {
             Call::Put => "/etcdserverpb.KV/Put",
             Call::Get => "/etcdserverpb.KV/Range",
             Call::CompareAndPut => "/etcdserverpb.KV/Txn",
         };
-        Ok(Self::Light(LightClients::connect(&urls, clients, path)?, data, call))
+        Ok(Self::Light(LightClients::connect(&urls, tokens, clients, path)?, data, call))
     }
 
     pub(crate) fn run_for(&mut self, time: Duration) -> Result<Wrote> {

@@ -37,13 +37,14 @@ const END_HEADERS: u8 = 4;
 /// `:method: POST` and `:scheme: http` in HPACK's static table (RFC 7541, appendix A).
 const POST_HTTP: [u8; 2] = [0x83, 0x86];
 
-/// The five other headers in the dynamic table, the oldest first (RFC 7541, 2.3.3).
-const KNOWN_HEADERS: [u8; 5] = [0xc2, 0xc1, 0xc0, 0xbf, 0xbe];
+/// The other headers in the dynamic table, the oldest first (RFC 7541, 2.3.3): six with a token, else the last five.
+const KNOWN_HEADERS: [u8; 6] = [0xc3, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe];
 
 pub(super) struct Connection {
     pub(super) socket: TcpStream,
     /// The headers of the next request.
     headers: Vec<u8>,
+    known_headers: &'static [u8],
     next_stream: u32,
     /// When each open call began, and what has arrived of its answer.
     open: HashMap<u32, (Instant, Vec<u8>)>,
@@ -55,7 +56,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn open(address: &str, path: &str) -> io::Result<Self> {
+    pub(super) fn open(address: &str, path: &str, token: Option<&str>) -> io::Result<Self> {
         let socket = std::net::TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
@@ -64,7 +65,8 @@ impl Connection {
         frame(&mut output, WINDOW_UPDATE, 0, 0, &(2 * WINDOW_STEP as u32).to_be_bytes());
         let mut connection = Self {
             socket: TcpStream::from_std(socket),
-            headers: first_headers(address, path),
+            headers: first_headers(address, path, token),
+            known_headers: &KNOWN_HEADERS[usize::from(token.is_none())..],
             next_stream: 1,
             open: HashMap::new(),
             input: Vec::new(),
@@ -84,7 +86,7 @@ impl Connection {
         let stream = self.next_stream;
         self.next_stream += 2;
         frame(&mut self.output, HEADERS, END_HEADERS, stream, &self.headers);
-        self.headers.splice(POST_HTTP.len().., KNOWN_HEADERS);
+        self.headers.splice(POST_HTTP.len().., self.known_headers.iter().copied());
         let mut pieces = body.chunks(MAX_PAYLOAD);
         while let Some(piece) = pieces.next() {
             let flags = if pieces.len() == 0 { END_STREAM } else { 0 };
@@ -172,20 +174,26 @@ fn frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8])
     output.extend(payload);
 }
 
-/// The headers of the first request, which enter the dynamic table (RFC 7541, 6.2.1). Each text is below 127 bytes.
-fn first_headers(address: &str, path: &str) -> Vec<u8> {
+/// The headers of the first request, which enter the dynamic table (RFC 7541, 6.2.1).
+fn first_headers(address: &str, path: &str, token: Option<&str>) -> Vec<u8> {
     const NEW_INDEXED_NAME: u8 = 0x40;
+    /// The longest length in the first byte of a text; the rest follows as a varint (RFC 7541, 5.1).
+    const MAX_SHORT: usize = 127;
     let mut block = POST_HTTP.to_vec();
-    for header in [
+    let headers = [
         [":path", path],
         [":authority", address],
         ["content-type", "application/grpc"],
         ["user-agent", "oarlock-bench"],
         ["te", "trailers"],
-    ] {
+    ];
+    for header in headers.into_iter().chain(token.map(|token| ["token", token])) {
         block.push(NEW_INDEXED_NAME);
         for text in header {
-            block.push(text.len() as u8);
+            block.push(text.len().min(MAX_SHORT) as u8);
+            if let Some(rest) = text.len().checked_sub(MAX_SHORT) {
+                prost::encoding::encode_varint(rest as u64, &mut block);
+            }
             block.extend(text.as_bytes());
         }
     }

@@ -21,11 +21,18 @@ pub(crate) struct LightClients {
 }
 
 impl LightClients {
-    /// Opens a connection to each of `urls`, for calls of the method at `path`.
-    pub(crate) fn connect(urls: &[String], clients: usize, path: &str) -> io::Result<Self> {
+    /// Opens a connection to each of `urls`, for calls of the method at `path`. They send `tokens`, if any, by turns.
+    pub(crate) fn connect(
+        urls: &[String],
+        tokens: &[String],
+        clients: usize,
+        path: &str,
+    ) -> io::Result<Self> {
         let (poll, mut connections) = (Poll::new()?, Vec::new());
+        let mut tokens = tokens.iter().map(String::as_str).cycle();
         for (at, url) in urls.iter().enumerate() {
-            let mut connection = Connection::open(url.trim_start_matches("http://"), path)?;
+            let mut connection =
+                Connection::open(url.trim_start_matches("http://"), path, tokens.next())?;
             let interest = Interest::READABLE | Interest::WRITABLE;
             poll.registry().register(&mut connection.socket, Token(at), interest)?;
             connections.push(connection);

@@ -9,6 +9,7 @@ mod leases;
 mod lists;
 mod secure;
 mod slow;
+mod users;
 mod watches;
 
 use std::path::Path;
@@ -42,6 +43,7 @@ pub(crate) const BENCH: Bench = Bench {
         leases::LEASES,
         slow::SLOW,
         secure::SECURE,
+        users::USERS,
     ],
     real_time: false,
     peer_version: etcd_version,
