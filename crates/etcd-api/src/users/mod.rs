@@ -1,7 +1,12 @@
 //! Credentials: the hashing of passwords, the tokens, and the record of refusals. Rights are in `oarlock-auth`.
 
 mod jwt;
+#[cfg(test)]
+pub(crate) use jwt::tests::load as load_jwt;
 pub use jwt::{Jwt, JwtError};
+
+mod login_slots;
+pub(crate) use login_slots::LoginSlots;
 
 mod passwords;
 pub(crate) use passwords::{Passwords, Secret};
