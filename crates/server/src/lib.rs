@@ -89,7 +89,10 @@ fn check_line_ends() -> Result<(), Failure> {
         words.extend(flags.map(|(name, value)| format!("{name}={value}")));
     }
     let Some(word) = words.iter().find(|word| word.ends_with('\r')) else { return Ok(()) };
-    Err(Failure::new(Kind::Usage, format_args!("{word:?} ends with a carriage return")).help(
+    // The words of `snapshot save` may be a password.
+    let is_secret = words.starts_with(&["snapshot".into(), "save".into()]);
+    let word = if is_secret { "an argument".to_owned() } else { format!("{word:?}") };
+    Err(Failure::new(Kind::Usage, format_args!("{word} ends with a carriage return")).help(
         "the script or environment file has Windows line ends: save it with Unix ones, as by sed -i 's/\\r$//' FILE. \
          Rename a data directory whose name has got a carriage return, or its data will be missing",
     ))
