@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use fastrand::Rng;
 use oarlock_kv::{
-    Level, Refusal, Store,
+    Level, Refusal, Rejection, Store,
     command::encode,
     pb::{PutRequest, RangeRequest, command::Op},
 };
@@ -280,7 +280,7 @@ impl Services<KvMachine> for Locks {
             (Some(NodeCall::Proposal { is_end, outcome, .. }), response) => {
                 match response {
                     Response::Applied(Ok(_)) if is_end => count(&self.counts.expired),
-                    Response::Applied(Err(Refusal::LeaseNotFound)) => {}
+                    Response::Applied(Err(Rejection::Refused(Refusal::LeaseNotFound))) => {}
                     _ if is_end => count(&self.counts.overruled),
                     _ => {}
                 }

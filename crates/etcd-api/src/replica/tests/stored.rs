@@ -71,7 +71,7 @@ fn what_is_nested_too_deep_is_refused_and_ends_nobody() {
     let now = || machine.published().look(|store, applied| (store.revision(), applied));
     let (revision, before) = now();
     let outcome = machine.apply_entry(9, 1, &entry, Answer::Wanted);
-    assert_eq!(outcome.expect("no end"), Err(Refusal::TooDeep));
+    assert_eq!(outcome.expect("no end"), Err(Refusal::TooDeep.into()));
     let (after, applied) = now();
     assert_eq!((applied.index, after), (9, revision));
     assert_ne!(applied.digest, before.digest, "the entry counts as every other");

@@ -138,7 +138,13 @@ async fn a_long_list_lets_other_requests_pass() {
     let fake = Fake::new();
     let (store, (_stop, stopping)) = (fake.kv(), tokio::sync::watch::channel(false));
     let stream_shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping);
-    let api = Api::new(fake.clone(), LIMITS, stream_shutdown, Backups::new("unused".into()));
+    let api = Api::new(
+        fake.clone(),
+        LIMITS,
+        stream_shutdown,
+        Backups::new("unused".into()),
+        Default::default(),
+    );
     for number in 0..20_000 {
         let put = oarlock_kv::pb::command::Op::Put(put(&format!("k{number}"), []));
         store.apply(&put, Answer::Unwanted).expect("a put");

@@ -186,7 +186,8 @@ async fn only_a_write_that_changed_keys_is_said_to_have_taken_effect() {
 async fn the_operations_of_large_transactions_in_progress_are_bounded() {
     let (fake, (_stop, stopping)) = (Fake::new(), tokio::sync::watch::channel(false));
     let stream_shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping);
-    let api = Api::new(fake, LIMITS, stream_shutdown, Backups::new("unused".into()));
+    let api =
+        Api::new(fake, LIMITS, stream_shutdown, Backups::new("unused".into()), Default::default());
     let txn = |ops| TxnRequest { success: vec![RequestOp::default(); ops], ..Default::default() };
     let first =
         api.admission.reserve_operations(txn(300_000).operations()).expect("it is the only one");

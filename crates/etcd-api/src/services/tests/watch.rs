@@ -218,15 +218,17 @@ async fn a_stream_that_has_just_sent_events_gathers_the_next_ones() {
     let fake = Fake::new();
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let stream_shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping);
-    let api = Api::new(fake, LIMITS, stream_shutdown, Backups::new("unused".into()));
-    let mut session = api.session(&crate::admission::Caller::default());
+    let api =
+        Api::new(fake, LIMITS, stream_shutdown, Backups::new("unused".into()), Default::default());
+    let caller = crate::admission::Caller::default();
+    let mut session = api.session(&caller);
     let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
-    session.receive(RequestUnion::CreateRequest(create).into()).expect("admitted");
+    session.receive(RequestUnion::CreateRequest(create).into()).await.expect("admitted");
     assert!(session.next().await.expect("the answer").created);
     let begun = Instant::now();
     for _ in 0..=ROUNDS {
         // The stream is waiting when the key changes.
-        let write = api.write(oarlock_kv::pb::command::Op::Put(put("k", "v")));
+        let write = api.write(&caller, oarlock_kv::pb::command::Op::Put(put("k", "v")));
         let (response, written) = tokio::join!(biased; session.next(), write);
         written.expect("a put");
         assert_eq!(response.expect("the change").events.len(), 1);

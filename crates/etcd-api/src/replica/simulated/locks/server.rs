@@ -74,7 +74,13 @@ impl Server {
         let (running, stopping) = watch::channel(false);
         let entered = runtime.enter();
         let stream_shutdown = StreamShutdown::new(node.clone(), ELECTION_TIMEOUT, stopping);
-        let api = Api::new(node.clone(), LIMITS, stream_shutdown, Backups::new("/nowhere".into()));
+        let api = Api::new(
+            node.clone(),
+            LIMITS,
+            stream_shutdown,
+            Backups::new("/nowhere".into()),
+            Default::default(),
+        );
         tokio::spawn(revoke_when_due(node.clone()));
         drop(entered);
         Self { start: on.start, node, api: GrpcServices(api), runtime, last: at, _running: running }
