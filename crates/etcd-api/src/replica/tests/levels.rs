@@ -48,7 +48,7 @@ fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
             40 => Refusal::Compacted, // what was overwritten before the rise is gone
             _ => Refusal::LevelTooLow,
         });
-        assert_eq!(outcome.as_ref().err(), refused.as_ref(), "entry {index}");
+        assert_eq!(outcome.as_ref().err().copied(), refused.map(Into::into), "entry {index}");
         for other in &others {
             assert_eq!(apply(other, index, op.clone()), outcome, "entry {index}");
         }
