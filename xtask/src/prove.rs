@@ -108,6 +108,18 @@ fn beside_etcd(root: &Path, steps: &mut Steps) {
     let mut command = sh::cargo(root);
     command.args(["test", "-p", "oarlock-tests", "--test", "etcd", "--", "--nocapture"]);
     steps.run("beside etcd", command.env("OARLOCK_OPERATIONS", OPERATIONS));
+    let mut users = sh::cargo(root);
+    users.args([
+        "test",
+        "-p",
+        "oarlock-server",
+        "--test",
+        "server",
+        "--",
+        "users::random",
+        "--nocapture",
+    ]);
+    steps.run("users beside etcd 3.5.30", users.env("OARLOCK_LONG", "1"));
 }
 
 fn backups_of_etcd(root: &Path, steps: &mut Steps) {
