@@ -26,7 +26,7 @@ const ETCD_SECURE: &str = "etcd, TLS";
 pub(super) const SECURE: Work = Work {
     name: "secure",
     title: "TLS on the clients' port",
-    notes: "Time per put, and per new connection to the leader of three members (ECDSA P-256, 64 at a time).",
+    notes: "Time per put, and per new connection to the leader of three members (ECDSA P-384, 64 at a time).",
     run: |setting, report| {
         let files = certificates(setting.dir)?;
         let contenders = Contender::both(setting.args)?;
