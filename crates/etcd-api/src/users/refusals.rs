@@ -60,8 +60,9 @@ impl Refusals {
         };
         let count = self.0.lock()[reason].add()?;
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
+        let caller = if user.is_empty() { "a client".to_owned() } else { format!("user {user:?}") };
         let address = address.map_or_else(|| "an unknown address".to_owned(), |it| it.to_string());
-        Some(format!("refused user {user:?} from {address}: {error} ({count} since the start)"))
+        Some(format!("refused {caller} from {address}: {error} ({count} since the start)"))
     }
 }
 
@@ -101,5 +102,7 @@ mod tests {
         let line = line.expect("the first");
         assert!(line.starts_with(r#"refused user "a\"\n\u{1b}[2J\u{202e}é"#), "{line}");
         assert!(line.contains("from 127.0.0.1:9: ") && line.len() < 300, "{line}");
+        let line = Refusals::default().count("", None, &Error::InvalidToken).expect("the first");
+        assert!(line.starts_with("refused a client from"), "{line}");
     }
 }

@@ -111,7 +111,7 @@ fn jwt(options: &mut BTreeMap<&str, &str>) -> Result<TokenKind, ConfigError> {
 
 fn refused(reason: &str) -> ConfigError {
     invalid(format!("invalid auth options in --auth-token or ETCD_AUTH_TOKEN: {reason}"))
-        .help("give \"simple\", or such as \"jwt,sign-method=RS256,priv-key=FILE,ttl=10m\"")
+        .help("give \"simple\", or for example \"jwt,sign-method=RS256,priv-key=FILE,ttl=10m\"")
 }
 
 #[cfg(test)]
