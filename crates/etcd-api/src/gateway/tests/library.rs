@@ -16,7 +16,8 @@ const ROUNDS: u64 = 200;
 fn descriptors() -> DescriptorPool {
     let etcd = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etcd-proto/proto");
     let kv = etcd.join("../../kv/proto");
-    let files = ["rpc.proto", "lock.proto", "election.proto"].map(|file| etcd.join(file));
+    let files =
+        ["rpc.proto", "auth.proto", "lock.proto", "election.proto"].map(|file| etcd.join(file));
     let files = protox::compile(files, [etcd, kv]).expect("protobuf");
     DescriptorPool::from_file_descriptor_set(files).expect("complete")
 }
