@@ -64,7 +64,7 @@ mod requests;
 pub use requests::{RandomRequest, random_request};
 
 mod require;
-pub use require::{etcdctl, require};
+pub use require::{etcdctl, require, skip};
 
 mod scratch;
 pub use scratch::{Scratch, scenario};

@@ -23,10 +23,18 @@ pub fn require(tool: &str) -> Option<PathBuf> {
             std::env::var("OARLOCK_REQUIRE").as_deref() != Ok("all"),
             "{test} needs {tool}, and OARLOCK_REQUIRE=all forbids to skip it: install {tool}"
         );
-        eprintln!("skipped: {test} needs {tool}");
-        note(&skips(), tool, test);
+        skip(tool);
     }
     found
+}
+
+/// Records the running test as skipped for want of `tool`. Unlike [`require()`] it allows that under
+/// `OARLOCK_REQUIRE=all`: it is for versions that a distribution may not have.
+pub fn skip(tool: &str) {
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("a test");
+    eprintln!("skipped: {test} needs {tool}");
+    note(&skips(), tool, test);
 }
 
 /// Runs `etcdctl` of the distribution against `endpoints`, bounded, and returns what it printed.

@@ -65,7 +65,7 @@ fn recent_etcd() -> Option<PathBuf> {
     let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
     let is_known = matches!(numbers[..], [3, 5, patch] if patch >= 30);
     if !is_known {
-        eprintln!("not compared with etcd {version}: users need 3.5.30, or a later 3.5");
+        oarlock_tests::skip("etcd 3.5.30 or a later 3.5");
     }
     is_known.then_some(program)
 }
