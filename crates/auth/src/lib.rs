@@ -18,3 +18,4 @@ mod users;
 pub use users::{ROOT, User, Users};
 
 mod record;
+mod table;

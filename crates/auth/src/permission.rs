@@ -1,5 +1,7 @@
 //! Permissions on ranges of keys, and the roles that hold them.
 
+use std::{borrow::Cow, ops::Range};
+
 use bytes::Bytes;
 
 /// The end of a range that has none, as etcd writes it.
@@ -63,37 +65,53 @@ pub(crate) enum End<K> {
     Open,
 }
 
-/// Ranges that ascend, and neither overlap nor touch.
+/// Ranges that ascend, and neither overlap nor touch. Their bounds share one buffer, so that a search takes few cache
+/// misses: each range's first key, and then its end, unless that is open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ranges(Vec<(Bytes, End<Bytes>)>);
+pub(crate) struct Ranges {
+    keys: Vec<u8>,
+    /// The place of each bound in `keys`.
+    bounds: Vec<Range<usize>>,
+}
 
 impl Ranges {
     /// The union of permissions that ascend by key.
     fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        let mut ranges: Vec<(Bytes, End<Bytes>)> = Vec::new();
+        let mut ranges: Vec<(&[u8], End<Cow<'_, [u8]>>)> = Vec::new();
         for Permission { key, range_end, .. } in permissions {
             let end = match &range_end[..] {
                 [] => End::Before([key, &b"\0"[..]].concat().into()),
                 OPEN_END => End::Open,
-                _ => End::Before(range_end.clone()),
+                end => End::Before(end.into()),
             };
             match ranges.last_mut() {
-                Some((_, last)) if End::Before(key.clone()) <= *last => {
+                Some((_, last)) if End::Before(key[..].into()) <= *last => {
                     *last = end.max(last.clone());
                 }
-                _ => ranges.push((key.clone(), end)),
+                _ => ranges.push((key, end)),
             }
         }
-        Self(ranges)
+        let mut packed = Self::default();
+        for (key, end) in ranges {
+            packed.push(key);
+            if let End::Before(end) = end {
+                packed.push(&end);
+            }
+        }
+        packed
+    }
+
+    fn push(&mut self, bound: &[u8]) {
+        self.bounds.push(self.keys.len()..self.keys.len() + bound.len());
+        self.keys.extend_from_slice(bound);
     }
 
     /// The end of the range that holds `key`.
     pub(crate) fn end_after(&self, key: &[u8]) -> Option<End<&[u8]>> {
-        let after = self.0.partition_point(|(first, _)| **first <= *key);
-        match &self.0[after.checked_sub(1)?].1 {
-            End::Before(end) => (*key < **end).then_some(End::Before(end)),
-            End::Open => Some(End::Open),
-        }
+        let bound = |place: &Range<usize>| &self.keys[place.clone()];
+        let passed = self.bounds.partition_point(|place| bound(place) <= key);
+        let end = || self.bounds.get(passed).map(bound).map_or(End::Open, End::Before);
+        (passed % 2 == 1).then(end)
     }
 }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use twox_hash::XxHash3_64 as Xxh3;
 
+use crate::table::Row;
 use crate::users::MAX_REVISION;
 use crate::{Access, Change, DecodeError, PasswordHash, Permission, Role, TokenHash, User, Users};
 
@@ -16,10 +16,12 @@ struct UsersRecord {
     revision: u64,
     #[prost(uint64, tag = "3")]
     disabled_at: u64,
-    #[prost(message, repeated, tag = "4")]
-    users: Vec<UserRecord>,
-    #[prost(message, repeated, tag = "5")]
-    roles: Vec<RoleRecord>,
+    /// Each is a [`UserRecord`].
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    users: Vec<Bytes>,
+    /// Each is a [`RoleRecord`].
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    roles: Vec<Bytes>,
 }
 
 #[derive(Message)]
@@ -81,8 +83,7 @@ impl Users {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let &Self { is_enabled, revision, disabled_at, .. } = self;
-        let users = self.users().map(|(name, user)| UserRecord::of(name, user)).collect();
-        let roles = self.roles().map(|(name, role)| RoleRecord::of(name, role)).collect();
+        let (users, roles) = (self.users.records(), self.roles.records());
         UsersRecord { is_enabled, revision, disabled_at, users, roles }.encode_to_vec()
     }
 
@@ -98,12 +99,16 @@ impl Users {
         let mut all = Self::default();
         (all.revision, all.disabled_at) = (record.revision, record.disabled_at);
         let misnamed = |_| DecodeError("a name is empty, or occurs twice");
-        for RoleRecord { name, permissions } in record.roles {
+        for role in record.roles {
+            let RoleRecord { name, permissions } =
+                RoleRecord::decode(role).map_err(|_| MALFORMED)?;
             let permissions = permissions.iter().map(PermissionRecord::read);
             all.add_role(&name, Role::new(permissions.collect::<Result<_, _>>()?))
                 .map_err(misnamed)?;
         }
-        for UserRecord { name, password, roles, created, password_since } in record.users {
+        for user in record.users {
+            let UserRecord { name, password, roles, created, password_since } =
+                UserRecord::decode(user).map_err(|_| MALFORMED)?;
             let password = password.as_deref().map(PasswordHash::new);
             let user =
                 User { password, roles: roles.into_iter().collect(), created, password_since };
@@ -196,22 +201,27 @@ impl Change {
     }
 }
 
-impl UserRecord {
-    fn of(name: &str, user: &User) -> Self {
-        Self {
+impl Row for User {
+    const SEED: u64 = 1;
+
+    fn record(&self, name: &str) -> Vec<u8> {
+        let record = UserRecord {
             name: name.to_owned(),
-            password: user.password.as_ref().map(|hash| hash.0.clone()),
-            roles: user.roles.iter().cloned().collect(),
-            created: user.created,
-            password_since: user.password_since,
-        }
+            password: self.password.as_ref().map(|hash| hash.0.clone()),
+            roles: self.roles.iter().cloned().collect(),
+            created: self.created,
+            password_since: self.password_since,
+        };
+        record.encode_to_vec()
     }
 }
 
-impl RoleRecord {
-    fn of(name: &str, role: &Role) -> Self {
-        let permissions = role.permissions().iter().map(PermissionRecord::of).collect();
-        Self { name: name.to_owned(), permissions }
+impl Row for Role {
+    const SEED: u64 = 2;
+
+    fn record(&self, name: &str) -> Vec<u8> {
+        let permissions = self.permissions().iter().map(PermissionRecord::of).collect();
+        RoleRecord { name: name.to_owned(), permissions }.encode_to_vec()
     }
 }
 
@@ -224,12 +234,4 @@ impl PermissionRecord {
         let access = Access::from_number(self.access).ok_or(DecodeError("an access is unknown"))?;
         Ok(Permission::new(access, &self.key, &self.range_end))
     }
-}
-
-pub(crate) fn user_digest(name: &str, user: &User) -> u64 {
-    Xxh3::oneshot_with_seed(1, &UserRecord::of(name, user).encode_to_vec())
-}
-
-pub(crate) fn role_digest(name: &str, role: &Role) -> u64 {
-    Xxh3::oneshot_with_seed(2, &RoleRecord::of(name, role).encode_to_vec())
 }

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rpds::RedBlackTreeMapSync;
-
-use crate::record::{role_digest, user_digest};
+use crate::table::Table;
 use crate::{AuthError, Change, Identity, PasswordHash, Permission, Role};
 
 /// The name of the user that enabling needs, and of the role that may do everything.
@@ -48,16 +46,14 @@ pub struct Users {
     pub(crate) revision: u64,
     /// The revision that disabled users last; 0 if none has.
     pub(crate) disabled_at: u64,
-    users: RedBlackTreeMapSync<String, User>,
-    roles: RedBlackTreeMapSync<String, Role>,
-    /// The sum of the digests of all users and roles.
-    digest: u64,
+    pub(crate) users: Table<User>,
+    pub(crate) roles: Table<Role>,
 }
 
 impl Default for Users {
     fn default() -> Self {
         let (users, roles) = Default::default();
-        Self { is_enabled: false, revision: 1, disabled_at: 0, users, roles, digest: 0 }
+        Self { is_enabled: false, revision: 1, disabled_at: 0, users, roles }
     }
 }
 
@@ -112,7 +108,8 @@ impl Users {
     #[must_use]
     pub fn digest(&self) -> u64 {
         let state = (self.generation() - 2) ^ self.disabled_at.rotate_left(32);
-        self.digest.wrapping_add(state.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+        let rows = self.users.digest().wrapping_add(self.roles.digest());
+        rows.wrapping_add(state.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
     /// The user with this name.
@@ -129,12 +126,12 @@ impl Users {
 
     /// All users, ascending by name.
     pub fn users(&self) -> impl Iterator<Item = (&str, &User)> {
-        self.users.iter().map(|(name, user)| (name.as_str(), user))
+        self.users.iter()
     }
 
     /// All roles, ascending by name.
     pub fn roles(&self) -> impl Iterator<Item = (&str, &Role)> {
-        self.roles.iter().map(|(name, role)| (name.as_str(), role))
+        self.roles.iter()
     }
 
     /// Makes a change, if `caller` may.
@@ -178,12 +175,12 @@ impl Users {
             }
             Change::DeleteUser { user } => {
                 self.existing_user(user)?;
-                self.set_user(user, None);
+                self.users.set(user, None);
             }
             Change::ChangePassword { user: name, password } => {
                 let mut user = self.existing_user(name)?;
                 user.password = user.password.map(|_| password.clone());
-                self.set_user(name, Some(User { password_since: next, ..user }));
+                self.users.set(name, Some(User { password_since: next, ..user }));
             }
             Change::GrantRole { user: name, role } => {
                 let mut user = self.existing_user(name)?;
@@ -193,13 +190,13 @@ impl Users {
                 if !user.roles.insert(role.clone()) {
                     return Ok(false);
                 }
-                self.set_user(name, Some(user));
+                self.users.set(name, Some(user));
             }
             Change::RevokeRole { user, role } => self.revoke_role(user, role)?,
             Change::AddRole { role } => self.add_role(role, Role::default())?,
             Change::DeleteRole { role } => {
                 self.role(role).ok_or(AuthError::RoleNotFound)?;
-                self.set_role(role, None);
+                self.roles.set(role, None);
                 for (name, _) in self.clone().users().filter(|(_, user)| user.has_role(role)) {
                     self.revoke_role(name, role)?;
                 }
@@ -210,14 +207,14 @@ impl Users {
             Change::GrantPermission { role, permission } => {
                 let mut others = self.permissions_but(role, permission.range())?;
                 others.push(permission.clone());
-                self.set_role(role, Some(Role::new(others)));
+                self.roles.set(role, Some(Role::new(others)));
             }
             Change::RevokePermission { role, key, range_end } => {
                 let others = self.permissions_but(role, (key, range_end))?;
                 if self.role(role).is_some_and(|role| role.permissions().len() == others.len()) {
                     return Err(AuthError::PermissionNotGranted);
                 }
-                self.set_role(role, Some(Role::new(others)));
+                self.roles.set(role, Some(Role::new(others)));
             }
         }
         Ok(true)
@@ -236,7 +233,7 @@ impl Users {
             "" => Err(AuthError::UserEmpty),
             _ if self.user(name).is_some() => Err(AuthError::UserExists),
             _ => {
-                self.set_user(name, Some(user));
+                self.users.set(name, Some(user));
                 Ok(())
             }
         }
@@ -247,7 +244,7 @@ impl Users {
             "" => Err(AuthError::RoleEmpty),
             _ if self.role(name).is_some() => Err(AuthError::RoleExists),
             _ => {
-                self.set_role(name, Some(role));
+                self.roles.set(name, Some(role));
                 Ok(())
             }
         }
@@ -262,7 +259,7 @@ impl Users {
         if !user.roles.remove(role) {
             return Err(AuthError::RoleNotGranted);
         }
-        self.set_user(name, Some(user));
+        self.users.set(name, Some(user));
         Ok(())
     }
 
@@ -275,27 +272,4 @@ impl Users {
         let all = self.role(role).ok_or(AuthError::RoleNotFound)?.permissions();
         Ok(all.iter().filter(|permission| permission.range() != range).cloned().collect())
     }
-
-    fn set_user(&mut self, name: &str, user: Option<User>) {
-        self.digest = self.digest.wrapping_add(replace(&mut self.users, name, user, user_digest));
-    }
-
-    fn set_role(&mut self, name: &str, role: Option<Role>) {
-        self.digest = self.digest.wrapping_add(replace(&mut self.roles, name, role, role_digest));
-    }
-}
-
-/// Sets or removes the value of `name`. Returns what that adds to the sum of the digests.
-fn replace<T>(
-    map: &mut RedBlackTreeMapSync<String, T>,
-    name: &str,
-    value: Option<T>,
-    digest: fn(&str, &T) -> u64,
-) -> u64 {
-    let [new, old] = [value.as_ref(), map.get(name)].map(|it| it.map_or(0, |it| digest(name, it)));
-    match value {
-        Some(value) => map.insert_mut(name.to_owned(), value),
-        None => _ = map.remove_mut(name),
-    }
-    new.wrapping_sub(old)
 }
