@@ -36,6 +36,10 @@ pub struct ApiConfig {
     pub election_timeout: Duration,
     /// An existing directory for the files of backups, while they are being sent.
     pub backup_dir: PathBuf,
+    /// Whether the remaining time of leases is recorded while this member leads.
+    pub lease_checkpoints: bool,
+    /// Whether the metrics have the latency of each gRPC method.
+    pub extensive_metrics: bool,
     /// How passwords are hashed, and callers are named.
     pub users: UsersConfig,
 }
@@ -43,10 +47,14 @@ pub struct ApiConfig {
 /// The open ports of the API.
 #[derive(Debug)]
 pub struct ClientPorts {
-    /// The ports that serve everything.
+    /// The ports that serve everything, or only gRPC if there are ports for `http`.
     pub clients: Listeners,
+    /// The ports that serve everything but gRPC.
+    pub http: Listeners,
     /// The ports that serve only health and metrics.
     pub monitors: Listeners,
+    /// Lowers the limit of simultaneous requests on a connection.
+    pub max_streams: Option<u32>,
 }
 
 /// The tasks that serve the ports. Dropping them aborts them.
@@ -62,7 +70,7 @@ pub struct Tasks {
 pub struct EtcdApi {
     node: Node,
     api: Api<Node>,
-    client_routes: Router,
+    routes: http::ClientRoutes,
     monitor_routes: Router,
     stream_shutdown: StreamShutdown,
     stop: watch::Sender<bool>,
@@ -83,6 +91,8 @@ impl EtcdApi {
             json_gateway,
             election_timeout,
             backup_dir,
+            lease_checkpoints,
+            extensive_metrics: _,
             users,
         } = config;
         let (tokens, refusals) = (node.published.tokens.clone(), node.metrics.refusals().clone());
@@ -98,13 +108,16 @@ impl EtcdApi {
         if json_gateway {
             http = http.merge(gateway::routes(grpc.clone(), limits.max_message_bytes()));
         }
-        let client_routes = http::beside_grpc(grpc, http, browser_access);
+        let routes = http::ClientRoutes::new(grpc, http, browser_access);
         let monitor_routes = http::monitoring_routes(node.clone(), limits.quota_bytes);
 
         tokio::spawn(node.purger().clone().run());
         tokio::spawn(level_warning::warn(node.clone()));
         tokio::spawn(compaction::auto_compact(node.clone(), retention));
         tokio::spawn(leases::revoke_when_due(node.clone()));
+        if lease_checkpoints {
+            tokio::spawn(leases::record_checkpoints(node.clone()));
+        }
         tokio::spawn(leases::answer_members(node.clone(), questions));
         let compared = node.handle().clone();
         let found = move || compared.comparison().difference;
@@ -112,7 +125,7 @@ impl EtcdApi {
         tokio::spawn(quota_warning::warn_if_full(node.clone(), limits.quota_bytes));
 
         let workers = Handle::current();
-        Self { node, api, client_routes, monitor_routes, stream_shutdown, stop, workers }
+        Self { node, api, routes, monitor_routes, stream_shutdown, stop, workers }
     }
 
     /// Serves the connections of `ports` on `threads`, until [`stop`](Self::stop) is called.
@@ -121,24 +134,35 @@ impl EtcdApi {
     /// The system's error for a socket.
     pub fn serve(&self, ports: ClientPorts, threads: &ConnectionThreads) -> io::Result<Tasks> {
         let mut tasks = Tasks::default();
-        let (mut to_clients, mut to_monitors) = (Vec::new(), Vec::new());
+        let [mut to_clients, mut to_http, mut to_monitors] = [const { Vec::new() }; 3];
+        let client_routes =
+            if ports.http.ports.is_empty() { &self.routes.both } else { &self.routes.grpc };
         for thread in threads.handles() {
             let plain = |app: &Router| Service::<CallQueue> {
                 app: app.clone(),
                 calls: None,
+                max_streams: ports.max_streams,
                 thread: thread.clone(),
                 workers: self.workers.clone(),
             };
             let (queue, batch_loop) =
-                batch::new(self.api.clone(), self.client_routes.clone(), self.workers.clone());
+                batch::new(self.api.clone(), client_routes.clone(), self.workers.clone());
             tasks.batches.spawn_on(batch_loop, thread);
-            to_clients.push(Service { calls: Some(queue), ..plain(&self.client_routes) });
+            to_clients.push(Service { calls: Some(queue), ..plain(client_routes) });
+            to_http.push(plain(&self.routes.http));
             to_monitors.push(plain(&self.monitor_routes));
         }
         let (refusals, stopping) = (self.node.refused_clients(), self.stop.subscribe());
         ports.clients.serve(&to_clients, refusals, &stopping, &mut tasks.ports)?;
+        ports.http.serve(&to_http, refusals, &stopping, &mut tasks.ports)?;
         ports.monitors.serve(&to_monitors, refusals, &stopping, &mut tasks.ports)?;
         Ok(tasks)
+    }
+
+    /// Resolves once this member would serve any write: it has a leader, has applied what was committed, and its
+    /// cluster has the levels for leases, or cannot get them.
+    pub fn ready(&self) -> impl Future<Output = ()> + Send + use<> {
+        crate::tasks::readiness::wait(self.node.clone())
     }
 
     /// Accepts no more connections and requests, and ends the streams. Calls in progress go on.

@@ -19,8 +19,8 @@ pub use cli::{
 
 mod config;
 pub use config::{
-    Certificates, Config, ForceNew, InitialState, ListenUrl, Retention, TokenKind, UsersConfig,
-    member_dir,
+    Certificates, Config, ForceNew, InitialState, ListenAddress, ListenUrl, Retention, TokenKind,
+    UsersConfig, member_dir,
 };
 
 mod error;

@@ -8,7 +8,7 @@
 #![warn(missing_debug_implementations)]
 
 mod accept;
-pub use accept::{ConnectionSlots, RefusalCounters, TooFewFiles};
+pub use accept::{ConnectionSlots, ListenSocket, RefusalCounters, TooFewFiles};
 
 mod budget;
 pub use budget::{BudgetLimits, ConnectionBudget, Reservation, ResponseMemory};

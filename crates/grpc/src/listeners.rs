@@ -1,12 +1,15 @@
 //! Serves a set of open ports on the threads for connections.
 
-use std::{io, net::TcpListener, sync::Arc};
+use std::{io, sync::Arc};
 
 use oarlock_transport::{Accepts, tls::Tls};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
-    accept::{Acceptor, ConnectionSlots, PlainListener, RefusalCounters, TlsListener},
+    accept::{
+        Acceptor, ConnectionSlots, ListenSocket, PlainListener, RefusalCounters, Source,
+        TlsListener,
+    },
     budget::{BudgetLimits, ResponseBudget},
     connection::{self, CallSink, Service},
 };
@@ -15,7 +18,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Port {
     /// The listening socket.
-    pub listener: TcpListener,
+    pub listener: ListenSocket,
     /// Whether connections use TLS, plain text, or either.
     pub accepts: Accepts,
 }
@@ -54,14 +57,14 @@ impl Listeners {
             for service in services {
                 let thread = &service.thread;
                 let _sockets_of_this_thread = thread.enter();
-                let listener = port.listener.try_clone()?;
+                let listener = Source::new(&port.listener)?;
                 let (service, budget, stopping) =
                     (service.clone(), budget.clone(), stopping.clone());
                 if let Some(acceptor) = acceptor.clone() {
-                    let listener = TlsListener::new(listener, acceptor, service.workers.clone())?;
+                    let listener = TlsListener::new(listener, acceptor, service.workers.clone());
                     tasks.spawn_on(connection::serve(listener, service, budget, stopping), thread);
                 } else {
-                    let listener = PlainListener::new(listener, self.slots.clone())?;
+                    let listener = PlainListener::new(listener, self.slots.clone());
                     tasks.spawn_on(connection::serve(listener, service, budget, stopping), thread);
                 }
             }
@@ -106,14 +109,20 @@ mod tests {
             Tls::load(TlsOptions::new(cert, key).trusted_ca(dir.path().join("ca"))).expect("valid")
         });
 
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
-        let ports = vec![Port { listener, accepts: Accepts::Either }];
+        let ports = vec![Port { listener: ListenSocket::Tcp(listener), accepts: Accepts::Either }];
         let who = async |Extension(peer): Extension<Peer>| {
             format!("{} {:?}", peer.address(), peer.certificate_name())
         };
         let (app, thread) = (Router::new().route("/", get(who)), Handle::current());
-        let service = Service::<NoCalls> { app, calls: None, workers: thread.clone(), thread };
+        let service = Service::<NoCalls> {
+            app,
+            calls: None,
+            max_streams: None,
+            workers: thread.clone(),
+            thread,
+        };
         let ((_stop, stopping), mut tasks) = (watch::channel(false), JoinSet::new());
         Listeners { ports, tls: Some(server), slots: ConnectionSlots::new(100) }
             .serve(&[service], &RefusalCounters::default(), &stopping, &mut tasks)

@@ -37,12 +37,20 @@ pub(crate) fn monitoring_routes<B: Observed>(backend: B, quota: Option<u64>) -> 
         .merge(health::routes(backend, quota))
 }
 
-/// Serves gRPC and HTTP on one port. `access` applies to `http`, and to unknown paths.
-pub(crate) fn beside_grpc(grpc: Router, http: Router, access: BrowserAccess) -> Router {
-    let http = http
-        .fallback_service(grpc.clone())
-        .layer(middleware::from_fn_with_state(access, access::control));
-    grpc.reset_fallback().merge(http)
+/// What a port for clients may serve.
+pub(crate) struct ClientRoutes {
+    pub(crate) grpc: Router,
+    pub(crate) http: Router,
+    pub(crate) both: Router,
+}
+
+impl ClientRoutes {
+    /// `access` applies to `http`, and to unknown paths.
+    pub(crate) fn new(grpc: Router, http: Router, access: BrowserAccess) -> Self {
+        let control = middleware::from_fn_with_state(access, access::control);
+        let beside = http.clone().fallback_service(grpc.clone()).layer(control.clone());
+        Self { both: grpc.clone().reset_fallback().merge(beside), http: http.layer(control), grpc }
+    }
 }
 
 const JSON: &str = "application/json";

@@ -1,5 +1,8 @@
 //! The leader's work for leases: it ends those whose time is over, and answers renewals and questions about them.
 
+mod checkpoints;
+pub(crate) use checkpoints::record_checkpoints;
+
 mod expiry;
 pub(crate) use expiry::revoke_when_due;
 

@@ -28,7 +28,7 @@ use oarlock_etcd_proto::etcdserverpb::{
     RequestOp, StatusRequest, TxnRequest, cluster_client::ClusterClient, kv_client::KvClient,
     maintenance_client::MaintenanceClient, request_op::Request as Op,
 };
-use oarlock_grpc::{ConnectionSlots, Listeners, Port, RefusalCounters, Service};
+use oarlock_grpc::{ConnectionSlots, ListenSocket, Listeners, Port, RefusalCounters, Service};
 use oarlock_kv::{Answer, Refusal, Store};
 use oarlock_membership::{Change, Cluster, Member};
 use oarlock_transport::Accepts;
@@ -89,15 +89,21 @@ impl Served {
         let api = Api::new(fake.clone(), limits, stream_shutdown, backups, fake.user_access());
         let grpc = api.clone().routes();
         let http = json(grpc.clone()).merge(health::routes(fake.clone(), limits.quota_bytes));
-        let app = http::beside_grpc(grpc, http, access);
+        let app = http::ClientRoutes::new(grpc, http, access).both;
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (admission, runtime) = (Arc::clone(&api.admission), Handle::current());
         let (queue, batch_loop) = batch::new(api, app.clone(), runtime.clone());
         tokio::spawn(batch_loop);
-        let service =
-            Service { app, calls: Some(queue), thread: runtime.clone(), workers: runtime };
-        let ports = vec![Port { listener, accepts: Accepts::PlainText }];
+        let service = Service {
+            app,
+            calls: Some(queue),
+            max_streams: None,
+            thread: runtime.clone(),
+            workers: runtime,
+        };
+        let ports =
+            vec![Port { listener: ListenSocket::Tcp(listener), accepts: Accepts::PlainText }];
         let listeners = Listeners { ports, tls: None, slots: ConnectionSlots::new(u64::MAX) };
         let mut tasks = JoinSet::new();
         listeners

@@ -4,3 +4,4 @@ pub(crate) mod compaction;
 pub(crate) mod corruption;
 pub(crate) mod level_warning;
 pub(crate) mod quota_warning;
+pub(crate) mod readiness;

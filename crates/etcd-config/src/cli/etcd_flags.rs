@@ -28,8 +28,6 @@ struct Group {
 const NO: &[&str] = &["false", "f", "0"];
 const DISCOVERY: &str =
     "this version does not look its members up: name all of them in --initial-cluster";
-const HTTP_PORT: &str = "health, metrics and version are served on --listen-client-urls, beside gRPC: point the probes \
-    and scrapers there, and leave this flag out";
 const LOG_FILE: &str = "the log goes to stderr: let the service manager keep it, or redirect it to the file, and leave \
     this flag out";
 
@@ -42,15 +40,6 @@ const GROUPS: &[Group] = &[
              with ETCD_",
         ),
     },
-    Group {
-        names: &["wal-dir"],
-        defaults: &[],
-        treatment: Refused(
-            "the log is always in member/wal below --data-dir: mount the disk that is meant for it there, and leave \
-             this flag out",
-        ),
-    },
-    Group { names: &["listen-client-http-urls"], defaults: &[], treatment: Refused(HTTP_PORT) },
     Group {
         names: &["peer-skip-client-san-verification"],
         defaults: NO,
@@ -124,11 +113,6 @@ const GROUPS: &[Group] = &[
         treatment: Warned("clients that vanish are noticed at intervals of the server's own"),
     },
     Group {
-        names: &["max-concurrent-streams"],
-        defaults: &["4294967295"],
-        treatment: Warned("the limit on streams in a connection is the server's own"),
-    },
-    Group {
         names: &[
             "grpc-keepalive-min-time",
             "raft-read-timeout",
@@ -164,11 +148,6 @@ const GROUPS: &[Group] = &[
         ),
     },
     Group {
-        names: &["metrics"],
-        defaults: &["basic"],
-        treatment: Warned("there are no histograms of single gRPC methods"),
-    },
-    Group {
         names: &["enable-pprof", "enable-distributed-tracing"],
         defaults: NO,
         treatment: Warned("there are no profiles and traces to fetch"),
@@ -193,7 +172,6 @@ const GROUPS: &[Group] = &[
             "distributed-tracing-sampling-rate",
             "distributed-tracing-service-name",
             "downgrade-check-time",
-            "enable-lease-checkpoint",
             "enable-lease-checkpoint-persist",
             "log-rotation-config-json",
             "max-snapshots",
@@ -234,7 +212,6 @@ const BOOLEANS: &[&str] = &[
     "discovery-insecure-skip-tls-verify",
     "discovery-insecure-transport",
     "enable-distributed-tracing",
-    "enable-lease-checkpoint",
     "enable-lease-checkpoint-persist",
     "enable-log-rotation",
     "enable-pprof",
@@ -317,12 +294,10 @@ mod tests {
             judge(&Foreign { name: name.to_owned(), value: value.to_owned() }, "--it")
         };
         for (name, value) in [
-            ("wal-dir", "/w"),
             ("config-file", "/etc/etcd.yml"),
             ("enable-v2", "True"),
             ("discovery-srv", "example.com"),
             ("log-outputs", "/var/log/etcd.log"),
-            ("listen-client-http-urls", "http://127.0.0.1:2381"),
             ("experimental-memory-mlock", "true"),
         ] {
             assert!(judge(name, value).is_err(), "{name}={value}");

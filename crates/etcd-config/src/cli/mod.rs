@@ -106,12 +106,18 @@ pub struct ServeFlags {
     /// The data directory [default: <name>.oarlock].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// A directory for the log alone, as on a disk of its own [default: member/wal in the data directory].
+    #[arg(long, value_name = "DIR")]
+    pub wal_dir: Option<PathBuf>,
     /// URLs to listen on for the other members.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     pub listen_peer_urls: String,
-    /// URLs to listen on for clients.
+    /// URLs to listen on for clients: http, https, unix or unixs. Port 0 takes a free one.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2379")]
     pub listen_client_urls: String,
+    /// URLs to listen on for HTTP: JSON, health and metrics. --listen-client-urls then serves only gRPC.
+    #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
+    pub listen_client_http_urls: String,
     /// More URLs to listen on, which only have /metrics, /health, /livez and /readyz.
     #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
     pub listen_metrics_urls: String,
@@ -182,6 +188,18 @@ pub struct ServeFlags {
     /// The largest number of operations in a transaction.
     #[arg(long, value_parser = go::number::<usize>, value_name = "N", default_value_t = 128)]
     pub max_txn_ops: usize,
+    /// The most requests that one connection may have open; 0 and more than 10000 mean 10000.
+    #[arg(long, value_parser = go::number::<u32>, value_name = "N", default_value_t = 0)]
+    pub max_concurrent_streams: u32,
+    /// Record the remaining time of leases while this member leads, so that a restart or a new leader prolongs none by
+    /// more than 30 s.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(alias = "experimental-enable-lease-checkpoint")]
+    pub enable_lease_checkpoint: bool,
+    /// With "extensive", /metrics has the latency of each gRPC method.
+    #[arg(long, value_parser = ["basic", "extensive"], value_name = "DETAIL", default_value = "basic")]
+    pub metrics: String,
     /// How many learners there may be after an addition that this member is asked for. Another value than 1 needs
     /// library level 4.
     #[arg(long, value_parser = go::number::<u64>, value_name = "N", default_value_t = 1)]
@@ -412,12 +430,12 @@ mod tests {
         assert!(parsed.warnings[1].contains("ETCD_GIVEN"), "{:?}", parsed.warnings);
     }
 
-    /// A server that ignored these flags would use another disk, or be another member.
+    /// A server that ignored these flags would be another member.
     #[test]
     fn what_must_not_be_ignored_is_refused_in_both_places() {
         for (line, variable, flag) in [
-            ("--wal-dir /w", None, "--wal-dir"),
-            ("", Some(("ETCD_WAL_DIR", "/w")), "ETCD_WAL_DIR"),
+            ("--discovery http://d", None, "--discovery"),
+            ("", Some(("ETCD_DISCOVERY", "http://d")), "ETCD_DISCOVERY"),
             ("", Some(("ETCD_CONFIG_FILE", "/etc/etcd.yml")), "ETCD_CONFIG_FILE"),
             ("-enable-v2", None, "--enable-v2"),
         ] {

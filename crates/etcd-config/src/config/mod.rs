@@ -1,7 +1,6 @@
 //! The server's configuration: checked flags, with all defaults.
 
 use std::{
-    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -16,11 +15,12 @@ use crate::{
 mod certificates;
 pub use certificates::Certificates;
 
+mod ports;
 mod self_signed;
 
 mod urls;
-pub use urls::ListenUrl;
-use urls::{check_tls, dialable, hosts, listen, urls};
+pub use urls::{ListenAddress, ListenUrl};
+use urls::{Side, advertised, check_tls, dialable, hosts, listen, urls};
 
 mod users;
 pub use users::{TokenKind, UsersConfig};
@@ -80,12 +80,16 @@ pub struct Config {
     pub name: String,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The directory of the log, if it is not in the data directory.
+    pub wal_dir: Option<PathBuf>,
     /// Where etcd would keep its data with these flags, if no directory was given.
     pub etcd_default_dir: Option<PathBuf>,
     /// Where the other members are served.
     pub listen_peer: Vec<ListenUrl>,
     /// Where clients are served.
     pub listen_client: Vec<ListenUrl>,
+    /// Where HTTP is served. If there are any, `listen_client` serves only gRPC.
+    pub listen_client_http: Vec<ListenUrl>,
     /// Where only health and metrics are served.
     pub listen_metrics: Vec<ListenUrl>,
     /// The URLs at which the other members reach this one.
@@ -120,6 +124,12 @@ pub struct Config {
     pub max_learners: u64,
     /// The largest request, in bytes.
     pub max_request_bytes: usize,
+    /// The most open requests of one connection; `None` for the server's own limit.
+    pub max_streams: Option<u32>,
+    /// Whether this member records the remaining time of leases while it leads.
+    pub lease_checkpoints: bool,
+    /// Whether the metrics have the latency of each gRPC method.
+    pub extensive_metrics: bool,
     /// The longest list of operations in a transaction.
     pub max_txn_ops: usize,
     /// The size of the state from which puts are refused; `None` for no limit.
@@ -179,8 +189,11 @@ impl Config {
         let users = UsersConfig::new(flags)?;
         let data_dir =
             flags.data_dir.clone().unwrap_or_else(|| format!("{}.oarlock", flags.name).into());
-        let advertise_peer =
-            urls("--initial-advertise-peer-urls", &flags.initial_advertise_peer_urls)?;
+        let advertise_peer = advertised(
+            "--initial-advertise-peer-urls",
+            &flags.initial_advertise_peer_urls,
+            Side::Members,
+        )?;
         dialable("--initial-advertise-peer-urls", &advertise_peer)?;
         let initial_cluster = match &flags.initial_cluster {
             Some(list) => parse_initial_cluster(list)
@@ -190,27 +203,32 @@ impl Config {
         for (_, urls) in &initial_cluster {
             dialable("--initial-cluster", urls)?;
         }
-        let listen_peer = listen("--listen-peer-urls", &flags.listen_peer_urls)?;
-        let listen_client = listen("--listen-client-urls", &flags.listen_client_urls)?;
-        let listen_metrics = match flags.listen_metrics_urls.as_str() {
-            "" => Vec::new(),
-            list => listen("--listen-metrics-urls", list)?,
+        let listen_peer = listen("--listen-peer-urls", &flags.listen_peer_urls, Side::Members)?;
+        let listen_client =
+            listen("--listen-client-urls", &flags.listen_client_urls, Side::Clients)?;
+        let optional = |flag, list: &str| match list {
+            "" => Ok(Vec::new()),
+            list => listen(flag, list, Side::Clients),
         };
-        let advertise_client = urls("--advertise-client-urls", &flags.advertise_client_urls)?;
-        let client_hosts = hosts(listen_client.iter().chain(&listen_metrics), &advertise_client);
+        let listen_client_http =
+            optional("--listen-client-http-urls", &flags.listen_client_http_urls)?;
+        let listen_metrics = optional("--listen-metrics-urls", &flags.listen_metrics_urls)?;
+        let for_clients = [&listen_client[..], &listen_client_http, &listen_metrics].concat();
+        let advertise_client =
+            advertised("--advertise-client-urls", &flags.advertise_client_urls, Side::Clients)?;
+        let client_hosts = hosts(&for_clients, &advertise_client);
         let client_certificates = Certificates::for_clients(&flags.tls, &data_dir, client_hosts)?;
         let peer_hosts = hosts(&listen_peer, &advertise_peer);
         let mut secure_peer = advertise_peer.clone();
         secure_peer.retain(|url| url.starts_with("https:"));
         let peer_certificates =
             Certificates::for_members(&flags.tls, &data_dir, peer_hosts, hosts([], &secure_peer))?;
-        let clients = client_certificates.as_ref();
         check_tls(&listen_peer, peer_certificates.as_ref(), "--peer-cert-file, --peer-key-file")?;
-        check_tls(&listen_client, clients, "--cert-file, --key-file")?;
-        check_tls(&listen_metrics, clients, "--cert-file, --key-file")?;
+        check_tls(&for_clients, client_certificates.as_ref(), "--cert-file, --key-file")?;
         Ok(Self {
             listen_peer,
             listen_client,
+            listen_client_http,
             listen_metrics,
             advertise_client,
             claimed_peer: match given("initial-advertise-peer-urls") {
@@ -242,7 +260,9 @@ impl Config {
                 .unwrap_or(DEFAULT_CATCHUP_ENTRIES.min(flags.snapshot_count)),
             max_levels: flags.max_levels.unwrap_or(Levels::ALL),
             max_learners: flags.max_learners,
-
+            max_streams: Some(flags.max_concurrent_streams).filter(|streams| *streams > 0),
+            lease_checkpoints: flags.enable_lease_checkpoint,
+            extensive_metrics: flags.metrics == "extensive",
             max_request_bytes: flags.max_request_bytes,
             max_txn_ops: flags.max_txn_ops,
             quota_bytes: quota(flags),
@@ -270,6 +290,7 @@ impl Config {
             },
             name: flags.name.clone(),
             data_dir,
+            wal_dir: flags.wal_dir.clone().filter(|dir| !dir.as_os_str().is_empty()),
             client_certificates,
             peer_certificates,
             users,
@@ -284,6 +305,14 @@ impl Config {
     /// The directory of log and snapshots, as in etcd.
     pub fn member_dir(&self) -> PathBuf {
         member_dir(&self.data_dir)
+    }
+
+    /// The configuration of a member without data, with the founders that it had to look up.
+    ///
+    /// # Errors
+    /// The lookup failed.
+    pub fn with_discovered_members(&self) -> Result<Self, ConfigError> {
+        Ok(self.clone())
     }
 
     /// Makes the checks that matter only for a member without data: the initial cluster must contain this member with
@@ -337,9 +366,8 @@ impl Config {
 
     /// Whether clients that are given no endpoint find the server.
     pub fn has_default_client_url(&self) -> bool {
-        self.listen_client
-            .iter()
-            .any(|listen| listen.address == SocketAddr::from(([127, 0, 0, 1], 2379)))
+        let default = ListenAddress::Tcp(([127, 0, 0, 1], 2379).into());
+        self.listen_client.iter().any(|listen| listen.address == default)
     }
 
     /// The peer URLs of the other founding members.
@@ -499,7 +527,7 @@ mod tests {
     fn defaults_are_etcds() {
         let config = config("").expect("defaults");
         assert_eq!(config.data_dir, PathBuf::from("default.oarlock"));
-        assert_eq!(config.listen_client[0].address, "127.0.0.1:2379".parse().expect("address"));
+        assert_eq!(config.listen_client[0].tcp(), "127.0.0.1:2379".parse().ok());
         assert_eq!(config.advertise_peer, ["http://localhost:2380"]);
         assert_eq!(
             config.initial_cluster,

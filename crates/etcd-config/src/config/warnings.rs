@@ -8,6 +8,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     let has_only_http = |urls: &[ListenUrl]| urls.iter().all(|url| !url.is_secure);
     if config.client_certificates.is_some()
         && has_only_http(&config.listen_client)
+        && has_only_http(&config.listen_client_http)
         && has_only_http(&config.listen_metrics)
     {
         warnings.push(unused("--listen-client-urls", "--cert-file"));
@@ -19,8 +20,10 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             "clients are told {url}, and are served only with TLS: let --advertise-client-urls begin with https"
         ));
     }
-    let ours = [&config.listen_peer[..], &config.listen_client].concat();
-    let open = ours.iter().filter(|url| !url.is_secure && !url.address.ip().is_loopback());
+    let ours =
+        [&config.listen_peer[..], &config.listen_client, &config.listen_client_http].concat();
+    let is_public = |url: &ListenUrl| url.tcp().is_some_and(|address| !address.ip().is_loopback());
+    let open = ours.iter().filter(|url| !url.is_secure && is_public(url));
     let open: Vec<_> = open.map(|url| url.url.as_str()).collect();
     if !open.is_empty() {
         warnings.push(format!(

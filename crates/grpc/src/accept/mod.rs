@@ -14,5 +14,9 @@ pub use slots::{ConnectionSlots, TooFewFiles};
 mod socket;
 pub(crate) use socket::Socket;
 
+mod source;
+pub use source::ListenSocket;
+pub(crate) use source::Source;
+
 mod tls;
 pub(crate) use tls::{Acceptor, TlsListener};

@@ -4,9 +4,10 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use axum::serve::Listener;
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 use super::{
+    Source,
     slots::ConnectionSlots,
     socket::{Socket, Stream},
 };
@@ -24,16 +25,13 @@ const USER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Accepts clients on one address. When all slots are taken, new connections wait in the system's queue.
 pub(crate) struct PlainListener {
-    listener: TcpListener,
+    listener: Source,
     slots: ConnectionSlots,
 }
 
 impl PlainListener {
-    /// # Errors
-    /// The system's error, if the socket cannot be made asynchronous.
-    pub(crate) fn new(listener: std::net::TcpListener, slots: ConnectionSlots) -> io::Result<Self> {
-        listener.set_nonblocking(true)?;
-        Ok(Self { listener: TcpListener::from_std(listener)?, slots })
+    pub(crate) const fn new(listener: Source, slots: ConnectionSlots) -> Self {
+        Self { listener, slots }
     }
 }
 
@@ -43,8 +41,7 @@ impl Listener for PlainListener {
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         let slot = self.slots.take().await;
-        let (stream, address) = Listener::accept(&mut self.listener).await;
-        prepare(&stream, address);
+        let (stream, address) = self.listener.accept().await;
         (Socket::new(Stream::Plain(stream), slot), address)
     }
 
@@ -87,7 +84,8 @@ mod tests {
     async fn a_client_that_vanishes_is_noticed() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
-        let mut clients = PlainListener::new(listener, ConnectionSlots::new(2)).expect("listens");
+        let listener = Source::new(&crate::ListenSocket::Tcp(listener)).expect("listens");
+        let mut clients = PlainListener::new(listener, ConnectionSlots::new(2));
         let _client = TcpStream::connect(address).await.expect("connects");
         let slot = clients.slots.0.available_permits();
         let (io, _) = clients.accept().await;
@@ -95,13 +93,8 @@ mod tests {
         drop(io);
         assert_eq!(clients.slots.0.available_permits(), slot);
 
-        let (listener, mut accepted) = (clients.listener, None);
         let _client = TcpStream::connect(address).await.expect("connects");
-        while accepted.is_none() {
-            accepted = listener.accept().await.ok();
-        }
-        let (stream, _) = accepted.expect("accepted");
-        set_keepalive(&stream).expect("the system can");
+        let (stream, _) = clients.listener.accept().await;
         assert!(sockopt::socket_keepalive(&stream).expect("asks"));
         assert_eq!(sockopt::tcp_keepidle(&stream).expect("asks"), KEEPALIVE_INTERVAL);
         assert_eq!(sockopt::tcp_keepcnt(&stream).expect("asks"), KEEPALIVE_PROBES);

@@ -7,19 +7,12 @@ use oarlock_transport::{
     Accepts,
     tls::{HandshakeFault, Tls},
 };
-use tokio::{
-    io::AsyncWriteExt,
-    net::{TcpListener, TcpStream},
-    runtime::Handle,
-    task::JoinSet,
-    time::timeout,
-};
+use tokio::{io::AsyncWriteExt, net::TcpStream, runtime::Handle, task::JoinSet, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    RefusalCounters,
+    RefusalCounters, Source,
     half_open::{Full, HalfOpen},
-    plain::prepare,
     slots::ConnectionSlots,
     socket::{Socket, Stream},
 };
@@ -37,7 +30,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 ///
 /// Each handshake runs in a task of its own. A connection takes a client's slot only after its handshake.
 pub(crate) struct TlsListener {
-    listener: TcpListener,
+    listener: Source,
     acceptor: Arc<Acceptor>,
     half_open: HalfOpen,
     handshakes: JoinSet<Option<(Socket, SocketAddr)>>,
@@ -67,23 +60,9 @@ enum HandshakeError {
 
 impl TlsListener {
     /// Accepts clients beside other threads on the same address. Handshakes run on `workers`.
-    ///
-    /// # Errors
-    /// The system's error, if the socket cannot be made asynchronous.
-    pub(crate) fn new(
-        listener: std::net::TcpListener,
-        acceptor: Arc<Acceptor>,
-        workers: Handle,
-    ) -> io::Result<Self> {
+    pub(crate) fn new(listener: Source, acceptor: Arc<Acceptor>, workers: Handle) -> Self {
         let half_open = HalfOpen::new(acceptor.handshakes);
-        listener.set_nonblocking(true)?;
-        Ok(Self {
-            listener: TcpListener::from_std(listener)?,
-            acceptor,
-            half_open,
-            handshakes: JoinSet::new(),
-            workers,
-        })
+        Self { listener, acceptor, half_open, handshakes: JoinSet::new(), workers }
     }
 
     fn begin(&mut self, stream: TcpStream, address: SocketAddr) {
@@ -121,7 +100,7 @@ impl Listener for TlsListener {
                         return client;
                     }
                 }
-                (stream, address) = Listener::accept(&mut self.listener) => self.begin(stream, address),
+                (stream, address) = self.listener.accept() => self.begin(stream, address),
             }
         }
     }
@@ -146,7 +125,6 @@ impl Acceptor {
     }
 
     async fn accept(&self, stream: TcpStream, address: SocketAddr) -> Option<(Socket, SocketAddr)> {
-        prepare(&stream, address);
         let entered = timeout(HANDSHAKE_TIMEOUT, async {
             let stream = self.handshake(stream).await?;
             Ok((stream, self.slots.take().await))

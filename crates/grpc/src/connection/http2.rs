@@ -79,7 +79,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
     pub(super) fn new(io: T, service: Service<S>, peer: Peer) -> Self {
         let mut builder = Builder::new();
         builder
-            .max_concurrent_streams(MAX_STREAMS)
+            .max_concurrent_streams(service.max_streams.unwrap_or(MAX_STREAMS).min(MAX_STREAMS))
             // The limit of requests that are cancelled before the server handles them. A client may cancel all of its
             // requests.
             .max_pending_accept_reset_streams(MAX_STREAMS as usize)

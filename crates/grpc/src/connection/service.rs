@@ -32,6 +32,8 @@ pub struct Service<S> {
     pub app: Router,
     /// Takes the calls that are carried out together; `None` on a port that has none.
     pub calls: Option<Arc<S>>,
+    /// Lowers the limit of simultaneous requests on a connection, which is 10,000.
+    pub max_streams: Option<u32>,
     /// The thread that serves the connections.
     pub thread: Handle,
     /// The runtime for long work, which must not block that thread.
@@ -40,10 +42,11 @@ pub struct Service<S> {
 
 impl<S> Clone for Service<S> {
     fn clone(&self) -> Self {
-        let Self { app, calls, thread, workers } = self;
+        let Self { app, calls, max_streams, thread, workers } = self;
         Self {
             app: app.clone(),
             calls: calls.clone(),
+            max_streams: *max_streams,
             thread: thread.clone(),
             workers: workers.clone(),
         }

@@ -13,7 +13,7 @@ use tokio::{net::TcpStream, runtime::Handle};
 
 use super::*;
 use crate::{
-    accept::{ConnectionSlots, PlainListener},
+    accept::{ConnectionSlots, ListenSocket, PlainListener, Source},
     budget::{BudgetLimits, ResponseMemory},
 };
 
@@ -67,12 +67,14 @@ async fn served(limits: BudgetLimits) -> SocketAddr {
         .route("/large", get(large));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
-    let listener = PlainListener::new(listener, ConnectionSlots::new(100)).expect("listens");
+    let listener = Source::new(&ListenSocket::Tcp(listener)).expect("listens");
+    let listener = PlainListener::new(listener, ConnectionSlots::new(100));
     let (stop, stopping) = watch::channel(false);
     tokio::spawn(async move {
         let service = Service::<NoCalls> {
             app,
             calls: None,
+            max_streams: None,
             thread: Handle::current(),
             workers: Handle::current(),
         };

@@ -3,14 +3,16 @@
 use std::{
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
+    os::unix::{fs::FileTypeExt, net::UnixListener},
+    path::Path,
     thread,
     time::{Duration, Instant},
 };
 
-use oarlock_etcd_config::ListenUrl;
-use oarlock_grpc::Port;
+use oarlock_etcd_config::{ListenAddress, ListenUrl};
+use oarlock_grpc::{ListenSocket, Port};
 use oarlock_transport::Accepts;
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::exit::{Failure, Kind};
 
@@ -34,68 +36,119 @@ enum Holder {
 }
 
 /// Listens on all of `urls`, which are the value of `flag`. Two that differ only in their scheme share a listener.
+/// Also returns `urls`, with the ports that the system has chosen.
 ///
 /// # Errors
 /// If one address is occupied: the reason, and what to do.
-pub(crate) fn listen(flag: &str, urls: &[ListenUrl]) -> Result<Vec<Port>, Failure> {
-    let bind = |listen: &ListenUrl| {
-        // `[::]` serves IPv4 too, unless an IPv4 address has the same port.
-        let takes_ipv4 =
-            |it: &ListenUrl| it.address.is_ipv4() && it.address.port() == listen.address.port();
-        bind(listen, urls.iter().any(takes_ipv4), TIME_WAIT).map_err(|(error, holder)| {
-            let failure =
-                |kind| Failure::new(kind, format_args!("cannot listen on {}: {error}", listen.url));
-            match (error.kind(), holder) {
-                (_, Some(Holder::Connection | Holder::TimeWait)) => failure(Kind::InUse).help(format!(
-                    "nobody listens there, but an outgoing connection uses the port: start again later, and keep the \
-                     port from being given out (net.ipv4.ip_local_reserved_ports), or give another one with {flag}"
-                )),
-                (io::ErrorKind::AddrInUse, _) => failure(Kind::InUse).help(format!(
-                    "another process listens there, or this one does for another of its URLs: stop the other, or give \
-                     another address with {flag}"
-                )),
-                (io::ErrorKind::AddrNotAvailable, _) => failure(Kind::Usage)
-                    .help(format!("this machine has no such address: change {flag}")),
-                (io::ErrorKind::PermissionDenied, _) => failure(Kind::Usage)
-                    .help(format!("ports below 1024 are for root: change {flag}")),
-                _ => failure(Kind::Io),
-            }
-        })
-    };
-    let mut addresses: Vec<(&ListenUrl, Accepts)> = Vec::new();
+pub(crate) fn listen(
+    flag: &str,
+    urls: &[ListenUrl],
+) -> Result<(Vec<Port>, Vec<ListenUrl>), Failure> {
+    let (mut ports, mut bound) = (Vec::<(&ListenAddress, Port)>::new(), Vec::new());
     for url in urls {
         let accepts = if url.is_secure { Accepts::Tls } else { Accepts::PlainText };
-        match addresses.iter_mut().find(|(known, _)| known.address == url.address) {
-            Some((_, known)) if *known != accepts => *known = Accepts::Either,
-            _ => addresses.push((url, accepts)), // if it is listed twice, listening fails
+        let at = ports
+            .iter()
+            .position(|(known, port)| **known == url.address && port.accepts != accepts);
+        match at {
+            Some(at) => ports[at].1.accepts = Accepts::Either,
+            None => {
+                // If it is listed twice, listening fails.
+                let listener = open_url(url, urls).map_err(|cause| failure(flag, url, cause))?;
+                ports.push((&url.address, Port { listener, accepts }));
+            }
+        }
+        bound.push(match &ports[at.unwrap_or(ports.len() - 1)].1.listener {
+            ListenSocket::Tcp(listener) => {
+                let address =
+                    listener.local_addr().map_err(|error| failure(flag, url, (error, None)))?;
+                url.bound_to(address.port())
+            }
+            ListenSocket::Unix(_) => url.clone(),
+        });
+    }
+    Ok((ports.into_iter().map(|(_, port)| port).collect(), bound))
+}
+
+fn open_url(
+    url: &ListenUrl,
+    all: &[ListenUrl],
+) -> Result<ListenSocket, (io::Error, Option<Holder>)> {
+    match &url.address {
+        ListenAddress::Tcp(address) => {
+            // `[::]` serves IPv4 too, unless an IPv4 address has the same port.
+            let takes_ipv4 = |it: SocketAddr| it.is_ipv4() && it.port() == address.port();
+            let only_v6 = all.iter().filter_map(ListenUrl::tcp).any(takes_ipv4);
+            bind(*address, only_v6, TIME_WAIT).map(ListenSocket::Tcp)
+        }
+        ListenAddress::Unix(file) => {
+            bind_file(file).map(ListenSocket::Unix).map_err(|error| (error, None))
         }
     }
-    let open = |(url, accepts)| Ok(Port { listener: bind(url)?, accepts });
-    addresses.into_iter().map(open).collect()
+}
+
+fn failure(flag: &str, url: &ListenUrl, (error, holder): (io::Error, Option<Holder>)) -> Failure {
+    let failure = |kind| Failure::new(kind, format_args!("cannot listen on {}: {error}", url.url));
+    match (error.kind(), holder) {
+        (_, Some(Holder::Connection | Holder::TimeWait)) => failure(Kind::InUse).help(format!(
+            "nobody listens there, but an outgoing connection uses the port: start again later, and keep the port \
+             from being given out (net.ipv4.ip_local_reserved_ports), or give another one with {flag}"
+        )),
+        (io::ErrorKind::AddrInUse, _) => failure(Kind::InUse).help(format!(
+            "another process listens there, or this one does for another of its URLs: stop the other, or give another \
+             address with {flag}"
+        )),
+        _ if url.tcp().is_none() => failure(Kind::Usage).help(format!(
+            "a socket needs a path of at most 107 bytes, in a directory that this user may write to: change {flag}"
+        )),
+        (io::ErrorKind::AddrNotAvailable, _) => {
+            failure(Kind::Usage).help(format!("this machine has no such address: change {flag}"))
+        }
+        (io::ErrorKind::PermissionDenied, _) => {
+            failure(Kind::Usage).help(format!("ports below 1024 are for root: change {flag}"))
+        }
+        _ => failure(Kind::Io),
+    }
+}
+
+/// Listens in `file`. Replaces the socket that an ended process left there, and nothing else.
+fn bind_file(file: &Path) -> io::Result<UnixListener> {
+    if let Ok(found) = file.symlink_metadata() {
+        if !found.file_type().is_socket() {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "that file is no socket"));
+        }
+        // Without blocking, since the queue of a listener may be full.
+        let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+        probe.set_nonblocking(true)?;
+        let answer = probe.connect(&SockAddr::unix(file)?);
+        if answer.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            fs::remove_file(file)?;
+        }
+    }
+    UnixListener::bind(file)
 }
 
 /// Listens on one address. Waits for at most `max_wait` if only ended connections occupy it.
 fn bind(
-    listen: &ListenUrl,
+    address: SocketAddr,
     only_v6: bool,
     max_wait: Duration,
 ) -> Result<TcpListener, (io::Error, Option<Holder>)> {
     let deadline = Instant::now() + max_wait;
     let mut told = false;
     loop {
-        let error = match open(listen.address, only_v6) {
+        let error = match open(address, only_v6) {
             Ok(listener) => return Ok(listener),
             Err(error) => error,
         };
-        let holder = (error.kind() == io::ErrorKind::AddrInUse).then(|| holder(listen.address));
+        let holder = (error.kind() == io::ErrorKind::AddrInUse).then(|| holder(address));
         if holder != Some(Holder::TimeWait) || Instant::now() >= deadline {
             return Err((error, holder));
         }
         if !told {
             log::warn!(
                 target: "oarlock_server::listen",
-                "the kernel still keeps the port of {} for a connection that has ended; waiting for at most {} s",
-                listen.url,
+                "the kernel still keeps the port of {address} for a connection that has ended; waiting for at most {} s",
                 max_wait.as_secs()
             );
             told = true;
@@ -174,7 +227,11 @@ mod tests {
     use super::*;
 
     fn at(address: SocketAddr) -> ListenUrl {
-        ListenUrl { url: format!("http://{address}"), address, is_secure: false }
+        ListenUrl {
+            url: format!("http://{address}"),
+            address: ListenAddress::Tcp(address),
+            is_secure: false,
+        }
     }
 
     /// An outgoing connection from a port that the kernel chose, and its other end.
@@ -192,23 +249,22 @@ mod tests {
     fn a_port_in_time_wait_is_not_blamed_on_another_process() {
         let (client, mut server) = connection();
         let port = client.local_addr().expect("connected");
-        let (_, holder) = bind(&at(port), false, Duration::ZERO).expect_err("connected");
+        let (_, holder) = bind(port, false, Duration::ZERO).expect_err("connected");
         assert_eq!(holder, Some(Holder::Connection));
         drop(client); // the side that closes first gets TIME_WAIT
         server.read_to_end(&mut Vec::new()).expect("closed");
         drop(server);
-        let (error, holder) =
-            bind(&at(port), false, Duration::ZERO).expect_err("kept by the kernel");
+        let (error, holder) = bind(port, false, Duration::ZERO).expect_err("kept by the kernel");
         assert_eq!((error.kind(), holder), (io::ErrorKind::AddrInUse, Some(Holder::TimeWait)));
     }
 
     #[test]
     fn a_listener_is_another_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let taken = at(listener.local_addr().expect("bound"));
-        let (_, holder) = bind(&taken, false, Duration::from_secs(60)).expect_err("taken");
+        let taken = listener.local_addr().expect("bound");
+        let (_, holder) = bind(taken, false, Duration::from_secs(60)).expect_err("taken");
         assert_eq!(holder, Some(Holder::Listener));
-        let failure = listen("--listen-peer-urls", &[taken]).expect_err("taken");
+        let failure = listen("--listen-peer-urls", &[at(taken)]).expect_err("taken");
         assert_eq!(failure.kind(), Kind::InUse);
         assert!(failure.help_text().is_some_and(|help| help.contains("another process listens")));
     }
@@ -219,8 +275,9 @@ mod tests {
         let port = both.local_addr().expect("bound").port();
         std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("IPv4 is served");
         let urls = [IpAddr::from(Ipv6Addr::UNSPECIFIED), Ipv4Addr::UNSPECIFIED.into()];
-        let open = listen("--flag", &urls.map(|ip| at((ip, 0).into()))).expect("both");
-        assert!(socket2::SockRef::from(&open[0].listener).only_v6().expect("IPv6"));
+        let (open, _) = listen("--flag", &urls.map(|ip| at((ip, 0).into()))).expect("both");
+        let ListenSocket::Tcp(first) = &open[0].listener else { panic!("no port") };
+        assert!(socket2::SockRef::from(first).only_v6().expect("IPv6"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Runs the server, from opening the sockets to the end of the process.
 
-mod client_ports;
 mod listen;
+mod ports;
 mod service_manager;
 mod start;
 
@@ -34,6 +34,7 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// # Errors
 /// What prevented the start, or ended the node; see [`Kind`].
 pub(crate) fn run(config: &Config) -> Result<(), Failure> {
+    crate::etcd_data::check(config)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("oarlock-api")
         .enable_all()
@@ -45,8 +46,8 @@ pub(crate) fn run(config: &Config) -> Result<(), Failure> {
     }
     let users = users_config(&config.users)?;
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
-    let peer_listeners = listen::listen("--listen-peer-urls", &config.listen_peer)?;
-    let client_ports = client_ports::open(config, slots)?;
+    let config = &mut config.clone();
+    let (peer_listeners, client_ports) = ports::open(config, slots)?;
     // Handles signals from here on, so that a stop also works while a long log is being read.
     let mut signals = runtime.block_on(async { Signals::new() })?;
     let (booted, tokens) = (config.clone(), users.tokens.clone());
@@ -184,6 +185,8 @@ fn api_config(config: &Config, users: UsersConfig) -> ApiConfig {
         json_gateway: config.json_gateway,
         election_timeout: config.election_timeout(),
         backup_dir: config.data_dir.clone(),
+        lease_checkpoints: config.lease_checkpoints,
+        extensive_metrics: config.extensive_metrics,
         users,
     }
 }

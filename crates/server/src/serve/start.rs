@@ -9,7 +9,6 @@ use std::{
 
 use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens};
 use oarlock_etcd_config::{Config, InitialState};
-use oarlock_grpc::Port;
 use oarlock_membership::Cluster;
 use oarlock_raftnode::{
     NodeBuilder, WalOptions, WalStore, WalView,
@@ -19,6 +18,7 @@ use oarlock_transport::{Identity, TcpOptions, TcpTransport};
 use oarlock_wal::{PacedVfs, Vfs, Wal};
 use tokio::sync::mpsc::unbounded_channel;
 
+use super::ports::PeerPorts;
 use crate::{
     cluster::{founding, moved_members, peers},
     exit::{Failure, Kind},
@@ -33,7 +33,7 @@ use crate::{
 pub(crate) fn start(
     config: &Config,
     tokens: TokenKind,
-    peer_listeners: Vec<Port>,
+    peer_listeners: PeerPorts,
 ) -> Result<Option<NodeParts>, Failure> {
     let metrics = Metrics::new(config.quota_bytes)
         .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
@@ -107,6 +107,7 @@ fn boot_first(config: &Config, network: &TcpOptions) -> Result<Boot, Failure> {
         );
         return Err(Failure::new(Kind::Usage, error).help("give the --data-dir of the survivor"));
     }
+    let config = &config.with_discovered_members()?;
     config.check_initial()?;
     config.check_can_dial()?;
     match config.initial_state {
@@ -189,7 +190,7 @@ fn run(
     machine: KvMachine,
     recovered: Recovered,
     store: WalStore,
-    (peer_listeners, network): (Vec<Port>, TcpOptions),
+    (peer_listeners, network): (PeerPorts, TcpOptions),
     metrics: Metrics,
 ) -> Result<NodeParts, Failure> {
     let published = machine.published();
@@ -197,8 +198,7 @@ fn run(
     let identity = Identity::new(recovered.id, recovered.cluster.id())
         .incarnation(recovered.incarnation)
         .urls(config.advertise_peer.iter().cloned());
-    let listeners = peer_listeners.into_iter().map(|open| (open.listener, open.accepts)).collect();
-    let transport = TcpTransport::with_listeners(identity, listeners, network)
+    let transport = TcpTransport::with_listeners(identity, peer_listeners, network)
         .map_err(|error| Failure::from_error(Kind::Io, &error))?;
     let transport = Arc::new(transport);
 

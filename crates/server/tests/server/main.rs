@@ -2,6 +2,8 @@
 
 mod answers;
 mod backup;
+mod checkpoints;
+mod configuration;
 #[cfg(target_os = "linux")]
 mod costs;
 mod crowd;
@@ -11,6 +13,7 @@ mod exits;
 mod kubernetes;
 mod level_0;
 mod memory;
+mod metrics;
 mod no_room;
 mod rescue;
 mod serving;

@@ -1,0 +1,64 @@
+//! Port 0: the system chooses a port, and the member advertises that one.
+
+use super::{
+    Config, ListenUrl,
+    urls::{split, with_port},
+};
+use crate::error::{ConfigError, invalid};
+
+impl Config {
+    /// Gives the advertised URLs with port 0 the ports that the system has chosen. `peer` and `client` are
+    /// `listen_peer` and `listen_client` with their real ports.
+    ///
+    /// # Errors
+    /// A URL is advertised with port 0, and none of its scheme is listened on with port 0.
+    pub fn set_bound_ports(
+        &mut self,
+        peer: Vec<ListenUrl>,
+        client: Vec<ListenUrl>,
+    ) -> Result<(), ConfigError> {
+        // The port is another one after each start, and says nothing about the identity of this member.
+        self.claimed_peer.retain(|url| with_port(url, 1) == *url);
+        let own = self.initial_cluster.iter_mut().filter(|(name, _)| *name == self.name);
+        for urls in own.map(|(_, urls)| urls).chain([&mut self.advertise_peer]) {
+            fill_in(urls, &self.listen_peer, &peer)?;
+        }
+        fill_in(&mut self.advertise_client, &self.listen_client, &client)?;
+        (self.listen_peer, self.listen_client) = (peer, client);
+        Ok(())
+    }
+}
+
+impl ListenUrl {
+    /// This URL with `port` in place of port 0.
+    #[must_use]
+    pub fn bound_to(&self, port: u16) -> Self {
+        let mut bound = Self { url: with_port(&self.url, port), ..self.clone() };
+        if let super::ListenAddress::Tcp(address) = &mut bound.address {
+            address.set_port(port);
+        }
+        bound
+    }
+}
+
+/// Each URL takes the port of the listener that is spelled alike, or else of the first with its scheme.
+fn fill_in(
+    urls: &mut [String],
+    asked: &[ListenUrl],
+    bound: &[ListenUrl],
+) -> Result<(), ConfigError> {
+    for url in urls.iter_mut().filter(|url| with_port(url, 1) != **url) {
+        let is_secure = split(url).0;
+        let chosen = asked.iter().zip(bound).filter(|(asked, _)| {
+            asked.is_secure == is_secure && asked.tcp().is_some_and(|address| address.port() == 0)
+        });
+        let address =
+            chosen.min_by_key(|(asked, _)| asked.url != *url).and_then(|(_, it)| it.tcp());
+        let Some(address) = address else {
+            return Err(invalid(format!("{url} is advertised, and no such URL is listened on"))
+                .help("advertise the port that this member listens on"));
+        };
+        *url = with_port(url, address.port());
+    }
+    Ok(())
+}

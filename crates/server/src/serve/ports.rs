@@ -1,0 +1,48 @@
+//! Opens all ports of a member, and divides the connection slots between them.
+
+use std::net::TcpListener;
+
+use oarlock_etcd_api::ClientPorts;
+use oarlock_etcd_config::{Certificates, Config};
+use oarlock_grpc::{ConnectionSlots, ListenSocket, Listeners};
+use oarlock_transport::Accepts;
+
+use super::listen::listen;
+use crate::exit::Failure;
+
+/// The number of connections that `--listen-metrics-urls` can always have, however many clients there are.
+const MONITOR_CONNECTIONS: usize = 64;
+
+/// The open ports for the other members.
+pub(super) type PeerPorts = Vec<(TcpListener, Accepts)>;
+
+/// Listens on all URLs, and puts the ports that the system has chosen into `config`.
+///
+/// # Errors
+/// A certificate cannot be used, or a port not be opened.
+pub(super) fn open(
+    config: &mut Config,
+    slots: ConnectionSlots,
+) -> Result<(PeerPorts, ClientPorts), Failure> {
+    let (peers, peer_urls) = listen("--listen-peer-urls", &config.listen_peer)?;
+    let tls = config.client_certificates.as_ref().map(Certificates::load).transpose()?;
+    let (clients, client_urls) = listen("--listen-client-urls", &config.listen_client)?;
+    let (http, http_urls) = listen("--listen-client-http-urls", &config.listen_client_http)?;
+    let (monitors, monitor_urls) = listen("--listen-metrics-urls", &config.listen_metrics)?;
+    config.set_bound_ports(peer_urls, client_urls)?;
+    (config.listen_client_http, config.listen_metrics) = (http_urls, monitor_urls);
+
+    let peers = peers.into_iter().filter_map(|port| match port.listener {
+        ListenSocket::Tcp(listener) => Some((listener, port.accepts)),
+        ListenSocket::Unix(_) => None, // refused with the flags
+    });
+    let wanted = if monitors.is_empty() { 0 } else { MONITOR_CONNECTIONS };
+    let monitor_slots = ConnectionSlots::new(slots.set_aside(wanted) as u64);
+    let clients = ClientPorts {
+        monitors: Listeners { ports: monitors, tls: tls.clone(), slots: monitor_slots },
+        http: Listeners { ports: http, tls: tls.clone(), slots: slots.clone() },
+        clients: Listeners { ports: clients, tls, slots },
+        max_streams: config.max_streams,
+    };
+    Ok((peers.collect(), clients))
+}

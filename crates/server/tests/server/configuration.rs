@@ -1,0 +1,1 @@
+//! Flags, the configuration file, and the log.
