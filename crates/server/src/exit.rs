@@ -9,10 +9,11 @@ use std::{
 
 use serde::Serialize;
 
-/// The cause of a failure, which decides the exit code.
+/// The cause of a failure, which decides the exit code of `oarlock`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+#[non_exhaustive]
+pub enum Kind {
     /// The flags are wrong, or contradict the data (64, `EX_USAGE`).
     Usage,
     /// The data on disk is damaged (65, `EX_DATAERR`).
@@ -114,7 +115,6 @@ impl Failure {
     }
 
     /// What to do next.
-    #[cfg(test)]
     pub(crate) fn help_text(&self) -> Option<&str> {
         self.help.as_deref()
     }
@@ -126,7 +126,6 @@ impl Failure {
     }
 
     /// The cause.
-    #[cfg(test)]
     pub(crate) fn kind(&self) -> Kind {
         self.kind
     }

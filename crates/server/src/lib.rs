@@ -1,16 +1,19 @@
-//! The server `oarlock`: a durable replicated key-value store that etcd v3 clients can use.
-//!
-//! This crate is the binary. The library exists for its tests, and for the generated messages and clients in [`pb`]. To
-//! build a replicated service of your own, use `oarlock-raftnode`.
+#![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
 mod cluster;
 mod etcd_data;
-mod exit;
 mod fault;
 mod serve;
 mod tools;
+mod wal_dir;
+
+mod embed;
+pub use embed::{Error, Member, MemberConfig};
+
+mod exit;
+pub use exit::Kind as ErrorKind;
 
 mod program;
 pub use program::main;

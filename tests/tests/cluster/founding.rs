@@ -72,3 +72,39 @@ fn an_older_cluster_names_what_it_lacks_takes_a_late_founder_and_refuses_a_wiped
         Ok(())
     });
 }
+
+/// Gives a member of a running cluster an empty directory and another token.
+fn replace(member: &mut Member) -> Outcome {
+    member.kill();
+    std::fs::remove_dir_all(&member.flags.data_dir)?;
+    member.flags.token = "second".to_owned();
+    member.spawn().map(drop)
+}
+
+#[test]
+fn a_new_cluster_takes_the_place_of_an_old_one_once_its_last_machine_is_replaced() {
+    scenario("succession", |scratch| {
+        let mut cluster = Cluster::start_with(scratch, 3, &FAST)?;
+        put_eventually(&cluster.client(0)?, "k", "old", SOON)?;
+        eventually("all to publish their URLs", SOON, || {
+            let knows_all = |at| {
+                let members = cluster.client(at).ok()?.members().ok()?;
+                members.iter().all(|member| !member.client_urls.is_empty()).then_some(())
+            };
+            (0..3).try_for_each(knows_all)
+        })?;
+        for member in &mut cluster.members[..2] {
+            replace(member)?;
+            member.process()?.wait_for_log("a cluster with another token", SOON)?;
+        }
+        for member in &cluster.members[..2] {
+            assert!(!member.flags.data_dir.exists(), "M1: founded beside the old cluster");
+        }
+        replace(&mut cluster.members[2])?;
+        for member in &mut cluster.members {
+            member.wait_healthy(SOON)?;
+            assert!(member.client()?.get("k")?.is_none());
+        }
+        Ok(())
+    });
+}

@@ -3,3 +3,4 @@
 pub(crate) mod founding;
 pub(crate) mod moved_members;
 pub(crate) mod peers;
+pub(crate) mod succession;

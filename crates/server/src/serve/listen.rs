@@ -148,7 +148,7 @@ fn bind(
         if !told {
             log::warn!(
                 target: "oarlock_server::listen",
-                "the kernel still keeps the port of {address} for a connection that has ended; waiting for at most {} s",
+                "the kernel still keeps the port of {address} for a connection that has ended; waiting for up to {} s",
                 max_wait.as_secs()
             );
             told = true;

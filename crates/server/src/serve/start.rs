@@ -20,9 +20,9 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use super::ports::PeerPorts;
 use crate::{
-    cluster::{founding, moved_members, peers},
+    cluster::{founding, moved_members, peers, succession},
     exit::{Failure, Kind},
-    fault, tools,
+    fault, tools, wal_dir,
 };
 
 /// Starts the node for `config`: founds or joins a cluster, continues with existing data, or makes a rescue. `None` if
@@ -56,6 +56,12 @@ pub(crate) fn start(
     check_data_dir(&config.data_dir)?;
     tools::unfinished(&config.data_dir)?;
     let network = peers::options(config)?;
+    wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
+    let attach =
+        || config.wal_dir.iter().try_for_each(|dir| wal_dir::attach(&config.data_dir, dir));
+    if config.wal_dir.as_deref().map_or(Ok(false), wal_dir::has_log)? {
+        attach()?; // it may have moved
+    }
     let opened = |result: Result<WalStore, _>| result.map_err(|error| fault::store(&error, &dir));
     let exists = options().exists().map_err(|error| fault::store(&error, &dir))?;
     if let Some(force) = config.force_new.filter(|force| force.dry_run) {
@@ -79,6 +85,7 @@ pub(crate) fn start(
         Some(store) => store,
         None => {
             make_data_dir(&config.data_dir)?;
+            attach()?;
             opened(options().create())?
         }
     };
@@ -120,7 +127,8 @@ fn boot_first(config: &Config, network: &TcpOptions) -> Result<Boot, Failure> {
                     Failure::new(Kind::Internal, "a listed member is not in the cluster")
                 })?
                 .id;
-            let answers = peers::ask_founders(config, network);
+            let ask = || peers::ask_founders(config, network);
+            let answers = succession::answers(&cluster, id, succession::PATIENCE, ask)?;
             let cluster = founding::cluster(&cluster, id, config.max_levels, answers)?;
             Ok(Boot::New { id, cluster })
         }

@@ -19,6 +19,7 @@ use crate::{
 /// # Errors
 /// There is no data, it is damaged or in use, or no plan can be made.
 pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
+    crate::wal_dir::check(&flags.data_dir, None)?;
     let dir = member_dir(&flags.data_dir);
     let failed = |error: WalStoreError| fault::store(&error, &dir);
     let force = ForceNew {

@@ -303,7 +303,6 @@ fn what_cannot_be_saved_or_restored_changes_nothing_and_says_why() {
         for wrong in [
             &["--bump-revision", "5"][..],
             &["--mark-compacted"],
-            &["--wal-dir", "/elsewhere"],
             &["--name", "a", "--initial-cluster", "b=http://127.0.0.1:2380"],
             &[
                 "--initial-advertise-peer-urls",

@@ -8,6 +8,7 @@ mod configuration;
 mod costs;
 mod crowd;
 mod earlier_data;
+mod embedded;
 mod etcdctl;
 mod exits;
 mod kubernetes;
@@ -15,11 +16,16 @@ mod level_0;
 mod memory;
 mod metrics;
 mod no_room;
+#[cfg(target_os = "linux")]
+mod ports;
 mod rescue;
 mod serving;
 mod sysexits;
+#[cfg(target_os = "linux")]
+mod systemd;
 mod tls;
 #[cfg(target_os = "linux")]
 mod unit_file;
 mod users;
+mod wal_dir;
 mod wal_tools;

@@ -22,6 +22,7 @@ use crate::{
     exit::{Failure, Kind},
     fault,
     tools::print,
+    wal_dir,
 };
 
 /// A file in the data directory for as long as it is incomplete. A member does not start beside it.
@@ -41,12 +42,13 @@ const WITH_USERS: Levels = Levels::new(1, 3);
 /// written is removed again.
 pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let config = config(flags)?;
-    check_flags(flags, &config)?;
+    check_flags(flags)?;
     let cluster = Cluster::from_initial(&config.token, &config.initial_cluster)
         .map_err(|error| Failure::from_error(Kind::Usage, &error))?;
     let own = cluster.member_by_name(&config.name);
     let id = own.ok_or_else(|| Failure::new(Kind::Internal, "a listed member is not in it"))?.id;
     let target = Target::check(&config.data_dir)?;
+    wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
 
     let store = read(flags)?;
     let levels = levels(flags, &store)?;
@@ -58,6 +60,9 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
         Ok(cluster_id) => cluster_id,
         Err(failure) => {
             target.remove();
+            if let Some(dir) = &config.wal_dir {
+                log::warn!("empty {}, which may hold a part of the log", dir.display());
+            }
             return Err(failure);
         }
     };
@@ -108,23 +113,18 @@ fn config(flags: &RestoreFlags) -> Result<Config, Failure> {
     words.extend(flags.initial_cluster.iter().map(|list| format!("--initial-cluster={list}")));
     let mut serve = oarlock_etcd_config::parse(words, []).map_err(Failure::from)?.cli.serve;
     serve.data_dir.clone_from(&flags.data_dir);
+    serve.wal_dir.clone_from(&flags.wal_dir);
     serve.quota_backend_bytes = flags.quota_backend_bytes.unwrap_or_default();
     let config = Config::new(&serve)?;
     config.check_initial()?;
     Ok(config)
 }
 
-fn check_flags(flags: &RestoreFlags, config: &Config) -> Result<(), Failure> {
+fn check_flags(flags: &RestoreFlags) -> Result<(), Failure> {
     if (flags.bump_revision > 0) != flags.mark_compacted {
         let error = "--bump-revision and --mark-compacted are needed together";
         let help = "give both, with a --bump-revision above 0, or neither";
         return Err(Failure::new(Kind::Usage, error).help(help));
-    }
-    let log = config.member_dir().join("wal");
-    if flags.wal_dir.as_ref().is_some_and(|dir| *dir != log) {
-        let error = format!("--wal-dir can only be {}", log.display());
-        return Err(Failure::new(Kind::Usage, error)
-            .help("leave it out, and mount the disk that is meant for the log there"));
     }
     Ok(())
 }
@@ -187,6 +187,7 @@ fn found(
     cluster: &Cluster,
     store: oarlock_kv::Store,
 ) -> Result<u64, Failure> {
+    config.wal_dir.iter().try_for_each(|dir| wal_dir::attach(&config.data_dir, dir))?;
     let dir = config.member_dir();
     let log = WalOptions::new(&dir).create();
     let mut log = log.map_err(|error| fault::store(&error, &dir))?;

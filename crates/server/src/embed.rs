@@ -1,0 +1,245 @@
+//! A member inside another program.
+
+use std::{
+    error, fmt,
+    path::{Path, PathBuf},
+    sync::mpsc,
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use oarlock_etcd_config::{Config, parse};
+use oarlock_grpc::ConnectionSlots;
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::sync::oneshot;
+
+use crate::{
+    exit::{Failure, Kind},
+    serve::{self, Owner, StopRequest},
+};
+
+/// The URL of a free port on loopback.
+const FREE_PORT: &str = "http://127.0.0.1:0";
+/// The limit of client connections. The program's limit of open files is not the member's to raise or use up.
+const MAX_CONNECTIONS: u64 = 1024;
+
+/// The settings of a [`Member`]. The default is a cluster of one, on free ports of loopback, in a temporary directory.
+#[derive(Clone, Default)]
+pub struct MemberConfig {
+    data_dir: Option<PathBuf>,
+    flags: Vec<String>,
+}
+
+impl MemberConfig {
+    /// The default settings.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Keeps the data in `dir`, where a later member finds it again.
+    #[must_use]
+    pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.data_dir = Some(dir.into());
+        self
+    }
+
+    /// Adds flags of `oarlock`, one word each, such as `--quota-backend-bytes=1000000`. Variables are not read, and
+    /// flags for the log have no effect: the member logs through the crate `log`.
+    #[must_use]
+    pub fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.flags.extend(flags.into_iter().map(Into::into));
+        self
+    }
+
+    /// Starts a member on threads of its own, and blocks until its ports answer. Calls wait for a leader.
+    ///
+    /// # Errors
+    /// What would end `oarlock` with an exit code: wrong flags, a port or directory in use, damaged data.
+    pub fn start(&self) -> Result<Member, Error> {
+        let (config, temporary) = self.checked().map_err(Error::new)?;
+        let (listening, listens) = mpsc::channel();
+        let (ready, is_ready) = mpsc::channel();
+        let (stop, stopping) = oneshot::channel();
+        let mut owner = Program { listening, ready, stopping: Some(stopping) };
+        let run = move || serve::run_for(&mut owner, &config);
+        let thread = thread::Builder::new().name("oarlock-member".into()).spawn(run);
+        let thread = thread.map_err(|error| Error::new(serve::no_threads(error)))?;
+        let Ok(config) = listens.recv() else {
+            let ended = Failure::new(Kind::Internal, "the member ended before it listened");
+            return Err(join(thread).err().unwrap_or_else(|| Error::new(ended)));
+        };
+        let readiness = Mutex::new(Some(is_ready));
+        Ok(Member { config, readiness, running: Some((stop, thread)), _temporary: temporary })
+    }
+
+    fn checked(&self) -> Result<(Config, Option<TempDir>), Failure> {
+        let words = ["oarlock".to_owned()].into_iter().chain(self.flags.iter().cloned());
+        let parsed = parse(words, [])?;
+        let mut flags = parsed.cli.serve;
+        if parsed.cli.tool.is_some() || flags.plan.dry_run {
+            return Err(Failure::new(Kind::Usage, "a member in a program runs no tool or dry run"));
+        }
+        parsed.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        for (flag, urls) in [
+            ("listen-client-urls", &mut flags.listen_client_urls),
+            ("advertise-client-urls", &mut flags.advertise_client_urls),
+            ("listen-peer-urls", &mut flags.listen_peer_urls),
+            ("initial-advertise-peer-urls", &mut flags.initial_advertise_peer_urls),
+        ] {
+            if !flags.given.iter().any(|given| given == flag) {
+                FREE_PORT.clone_into(urls);
+            }
+        }
+        flags.data_dir = self.data_dir.clone().or(flags.data_dir);
+        let create = || tempfile::Builder::new().prefix("oarlock-").tempdir();
+        let temporary = flags.data_dir.is_none().then(create).transpose().map_err(|error| {
+            Failure::new(Kind::Io, error).context("cannot create a temporary directory")
+        })?;
+        if let Some(dir) = &temporary {
+            flags.data_dir = Some(dir.path().join("data"));
+        }
+        Ok((Config::new(&flags)?, temporary))
+    }
+}
+
+/// Leaves out the flags, which may hold a password.
+impl fmt::Debug for MemberConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberConfig").field("data_dir", &self.data_dir).finish_non_exhaustive()
+    }
+}
+
+/// A running member. Dropping it stops the member, frees its ports, and removes a temporary directory.
+///
+/// It installs no signal handler and no logger, prints nothing, and never exits the process. It takes at most 1,024
+/// client connections.
+#[derive(Debug)]
+#[must_use = "the member stops when it is dropped"]
+pub struct Member {
+    config: Config,
+    /// Gets a message when the member is ready; `None` after that.
+    readiness: Mutex<Option<mpsc::Receiver<()>>>,
+    /// Dropping the sender requests the stop.
+    running: Option<(oneshot::Sender<()>, JoinHandle<Result<(), Failure>>)>,
+    _temporary: Option<TempDir>,
+}
+
+impl Member {
+    /// The URLs for clients, with their real ports. There is at least one.
+    #[must_use]
+    pub fn endpoints(&self) -> &[String] {
+        &self.config.advertise_client
+    }
+
+    /// The URLs for other members, with their real ports.
+    #[must_use]
+    pub fn peer_urls(&self) -> &[String] {
+        &self.config.advertise_peer
+    }
+
+    /// The data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.config.data_dir
+    }
+
+    /// Blocks for at most `timeout`, until the member has been ready to serve a write, which needs a majority. Returns
+    /// whether it has.
+    #[must_use]
+    pub fn wait_ready(&self, timeout: Duration) -> bool {
+        let begun = Instant::now();
+        let Some(mut readiness) = self.readiness.try_lock_for(timeout) else { return false };
+        readiness
+            .take_if(|ready| ready.recv_timeout(timeout.saturating_sub(begun.elapsed())).is_ok());
+        readiness.is_none()
+    }
+
+    /// Stops the member, as dropping it does. A leader first transfers its leadership.
+    ///
+    /// # Errors
+    /// The member had ended before, as after its removal or a failure of its disk.
+    pub fn stop(mut self) -> Result<(), Error> {
+        self.end()
+    }
+
+    fn end(&mut self) -> Result<(), Error> {
+        let Some((stop, thread)) = self.running.take() else { return Ok(()) };
+        drop(stop);
+        join(thread)
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        if let Err(error) = self.end() {
+            log::warn!("the member had ended: {error}");
+        }
+    }
+}
+
+fn join(thread: JoinHandle<Result<(), Failure>>) -> Result<(), Error> {
+    let panicked = |_| Err(Failure::new(Kind::Internal, "the member's thread panicked"));
+    thread.join().unwrap_or_else(panicked).map_err(Error::new)
+}
+
+/// The member's side of a [`Member`].
+struct Program {
+    listening: mpsc::Sender<Config>,
+    ready: mpsc::Sender<()>,
+    stopping: Option<oneshot::Receiver<()>>,
+}
+
+impl Owner for Program {
+    /// Short, since the thread that stops the member often is the one that would close its clients.
+    const GRACE: Duration = Duration::from_millis(20);
+    const WORKERS: Option<usize> = Some(2);
+
+    fn slots(&self) -> Result<ConnectionSlots, Failure> {
+        Ok(ConnectionSlots::new(MAX_CONNECTIONS))
+    }
+
+    fn stop_request(&mut self) -> Result<StopRequest, Failure> {
+        let stopping = self.stopping.take();
+        Ok(Box::pin(async move {
+            if let Some(stopping) = stopping {
+                let _ = stopping.await;
+            }
+            "the request of its program"
+        }))
+    }
+
+    fn listening(&mut self, config: &Config) {
+        let _ = self.listening.send(config.clone());
+    }
+
+    fn ready(&mut self, _: &Config) {
+        let _ = self.ready.send(());
+    }
+}
+
+/// Why a [`Member`] did not start, or has ended. The text says what to do.
+#[derive(Debug)]
+pub struct Error(Box<Failure>);
+
+impl Error {
+    fn new(failure: Failure) -> Self {
+        Self(Box::new(failure))
+    }
+
+    /// Whose fault it is.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.0.kind()
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.text())?;
+        self.0.help_text().map_or(Ok(()), |help| write!(f, "; {help}"))
+    }
+}
+
+impl error::Error for Error {}

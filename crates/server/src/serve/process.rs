@@ -1,0 +1,69 @@
+//! A member as the process `oarlock`: signals, the service manager, and a hint for a first try.
+
+use std::time::Duration;
+
+use oarlock_etcd_config::{Config, InitialState};
+use oarlock_grpc::ConnectionSlots;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{Owner, StopRequest, service_manager};
+use crate::exit::{Failure, Kind, print_stderr};
+
+/// Serves until a signal requests a stop, or the node ends.
+///
+/// # Errors
+/// What prevented the start, or ended the node; see [`Kind`].
+pub(crate) fn run(config: &Config) -> Result<(), Failure> {
+    super::run_for(&mut Process, config)
+}
+
+struct Process;
+
+impl Owner for Process {
+    const GRACE: Duration = Duration::from_secs(1);
+    const WORKERS: Option<usize> = None;
+
+    fn slots(&self) -> Result<ConnectionSlots, Failure> {
+        Ok(ConnectionSlots::of_this_process()?)
+    }
+
+    /// From now on, these signals do not end the process directly.
+    fn stop_request(&mut self) -> Result<StopRequest, Failure> {
+        let watch = |kind| {
+            signal(kind)
+                .map_err(|error| Failure::new(Kind::Io, error).context("cannot watch for signals"))
+        };
+        let mut terminate = watch(SignalKind::terminate())?;
+        let mut interrupt = watch(SignalKind::interrupt())?;
+        Ok(Box::pin(async move {
+            tokio::select! {
+                _ = terminate.recv() => "SIGTERM",
+                _ = interrupt.recv() => "an interrupt",
+            }
+        }))
+    }
+
+    /// The service manager does not wait for a quorum: of founders that are started one after the other, the first
+    /// would never be ready.
+    fn listening(&mut self, _: &Config) {
+        service_manager::ready();
+    }
+
+    /// For a cluster of one, as in a first test, prints commands to try.
+    fn ready(&mut self, config: &Config) {
+        let urls = config.advertise_client.join(",");
+        let is_alone =
+            config.initial_cluster.len() == 1 && config.initial_state == InitialState::New;
+        if !is_alone || urls.contains("s://") {
+            return;
+        }
+        // Without this option, etcdctl uses 127.0.0.1:2379.
+        let endpoints = match config.has_default_client_url() {
+            true => String::new(),
+            false => format!("--endpoints={urls} "),
+        };
+        let words = ["put greeting hello", "get greeting", "endpoint status -w table"];
+        let lines = words.map(|words| format!("  etcdctl {endpoints}{words}\n")).concat();
+        print_stderr(&format!("\noarlock serves. Try it from another terminal:\n\n{lines}\n"));
+    }
+}

@@ -1,0 +1,145 @@
+//! `--wal-dir` (S5).
+
+use std::{fs, os::unix::fs::symlink, path::Path, process::Command, time::Duration};
+
+use oarlock_tests::{Flags, Member, Outcome, Scratch, scenario};
+
+use crate::sysexits::EX_USAGE;
+
+const BOUND: Duration = Duration::from_secs(20);
+
+fn give(member: &mut Member, wal_dir: &Path) {
+    member.flags.extra = vec![format!("--wal-dir={}", wal_dir.display())];
+}
+
+/// A member that has written the key `name`, and was killed.
+fn written(scratch: &Scratch, name: &str, wal_dir: Option<&Path>) -> Outcome<Member> {
+    let mut member = Member::new(scratch, Flags::new(scratch.path(), name)?)?;
+    if let Some(dir) = wal_dir {
+        give(&mut member, dir);
+    }
+    member.start()?;
+    member.client()?.put(name, "v")?;
+    member.kill();
+    Ok(member)
+}
+
+fn serves(member: &mut Member) -> Outcome {
+    member.start()?;
+    assert!(member.client()?.get(&member.flags.name)?.is_some(), "S5: its key is gone");
+    member.kill();
+    Ok(())
+}
+
+fn is_refused(member: &mut Member, text: &str) -> Outcome {
+    let ended = member.spawn()?.wait(BOUND / 4).ok().and_then(|status| status.code());
+    let log = member.log_text();
+    assert_eq!(ended, Some(EX_USAGE), "S5: {log}");
+    assert!(log.lines().last().is_some_and(|last| last.contains(text)), "{log}");
+    Ok(())
+}
+
+#[test]
+fn the_log_is_in_its_directory_and_is_found_without_the_flag_and_after_a_move() {
+    scenario("wal-dir", |scratch| {
+        let [disk, moved] = ["disk/log", "moved"].map(|name| scratch.path().join(name));
+        fs::create_dir_all(disk.join("lost+found"))?;
+        let mut member = written(scratch, "m1", Some(&disk))?;
+        assert!(oarlock_wal::Options::new().exists(&disk)?);
+        serves(&mut member)?;
+        member.flags.extra.clear();
+        serves(&mut member)?;
+
+        fs::rename(&disk, &moved)?;
+        is_refused(&mut member, "does not hold the log of")?;
+        give(&mut member, &moved);
+        serves(&mut member)?;
+
+        fs::create_dir(&disk)?;
+        fs::copy(moved.join("wal-dir.id"), disk.join("wal-dir.id"))?;
+        give(&mut member, &disk);
+        is_refused(&mut member, "One is a copy")
+    });
+}
+
+#[test]
+fn a_log_and_a_data_directory_that_do_not_belong_together_are_refused() {
+    scenario("foreign wal-dir", |scratch| {
+        let [own, other, empty] = ["own", "other", "empty"].map(|name| scratch.path().join(name));
+        let mut member = written(scratch, "m1", Some(&own))?;
+        written(scratch, "m2", Some(&other))?;
+        fs::create_dir(&empty)?; // a disk that is not mounted
+        for dir in [&other, &empty] {
+            give(&mut member, dir);
+            is_refused(&mut member, "does not hold the log of")?;
+        }
+        assert_eq!(fs::read_dir(&empty)?.count(), 0);
+        give(&mut member, &own);
+        serves(&mut member)?;
+
+        fs::remove_dir_all(&member.flags.data_dir)?;
+        is_refused(&mut member, "holds a log that does not belong to")?;
+        assert!(!member.flags.data_dir.exists());
+        Ok(())
+    });
+}
+
+#[test]
+fn an_existing_log_is_moved_as_the_error_says() {
+    scenario("later wal-dir", |scratch| {
+        let mut member = written(scratch, "m1", None)?;
+        let (usual, disk) = (member.flags.data_dir.join("member/wal"), scratch.path().join("disk"));
+        give(&mut member, &usual);
+        serves(&mut member)?;
+        give(&mut member, &disk);
+        is_refused(&mut member, "replace that directory by a link")?;
+        fs::rename(&usual, &disk)?;
+        symlink(&disk, &usual)?;
+        serves(&mut member)?;
+        assert!(disk.join("wal-dir.id").exists(), "they are a pair from now on");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_first_start_that_crashed_at_any_step_is_repeated() {
+    for steps in [&["disk"][..], &["disk", "member"]] {
+        scenario("interrupted wal-dir", |scratch| {
+            let data_dir = Flags::new(scratch.path(), "m1")?.data_dir;
+            for step in steps {
+                let dir = if *step == "disk" { scratch.path() } else { &data_dir }.join(step);
+                fs::create_dir_all(&dir)?;
+                fs::write(dir.join("wal-dir.id"), "1234\n")?;
+                fs::write(dir.join("wal-dir.new"), "")?;
+            }
+            serves(&mut written(scratch, "m1", Some(&scratch.path().join("disk")))?)
+        });
+    }
+}
+
+#[test]
+fn a_restore_writes_the_log_into_a_directory_that_holds_none() {
+    scenario("restored wal-dir", |scratch| {
+        let [old, new] = ["old", "new"].map(|name| scratch.path().join(name));
+        let mut member = written(scratch, "m1", Some(&old))?;
+        let snapshot = |words: &[&str]| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_oarlock"));
+            let output = command.current_dir(scratch.path()).arg("snapshot").args(words).output();
+            output.map(|output| output.status.code())
+        };
+        member.start()?;
+        let (clients, peers) = (member.flags.client_url(), member.flags.peer_url());
+        assert_eq!(snapshot(&["save", "backup", "--endpoints", &clients])?, Some(0));
+        member.kill();
+        let restore = |wal_dir| {
+            let own = ["--name=m1", "--initial-advertise-peer-urls", &peers, "--wal-dir", wal_dir];
+            snapshot(&[&["restore", "backup", "--data-dir=restored"], &own[..]].concat())
+        };
+        assert_eq!(restore("old")?, Some(EX_USAGE));
+        assert_eq!(restore("new")?, Some(0));
+        member.flags.data_dir = scratch.path().join("restored");
+        is_refused(&mut member, "does not hold the log of")?;
+        give(&mut member, &new);
+        serves(&mut member)
+    });
+}
