@@ -10,6 +10,9 @@
 mod accept;
 pub use accept::{ConnectionSlots, ListenSocket, RefusalCounters, TooFewFiles};
 
+mod bind;
+pub use bind::{BindError, Holder};
+
 mod budget;
 pub use budget::{BudgetLimits, ConnectionBudget, Reservation, ResponseMemory};
 
@@ -17,6 +20,9 @@ mod connection;
 pub use connection::{Call, CallSink, Responder, Service, route};
 
 pub mod deadline;
+
+mod dial;
+pub use dial::TlsDialler;
 
 mod framing;
 pub use framing::{MESSAGE_HEADER, is_grpc, trailers};

@@ -21,7 +21,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{secure::Connector, status::size};
+use super::{secure, status::size};
 use crate::{
     exit::{Failure, Kind},
     tools::print,
@@ -88,7 +88,7 @@ async fn connect(url: &str, flags: &SaveFlags) -> Result<Channel, Failure> {
     match url.strip_prefix("https://") {
         // With `https` in the URL, tonic would use its own TLS.
         Some(rest) => {
-            let connector = Connector::new(flags)?;
+            let connector = secure::dialler(flags)?;
             endpoint(format!("http://{rest}"))?.connect_with_connector(connector).await
         }
         None => endpoint(url.to_owned())?.connect().await,
