@@ -1,6 +1,6 @@
 //! Puts the API together: the routes, the batch loops and the background tasks of one node.
 
-use std::{fmt, io, path::PathBuf, time::Duration};
+use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
 use oarlock_grpc::{ConnectionThreads, Listeners, Service};
@@ -12,6 +12,7 @@ use crate::{
     http::{self, BrowserAccess},
     leases,
     limits::RequestLimits,
+    metrics::ClientCounts,
     node::{Backend, Node, NodeParts},
     services::{Api, Backups, StreamShutdown},
     tasks::{
@@ -92,16 +93,19 @@ impl EtcdApi {
             election_timeout,
             backup_dir,
             lease_checkpoints,
-            extensive_metrics: _,
+            extensive_metrics,
             users,
         } = config;
         let (tokens, refusals) = (node.published.tokens.clone(), node.metrics.refusals().clone());
         let access = UserAccess::new(users, tokens, refusals);
-        let (node, questions) = Node::new(node);
+        tokio::spawn(node.metrics.measure_round_trips(Arc::clone(&node.transport)));
+        let counts = Arc::new(ClientCounts::new(extensive_metrics));
+        let (node, questions) = Node::new(node, Arc::clone(&counts));
         let (stop, stopping) = watch::channel(false);
         let stream_shutdown = StreamShutdown::new(node.clone(), election_timeout, stopping);
         let backups = Backups::new(backup_dir);
-        let api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
+        let mut api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
+        api.counts = counts;
 
         let grpc = api.clone().routes();
         let mut http = http::routes(node.clone(), limits.quota_bytes);

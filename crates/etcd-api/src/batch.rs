@@ -8,6 +8,8 @@
 //! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
 //! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
 
+mod responder;
+
 use std::{
     collections::HashMap,
     future::pending,
@@ -22,17 +24,21 @@ use axum::{
     http::{Request, Version, header, request::Parts},
     response::Response,
 };
-use oarlock_grpc::{CallSink, Reservation, Responder, deadline, route};
+use oarlock_grpc::{CallSink, Reservation, deadline, route};
 use oarlock_kv::{Reply, ReplyPin};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::Status;
 
+use self::responder::CountingResponder;
 use crate::{
     admission::{Caller, ConnectionWatches, MemberState, Token, requires_leader},
     error::Error,
     node::{Backend, ReplyQueue},
-    services::{AdmittedRead, Api, ClientVersion, Dispatch, Method, complete_header, mismatch},
+    services::{
+        AdmittedRead, Api, ClientVersion, Dispatch, Method, complete_header, mismatch,
+        routes::Counted,
+    },
 };
 
 /// How often the task looks for calls whose reply is overdue.
@@ -53,6 +59,8 @@ pub(crate) struct CallHead {
     requires_leader: bool,
     version: ClientVersion,
     token: Option<Token>,
+    /// When the task took the call from the queue.
+    since: Option<Instant>,
 }
 
 fn caller_of(call: &Call) -> Caller {
@@ -76,6 +84,7 @@ impl CallSink for CallQueue {
             requires_leader: requires_leader(&request.headers),
             version: ClientVersion::of(&request.headers),
             token: Token::of(&request.headers),
+            since: None,
         })
     }
 
@@ -99,6 +108,7 @@ pub(crate) fn new<B: Backend>(
 async fn serve<B: Backend>(api: Api<B>, queue: Arc<CallQueue>, app: Router, workers: Handle) {
     let mut batches = BatchLoop {
         reply_timeout: api.reply_timeout(),
+        responder: CountingResponder::new(&api.counts),
         api,
         queue: Arc::clone(&queue),
         app,
@@ -108,7 +118,6 @@ async fn serve<B: Backend>(api: Api<B>, queue: Arc<CallQueue>, app: Router, work
         reads: Vec::new(),
         read_bytes: 0,
         round: None,
-        responder: Responder::default(),
         next_check: Instant::now(),
     };
     let mut check = pin!(tokio::time::sleep_until(batches.next_check));
@@ -123,6 +132,7 @@ async fn serve<B: Backend>(api: Api<B>, queue: Arc<CallQueue>, app: Router, work
             check.as_mut().reset(batches.next_check);
         }
         batches.begin_round();
+        batches.responder.flush();
     }
 }
 
@@ -139,7 +149,7 @@ struct BatchLoop<B> {
     reads: Vec<WaitingRead>,
     read_bytes: usize,
     round: Option<Round>,
-    responder: Responder,
+    responder: CountingResponder,
     /// How long a call waits for its reply. The node ends each by its deadline, unless its thread is blocked (O29).
     reply_timeout: Duration,
     /// When to look for overdue calls.
@@ -193,11 +203,12 @@ impl<B: Backend> BatchLoop<B> {
                 }
             }
         }
-        let calls = std::mem::take(&mut *self.queue.calls.lock());
+        let mut calls = std::mem::take(&mut *self.queue.calls.lock());
         if calls.is_empty() {
             return;
         }
         let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
+        self.responder.start(&mut calls, since);
         let is_full = self.api.is_full();
         for mut call in calls {
             if let Some(deadline) = call.deadline.filter(|deadline| *deadline < self.next_check) {
@@ -262,6 +273,7 @@ impl<B: Backend> BatchLoop<B> {
 
     /// Lets a worker send `response` to `call`.
     fn spawn(&self, response: impl Future<Output = Response> + Send + 'static, call: Call) {
+        let response = self.responder.hand_over(&call).response(response);
         self.workers.spawn(call.respond(response));
     }
 
@@ -290,6 +302,7 @@ impl<B: Backend> BatchLoop<B> {
 
     /// Answers reads from the present state, which is new enough for them.
     fn read(&mut self, reads: Vec<(AdmittedRead, Call)>, state: &MemberState) {
+        self.api.counts.reads.add_ranges(reads.len());
         if reads.len() > 1 {
             self.api.prefetch(reads.iter().map(|(read, _)| &read.request));
         }
@@ -311,7 +324,7 @@ impl<B: Backend> BatchLoop<B> {
     fn pass_on(&self, call: Call) {
         let mut request = Request::post(call.head.method.path()).version(Version::HTTP_2);
         request = request.header(header::CONTENT_TYPE, "application/grpc");
-        request = request.extension(caller_of(&call));
+        request = request.extension(caller_of(&call)).extension(Counted);
         match request.body(Body::from(call.body.clone())) {
             Ok(request) => {
                 let response = route(self.app.clone(), &call.peer, request);

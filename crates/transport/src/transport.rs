@@ -15,9 +15,9 @@ pub type SnapshotDone = Box<dyn FnOnce(Result<(), SnapshotSendError>) + Send>;
 
 /// Sends envelopes to peers.
 ///
-/// Every method may be called from any thread, also from the methods of a [`Handler`](crate::Handler). Only two wait
-/// for the network: `query`, for the given time, and `stop`, for at most two seconds. These methods never call the
-/// handler themselves, but they may call the `done` of a snapshot.
+/// Every method may be called from any thread, also from the methods of a [`Handler`](crate::Handler). Only three wait
+/// for the network: `query` and `round_trip`, for the given time, and `stop`, for at most two seconds. These methods
+/// never call the handler themselves, but they may call the `done` of a snapshot.
 ///
 /// # The order of calls
 /// The owner creates the transport with its [`Identity`], starts it with its [`Handler`], adds the peers, sends, and
@@ -148,6 +148,14 @@ pub trait Transport: Send + Sync + 'static {
         Err(QueryError::Unsupported)
     }
 
+    /// Measures the time from a small request to a known peer until its answer, without the time to connect. Blocks for
+    /// at most about `timeout`. `None` if the peer does not answer, or if the transport cannot measure, which is the
+    /// default.
+    fn round_trip(&self, id: u64, timeout: Duration) -> Option<Duration> {
+        let _ = (id, timeout);
+        None
+    }
+
     /// Replaces the URLs of a known peer. They are used for the next connection. If the URL in use is removed, its
     /// connection is closed at once.
     ///
@@ -224,6 +232,10 @@ impl<T: Transport + ?Sized> Transport for Arc<T> {
         timeout: Duration,
     ) -> Result<Bytes, QueryError> {
         (**self).query(id, urls, kind, payload, timeout)
+    }
+
+    fn round_trip(&self, id: u64, timeout: Duration) -> Option<Duration> {
+        (**self).round_trip(id, timeout)
     }
 
     fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {

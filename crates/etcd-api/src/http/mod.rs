@@ -8,7 +8,7 @@ pub(crate) mod health;
 use axum::{
     Router,
     extract::State,
-    http::{StatusCode, header::CONTENT_TYPE},
+    http::{StatusCode, Uri, header::CONTENT_TYPE},
     middleware,
     response::{IntoResponse, Response},
     routing::get,
@@ -31,10 +31,22 @@ pub(crate) fn routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
 
 /// The endpoints for scrapers and probes, which are also served on ports of their own.
 pub(crate) fn monitoring_routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
+    let count = middleware::map_response_with_state(backend.clone(), count_health::<B>);
     Router::new()
         .route("/metrics", get(metrics::<B>))
         .with_state(backend.clone())
-        .merge(health::routes(backend, quota))
+        .merge(health::routes(backend, quota).route_layer(count))
+}
+
+async fn count_health<B: Observed>(
+    State(backend): State<B>,
+    uri: Uri,
+    answer: Response,
+) -> Response {
+    if uri.path() == "/health" && answer.status() != StatusCode::METHOD_NOT_ALLOWED {
+        backend.count_health_check(answer.status().is_success());
+    }
+    answer
 }
 
 /// What a port for clients may serve.

@@ -1,30 +1,46 @@
 //! Metrics in Prometheus' text format, with etcd's names.
 //!
-//! The libraries count events, and the counters are read for each request. Only durations are recorded here.
+//! The libraries count their events, and the counters are read for each request. Durations and the calls of clients are
+//! recorded here. The help texts are the table of `docs/metrics.md`.
+
+mod call;
+pub(crate) use call::OpenCall;
+
+mod clients;
+pub(crate) use clients::{ClientCounts, MethodCounts, WatchGauge};
 
 mod leases;
 mod process;
+mod round_trips;
 
 use std::{
+    cell::RefCell,
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use oarlock_grpc::RefusalCounters;
 use oarlock_membership::{Cluster, Levels};
 use oarlock_raftnode::{Comparison, LevelStatus, Role, Stats, Vitals};
+use oarlock_transport::{PeerStats, Transport};
 use oarlock_wal::Observer;
 use prometheus::{
-    Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry, TextEncoder, core::Collector, exponential_buckets,
+    Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    IntGaugeVec, Opts, Registry, TextEncoder, core::Collector, exponential_buckets,
 };
 
-use crate::{replica::LeaseStats, users::Refusals, version::API_VERSION};
+use crate::{
+    replica::{LeaseStats, OperationCounts},
+    users::Refusals,
+    version::{API_VERSION, CLUSTER_VERSION},
+};
 
 /// Records durations, and holds the values that are constant while the process runs.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     fsync: Histogram,
+    round_trips: HistogramVec,
     started: SystemTime,
     quota_bytes: Option<u64>,
     refused_clients: RefusalCounters,
@@ -45,6 +61,10 @@ pub(crate) struct Reading<'a> {
     /// The bytes that count towards the quota.
     pub(crate) state_bytes: u64,
     pub(crate) keys: u64,
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
+    pub(crate) applied: &'a OperationCounts,
+    pub(crate) clients: &'a ClientCounts,
     pub(crate) lease_count: u64,
     pub(crate) leases: LeaseStats,
     pub(crate) transport: oarlock_transport::Stats,
@@ -67,12 +87,27 @@ impl Metrics {
         // etcd's buckets: from 1 ms to about 8 s, each twice the one before.
         let options = HistogramOpts::new(
             "etcd_disk_wal_fsync_duration_seconds",
-            "The latency distributions of fsync called by WAL.",
+            "The time of each sync of the log.",
         )
         .buckets(exponential_buckets(0.001, 2.0, 14)?);
         let fsync = Histogram::with_opts(options)?;
+        let options = HistogramOpts::new(
+            "etcd_network_peer_round_trip_time_seconds",
+            "The time until a connected peer answers a probe, which is sent every 5 s.",
+        )
+        .buckets(exponential_buckets(0.0001, 2.0, 16)?);
+        let round_trips = HistogramVec::new(options, &["To"])?;
         let (started, refused_clients) = (SystemTime::now(), RefusalCounters::default());
-        Ok(Self { fsync, started, quota_bytes, refused_clients, refusals: Refusals::default() })
+        let refusals = Refusals::default();
+        Ok(Self { fsync, round_trips, started, quota_bytes, refused_clients, refusals })
+    }
+
+    /// The task that probes the peers of `transport`.
+    pub(crate) fn measure_round_trips(
+        &self,
+        transport: Arc<dyn Transport>,
+    ) -> impl Future<Output = ()> + use<> {
+        round_trips::measure(transport, self.round_trips.clone())
     }
 
     /// Counts the clients that are refused.
@@ -90,8 +125,19 @@ impl Metrics {
     /// # Errors
     /// As for [`new`](Self::new).
     pub(crate) fn text(&self, reading: &Reading<'_>) -> prometheus::Result<String> {
-        let page = Page(Registry::new());
-        page.add(self.fsync.clone())?;
+        let registry = Registry::new();
+        self.page(reading)?.0.take().into_iter().try_for_each(|it| registry.register(it))?;
+        let mut text = Vec::new();
+        TextEncoder::new().encode(&registry.gather(), &mut text)?;
+        Ok(String::from_utf8_lossy(&text).into_owned())
+    }
+
+    fn page(&self, reading: &Reading<'_>) -> prometheus::Result<Page> {
+        let page = Page(RefCell::default());
+        page.add(self.fsync.clone());
+        page.add(self.round_trips.clone());
+        page.calls(reading.clients)?;
+        page.clients(reading.clients, reading.applied)?;
         page.server(reading)?;
         page.sizes(reading, self.quota_bytes)?;
         page.leases(reading.lease_count, &reading.leases)?;
@@ -109,30 +155,30 @@ impl Metrics {
             self.refusals.counts(),
         )?;
         page.process(self.started)?;
-        let mut text = Vec::new();
-        TextEncoder::new().encode(&page.0.gather(), &mut text)?;
-        Ok(String::from_utf8_lossy(&text).into_owned())
+        Ok(page)
     }
 }
 
 /// The metrics for one request.
-struct Page(Registry);
+struct Page(RefCell<Vec<Box<dyn Collector>>>);
 
 impl Page {
-    fn add(&self, metric: impl Collector + 'static) -> prometheus::Result<()> {
-        self.0.register(Box::new(metric))
+    fn add(&self, metric: impl Collector + 'static) {
+        self.0.borrow_mut().push(Box::new(metric));
     }
 
-    fn gauge(&self, name: &str, help: &str, value: u64) -> prometheus::Result<()> {
+    fn gauge(&self, name: &str, help: &str, value: impl TryInto<i64>) -> prometheus::Result<()> {
         let gauge = IntGauge::new(name, help)?;
-        gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
-        self.add(gauge)
+        gauge.set(value.try_into().unwrap_or(i64::MAX));
+        self.add(gauge);
+        Ok(())
     }
 
     fn counter(&self, name: &str, help: &str, value: u64) -> prometheus::Result<()> {
         let counter = IntCounter::new(name, help)?;
         counter.inc_by(value);
-        self.add(counter)
+        self.add(counter);
+        Ok(())
     }
 
     fn counters<'a>(
@@ -146,7 +192,24 @@ impl Page {
         for (value, count) in values {
             counters.with_label_values(&[value]).inc_by(count);
         }
-        self.add(counters)
+        self.add(counters);
+        Ok(())
+    }
+
+    /// A gauge with a series for each of `values`, which are those of `label`.
+    fn gauges(
+        &self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: impl IntoIterator<Item = (String, i64)>,
+    ) -> prometheus::Result<()> {
+        let gauges = IntGaugeVec::new(Opts::new(name, help), &[label])?;
+        for (value, level) in values {
+            gauges.with_label_values(&[value]).set(level);
+        }
+        self.add(gauges);
+        Ok(())
     }
 
     fn server(&self, reading: &Reading<'_>) -> prometheus::Result<()> {
@@ -167,27 +230,18 @@ impl Page {
             "Whether or not this member is a learner.",
             u64::from(is_learner),
         )?;
-        let id = IntGaugeVec::new(
-            Opts::new("etcd_server_id", "The member's id, as a label."),
-            &["server_id"],
-        )?;
-        id.with_label_values(&[&format!("{:x}", reading.id)]).set(1);
-        self.add(id)?;
-        let version = IntGaugeVec::new(
-            Opts::new(
-                "etcd_server_version",
-                "The version of etcd whose API is served, as a label.",
-            ),
-            &["server_version"],
-        )?;
-        version.with_label_values(&[API_VERSION]).set(1);
-        self.add(version)?;
-        let build = IntGaugeVec::new(
-            Opts::new("oarlock_build_info", "The version of oarlock that runs, as a label."),
-            &["version"],
-        )?;
-        build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
-        self.add(build)?;
+        let info = |name, help, label, value: &str| {
+            self.gauges(name, help, label, [(value.to_owned(), 1)])
+        };
+        let id = format!("{:x}", reading.id);
+        info("etcd_server_id", "The member's id, as a label.", "server_id", &id)?;
+        let help = "The version of etcd whose API is served, as a label.";
+        info("etcd_server_version", help, "server_version", API_VERSION)?;
+        let (minor, _) = CLUSTER_VERSION.rsplit_once('.').unwrap_or_default();
+        let help = "The version of etcd that the cluster stands for, as a label.";
+        info("etcd_cluster_version", help, "cluster_version", minor)?;
+        let help = "The version of oarlock that runs, as a label.";
+        info("oarlock_build_info", help, "version", env!("CARGO_PKG_VERSION"))?;
         self.gauge("etcd_server_proposals_committed_total", "The commit index.", vitals.commit)?;
         self.gauge("etcd_server_proposals_applied_total", "The applied index.", vitals.applied)?;
         self.gauge(
@@ -252,17 +306,12 @@ impl Page {
             "Bytes written to the log.",
             reading.log_written,
         )?;
-        let stuck = IntGaugeVec::new(
-            Opts::new(
-                "oarlock_follower_stuck_seconds",
-                "For how long a follower has answered this leader and taken no entries.",
-            ),
-            &["To"],
+        self.gauges(
+            "oarlock_follower_stuck_seconds",
+            "For how long a follower has answered this leader and taken no entries.",
+            "To",
+            reading.stuck.iter().map(|(id, since)| (format!("{id:x}"), since.as_secs() as i64)),
         )?;
-        for (id, since) in &reading.stuck {
-            stuck.with_label_values(&[&format!("{id:x}")]).set(since.as_secs() as i64);
-        }
-        self.add(stuck)?;
         self.levels(&reading.levels)?;
         self.comparison(&reading.comparison)
     }
@@ -272,6 +321,17 @@ impl Page {
     fn sizes(&self, reading: &Reading<'_>, quota_bytes: Option<u64>) -> prometheus::Result<()> {
         self.gauge("oarlock_log_bytes", "Bytes of the log on disk.", reading.log_bytes)?;
         self.gauge("oarlock_keys", "Keys held.", reading.keys)?;
+        self.gauge("etcd_debugging_mvcc_keys_total", "The same as oarlock_keys.", reading.keys)?;
+        self.gauge(
+            "etcd_debugging_mvcc_current_revision",
+            "The latest revision.",
+            reading.revision,
+        )?;
+        self.gauge(
+            "etcd_debugging_mvcc_compact_revision",
+            "The revision of the last compaction; -1 before the first.",
+            reading.compacted,
+        )?;
         self.gauge(
             "etcd_mvcc_db_total_size_in_bytes",
             "Bytes of keys, values and history, which count towards the quota.",
@@ -279,12 +339,16 @@ impl Page {
         )?;
         self.gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "The same: compacted history is not counted.",
+            "The same as the total size: compacted history is not counted.",
             reading.state_bytes,
         )?;
         // Without a quota there is no value that alerts could compare with.
         quota_bytes.map_or(Ok(()), |bytes| {
-            self.gauge("etcd_server_quota_backend_bytes", "The quota in bytes.", bytes)
+            self.gauge(
+                "etcd_server_quota_backend_bytes",
+                "The quota in bytes, if there is one.",
+                bytes,
+            )
         })
     }
 
@@ -294,21 +358,15 @@ impl Page {
             "The entry at which the members' states were last compared (--corrupt-check-time).",
             comparison.index,
         )?;
-        let differing = IntGaugeVec::new(
-            Opts::new(
-                "oarlock_state_differs",
-                "1 for each member whose state is not that of the majority; member 0 if there is no majority.",
-            ),
-            &["Member"],
-        )?;
-        if let Some(difference) = &comparison.difference {
-            let members =
-                if difference.members.is_empty() { &[0][..] } else { &difference.members };
-            for member in members {
-                differing.with_label_values(&[&format!("{member:x}")]).set(1);
-            }
-        }
-        self.add(differing)
+        let differing = comparison.difference.iter().flat_map(|difference| {
+            if difference.members.is_empty() { &[0][..] } else { &difference.members }
+        });
+        self.gauges(
+            "oarlock_state_differs",
+            "1 for each member whose state is not that of the majority; member 0 if there is no majority.",
+            "Member",
+            differing.map(|member| (format!("{member:x}"), 1)),
+        )
     }
 
     fn levels(&self, levels: &LevelStatus) -> prometheus::Result<()> {
@@ -323,17 +381,12 @@ impl Page {
             "The level of the state machine's commands and snapshots that the cluster has risen to.",
             machine.into(),
         )?;
-        let held_back = IntGaugeVec::new(
-            Opts::new(
-                "oarlock_levels_held_back",
-                "1 for each member that keeps the levels from rising: upgrade or start it, or lift its --max-levels.",
-            ),
-            &["By"],
-        )?;
-        for member in &levels.held_back_by {
-            held_back.with_label_values(&[&format!("{:x}", member.id)]).set(1);
-        }
-        self.add(held_back)
+        self.gauges(
+            "oarlock_levels_held_back",
+            "1 for each member that keeps the levels from rising: upgrade or start it, or lift its --max-levels.",
+            "By",
+            levels.held_back_by.iter().map(|member| (format!("{:x}", member.id), 1)),
+        )
     }
 
     fn network(&self, stats: &oarlock_transport::Stats) -> prometheus::Result<()> {
@@ -364,27 +417,20 @@ impl Page {
             "To",
             large,
         )?;
-        let sent = peers().map(|(id, peer)| (id, peer.snapshots_sent));
-        self.counters(
-            "etcd_network_snapshot_send_success_total",
-            "Snapshots that peers accepted.",
-            "To",
-            sent,
-        )?;
-        let failed = peers().map(|(id, peer)| (id, peer.snapshots_failed));
-        self.counters(
-            "etcd_network_snapshot_send_failures_total",
-            "Snapshots that did not arrive.",
-            "To",
-            failed,
-        )?;
-        let received = peers().map(|(id, peer)| (id, peer.snapshots_received));
-        self.counters(
-            "etcd_network_snapshot_receive_success_total",
-            "Snapshots accepted.",
-            "From",
-            received,
-        )?;
+        let snapshots = |name, help, label, count: fn(&PeerStats) -> u64| {
+            let name = format!("etcd_network_snapshot_{name}");
+            let counts = || peers().map(|(id, peer)| (id, count(peer)));
+            self.counters(&name, help, label, counts())?;
+            // etcd's names lack the suffix, which earlier releases had.
+            self.counters(&format!("{name}_total"), help, label, counts())
+        };
+        snapshots("send_success", "Snapshots that peers accepted.", "To", |it| it.snapshots_sent)?;
+        snapshots("send_failures", "Snapshots that did not arrive.", "To", |it| {
+            it.snapshots_failed
+        })?;
+        snapshots("receive_success", "Snapshots accepted.", "From", |it| it.snapshots_received)?;
+        let help = "Snapshots refused, or not completed.";
+        snapshots("receive_failures", help, "From", |it| it.snapshots_refused)?;
         let refused = stats.refused.iter().map(|(reason, count)| (*reason, *count));
         self.counters(
             "oarlock_network_refused_total",
@@ -403,58 +449,4 @@ impl Page {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_page_has_etcds_names_and_buckets() {
-        let metrics = Metrics::new(Some(100)).expect("valid names");
-        metrics.fsync(Duration::from_millis(3));
-        metrics.refusals().note("ada", None, &crate::error::Error::AuthFailed);
-        let reading = Reading {
-            id: 0x8e9e,
-            vitals: Vitals::default(),
-            stats: Stats::default(),
-            pending: 2,
-            cluster: &Cluster::new(1),
-            levels: LevelStatus::default(),
-            comparison: Comparison::default(),
-            log_bytes: 5,
-            log_written: 9,
-            state_bytes: 7,
-            keys: 1,
-            lease_count: 3,
-            leases: LeaseStats { granted: 4, expired: 1, ..Default::default() },
-            transport: oarlock_transport::Stats::default(),
-            stuck: BTreeMap::from([(0xab, Duration::from_millis(7100))]),
-        };
-        let text = metrics.text(&reading).expect("valid names");
-        for line in [
-            "etcd_server_has_leader 0",
-            "etcd_server_version{server_version=\"3.5.30\"} 1",
-            concat!("oarlock_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
-            "etcd_server_proposals_pending 2",
-            "oarlock_library_level 0",
-            "etcd_server_id{server_id=\"8e9e\"} 1",
-            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.002\"} 0",
-            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.004\"} 1",
-            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"} 1",
-            "etcd_disk_wal_write_bytes_total 9",
-            "etcd_mvcc_db_total_size_in_bytes 7",
-            "etcd_mvcc_db_total_size_in_use_in_bytes 7",
-            "etcd_server_quota_backend_bytes 100",
-            "oarlock_log_bytes 5",
-            "oarlock_leases 3",
-            "oarlock_auth_refused_total{reason=\"login_failed\"} 1",
-            "oarlock_auth_refused_total{reason=\"permission_denied\"} 0",
-            "etcd_debugging_lease_granted_total 4",
-            "etcd_debugging_server_lease_expired_total 1",
-            "oarlock_follower_stuck_seconds{To=\"ab\"} 7",
-            "# TYPE etcd_server_leader_changes_seen_total counter",
-        ] {
-            assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
-        }
-        let unlimited = Metrics::new(None).expect("valid names").text(&reading);
-        assert!(!unlimited.expect("valid names").contains("quota_backend_bytes"));
-    }
-}
+mod tests;

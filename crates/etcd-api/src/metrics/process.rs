@@ -23,19 +23,21 @@ impl Page {
             "Total user and system CPU time spent in seconds.",
         )?;
         cpu.inc_by(cpu_time().as_secs_f64());
-        self.add(cpu)?;
+        self.add(cpu);
         let start = Gauge::new(
             "process_start_time_seconds",
             "Start time of the process since unix epoch in seconds.",
         )?;
         start.set(started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
-        self.add(start)?;
+        self.add(start);
         if let Some(most) = getrlimit(Resource::Nofile).current {
             self.gauge("process_max_fds", "Maximum number of open file descriptors.", most)?;
+            self.gauge("os_fd_limit", "The same as process_max_fds.", most)?;
         }
         if let Ok(files) = fs::read_dir("/proc/self/fd") {
             let open = files.count() as u64;
             self.gauge("process_open_fds", "Number of open file descriptors.", open)?;
+            self.gauge("os_fd_used", "The same as process_open_fds.", open)?;
         }
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         for (name, help, field) in [

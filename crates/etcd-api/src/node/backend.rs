@@ -119,6 +119,9 @@ pub(crate) trait Observed: Backend {
     /// All metrics in Prometheus' text format.
     fn metrics(&self) -> String;
 
+    /// Counts an answer of `/health`.
+    fn count_health_check(&self, is_healthy: bool);
+
     /// The complete status of the node as JSON.
     fn debug_status(&self) -> impl Future<Output = String> + Send;
 }

@@ -25,7 +25,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::{
     error::Error,
-    metrics::{Metrics, Reading},
+    metrics::{ClientCounts, Metrics, Reading},
     replica::{CommandResult, LeaseDeadlines, PublishedState, Purger, quota},
 };
 
@@ -73,17 +73,22 @@ struct Inner {
     wal: Wal,
     published: PublishedState,
     metrics: Metrics,
+    clients: Arc<ClientCounts>,
     /// The upper limit for waiting for the node.
     timeout: Duration,
 }
 
 impl Node {
     /// Also returns the questions that other members ask this one while it leads.
-    pub(crate) fn new(parts: NodeParts) -> (Self, UnboundedReceiver<Question>) {
+    pub(crate) fn new(
+        parts: NodeParts,
+        clients: Arc<ClientCounts>,
+    ) -> (Self, UnboundedReceiver<Question>) {
         let NodeParts { handle, transport, wal, published, metrics, request_timeout, questions } =
             parts;
         let timeout = request_timeout.saturating_add(GRACE);
-        (Self(Arc::new(Inner { handle, transport, wal, published, metrics, timeout })), questions)
+        let inner = Inner { handle, transport, wal, published, metrics, clients, timeout };
+        (Self(Arc::new(inner)), questions)
     }
 
     /// The handle of the library.
@@ -254,8 +259,9 @@ fn refusal(link: &LinkStatus) -> Option<String> {
 
 impl Observed for Node {
     fn metrics(&self) -> String {
-        let (used, keys, lease_count) = self.0.published.store.with(|store| {
-            (quota::used_bytes(store), store.size().keys, store.lease_count() as u64)
+        let (used, keys, lease_count, revision, compacted) = self.0.published.store.with(|store| {
+            let (used, leases) = (quota::used_bytes(store), store.lease_count() as u64);
+            (used, store.size().keys, leases, store.revision(), store.compacted())
         });
         let reading = Reading {
             id: self.0.handle.id(),
@@ -269,12 +275,20 @@ impl Observed for Node {
             log_written: self.0.wal.stats().bytes,
             state_bytes: used,
             keys,
+            revision,
+            compacted,
+            applied: &self.0.published.counts,
+            clients: &self.0.clients,
             lease_count,
             leases: self.leases().stats(),
             transport: self.0.transport.stats(),
             stuck: self.0.handle.followers_stuck(),
         };
         self.0.metrics.text(&reading).unwrap_or_else(|error| format!("# {error}\n"))
+    }
+
+    fn count_health_check(&self, is_healthy: bool) {
+        self.0.clients.add_health_check(is_healthy);
     }
 
     async fn debug_status(&self) -> String {

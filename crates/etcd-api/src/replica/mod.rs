@@ -18,6 +18,9 @@ use twox_hash::XxHash3_64 as Xxh3;
 
 use crate::users::Tokens;
 
+mod counts;
+pub(crate) use counts::OperationCounts;
+
 mod lease_deadlines;
 pub(crate) use lease_deadlines::{LeaseDeadlines, LeaseStats, RenewalResult};
 
@@ -54,6 +57,7 @@ pub struct PublishedState {
     pub(crate) purger: Purger,
     /// The tokens of the logins that this member has applied.
     pub(crate) tokens: Tokens,
+    pub(crate) counts: Arc<OperationCounts>,
     applied: Arc<Mutex<AppliedPosition>>,
 }
 
@@ -98,6 +102,7 @@ impl KvMachine {
             purger,
             leases,
             tokens: Tokens::default(),
+            counts: Arc::default(),
             applied: Arc::default(),
         };
         Self { published, preload: None }
@@ -137,7 +142,8 @@ impl KvMachine {
         let mut applied = self.published.applied.lock();
         let digest = chain(level, applied.digest, index, data);
         let outcome = entry.map_err(Rejection::from).and_then(|entry| {
-            let reply = self.published.store.apply_entry(&entry, answer)?; // U1
+            let apply = || self.published.store.apply_entry(&entry, answer); // U1
+            let reply = self.published.counts.applying(&entry.action, apply)?;
             match &entry.action {
                 Action::Op(op) => self.published.leases.applied(op),
                 Action::Users(Change::Login { token, issued }) => {

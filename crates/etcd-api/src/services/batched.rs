@@ -42,7 +42,8 @@ pub(crate) enum Method {
 }
 
 impl Method {
-    const ALL: [Self; 4] = [Self::Range, Self::Put, Self::DeleteRange, Self::Txn];
+    /// In the order of their declaration.
+    pub(crate) const ALL: [Self; 4] = [Self::Range, Self::Put, Self::DeleteRange, Self::Txn];
 
     /// The path of its requests.
     pub(crate) const fn path(self) -> &'static str {
@@ -261,7 +262,9 @@ mod tests {
 
     #[test]
     fn methods_have_their_paths() {
-        for method in Method::ALL {
+        let counts = crate::metrics::ClientCounts::new(false);
+        for (place, method) in Method::ALL.into_iter().enumerate() {
+            assert!(method as usize == place && counts.method(method.path()).is_some());
             assert_eq!(Method::at(method.path()), Some(method));
         }
         assert_eq!(Method::at("/etcdserverpb.KV/Compact"), None);

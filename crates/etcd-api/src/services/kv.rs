@@ -30,6 +30,7 @@ impl<B: Backend> Api<B> {
         if !request.serializable {
             self.confirm(&admitted).await?; // O24
         }
+        self.counts.reads.add_ranges(1);
         let (response, memory) = self.read_range(request, budget).await?;
         self.authorize_again(&admitted)?;
         Ok(respond(response, memory))
@@ -69,6 +70,7 @@ impl<B: Backend> Api<B> {
             self.confirm(&admitted).await?; // O24
         }
         let (response, memory) = self.read_txn(request, caller.budget()).await?;
+        self.counts.reads.add_txn(&response);
         self.authorize_again(&admitted)?;
         Ok(respond(response, memory))
     }

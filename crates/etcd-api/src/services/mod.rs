@@ -46,6 +46,7 @@ use crate::{
     admission::{Admission, Admitted, Caller, MemberState, Rules},
     error::Error,
     limits::RequestLimits,
+    metrics::ClientCounts,
     node::Backend,
     users::{LoginSlots, Passwords, Refusals, Tokens, UserAccess},
 };
@@ -74,6 +75,7 @@ pub(crate) struct Api<B> {
     passwords: Passwords,
     tokens: Tokens,
     refusals: Refusals,
+    pub(crate) counts: Arc<ClientCounts>,
 }
 
 impl<B: Backend> Api<B> {
@@ -99,6 +101,7 @@ impl<B: Backend> Api<B> {
             passwords,
             tokens,
             refusals,
+            counts: Arc::new(ClientCounts::new(false)),
         }
     }
 

@@ -7,16 +7,29 @@
 //! 3. Give its request [`Rules`](crate::admission::Rules) in `admission/rules.rs`, which say who may call it.
 //! 4. Write its handler, of the same name, in the file of its service.
 
-use axum::{Router, middleware, routing::any};
+use std::sync::{Arc, atomic::Ordering};
+
+use axum::{
+    Router,
+    extract::{self, State},
+    middleware::{self, Next},
+    response::Response,
+    routing::any,
+};
 use oarlock_etcd_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use oarlock_grpc::deadline;
+use tokio::time::Instant;
 use tonic::{
     Request, Streaming, async_trait, codec::CompressionEncoding, codegen::BoxStream,
     service::Routes,
 };
 
 use super::{Api, RpcResult, unserved, watch};
-use crate::{admission::Caller, node::Backend};
+use crate::{
+    admission::Caller,
+    metrics::{ClientCounts, OpenCall},
+    node::Backend,
+};
 
 /// The API as tonic's services.
 #[derive(Clone)]
@@ -103,6 +116,7 @@ impl<B: Backend> Api<B> {
     /// The services as routes.
     pub(crate) fn routes(self) -> Router {
         let services = GrpcServices(self.clone());
+        let counts = Arc::clone(&self.counts);
         let max_bytes = self.limits.max_message_bytes();
         // tonic applies the limit to a compressed message before and after unpacking.
         macro_rules! limited {
@@ -126,5 +140,26 @@ impl<B: Backend> Api<B> {
             .route(watch::PATH, any(move |request| self.clone().watch(request)))
             .layer(middleware::from_fn(deadline::enforce))
             .layer(middleware::from_fn(unserved::explain_unserved))
+            .layer(middleware::from_fn_with_state(counts, count))
     }
+}
+
+/// Marks a request that the batch loop has passed on, and counts itself.
+#[derive(Clone)]
+pub(crate) struct Counted;
+
+/// Counts the calls of known methods. As the outermost layer, it sees the code that the client gets.
+async fn count(
+    State(counts): State<Arc<ClientCounts>>,
+    request: extract::Request,
+    next: Next,
+) -> Response {
+    let is_new = unserved::speaks_grpc(&request) && request.extensions().get::<Counted>().is_none();
+    let Some(method) = counts.method(request.uri().path()).filter(|_| is_new) else {
+        return next.run(request).await;
+    };
+    method.started.fetch_add(1, Ordering::Relaxed);
+    let call = OpenCall::new(&counts, method, Instant::now(), None);
+    let request = request.map(|body| call.request(body));
+    call.response(next.run(request)).await
 }

@@ -3,6 +3,7 @@
 mod admission;
 mod batches;
 mod corruption;
+mod counts;
 mod elections;
 mod fake;
 mod history;
@@ -46,6 +47,7 @@ use crate::{
     batch, gateway,
     http::{self, BrowserAccess, health},
     leases::revoke_when_due,
+    metrics::ClientCounts,
     node::Backend,
     services::Backups,
 };
@@ -57,6 +59,7 @@ pub(crate) struct Served {
     pub(crate) address: std::net::SocketAddr,
     channel: Channel,
     admission: Arc<Admission>,
+    counts: Arc<ClientCounts>,
     /// Stops the server when it is set or dropped.
     stop: tokio::sync::watch::Sender<bool>,
     data_dir: tempfile::TempDir,
@@ -93,6 +96,7 @@ impl Served {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (admission, runtime) = (Arc::clone(&api.admission), Handle::current());
+        let counts = Arc::clone(&api.counts);
         let (queue, batch_loop) = batch::new(api, app.clone(), runtime.clone());
         tokio::spawn(batch_loop);
         let service = Service {
@@ -112,7 +116,7 @@ impl Served {
         tasks.detach_all();
         tokio::spawn(revoke_when_due(fake.clone()));
         let channel = Self::connect(address).await;
-        Self { fake, address, channel, admission, stop, data_dir }
+        Self { fake, address, channel, admission, counts, stop, data_dir }
     }
 
     async fn connect(address: std::net::SocketAddr) -> Channel {

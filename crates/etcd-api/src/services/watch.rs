@@ -37,6 +37,7 @@ use super::{
 use crate::{
     admission::{Caller, WatchShare, is_about_caller},
     error::Error,
+    metrics::WatchGauge,
     node::Backend,
 };
 
@@ -85,6 +86,7 @@ impl<B: Backend> Api<B> {
         Session {
             api: self.clone(),
             share: caller.watches().share(&settings),
+            gauge: WatchGauge::new(&self.counts),
             watches: self.backend.kv().watch(settings, move || wake.notify_one()),
             woken,
             caller: caller.clone(),
@@ -117,6 +119,7 @@ pub(super) struct Session<B> {
     watches: oarlock_kv::watch::Stream,
     /// The stream's share of its connection's limits.
     share: WatchShare,
+    gauge: WatchGauge,
     /// Notified when `watches` may have something to send.
     woken: Arc<Notify>,
     /// `None` once the client has closed its sending side. It still gets changes.
@@ -206,8 +209,13 @@ impl<B: Backend> Session<B> {
             }
             _ => self.watches.receive(&request),
         }
-        self.share.set(self.watches.watches(), self.watches.key_bytes());
+        self.count_watches();
         Ok(())
+    }
+
+    fn count_watches(&mut self) {
+        self.share.set(self.watches.watches(), self.watches.key_bytes());
+        self.gauge.set(self.watches.watches());
     }
 
     /// The next response of a watch that the caller still may have. The rights are checked after it was made, because
@@ -245,7 +253,7 @@ impl<B: Backend> Session<B> {
         if let Some(denial) = self.denial.as_ref().filter(|_| !ended.is_empty()) {
             self.api.note(&self.caller, denial);
         }
-        self.share.set(self.watches.watches(), self.watches.key_bytes());
+        self.count_watches();
         ended
     }
 

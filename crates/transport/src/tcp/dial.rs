@@ -92,6 +92,8 @@ pub(super) struct Dialled {
     /// The kind of the answer.
     pub(super) kind: Kind,
     pub(super) head: Bytes,
+    /// The time from the hello to its answer.
+    pub(super) round_trip: Duration,
     reader: Reader,
     _registered: Option<SocketGuard>,
 }
@@ -143,6 +145,7 @@ pub(super) fn dial(
     if let Some(side) = side {
         stream.encrypt(side, deadline).map_err(|error| DialError::Insecure(error.of_dialler()))?;
     }
+    let asked = Instant::now();
     write_hello(&stream, hello, payload).map_err(DialError::Io)?;
 
     let mut reader = TimedReader::reader(Arc::clone(&stream), deadline);
@@ -164,7 +167,10 @@ pub(super) fn dial(
         read_body(&mut reader, &header, &mut ChecksumKey::greeting()).map_err(DialError::Frame)?;
     match header.kind {
         Kind::Refusal => Err(DialError::Refused(decode_refusal(&head))),
-        kind => Ok(Dialled { stream, kind, head, reader, _registered: registered }),
+        kind => {
+            let round_trip = asked.elapsed();
+            Ok(Dialled { stream, kind, head, round_trip, reader, _registered: registered })
+        }
     }
 }
 

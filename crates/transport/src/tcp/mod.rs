@@ -473,6 +473,10 @@ impl Transport for TcpTransport {
         query_with(&self.shared.options, urls, kind, payload, timeout)
     }
 
+    fn round_trip(&self, id: u64, timeout: Duration) -> Option<Duration> {
+        query::round_trip(&self.shared, id, timeout)
+    }
+
     fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
         let urls = self.check_peer(id, urls)?;
         self.shared.peer(id).ok_or(PeerError::Unknown { id })?.update(urls);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::dial::{DialError, DialTimeouts, dial};
 use super::options::TcpOptions;
 use super::secure;
+use super::shared::TransportState;
 use super::url::PeerUrl;
 use crate::codec::{FrameError, FrameLimits, Greeting, Kind};
 use crate::{PeerError, QUERY_MEMBERS, QueryError};
@@ -75,6 +76,22 @@ pub fn query_with(
 /// As for [`query`].
 pub fn query_members(urls: &[String], timeout: Duration) -> Result<Bytes, QueryError> {
     query(urls, QUERY_MEMBERS, Bytes::new(), timeout)
+}
+
+/// Times a query for the members, which every version answers without its node's thread. Stopping interrupts it.
+pub(super) fn round_trip(shared: &TransportState, id: u64, timeout: Duration) -> Option<Duration> {
+    let urls = shared.peer(id)?.urls.lock().clone();
+    let time = (timeout / urls.len().max(1) as u32).max(Duration::from_millis(1));
+    // A stop cannot interrupt the connecting, so that gets the smaller part.
+    let timeouts = DialTimeouts { connect: time / 4, handshake: time, write: time };
+    let (hello, limits) =
+        (Greeting::query(QUERY_MEMBERS), FrameLimits { body: MAX_ANSWER, payloads: 0 });
+    urls.iter().find_map(|url| {
+        let (side, sockets) = (secure::dialling(&shared.options, url).ok()?, Some(&shared.sockets));
+        let dialled =
+            dial(url, side, &hello, Some(Bytes::new()), timeouts, limits, sockets).ok()?;
+        (dialled.kind == Kind::Answer).then_some(dialled.round_trip)
+    })
 }
 
 fn ask(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::port::ReservedPort;
+use crate::common::proxy::Proxy;
 use crate::common::{BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, raw, url};
 use bytes::Bytes;
 use oarlock_transport::{
@@ -34,6 +35,22 @@ fn introduce(one: &TcpTransport, id: u64, two: &TcpTransport) {
 
 fn connected(one: &TcpTransport, id: u64) {
     eventually("connecting", || one.active_since(id).is_some());
+}
+
+#[test]
+fn a_round_trip_takes_as_long_as_the_network_and_needs_an_answer() {
+    const DELAY: Duration = Duration::from_millis(30);
+    let ((one, _), (two, handler)) = (member(1, options()), member(2, options()));
+    *handler.members.lock() = Some(Bytes::new());
+    assert_eq!(one.round_trip(2, BOUND), None, "it is no peer");
+    let proxy = Proxy::to(url(&two)["http://".len()..].parse().expect("an address"));
+    proxy.delay(DELAY);
+    one.add_peer(2, &[proxy.url()]).expect("a good peer");
+    let begun = Instant::now();
+    let took = one.round_trip(2, BOUND).expect("an answer");
+    assert!((DELAY..=begun.elapsed()).contains(&took), "{took:?}");
+    two.stop();
+    assert_eq!(one.round_trip(2, 10 * DELAY), None);
 }
 
 #[test]

@@ -1,0 +1,113 @@
+//! Answers the calls of a batch loop, and counts them. The shared counters and the clock are used once for a batch.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use oarlock_grpc::{MESSAGE_HEADER, Reservation, Responder};
+use prometheus::local::LocalHistogram;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::Call;
+use crate::{
+    metrics::{ClientCounts, MethodCounts, OpenCall},
+    services::Method,
+};
+
+/// A [`Responder`] with the counts since the last [`flush`](Self::flush).
+pub(super) struct CountingResponder {
+    responder: Responder,
+    counts: Arc<ClientCounts>,
+    /// In the order of [`Method::ALL`].
+    methods: Vec<MethodTally>,
+    received: u64,
+    sent: u64,
+}
+
+struct MethodTally {
+    counts: Arc<MethodCounts>,
+    started: u64,
+    succeeded: u64,
+    /// If the latency is recorded: its histogram, and when the calls arrived that have ended.
+    latency: Option<(LocalHistogram, Vec<Instant>)>,
+}
+
+impl CountingResponder {
+    pub(super) fn new(counts: &Arc<ClientCounts>) -> Self {
+        let methods = Method::ALL.iter().filter_map(|method| counts.method(method.path()));
+        let methods = methods.map(|counts| MethodTally {
+            counts: Arc::clone(counts),
+            started: 0,
+            succeeded: 0,
+            latency: counts.seconds.as_ref().map(|seconds| (seconds.local(), Vec::new())),
+        });
+        let (counts, methods) = (Arc::clone(counts), methods.collect());
+        Self { responder: Responder::default(), counts, methods, received: 0, sent: 0 }
+    }
+
+    /// Counts `calls` as started at `now`. This is visible at once, since a worker may end them.
+    pub(super) fn start(&mut self, calls: &mut [Call], now: Instant) {
+        for call in calls {
+            call.head.since = Some(now);
+            self.methods[call.head.method as usize].started += 1;
+            self.received += call.body.len().saturating_sub(MESSAGE_HEADER) as u64;
+        }
+        self.methods.iter_mut().for_each(|it| move_to(&it.counts.started, &mut it.started));
+        move_to(&self.counts.received, &mut self.received);
+    }
+
+    pub(super) fn send(
+        &mut self,
+        call: &mut Call,
+        message: &impl Message,
+        reservation: Option<Reservation>,
+    ) {
+        self.end(call).succeeded += 1;
+        self.sent += message.encoded_len() as u64;
+        self.responder.send(call, message, reservation);
+    }
+
+    pub(super) fn error(&mut self, call: &mut Call, error: impl Into<Status>) {
+        let status = error.into();
+        self.end(call).counts.handled(status.code()).fetch_add(1, Relaxed);
+        self.responder.error(call, status);
+    }
+
+    fn end(&mut self, call: &Call) -> &mut MethodTally {
+        let tally = &mut self.methods[call.head.method as usize];
+        if let Some((_, arrivals)) = &mut tally.latency {
+            arrivals.extend(call.head.since);
+        }
+        tally
+    }
+
+    /// Leaves the rest of the counting to the worker that answers `call`.
+    pub(super) fn hand_over(&self, call: &Call) -> OpenCall {
+        let method = &self.methods[call.head.method as usize].counts;
+        let since = call.head.since.unwrap_or_else(Instant::now);
+        OpenCall::new(&self.counts, method, since, call.deadline)
+    }
+
+    /// Adds the calls that have ended to the shared counters.
+    pub(super) fn flush(&mut self) {
+        move_to(&self.counts.sent, &mut self.sent);
+        for tally in &mut self.methods {
+            if let Some((seconds, arrivals)) = tally.latency.as_mut().filter(|it| !it.1.is_empty())
+            {
+                let now = Instant::now();
+                arrivals.drain(..).for_each(|since| seconds.observe((now - since).as_secs_f64()));
+                seconds.flush();
+            }
+            move_to(tally.counts.handled(Code::Ok), &mut tally.succeeded);
+        }
+    }
+}
+
+fn move_to(shared: &AtomicU64, local: &mut u64) {
+    if *local > 0 {
+        shared.fetch_add(std::mem::take(local), Relaxed);
+    }
+}

@@ -1,0 +1,215 @@
+//! Follows a call that has a task of its own, from its request to its status.
+
+use std::{
+    error::Error,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Poll, ready},
+};
+
+use axum::{
+    body::{Body, Bytes, HttpBody},
+    http::HeaderMap,
+    response::Response,
+};
+use hyper::body::{Frame, SizeHint};
+use oarlock_grpc::MESSAGE_HEADER;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::{ClientCounts, MethodCounts};
+
+/// A call that was counted as started. It is counted as handled exactly once: when this is dropped.
+pub(crate) struct OpenCall {
+    counts: Arc<ClientCounts>,
+    method: Arc<MethodCounts>,
+    since: Instant,
+    /// When its answer is dropped for lack of time, if not by a layer inside this one.
+    deadline: Option<Instant>,
+    /// Whether the request broke off. The status that follows reaches no client, and is no failure of the server.
+    is_abandoned: Arc<AtomicBool>,
+    code: Option<Code>,
+}
+
+impl OpenCall {
+    pub(crate) fn new(
+        counts: &Arc<ClientCounts>,
+        method: &Arc<MethodCounts>,
+        since: Instant,
+        deadline: Option<Instant>,
+    ) -> Self {
+        let (counts, method) = (Arc::clone(counts), Arc::clone(method));
+        Self { counts, method, since, deadline, is_abandoned: Arc::default(), code: None }
+    }
+
+    /// Counts the bytes of the request as they are read.
+    pub(crate) fn request(&self, body: Body) -> Body {
+        let side = Side::Request(Arc::clone(&self.counts), Arc::clone(&self.is_abandoned));
+        Body::new(CountedBody { body, side, framing: Framing::default() })
+    }
+
+    /// Counts the bytes of the response, and ends the call with its status.
+    pub(crate) async fn response(mut self, response: impl Future<Output = Response>) -> Response {
+        let response = response.await;
+        self.code = code(response.headers());
+        if self.code.is_some() {
+            return response;
+        }
+        let (side, framing) = (Side::Response(Some(self)), Framing::default());
+        response.map(|body| Body::new(CountedBody { body, side, framing }))
+    }
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        let code = match self.code {
+            _ if self.is_abandoned.load(Relaxed) => Code::Cancelled,
+            Some(code) => code,
+            None if self.deadline.is_some_and(|deadline| deadline <= now) => Code::DeadlineExceeded,
+            None => Code::Cancelled,
+        };
+        if let Some(seconds) = &self.method.seconds {
+            seconds.observe((now - self.since).as_secs_f64());
+        }
+        self.method.handled(code).fetch_add(1, Relaxed);
+    }
+}
+
+fn code(headers: &HeaderMap) -> Option<Code> {
+    headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
+}
+
+struct CountedBody {
+    body: Body,
+    side: Side,
+    framing: Framing,
+}
+
+enum Side {
+    Request(Arc<ClientCounts>, Arc<AtomicBool>),
+    /// `None` after the status.
+    Response(Option<OpenCall>),
+}
+
+impl HttpBody for CountedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let next = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let frame = next.as_ref().and_then(|frame| frame.as_ref().ok());
+        let bytes = frame.and_then(Frame::data_ref).map(|data| self.framing.message_bytes(data));
+        match (&mut self.side, bytes) {
+            (Side::Request(counts, _), Some(bytes)) => {
+                _ = counts.received.fetch_add(bytes, Relaxed)
+            }
+            (Side::Request(_, is_abandoned), None) => {
+                // A status is the JSON gateway's refusal of a message.
+                if matches!(&next, Some(Err(error)) if !has_status(error)) {
+                    is_abandoned.store(true, Relaxed);
+                }
+            }
+            (Side::Response(Some(call)), Some(bytes)) => {
+                _ = call.counts.sent.fetch_add(bytes, Relaxed)
+            }
+            (Side::Response(call), _) => {
+                if let Some(mut call) = call.take() {
+                    let code = frame.and_then(Frame::trailers_ref).and_then(code);
+                    call.code = code.or(Some(Code::Internal));
+                }
+            }
+        }
+        Poll::Ready(next)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+fn has_status(error: &(dyn Error + 'static)) -> bool {
+    error.is::<Status>() || error.source().is_some_and(has_status)
+}
+
+/// The position in a stream of gRPC messages, which may be cut anywhere.
+#[derive(Default)]
+struct Framing {
+    /// The bytes of the present header that have passed.
+    header: usize,
+    /// The bytes of the present message that are left. Within a header, the digits of its length so far.
+    left: u32,
+}
+
+impl Framing {
+    /// Passes `data`, and returns how many of its bytes belong to no header.
+    fn message_bytes(&mut self, mut data: &[u8]) -> u64 {
+        let mut bytes = 0;
+        while let Some((byte, rest)) = data.split_first() {
+            if self.header == 0 && self.left > 0 {
+                let taken = data.len().min(self.left as usize);
+                (bytes, data) = (bytes + taken as u64, &data[taken..]);
+                self.left -= taken as u32;
+            } else {
+                // The first byte, the flag for compression, is shifted out by the four of the length.
+                self.left = self.left << 8 | u32::from(*byte);
+                (self.header, data) = ((self.header + 1) % MESSAGE_HEADER, rest);
+            }
+        }
+        bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, io};
+
+    use http_body_util::{BodyExt, StreamBody};
+    use tonic::codegen::tokio_stream;
+
+    use super::*;
+
+    #[test]
+    fn headers_are_not_counted_wherever_a_stream_is_cut() {
+        let stream = [&[1, 0, 0, 1, 2][..], &[7; 258], &[0; 5], &[0, 0, 0, 0, 3, 9, 9, 9]].concat();
+        for size in 1..=stream.len() {
+            let mut framing = Framing::default();
+            let bytes: u64 = stream.chunks(size).map(|piece| framing.message_bytes(piece)).sum();
+            assert_eq!(bytes, 261, "in pieces of {size}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_without_an_answer_is_cancelled_unless_its_time_is_over() {
+        let counts = Arc::new(ClientCounts::new(false));
+        let method = counts.method("/etcdserverpb.KV/Put").expect("a method");
+        let open = |deadline| OpenCall::new(&counts, method, Instant::now(), deadline);
+        let handled = || {
+            [Code::Cancelled, Code::DeadlineExceeded, Code::Unknown]
+                .map(|code| method.handled(code).load(Relaxed))
+        };
+        drop(open(None).response(pending()));
+        assert_eq!(handled(), [1, 0, 0]);
+        drop(open(Some(Instant::now())).response(pending()));
+        assert_eq!(handled(), [1, 1, 0]);
+
+        let broken: axum::BoxError = io::Error::from(io::ErrorKind::BrokenPipe).into();
+        for (error, expected) in [(broken, [2, 1, 0]), (Status::unknown("").into(), [2, 1, 1])] {
+            let call = open(None);
+            let body = StreamBody::new(tokio_stream::once(Err::<Frame<Bytes>, _>(error)));
+            call.request(Body::new(body)).collect().await.expect_err("it breaks off");
+            call.response(async { Status::unknown("").into_http() }).await;
+            assert_eq!(handled(), expected);
+        }
+    }
+}

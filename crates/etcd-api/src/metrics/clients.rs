@@ -1,0 +1,194 @@
+//! What clients ask of this member: calls by method and code, bytes, reads, watches and health checks.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use oarlock_etcd_proto::schema::METHODS;
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts};
+use tonic::Code;
+
+use super::Page;
+use crate::replica::OperationCounts;
+
+/// The codes by their numbers, as grpc-go spells them.
+const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// The paths and types of the methods that etcd counts, and that [`METHODS`] lacks.
+const OTHER_METHODS: [(&str, &str); 3] = [
+    ("/etcdserverpb.Maintenance/Downgrade", "unary"),
+    ("/grpc.health.v1.Health/Check", "unary"),
+    ("/grpc.health.v1.Health/Watch", "server_stream"),
+];
+
+const LABELS: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
+
+/// The counts since the start. The set of methods is fixed, so no client can create a series.
+#[derive(Debug)]
+pub(crate) struct ClientCounts {
+    methods: Vec<Arc<MethodCounts>>,
+    seconds: Option<HistogramVec>,
+    /// Bytes of gRPC messages, without their headers.
+    pub(crate) received: AtomicU64,
+    pub(crate) sent: AtomicU64,
+    /// The reads that need no entry in the log.
+    pub(crate) reads: OperationCounts,
+    watch_streams: AtomicU64,
+    watchers: AtomicU64,
+    /// The answers of `/health`: the failures, then the successes.
+    health: [AtomicU64; 2],
+}
+
+/// The counts of one method.
+#[derive(Debug)]
+pub(crate) struct MethodCounts {
+    path: &'static str,
+    /// The values of [`LABELS`].
+    labels: [&'static str; 3],
+    pub(crate) started: AtomicU64,
+    handled: [AtomicU64; CODES.len()],
+    /// The latency, if it is recorded.
+    pub(crate) seconds: Option<Histogram>,
+}
+
+impl MethodCounts {
+    pub(crate) const fn handled(&self, code: Code) -> &AtomicU64 {
+        &self.handled[code as usize]
+    }
+}
+
+impl ClientCounts {
+    pub(crate) fn new(records_latency: bool) -> Self {
+        // etcd has Prometheus' default buckets too. Only an invalid name could fail, which the tests would show.
+        let help = "The time from a call's arrival to its end. Only with --metrics=extensive.";
+        let options = HistogramOpts::new("grpc_server_handling_seconds", help);
+        let seconds = HistogramVec::new(options, &LABELS).ok().filter(|_| records_latency);
+        let listed = METHODS.iter().map(|it| match (it.streams_requests, it.streams_answers) {
+            (false, false) => (it.path, "unary"),
+            (false, true) => (it.path, "server_stream"),
+            (true, _) => (it.path, "bidi_stream"),
+        });
+        let methods = listed.chain(OTHER_METHODS).map(|(path, kind)| {
+            let (service, method) = path[1..].split_once('/').unwrap_or_default();
+            let labels = [kind, service, method];
+            let seconds = seconds.as_ref().map(|it| it.with_label_values(&labels));
+            let (started, handled) = Default::default();
+            Arc::new(MethodCounts { path, labels, started, handled, seconds })
+        });
+        let (received, sent, reads, watch_streams, watchers, health) = Default::default();
+        let methods = methods.collect();
+        Self { methods, seconds, received, sent, reads, watch_streams, watchers, health }
+    }
+
+    pub(crate) fn method(&self, path: &str) -> Option<&Arc<MethodCounts>> {
+        self.methods.iter().find(|method| method.path == path)
+    }
+
+    pub(crate) fn add_health_check(&self, is_healthy: bool) {
+        self.health[usize::from(is_healthy)].fetch_add(1, Relaxed);
+    }
+}
+
+/// Counts a watch stream and its watches, until it is dropped.
+pub(crate) struct WatchGauge {
+    counts: Arc<ClientCounts>,
+    watches: u64,
+}
+
+impl WatchGauge {
+    pub(crate) fn new(counts: &Arc<ClientCounts>) -> Self {
+        counts.watch_streams.fetch_add(1, Relaxed);
+        Self { counts: Arc::clone(counts), watches: 0 }
+    }
+
+    pub(crate) fn set(&mut self, watches: usize) {
+        let before = std::mem::replace(&mut self.watches, watches as u64);
+        self.counts.watchers.fetch_add(self.watches.wrapping_sub(before), Relaxed);
+    }
+}
+
+impl Drop for WatchGauge {
+    fn drop(&mut self) {
+        self.set(0);
+        self.counts.watch_streams.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Page {
+    /// Every series exists from the start, as in etcd: `rate` would miss the first failure of a new one.
+    pub(super) fn calls(&self, counts: &ClientCounts) -> prometheus::Result<()> {
+        let options = Opts::new("grpc_server_started_total", "Calls begun, in gRPC or JSON.");
+        let started = IntCounterVec::new(options, &LABELS)?;
+        let options = Opts::new("grpc_server_handled_total", "Calls ended or cancelled.");
+        let handled = IntCounterVec::new(options, &[&LABELS[..], &["grpc_code"]].concat())?;
+        for it in &counts.methods {
+            let [kind, service, method] = it.labels;
+            for (code, count) in CODES.into_iter().zip(&it.handled) {
+                let series = handled.with_label_values(&[kind, service, method, code]);
+                series.inc_by(count.load(Relaxed));
+            }
+            // Read last, so that the open calls are never fewer than none.
+            started.with_label_values(&it.labels).inc_by(it.started.load(Relaxed));
+        }
+        self.add(started);
+        self.add(handled);
+        if let Some(seconds) = &counts.seconds {
+            self.add(seconds.clone());
+        }
+        Ok(())
+    }
+
+    pub(super) fn clients(
+        &self,
+        counts: &ClientCounts,
+        applied: &OperationCounts,
+    ) -> prometheus::Result<()> {
+        let ClientCounts { received, sent, reads, health: [unhealthy, healthy], .. } = counts;
+        let counter = |name, help, parts: &[&AtomicU64]| {
+            self.counter(name, help, parts.iter().map(|part| part.load(Relaxed)).sum())
+        };
+        let help = "Bytes of the clients' messages, compressed if they were.";
+        counter("etcd_network_client_grpc_received_bytes_total", help, &[received])?;
+        let help = "Bytes of the messages to clients.";
+        counter("etcd_network_client_grpc_sent_bytes_total", help, &[sent])?;
+        counter("etcd_server_health_success", "Healthy answers of /health.", &[healthy])?;
+        counter("etcd_server_health_failures", "Unhealthy answers of /health.", &[unhealthy])?;
+        let help = "Puts applied, also within transactions.";
+        counter("etcd_mvcc_put_total", help, &[&applied.puts])?;
+        let help = "Deletes of a key or range applied, also within transactions.";
+        counter("etcd_mvcc_delete_total", help, &[&applied.deletes])?;
+        let help = "Reads of a key or range, also within transactions.";
+        counter("etcd_mvcc_range_total", help, &[&applied.ranges, &reads.ranges])?;
+        let help = "Transactions applied or read, also nested ones.";
+        counter("etcd_mvcc_txn_total", help, &[&applied.txns, &reads.txns])?;
+        let help = "Entries that took over 100 ms to apply. Single puts are not timed.";
+        counter("etcd_server_slow_apply_total", help, &[&applied.slow_applies])?;
+        let help = "Open watch streams, with those of locks and elections.";
+        self.gauge(
+            "etcd_debugging_mvcc_watch_stream_total",
+            help,
+            counts.watch_streams.load(Relaxed),
+        )?;
+        let help = "The watches on these streams.";
+        self.gauge("etcd_debugging_mvcc_watcher_total", help, counts.watchers.load(Relaxed))
+    }
+}
