@@ -374,12 +374,12 @@ impl Page {
         self.gauge(
             "oarlock_library_level",
             "The level of the library's entries and snapshots that the cluster has risen to.",
-            library.into(),
+            library,
         )?;
         self.gauge(
             "oarlock_machine_level",
             "The level of the state machine's commands and snapshots that the cluster has risen to.",
-            machine.into(),
+            machine,
         )?;
         self.gauges(
             "oarlock_levels_held_back",

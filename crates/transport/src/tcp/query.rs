@@ -80,18 +80,15 @@ pub fn query_members(urls: &[String], timeout: Duration) -> Result<Bytes, QueryE
 
 /// Times a query for the members, which every version answers without its node's thread. Stopping interrupts it.
 pub(super) fn round_trip(shared: &TransportState, id: u64, timeout: Duration) -> Option<Duration> {
-    let urls = shared.peer(id)?.urls.lock().clone();
-    let time = (timeout / urls.len().max(1) as u32).max(Duration::from_millis(1));
+    let url = shared.peer(id)?.urls.lock().pick()?;
+    let time = timeout.max(Duration::from_millis(1));
     // A stop cannot interrupt the connecting, so that gets the smaller part.
     let timeouts = DialTimeouts { connect: time / 4, handshake: time, write: time };
     let (hello, limits) =
         (Greeting::query(QUERY_MEMBERS), FrameLimits { body: MAX_ANSWER, payloads: 0 });
-    urls.iter().find_map(|url| {
-        let (side, sockets) = (secure::dialling(&shared.options, url).ok()?, Some(&shared.sockets));
-        let dialled =
-            dial(url, side, &hello, Some(Bytes::new()), timeouts, limits, sockets).ok()?;
-        (dialled.kind == Kind::Answer).then_some(dialled.round_trip)
-    })
+    let (side, sockets) = (secure::dialling(&shared.options, &url).ok()?, Some(&shared.sockets));
+    let dialled = dial(&url, side, &hello, Some(Bytes::new()), timeouts, limits, sockets).ok()?;
+    (dialled.kind == Kind::Answer).then_some(dialled.round_trip)
 }
 
 fn ask(
