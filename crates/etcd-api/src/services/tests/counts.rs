@@ -26,7 +26,8 @@ async fn a_call_that_times_out_is_handled_on_every_path() {
             assert!(begun.elapsed() < BOUND, "{path} is not counted: {method:?}");
             tokio::task::yield_now().await;
         }
-        assert_eq!(method.started.load(Ordering::Relaxed), 1, "{path}");
+        let succeeded = method.handled(Code::Ok).load(Ordering::Relaxed); // the read that opens a connection
+        assert_eq!(method.started.load(Ordering::Relaxed), 1 + succeeded, "{path}");
     }
 }
 
