@@ -7,7 +7,7 @@ use prost::Message;
 
 use self::depth::is_too_deep;
 use crate::{
-    Level, Refusal,
+    Checkpoint, Level, Refusal,
     pb::{Command, Envelope, command::Op},
 };
 
@@ -34,12 +34,25 @@ pub enum CommandError {
 
 crate::chain::debug_as_message!(CommandError);
 
-/// The field of an entry that stands in place of [`Command::op`], whose released variants cannot grow.
+/// The fields of an entry of which one stands in place of [`Command::op`], whose released variants cannot grow.
 #[derive(Message)]
 #[prost(skip_debug)]
-struct UsersField {
+struct LaterFields {
     #[prost(bytes = "bytes", optional, tag = "8")]
     change: Option<Bytes>,
+    #[prost(message, optional, tag = "9")]
+    checkpoint: Option<Checkpoint>,
+}
+
+impl LaterFields {
+    fn join(&self, envelope: &Envelope) -> Bytes {
+        [self.encode_to_vec(), envelope.encode_to_vec()].concat().into()
+    }
+}
+
+/// Encodes `checkpoint` with its envelope.
+pub(crate) fn join_checkpoint(checkpoint: Checkpoint, envelope: &Envelope) -> Bytes {
+    LaterFields { change: None, checkpoint: Some(checkpoint) }.join(envelope)
 }
 
 impl Entry {
@@ -52,9 +65,10 @@ impl Entry {
         match self.action {
             Action::Op(op) => encode_in(op, &envelope),
             Action::Users(change) => {
-                let field = UsersField { change: Some(change.encode().into()) };
-                Ok([field.encode_to_vec(), envelope.encode_to_vec()].concat().into())
+                let change = Some(change.encode().into());
+                Ok(LaterFields { change, checkpoint: None }.join(&envelope))
             }
+            Action::Checkpoint(checkpoint) => Ok(join_checkpoint(checkpoint, &envelope)),
         }
     }
 
@@ -127,12 +141,12 @@ pub(crate) fn join(op: Op, envelope: &Envelope) -> Bytes {
 /// accepted but could not decode.
 ///
 /// # Errors
-/// [`CommandError`], for bytes that no version up to this one wrote, and for a change of users: a log that has those
-/// needs [`Entry::decode`].
+/// [`CommandError`], for bytes that no version up to this one wrote, and for a change of users or a checkpoint: a log
+/// that has those needs [`Entry::decode`].
 pub fn decode(entry: Bytes, level: Level, term: u64) -> Result<Result<Op, Refusal>, CommandError> {
     match Entry::decode(entry, level, term)?.map(|entry| entry.action) {
         Ok(Action::Op(op)) => Ok(Ok(op)),
-        Ok(Action::Users(_)) => Err(CommandError::UnknownKind),
+        Ok(Action::Users(_) | Action::Checkpoint(_)) => Err(CommandError::UnknownKind),
         Err(refusal) => Ok(Err(refusal)),
     }
 }
@@ -145,8 +159,11 @@ fn read(entry: Bytes) -> Result<Result<Action, Refusal>, CommandError> {
     if let Some(op) = Command::decode(entry.clone())?.op {
         return Ok(Ok(Action::Op(op)));
     }
-    let change = UsersField::decode(entry)?.change.ok_or(CommandError::UnknownKind)?;
-    Ok(Ok(Action::Users(Change::decode(&change)?)))
+    let LaterFields { change, checkpoint } = LaterFields::decode(entry)?;
+    Ok(Ok(match change {
+        Some(change) => Action::Users(Change::decode(&change)?),
+        None => Action::Checkpoint(checkpoint.ok_or(CommandError::UnknownKind)?),
+    }))
 }
 
 /// The action in `entry` and its user in a few words, for people; keys are shown, values and hashes are not.
@@ -155,6 +172,7 @@ pub fn describe(entry: Bytes) -> String {
     let action = match read(entry.clone()) {
         Ok(Ok(Action::Op(op))) => describe_op(op),
         Ok(Ok(Action::Users(change))) => change.to_string(),
+        Ok(Ok(Action::Checkpoint(checkpoint))) => checkpoint.to_string(),
         Ok(Err(refusal)) => return refusal.to_string(),
         Err(error) => return error.to_string(),
     };

@@ -41,6 +41,13 @@
 //! ```text
 //! users     7 u8 | length u32 | users and roles, as `oarlock-auth` encodes them
 //! ```
+//!
+//! At `Level::LeaseCheckpoints` the format is 5. It is format 4 with a longer header and longer leases:
+//!
+//! ```text
+//! header    as before | lease clock in milliseconds u64 | grants at this level u64
+//! lease     as before | number of its grant u64, or 0 | end on the lease clock u64, or 0
+//! ```
 
 mod input;
 mod read;
@@ -54,6 +61,7 @@ const LATEST: u16 = 1;
 const HISTORY: u16 = 2;
 const CHANGED_RANGES: u16 = 3;
 const USERS: u16 = 4;
+const CHECKPOINTS: u16 = 5;
 /// Bytes of the longest key or value: many times what a request can carry.
 pub(crate) const MAX_LEN: u32 = 1 << 30;
 /// The last revision that an image can have: enough for a million changes a second in 140,000 years.

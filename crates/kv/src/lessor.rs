@@ -8,10 +8,13 @@ use std::{
 use bytes::Bytes;
 use oarlock_auth::Identity;
 
+use self::checkpoints::{Checkpoints, MAX_EXTENSION};
 use crate::{
     Lease, command,
     pb::{Envelope, Grant, Revoke, command::Op},
 };
+
+mod checkpoints;
 
 /// The deadlines of all leases, as the leader of one term of the log holds them.
 ///
@@ -57,12 +60,18 @@ use crate::{
 ///
 /// If clients choose the ids of their leases, grant an id again only when no revocation of a former lease with that id
 /// is in flight. Ask the leader about that, once it has applied all acknowledged entries.
+///
+/// # Checkpoints
+/// With [`enable_checkpoints`](Self::enable_checkpoints), the log records the remaining time of leases that are not
+/// renewed. A new lessor then adds at most 30 s to a lease, instead of giving it its full length. Once any leader has
+/// enabled them, every leader has to write the entries of [`next_checkpoint`](Self::next_checkpoint).
 #[derive(Debug)]
 pub struct Lessor {
     term: u64,
     leases: BTreeMap<i64, Deadline>,
     /// The deadline and id of each lease whose revocation has not begun.
     ends: BTreeSet<(Duration, i64)>,
+    checkpoints: Checkpoints,
 }
 
 /// A lease that the store has.
@@ -73,6 +82,8 @@ struct Deadline {
     end: Duration,
     /// Whether the lease's revocation has begun.
     is_ending: bool,
+    /// Whether the log has the lease's end, or may get it by the checkpoint in flight.
+    is_recorded: bool,
 }
 
 /// The outcome of a renewal.
@@ -85,18 +96,25 @@ pub enum Renewal {
     Ending,
     /// There is no such lease.
     Unknown,
+    /// A checkpoint has the lease's former end, at which a new leader would revoke it. Renew again after
+    /// [`Lessor::checkpoint_applied`].
+    Checkpointed,
 }
 
 impl Lessor {
-    /// Tracks the deadlines of `leases` for the leader of `term`. Each lease has its full length from `now` on.
+    /// Tracks the deadlines of `leases` for the leader of `term`. From `now` on, each lease has its full length, or
+    /// its [remaining time](Lease::remaining) but at least 30 s.
     pub fn new(term: u64, leases: impl IntoIterator<Item = Lease>, now: Duration) -> Self {
         let running = |lease: Lease| {
-            let end = end(lease.ttl, now);
-            (lease.id, Deadline { ttl: lease.ttl, end, is_ending: false })
+            let Lease { id, ttl, remaining } = lease;
+            let left = remaining.map_or(Duration::MAX, |left| left.max(MAX_EXTENSION));
+            let end = now.saturating_add(left.min(length(ttl)));
+            (id, Deadline { ttl, end, is_ending: false, is_recorded: remaining.is_some() })
         };
         let leases: BTreeMap<_, _> = leases.into_iter().map(running).collect();
         let ends = leases.iter().map(|(id, lease)| (lease.end, *id)).collect();
-        Self { term, leases, ends }
+        let recorded = leases.values().filter(|lease| lease.is_recorded).count();
+        Self { term, leases, ends, checkpoints: Checkpoints::new(now, recorded) }
     }
 
     /// The term of the leader that holds this lessor. Its revocations have no effect in another one.
@@ -109,9 +127,10 @@ impl Lessor {
     pub fn grant(&mut self, grant: &Grant, now: Duration) {
         let Grant { id, ttl } = *grant;
         self.end(id);
-        let end = end(ttl, now);
-        self.leases.insert(id, Deadline { ttl, end, is_ending: false });
-        self.ends.insert((end, id));
+        let lease = Deadline { ttl, end: end(ttl, now), is_ending: false, is_recorded: false };
+        self.ends.insert((lease.end, id));
+        self.checkpoints.insert(id, &lease);
+        self.leases.insert(id, lease);
     }
 
     /// Gives the lease `id` its full length again, unless its time is over.
@@ -120,9 +139,9 @@ impl Lessor {
         if lease.is_ending || lease.end <= now {
             return Renewal::Ending;
         }
-        let ttl = lease.ttl;
+        let Deadline { ttl, is_recorded, .. } = *lease;
         self.prolong(id, now);
-        Renewal::Renewed(ttl)
+        if is_recorded { Renewal::Checkpointed } else { Renewal::Renewed(ttl) }
     }
 
     /// Gives the lease `id` its full length again unless its revocation has begun, even if its time is over. Call it
@@ -131,8 +150,13 @@ impl Lessor {
     pub fn prolong(&mut self, id: i64, now: Duration) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_ending) {
             self.ends.remove(&(lease.end, id));
+            self.checkpoints.remove(id, lease);
             lease.end = end(lease.ttl, now);
             self.ends.insert((lease.end, id));
+            self.checkpoints.insert(id, lease);
+            if lease.is_recorded {
+                self.checkpoints.outdate(id);
+            }
         }
     }
 
@@ -140,6 +164,7 @@ impl Lessor {
     pub fn end(&mut self, id: i64) {
         if let Some(lease) = self.leases.remove(&id) {
             self.ends.remove(&(lease.end, id));
+            self.forget_checkpoint(id, &lease);
         }
     }
 
@@ -161,16 +186,20 @@ impl Lessor {
     /// [`Identity::Server`].
     #[must_use]
     pub fn revocation(&self, id: i64) -> Bytes {
-        let envelope =
-            Envelope { only_in_term: self.term, ..command::envelope_of(&Identity::Server) };
-        command::join(Op::Revoke(Revoke { id }), &envelope)
+        command::join(Op::Revoke(Revoke { id }), &self.envelope())
+    }
+
+    fn envelope(&self) -> Envelope {
+        Envelope { only_in_term: self.term, ..command::envelope_of(&Identity::Server) }
     }
 
     /// Extends the lease `id` to `until`, since its revocation had no effect: [`next_due`](Self::next_due)
     /// returns it again then, unless it is renewed. Leases that are not ending stay as they are.
     pub fn put_off(&mut self, id: i64, until: Duration) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.is_ending) {
+            self.checkpoints.remove(id, lease);
             (lease.end, lease.is_ending) = (until, false);
+            self.checkpoints.insert(id, lease);
             self.ends.insert((until, id));
         }
     }
@@ -191,7 +220,11 @@ impl Lessor {
 
 /// The deadline of a lease of `ttl` seconds that begins `now`.
 fn end(ttl: i64, now: Duration) -> Duration {
-    now.saturating_add(Duration::from_secs(ttl.max(0).unsigned_abs()))
+    now.saturating_add(length(ttl))
+}
+
+fn length(ttl: i64) -> Duration {
+    Duration::from_secs(ttl.max(0).unsigned_abs())
 }
 
 #[cfg(test)]

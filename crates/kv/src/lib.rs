@@ -63,7 +63,12 @@ pub use span::prefix_end;
 
 mod store;
 pub use store::{
-    Answer, Level, Reply, Store, changes::Change, hash::Fingerprint, lease::Lease, read::Part,
+    Answer, Level, Reply, Store,
+    changes::Change,
+    checkpoint::{Checkpoint, LeaseClock},
+    hash::Fingerprint,
+    lease::Lease,
+    read::Part,
 };
 
 mod table;

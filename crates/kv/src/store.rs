@@ -14,6 +14,7 @@ use crate::{
 pub(crate) mod alarm;
 pub(crate) mod changed_ranges;
 pub(crate) mod changes;
+pub(crate) mod checkpoint;
 pub(crate) mod hash;
 pub(crate) mod judge;
 pub(crate) mod lease;
@@ -46,6 +47,8 @@ pub enum Level {
     ChangedRanges = 2,
     /// As `ChangedRanges`, with users and roles.
     Users = 3,
+    /// As `Users`, with [checkpoints](crate::Checkpoint) of the remaining time of leases.
+    LeaseCheckpoints = 4,
 }
 
 /// Whether a caller waits for the answer. A command's effect, and whether it is refused, do not depend on this.
@@ -68,7 +71,7 @@ pub enum Reply {
     DeleteRange(DeleteRangeResponse),
     /// The response to a transaction.
     Txn(TxnResponse),
-    /// The revision after a compaction, a grant, a revocation or a change of users.
+    /// The revision after a compaction, a grant, a revocation, a checkpoint or a change of users.
     Done(i64),
     /// The latest revision after a change of an alarm, and the alarm that is raised or was cleared.
     Alarm(i64, Option<AlarmMember>),
@@ -205,7 +208,7 @@ impl Store {
                 Reply::Done(self.revision)
             }
             Op::Grant(grant) => {
-                self.leases.grant(grant.id, grant.ttl)?;
+                self.leases.grant(grant, self.level)?;
                 Reply::Done(self.revision)
             }
             Op::Alarm(change) => Reply::Alarm(self.revision, self.alarms.change(change)),

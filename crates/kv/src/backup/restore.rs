@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Level, Store,
     id::Id,
-    pb::{AlarmChange, AlarmMember, KeyValue},
+    pb::{AlarmChange, AlarmMember, Grant, KeyValue},
     table::{
         digest,
         version::{Value, Version},
@@ -180,7 +180,8 @@ impl Loader {
 
     fn lease(&mut self, value: &[u8]) -> Result<(), &'static str> {
         let lease = schema::Lease::decode(value).map_err(|_| "it is not a lease")?;
-        self.store.leases.grant(lease.id, lease.ttl).map_err(|_| "a lease is there twice")
+        let grant = Grant { id: lease.id, ttl: lease.ttl };
+        self.store.leases.grant(&grant, self.store.level).map_err(|_| "a lease is there twice")
     }
 
     fn alarm(&mut self, key: &[u8]) -> Result<(), &'static str> {

@@ -13,7 +13,12 @@ use super::{
     schema::{self, RevisionKey},
     versions::{Piece, Versions},
 };
-use crate::{ReadError, Shared, Store, shared::Pinned, store::alarm::Alarms, table::Table};
+use crate::{
+    ReadError, Shared, Store,
+    shared::Pinned,
+    store::{alarm::Alarms, lease::StoredLease},
+    table::Table,
+};
 
 /// Why a backup was not written. Discard the partial file.
 #[derive(thiserror::Error)]
@@ -39,8 +44,7 @@ struct Contents {
     versions: Versions,
     compacted: i64,
     revision: i64,
-    /// Seconds of each lease.
-    leases: RedBlackTreeMapSync<i64, i64>,
+    leases: RedBlackTreeMapSync<i64, StoredLease>,
     alarms: Alarms,
     users: Users,
     origin: Origin,
@@ -56,7 +60,7 @@ impl Contents {
             versions: Versions::new(store),
             compacted: store.compacted,
             revision: store.revision,
-            leases: store.leases.ttls(),
+            leases: store.leases.by_id(),
             alarms: store.alarms.clone(),
             users: store.users.clone(),
             origin,
@@ -95,8 +99,8 @@ impl Contents {
 
         // Ids are sorted by their bytes, so negative ones come last.
         let positive = leases.iter().filter(|(id, _)| **id > 0);
-        for (id, ttl) in positive.chain(leases.iter().filter(|(id, _)| **id < 0)) {
-            let lease = schema::Lease { id: *id, ttl: *ttl };
+        for (id, lease) in positive.chain(leases.iter().filter(|(id, _)| **id < 0)) {
+            let lease = schema::Lease { id: *id, ttl: lease.ttl };
             writer.put(&id.to_be_bytes(), &lease.encode_to_vec())?;
         }
         writer.end_bucket(schema::LEASE)?;

@@ -105,8 +105,8 @@ pub(super) fn encode_key_value(name: &[u8], version: &Version<'_>, out: &mut Vec
     }
 }
 
-/// A lease as etcd stores it (`leasepb.Lease`). The remaining time is ignored: the lease gets its full length, as after
-/// a restart.
+/// A lease as etcd stores it (`leasepb.Lease`). Its field `RemainingTTL` is neither read nor written, because the lease
+/// may have been renewed after the backup. An etcd without checkpoints would also cut every renewal to that time.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(super) struct Lease {
     #[prost(int64, tag = "1")]

@@ -5,12 +5,17 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use oarlock_auth::Users;
 
-use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_REVISION, USERS, input::Input, tag};
+use super::{
+    CHANGED_RANGES, CHECKPOINTS, HISTORY, LATEST, MAGIC, MAX_REVISION, USERS, input::Input, tag,
+};
 use crate::{
-    Level, Store,
+    LeaseClock, Level, Store,
     id::Id,
     pb::{AlarmChange, AlarmMember},
-    store::changed_ranges::{ChangedRanges, MAX_BOUND, MAX_RANGES},
+    store::{
+        changed_ranges::{ChangedRanges, MAX_BOUND, MAX_RANGES},
+        lease::StoredLease,
+    },
     table::{
         digest,
         name::Name,
@@ -32,7 +37,7 @@ pub enum ImageError {
     #[error("this is not a key-value image")]
     NotAnImage,
     /// A newer version wrote the image: read it with that one.
-    #[error("the key-value image has format {0}; this version reads up to format {USERS}")]
+    #[error("the key-value image has format {0}; this version reads up to format {CHECKPOINTS}")]
     UnknownFormat(u16),
     /// The content contradicts itself: take another image.
     #[error("the key-value image is damaged after {keys} keys: {what}")]
@@ -71,6 +76,7 @@ impl Store {
             HISTORY => Level::History,
             CHANGED_RANGES => Level::ChangedRanges,
             USERS => Level::Users,
+            CHECKPOINTS => Level::LeaseCheckpoints,
             _ => return Err(ImageError::UnknownFormat(format)),
         };
         let revision = input.i64()?;
@@ -158,6 +164,9 @@ impl Loader {
             && (first == compacted || compacted >= 0 && first == compacted + 1);
         self.check(is_possible, "its revisions contradict each other")?;
         (self.store.compacted, self.store.first_change) = (compacted, first);
+        if self.store.level >= Level::LeaseCheckpoints {
+            self.store.leases.clock = LeaseClock { millis: input.u64()?, grants: input.u64()? };
+        }
         let mut ranges: Vec<(Bytes, Bytes)> = Vec::new();
         loop {
             match input.array::<1>()?[0] {
@@ -174,17 +183,7 @@ impl Loader {
                     self.check(is_possible, "the ranges of the compacted revision are impossible")?;
                     ranges.push((from, to));
                 }
-                tag::LEASE => {
-                    let (id, ttl) = (input.i64()?, input.i64()?);
-                    let is_next = match self.last {
-                        LastRecord::None => true,
-                        LastRecord::Lease(last) => last < id,
-                        _ => false,
-                    };
-                    let is_new = is_next && self.store.leases.grant(id, ttl).is_ok();
-                    self.check(is_new, "leases are out of order")?;
-                    self.last = LastRecord::Lease(id);
-                }
+                tag::LEASE => self.lease(input)?,
                 tag::ALARM => {
                     let alarm =
                         AlarmMember { member_id: input.u64()?, alarm: input.u32()?.cast_signed() };
@@ -232,6 +231,23 @@ impl Loader {
         }
         self.store.changed_ranges = ChangedRanges(ranges.into());
         self.finish(input.u64()?)
+    }
+
+    fn lease(&mut self, input: &mut Input<'_>) -> Result<(), ImageError> {
+        let id = input.i64()?;
+        let mut lease = StoredLease { ttl: input.i64()?, ..StoredLease::default() };
+        if self.store.level >= Level::LeaseCheckpoints {
+            (lease.grant, lease.end) = (input.u64()?, input.u64()?);
+        }
+        self.check(lease.grant <= self.store.leases.clock.grants, "a grant was not counted")?;
+        let is_next = match self.last {
+            LastRecord::None => true,
+            LastRecord::Lease(last) => last < id,
+            _ => false,
+        };
+        let is_new = is_next && self.store.leases.insert(id, lease).is_ok();
+        self.last = LastRecord::Lease(id);
+        self.check(is_new, "leases are out of order")
     }
 
     /// Reads the users, and the tag of the footer that follows them.

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use oarlock_auth::Users;
 use rpds::RedBlackTreeMapSync;
 
-use super::{CHANGED_RANGES, HISTORY, LATEST, MAGIC, MAX_LEN, USERS, tag};
+use super::{CHANGED_RANGES, CHECKPOINTS, HISTORY, LATEST, MAGIC, MAX_LEN, USERS, tag};
 use crate::{
-    Level, Store,
-    store::{alarm::Alarms, changed_ranges::ChangedRanges},
+    LeaseClock, Level, Store,
+    store::{alarm::Alarms, changed_ranges::ChangedRanges, lease::StoredLease},
     table::{Table, version::Version},
 };
 
@@ -32,8 +32,8 @@ pub(crate) struct Image {
     keys: u64,
     /// A number that the caller stores with the image.
     note: u64,
-    /// Seconds of each lease.
-    leases: RedBlackTreeMapSync<i64, i64>,
+    leases: RedBlackTreeMapSync<i64, StoredLease>,
+    lease_clock: LeaseClock,
     alarms: Alarms,
     users: Users,
     position: Position,
@@ -67,7 +67,8 @@ impl Image {
             digest: store.digest(),
             keys: store.table.size.keys,
             note,
-            leases: store.leases.ttls(),
+            leases: store.leases.by_id(),
+            lease_clock: store.leases.clock,
             alarms: store.alarms.clone(),
             users: store.users.clone(),
             position: Position::Header,
@@ -128,6 +129,7 @@ impl Image {
             Level::History => HISTORY,
             Level::ChangedRanges => CHANGED_RANGES,
             Level::Users => USERS,
+            Level::LeaseCheckpoints => CHECKPOINTS,
         };
         out.extend(MAGIC);
         out.extend(format.to_le_bytes());
@@ -139,6 +141,10 @@ impl Image {
         }
         out.extend(self.compacted.to_le_bytes());
         out.extend(self.first_change.to_le_bytes());
+        if format >= CHECKPOINTS {
+            out.extend(self.lease_clock.millis.to_le_bytes());
+            out.extend(self.lease_clock.grants.to_le_bytes());
+        }
         for (first, last) in self.changed_ranges.0.iter().filter(|_| format >= CHANGED_RANGES) {
             out.push(tag::CHANGED_RANGE);
             for key in [first, last] {
@@ -146,10 +152,14 @@ impl Image {
                 out.extend(&key[..]);
             }
         }
-        for (id, ttl) in self.leases.iter() {
+        for (id, lease) in self.leases.iter() {
             out.push(tag::LEASE);
             out.extend(id.to_le_bytes());
-            out.extend(ttl.to_le_bytes());
+            out.extend(lease.ttl.to_le_bytes());
+            if format >= CHECKPOINTS {
+                out.extend(lease.grant.to_le_bytes());
+                out.extend(lease.end.to_le_bytes());
+            }
         }
         for alarm in self.alarms.iter() {
             out.push(tag::ALARM);

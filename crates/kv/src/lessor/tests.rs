@@ -10,7 +10,7 @@ fn at(seconds: u32) -> Duration {
 }
 
 fn lease(id: i64, ttl: i64) -> Lease {
-    Lease { id, ttl }
+    Lease::new(id, ttl)
 }
 
 /// Takes all expired leases, in the order of their deadlines.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use oarlock_auth::{Access, AuthError, Change, Identity, Rights, Users};
 
 use crate::{
-    Answer, Level, Refusal, Rejection, Reply, Store,
+    Answer, Checkpoint, Level, Refusal, Rejection, Reply, Store,
     id::Id,
     pb::{TxnRequest, command::Op, request_op::Request},
     rights::{self, both_branches},
@@ -30,6 +30,8 @@ pub enum Action {
     Op(Op),
     /// A change of users and roles. Propose it only at [`Level::Users`]: earlier versions stop at its entry.
     Users(Change),
+    /// The remaining time of leases, from [`Level::LeaseCheckpoints`] on. No alarm refuses it: renewals wait for it.
+    Checkpoint(Checkpoint),
 }
 
 /// Whether a user may write all keys of a lease, by lease and user. Without it, attaching `n` keys would take `n`
@@ -76,7 +78,7 @@ impl Store {
     /// also needs to write every key that is attached to that lease.
     ///
     /// # Errors
-    /// The entry has no effect. For a change of users below [`Level::Users`] that is [`Refusal::LevelTooLow`].
+    /// The entry has no effect. For an action below its level that is [`Refusal::LevelTooLow`].
     pub fn apply_entry(&mut self, entry: &Entry, answer: Answer) -> Result<Reply, Rejection> {
         match &entry.action {
             Action::Op(op) => {
@@ -90,6 +92,16 @@ impl Store {
                 if self.users.generation() != before {
                     self.verdicts = Verdicts::default();
                 }
+                Ok(Reply::Done(self.revision))
+            }
+            Action::Checkpoint(_) if self.level < Level::LeaseCheckpoints => {
+                Err(Refusal::LevelTooLow.into())
+            }
+            Action::Checkpoint(checkpoint) => {
+                if !self.users.rights(&entry.caller)?.is_root() {
+                    return Err(AuthError::PermissionDenied.into());
+                }
+                self.leases.record(checkpoint);
                 Ok(Reply::Done(self.revision))
             }
         }

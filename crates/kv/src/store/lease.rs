@@ -3,11 +3,13 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     ops::Bound::{Excluded, Unbounded},
+    time::Duration,
 };
 
 use rpds::RedBlackTreeMapSync;
 
-use crate::{Refusal, Store, id::Id, table::digest};
+use super::checkpoint::{Checkpoint, LeaseClock, LeaseEnd};
+use crate::{Level, Refusal, Store, id::Id, pb::Grant, table::digest};
 
 /// Leases that a list looks up at once.
 const LIST_BATCH: usize = 256;
@@ -15,45 +17,88 @@ const LIST_BATCH: usize = 256;
 /// The leases that were granted and have not ended.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// The length of each lease in seconds, by id. The map is cheap to clone. An image needs a clone, because leases
-    /// change without a revision.
-    ttls: RedBlackTreeMapSync<i64, i64>,
+    /// The map is cheap to clone. An image needs a clone, because leases change without a revision.
+    by_id: RedBlackTreeMapSync<i64, StoredLease>,
+    pub(crate) clock: LeaseClock,
     /// Which keys are attached to which lease.
     attached: BTreeSet<(i64, Id)>,
     digest: u64,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StoredLease {
+    /// The length in seconds.
+    pub(crate) ttl: i64,
+    /// The number of the grant, as [`LeaseClock::grants`] counts; 0 at lower levels.
+    pub(crate) grant: u64,
+    /// The end on the lease clock, in milliseconds; 0 without a checkpoint.
+    pub(crate) end: u64,
+}
+
+impl StoredLease {
+    fn digest(&self, id: i64) -> u64 {
+        digest::lease(id, self.ttl).wrapping_add(digest::checkpoint(id, self.end))
+    }
+
+    fn at(&self, id: i64, clock: LeaseClock) -> Lease {
+        let remaining = Duration::from_millis(self.end.saturating_sub(clock.millis));
+        Lease { id, ttl: self.ttl, remaining: (self.end != 0).then_some(remaining) }
+    }
+}
+
 impl Leases {
     pub(crate) fn digest(&self) -> u64 {
-        self.digest
+        self.digest.wrapping_add(digest::checkpoint(0, self.clock.millis))
     }
 
     pub(crate) fn contains(&self, id: i64) -> bool {
-        self.ttls.contains_key(&id)
+        self.by_id.contains_key(&id)
     }
 
-    pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Result<(), Refusal> {
+    pub(crate) fn grant(&mut self, grant: &Grant, level: Level) -> Result<(), Refusal> {
+        let grants = self.clock.grants.saturating_add((level >= Level::LeaseCheckpoints).into());
+        self.insert(grant.id, StoredLease { ttl: grant.ttl, grant: grants, end: 0 })?;
+        self.clock.grants = grants;
+        Ok(())
+    }
+
+    pub(crate) fn insert(&mut self, id: i64, lease: StoredLease) -> Result<(), Refusal> {
         if id == 0 {
             return Err(Refusal::LeaseNotFound); // 0 means none, everywhere
         }
         if self.contains(id) {
             return Err(Refusal::LeaseExists);
         }
-        self.ttls.insert_mut(id, ttl);
-        self.digest = self.digest.wrapping_add(digest::lease(id, ttl));
+        self.by_id.insert_mut(id, lease);
+        self.digest = self.digest.wrapping_add(lease.digest(id));
         Ok(())
     }
 
-    /// A copy of the leases' lengths in seconds, which later changes do not affect.
-    pub(crate) fn ttls(&self) -> RedBlackTreeMapSync<i64, i64> {
-        self.ttls.clone()
+    /// Applies `checkpoint`. Leases that have ended are skipped.
+    pub(crate) fn record(&mut self, checkpoint: &Checkpoint) {
+        self.clock.millis = self.clock.millis.max(checkpoint.clock);
+        let cleared = checkpoint.cleared.iter().map(|id| LeaseEnd { id: *id, end: 0 });
+        for LeaseEnd { id, end } in checkpoint.ends.iter().copied().chain(cleared) {
+            if let Some(lease) = self.by_id.get_mut(&id)
+                && lease.grant <= checkpoint.grants
+            {
+                self.digest = self.digest.wrapping_sub(digest::checkpoint(id, lease.end));
+                self.digest = self.digest.wrapping_add(digest::checkpoint(id, end));
+                lease.end = end;
+            }
+        }
+    }
+
+    /// A copy of the leases, which later changes do not affect.
+    pub(crate) fn by_id(&self) -> RedBlackTreeMapSync<i64, StoredLease> {
+        self.by_id.clone()
     }
 
     /// Takes the lease away, once no key is attached to it.
     pub(crate) fn end(&mut self, id: i64) {
-        if let Some(ttl) = self.ttls.get(&id).copied() {
-            self.ttls.remove_mut(&id);
-            self.digest = self.digest.wrapping_sub(digest::lease(id, ttl));
+        if let Some(lease) = self.by_id.get(&id).copied() {
+            self.by_id.remove_mut(&id);
+            self.digest = self.digest.wrapping_sub(lease.digest(id));
         }
     }
 
@@ -84,13 +129,15 @@ pub struct Lease {
     pub id: i64,
     /// The lease's length without a renewal, in seconds.
     pub ttl: i64,
+    /// The time that the lease had left at the last [`Checkpoint`]; `None` if it is not recorded.
+    pub remaining: Option<Duration>,
 }
 
 impl Lease {
     /// The lease `id` of `ttl` seconds, for a [`Lessor`](crate::Lessor) whose leases do not come from a store.
     #[must_use]
     pub fn new(id: i64, ttl: i64) -> Self {
-        Self { id, ttl }
+        Self { id, ttl, remaining: None }
     }
 }
 
@@ -109,14 +156,14 @@ impl Store {
 
     /// Every lease that has not ended, ascending by id. Later changes of the store leave the list alone.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + use<> {
-        let ttls = self.leases.ttls(); // a cheap clone
+        let (by_id, clock) = (self.leases.by_id(), self.leases.clock); // a cheap clone
         let (mut last, mut next) = (None, VecDeque::new());
         std::iter::from_fn(move || {
             if next.is_empty() {
                 // Fetches a batch, because one search in the tree takes longer than many steps.
                 let after = last.map_or(Unbounded, Excluded);
-                let found = ttls.range((after, Unbounded)).take(LIST_BATCH);
-                next.extend(found.map(|(id, ttl)| Lease { id: *id, ttl: *ttl }));
+                let found = by_id.range((after, Unbounded)).take(LIST_BATCH);
+                next.extend(found.map(|(id, lease)| lease.at(*id, clock)));
                 last = next.back().map(|lease: &Lease| lease.id);
             }
             next.pop_front()
@@ -126,13 +173,19 @@ impl Store {
     /// How many leases there are.
     #[must_use]
     pub fn lease_count(&self) -> usize {
-        self.leases.ttls.size()
+        self.leases.by_id.size()
     }
 
     /// The lease `id`.
     #[must_use]
     pub fn lease(&self, id: i64) -> Option<Lease> {
-        self.leases.ttls.get(&id).map(|ttl| Lease { id, ttl: *ttl })
+        self.leases.by_id.get(&id).map(|lease| lease.at(id, self.leases.clock))
+    }
+
+    /// The argument of [`Lessor::next_checkpoint`](crate::Lessor::next_checkpoint).
+    #[must_use]
+    pub fn lease_clock(&self) -> LeaseClock {
+        self.leases.clock
     }
 
     /// The keys that are attached to the lease `id`, ascending.

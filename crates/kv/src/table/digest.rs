@@ -6,6 +6,7 @@
 //! version  XXH3-64 over XXH3-64 of the key | XXH3-64 of the value | created i64 | modified i64
 //!          | version i64 | lease i64
 //! lease    XXH3-64 over "lease" | id i64 | ttl i64
+//! end      XXH3-64 over "end" | id i64 | milliseconds u64, or 0 if these are 0; the lease clock has id 0
 //! alarm    XXH3-64 over "alarm" | member u64 | kind i32
 //! change   XXH3-64 over XXH3-64 of the key | hash of the version, 0 for a deletion | modified i64 | sub-revision u64
 //! ```
@@ -42,6 +43,14 @@ pub(crate) fn change_of(key: &[u8], hash: u64, modified: i64, sub_revision: u32)
 /// The hash of a lease.
 pub(crate) fn lease(id: i64, ttl: i64) -> u64 {
     Xxh3::oneshot(&[&b"lease"[..], &id.to_le_bytes(), &ttl.to_le_bytes()].concat())
+}
+
+/// The hash of a lease's recorded end, or of the lease clock. So a store without checkpoints keeps its digest.
+pub(crate) fn checkpoint(id: i64, millis: u64) -> u64 {
+    if millis == 0 {
+        return 0;
+    }
+    Xxh3::oneshot(&[&b"end"[..], &id.to_le_bytes(), &millis.to_le_bytes()].concat())
 }
 
 /// The hash of an alarm.

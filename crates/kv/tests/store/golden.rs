@@ -180,3 +180,23 @@ fn a_rise_to_the_fourth_format_keeps_the_ranges_of_the_compacted_revision() {
             .starts_with(&third[magic_and_format..third.len() - footer])
     );
 }
+
+/// The file has checkpoints that record two leases, advance the clock and clear one. Then come the digest and the image
+/// of format 5.
+#[test]
+fn entries_and_images_with_checkpoints_are_written_as_they_always_were() {
+    let mut leader = crate::checkpoints::Leader::new();
+    for (id, ttl) in [(5, 600), (-6, 60), (7, 30)] {
+        leader.grant(id, ttl);
+    }
+    leader.pass(35);
+    leader.renew(-6);
+    leader.pass(1);
+    let bytes = image(&leader.store, 7);
+    let entries: String = leader.log.iter().map(|entry| hex(entry) + "\n").collect();
+    let lines = format!("{entries}{:016x}\n{}\n", leader.store.digest(), hex(&bytes));
+    assert_eq!(lines, include_str!("../golden/level-4.txt"));
+    let (read, _) = Store::read_image(&mut &bytes[..]).expect("whole");
+    assert!(read.leases().eq(leader.store.leases()));
+    assert_eq!(image(&read, 7), bytes);
+}

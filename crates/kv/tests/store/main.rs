@@ -1,6 +1,7 @@
 //! The store through its public API.
 
 mod backups;
+mod checkpoints;
 mod golden;
 mod histories;
 mod images;
