@@ -20,8 +20,8 @@ fn image(store: &Store, note: u64) -> Vec<u8> {
 /// Entries of a log, each a byte with its length and then its bytes. The first byte is the level.
 pub fn kv_entries(data: &[u8]) {
     let mut data = Bytes(data);
-    let level =
-        [Level::Latest, Level::History, Level::Latest, Level::Users][usize::from(data.byte() % 4)];
+    let level = [Level::Latest, Level::History, Level::Latest, Level::LeaseCheckpoints]
+        [usize::from(data.byte() % 4)];
     let [mut asked, mut follower] = [Store::new(level), Store::new(level)];
     while !data.is_empty() {
         let len = usize::from(data.byte());

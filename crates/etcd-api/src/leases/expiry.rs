@@ -9,6 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use super::checkpoints::write_checkpoints;
 use crate::{error::Error, node::Backend};
 
 /// The interval of checks for expired leases. A lease ends late by at most this time, plus the time to commit its
@@ -25,15 +26,19 @@ const REVOCATION_BATCH: usize = 1000;
 /// Revocations under way at once: enough for 100,000 leases to end within a second, and few beside the 16,384 proposals
 /// that the node takes, so that clients' writes pass between them.
 const MAX_IN_FLIGHT: usize = 4000;
-/// How long to wait after revocations that could not be proposed.
-const PAUSE: Duration = Duration::from_millis(100);
+/// How long to wait after entries that could not be proposed.
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How much longer a lease lasts whose revocation is refused because of the alarm `CORRUPT`.
 const PUT_OFF: Duration = Duration::from_secs(5);
 
-/// Revokes leases when their time is over, each by an entry of its own. Does not end.
+/// Revokes leases when their time is over, each by an entry of its own, and writes their checkpoints. Does not end.
 pub(crate) async fn revoke_when_due(backend: impl Backend) {
     let (sender, horizon) = watch::channel(Duration::ZERO);
-    tokio::join!(advance_horizon(&backend, sender), revoke_up_to(&backend, horizon));
+    tokio::join!(
+        advance_horizon(&backend, sender),
+        revoke_up_to(&backend, horizon),
+        write_checkpoints(&backend)
+    );
 }
 
 /// Publishes, at each tick, a time up to which renewals had their chance (T7). A renewal waits until this member has
@@ -71,7 +76,7 @@ async fn revoke_up_to(backend: &impl Backend, mut horizon: watch::Receiver<Durat
             continue;
         };
         if !backend.leases().has_begun(term) {
-            // Resolves once the first entry of the term is applied. Each lease has its full length from then on (T2).
+            // Resolves once the first entry of the term is applied. The time of each lease counts from then on (T2).
             if let Ok(term) = backend.confirm_leadership().await {
                 backend.leases().begin(term, backend.kv());
             }
@@ -93,7 +98,7 @@ async fn revoke_up_to(backend: &impl Backend, mut horizon: watch::Receiver<Durat
 }
 
 /// The term in which this member leads.
-fn leads(backend: &impl Backend) -> Option<u64> {
+pub(super) fn leads(backend: &impl Backend) -> Option<u64> {
     let vitals = backend.vitals();
     vitals.is_leader().then_some(vitals.term)
 }

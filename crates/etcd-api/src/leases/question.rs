@@ -165,7 +165,7 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
         {
             match leases.renew(term, *id).ok_or(Error::LeaderChanged)? {
                 RenewalResult::For(ttl) => *renewed = Some(ttl),
-                RenewalResult::Ending(outcome) => ending.push(outcome),
+                RenewalResult::Pending(outcome) => ending.push(outcome),
             }
         }
         let left = question.left.iter().map(|id| leases.seconds_left(term, *id));
@@ -176,7 +176,7 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
             return Ok(LeaseAnswer { renewed: renewed.into_iter().flatten().collect(), left });
         }
         for outcome in ending {
-            let _ = outcome.await; // the sender is dropped when the outcome is known (T4)
+            let _ = outcome.await; // the sender is dropped when the outcome is known (T4, T8)
         }
     }
 }

@@ -7,15 +7,15 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use oarlock_kv::{Lessor, Renewal, Shared, Store, pb::command::Op};
+use oarlock_kv::{Lessor, Level, Renewal, Shared, Store, pb::command::Op};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// The deadlines of all leases, while this member leads. Clones share them.
 #[derive(Clone, Debug)]
@@ -27,6 +27,10 @@ struct Inner {
     clock: fn() -> Duration,
     state: Mutex<State>,
     counts: Counts,
+    /// Whether this member records the remaining time of leases while it leads.
+    records: AtomicBool,
+    /// Wakes the task that writes checkpoints.
+    checkpoint_awaited: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +43,8 @@ struct State {
     waiting: BTreeMap<i64, Vec<oneshot::Sender<()>>>,
     /// The revocations in flight, by lease, each with the callers that wait until it can no longer enter the log.
     revoking: BTreeMap<i64, Vec<oneshot::Sender<()>>>,
+    /// The renewals that wait for the next checkpoint to be applied.
+    clearing: Vec<oneshot::Sender<()>>,
 }
 
 /// The counts since the start, for the metrics.
@@ -66,9 +72,9 @@ pub(crate) struct LeaseStats {
 pub(crate) enum RenewalResult {
     /// The lease has this many seconds again; 0 if there is no such lease.
     For(i64),
-    /// The lease has expired. The receiver resolves when the revocation has an outcome, or this member no longer leads:
-    /// then ask again.
-    Ending(oneshot::Receiver<()>),
+    /// The lease has expired, or has a checkpoint. The receiver resolves when the entry that revokes or clears it may
+    /// have an outcome, or this member no longer leads: then ask again.
+    Pending(oneshot::Receiver<()>),
 }
 
 impl Default for LeaseDeadlines {
@@ -81,8 +87,8 @@ impl Default for LeaseDeadlines {
 impl LeaseDeadlines {
     /// Measures time by `clock`.
     pub(crate) fn with_clock(clock: fn() -> Duration) -> Self {
-        let (state, counts) = Default::default();
-        Self(Arc::new(Inner { clock, state, counts }))
+        let (state, counts, records, checkpoint_awaited) = Default::default();
+        Self(Arc::new(Inner { clock, state, counts, records, checkpoint_awaited }))
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -111,7 +117,7 @@ impl LeaseDeadlines {
         }
     }
 
-    /// Gives every lease its full length, unless `term` has begun before (T2). The caller has made sure that this
+    /// Starts the time of every lease, unless `term` has begun before (T2). The caller has made sure that this
     /// member leads in `term`, and that `store` contains the first entry of that term. Returns whether `term` is still
     /// the latest.
     pub(crate) fn begin(&self, term: u64, store: &Shared) -> bool {
@@ -141,6 +147,9 @@ impl LeaseDeadlines {
     pub(crate) fn prolong(&self, ids: &[i64]) {
         if let Some(lessor) = &mut self.0.state.lock().lessor {
             ids.iter().for_each(|id| lessor.prolong(*id, self.now()));
+            if lessor.is_checkpoint_awaited() {
+                self.0.checkpoint_awaited.notify_one();
+            }
         }
     }
 
@@ -158,7 +167,13 @@ impl LeaseDeadlines {
             Renewal::Ending => {
                 let (sender, receiver) = oneshot::channel();
                 state.waiting.entry(id).or_default().push(sender);
-                RenewalResult::Ending(receiver)
+                RenewalResult::Pending(receiver)
+            }
+            Renewal::Checkpointed => {
+                let (sender, receiver) = oneshot::channel();
+                state.clearing.push(sender);
+                self.0.checkpoint_awaited.notify_one();
+                RenewalResult::Pending(receiver)
             }
             _ => RenewalResult::For(0),
         })
@@ -217,6 +232,37 @@ impl LeaseDeadlines {
         if let Some(lessor) = state.in_term(term) {
             lessor.put_off(id, self.now().saturating_add(time));
             state.waiting.remove(&id);
+        }
+    }
+
+    /// Makes this member record the remaining time of leases whenever it leads, and the level allows it.
+    pub(crate) fn enable_checkpoints(&self) {
+        self.0.records.store(true, Ordering::Relaxed);
+    }
+
+    /// Resolves when a renewal needs a checkpoint.
+    pub(crate) async fn checkpoint_awaited(&self) {
+        self.0.checkpoint_awaited.notified().await;
+    }
+
+    /// The checkpoint that is due in `term`. No other follows before [`checkpoint_applied`](Self::checkpoint_applied).
+    pub(crate) fn next_checkpoint(&self, term: u64, store: &Shared) -> Option<Bytes> {
+        // The store is read first: if it has counted a grant, the lessor has forgotten the former lease with that id.
+        let (level, clock) = store.with(|store| (store.level(), store.lease_clock()));
+        let mut state = self.0.state.lock();
+        let lessor = state.in_term(term)?;
+        if level >= Level::LeaseCheckpoints && self.0.records.load(Ordering::Relaxed) {
+            lessor.enable_checkpoints();
+        }
+        lessor.next_checkpoint(clock, self.now())
+    }
+
+    /// Records that the checkpoint of `term` is applied.
+    pub(crate) fn checkpoint_applied(&self, term: u64) {
+        let mut state = self.0.state.lock();
+        if let Some(lessor) = state.in_term(term) {
+            lessor.checkpoint_applied();
+            state.clearing.clear(); // dropping the senders wakes the callers
         }
     }
 

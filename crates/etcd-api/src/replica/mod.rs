@@ -90,7 +90,7 @@ impl Default for KvMachine {
 }
 
 impl KvMachine {
-    fn with_leases(leases: LeaseDeadlines) -> Self {
+    pub(crate) fn with_leases(leases: LeaseDeadlines) -> Self {
         let store = Shared::new(Store::new(Level::Latest), READER_HISTORY_BYTES);
         let purger = Purger::new(store.clone());
         let published = PublishedState {
@@ -207,7 +207,8 @@ impl StateMachine for KvMachine {
             0 => Level::Latest,
             1 => Level::History,
             2 => Level::ChangedRanges,
-            _ => Level::Users,
+            3 => Level::Users,
+            _ => Level::LeaseCheckpoints,
         });
     }
 }

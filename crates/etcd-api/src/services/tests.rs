@@ -2,6 +2,7 @@
 
 mod admission;
 mod batches;
+mod checkpoints;
 mod corruption;
 mod elections;
 mod fake;
