@@ -33,8 +33,8 @@ pub(crate) mod quota;
 /// second, in which members rarely apply as much.
 const READER_HISTORY_BYTES: u64 = 64 << 20;
 
-/// The highest level of commands and images that this program reads: that of [`Level::Users`].
-const MAX_LEVEL: u32 = 3;
+/// The highest level of commands and images that this program reads: that of [`Level::LeaseCheckpoints`].
+const MAX_LEVEL: u32 = 4;
 
 /// The result of a command: a reply, or a refusal, which is the same on every member.
 pub type CommandResult = Result<Reply, Rejection>;

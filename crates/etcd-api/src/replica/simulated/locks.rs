@@ -8,6 +8,8 @@
 //!   leader whose own clock jumps ends leases early.
 //! - Former holders keep writing, guarded by the create revision of their key, as `docs/etcd-api.md` advises. No write
 //!   takes effect after its client has lost the lock, whatever clocks do (T6).
+//!
+//! In runs with checkpoints, no recorded end is before the time that a client knows its lease to last (T8).
 
 use std::{
     cell::Cell,
@@ -41,6 +43,8 @@ use client::{Client, GUARDED};
 use server::{NodeCall, Server};
 
 const CLIENTS: i64 = 5;
+/// How much faster the time of leases passes in runs with checkpoints, which only long leases have.
+const CHECKPOINT_PACE: u32 = 60;
 
 /// How often each event happened in all runs. A count of zero means that the case was not tested.
 #[derive(Default)]
@@ -54,6 +58,8 @@ struct Counts {
     written: Cell<u64>,
     /// Jumps of a leader's clock, which end leases early.
     jumped: Cell<u64>,
+    /// Recorded ends that were compared with a client's knowledge.
+    recorded: Cell<u64>,
 }
 
 fn count(counter: &Cell<u64>) {
@@ -98,13 +104,19 @@ struct Locks {
     /// Whether revocations are also proposed for one term alone (O32). The entry names its term in any case (K3), and
     /// that is enough.
     binds: bool,
+    /// The seconds of a lease that pass in a simulated second. Above 1, most members record checkpoints.
+    pace: u32,
+    /// The highest index that any member has applied.
+    latest: u64,
 }
 
 impl Locks {
-    fn new(seed: u64, counts: Rc<Counts>) -> Self {
+    fn new(seed: u64, pace: u32, counts: Rc<Counts>) -> Self {
         Self {
             rng: Rng::with_seed(seed),
-            clients: (1..=CLIENTS).map(|number| Client::new(number, Rc::clone(&counts))).collect(),
+            clients: (1..=CLIENTS)
+                .map(|number| Client::new(number, pace, Rc::clone(&counts)))
+                .collect(),
             counts,
             servers: BTreeMap::new(),
             seen: BTreeMap::new(),
@@ -112,6 +124,8 @@ impl Locks {
             questions: Vec::new(),
             requests: 0,
             binds: seed.is_multiple_of(2),
+            pace,
+            latest: 0,
         }
     }
 
@@ -120,6 +134,7 @@ impl Locks {
         let Some(server) = self.servers.get_mut(&on.id) else { return Ok(()) };
         let ended = server.ends_leases_in(on.vitals.term);
         let jump = server.run(on, at);
+        self.latest = self.latest.max(applied(on));
         let term = on.vitals.term;
         let is_deposed = self.servers.values().any(|other| other.leads_after(term));
         if ended && !jump.is_zero() && !is_deposed {
@@ -128,7 +143,7 @@ impl Locks {
             count(&self.counts.jumped);
         }
         for number in 0..self.clients.len() {
-            if self.clients[number].hear(at.now, applied(on)) {
+            if self.clients[number].hear(at.now, applied(on), self.latest) {
                 count(&self.counts.taken);
                 let mut others =
                     self.clients.iter().enumerate().filter(|(other, _)| *other != number);
@@ -136,6 +151,22 @@ impl Locks {
                 if let Some((other, _)) = others.find(|(_, client)| holds(client)) {
                     return Err(format!("clients {other} and {number} hold the lock (T6)"));
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no lease would be shortened if this member's state were that of a new leader.
+    fn check_records(&self, on: &Running<'_, KvMachine>, now: Duration) -> Result<(), String> {
+        let store = on.machine.published().store;
+        for client in self.clients.iter().filter(|client| client.confirmed <= applied(on)) {
+            let lease = store.with(|store| store.lease(client.lease));
+            let Some(remaining) = lease.and_then(|lease| lease.remaining) else { continue };
+            if client.is_sure(now + remaining / self.pace) {
+                return Err(format!("the checkpoint of lease {} shortens it (T8)", client.lease));
+            }
+            if client.is_sure(now) {
+                count(&self.counts.recorded);
             }
         }
         Ok(())
@@ -247,8 +278,12 @@ impl Services<KvMachine> for Locks {
             return Ok(Vec::new()); // there are no leases yet
         }
         self.check(on, at.now)?;
+        self.check_records(on, at.now)?;
         if self.servers.get(&on.id).is_none_or(|server| server.start != on.start) {
             self.servers.insert(on.id, Server::start(on, at, self.binds));
+            if self.pace > 1 && self.rng.u8(..4) > 0 {
+                on.machine.published().leases.enable_checkpoints();
+            }
         }
         self.run(on, at)?;
         let server = &self.servers[&on.id];
@@ -313,15 +348,38 @@ const FAULTS: [Fault; 12] = [
     Fault::Jump,
 ];
 
-fn simulation(case: Case, counts: Rc<Counts>) -> Simulation<KvMachine> {
+fn simulation(case: Case, pace: u32, counts: Rc<Counts>) -> Simulation<KvMachine> {
     let command = |n: u64| {
         let value = n.to_string().into();
         let put = PutRequest { key: "other".into(), value, ..Default::default() };
         encode(Op::Put(put)).expect("not too deep")
     };
-    let machine = || KvMachine::with_leases(LeaseDeadlines::with_clock(sim::clock));
+    let clock: fn() -> Duration =
+        if pace == 1 { sim::clock } else { || sim::clock() * CHECKPOINT_PACE };
+    let machine = move || KvMachine::with_leases(LeaseDeadlines::with_clock(clock));
     Simulation::new(case, machine, command)
-        .services(move |seed| Locks::new(seed, Rc::clone(&counts)))
+        .services(move |seed| Locks::new(seed, pace, Rc::clone(&counts)))
+}
+
+/// Runs the faults and members that `seed` chooses.
+fn run_seed(seed: u64, pace: u32, counts: &Rc<Counts>) {
+    let mut rng = Rng::with_seed(seed);
+    let faults = FAULTS.into_iter().filter(|_| rng.bool()).collect::<Vec<_>>();
+    let members = if rng.u8(..4) == 0 { 5 } else { 3 };
+    let simulation = simulation(seed.into(), pace, Rc::clone(counts))
+        .members(members)
+        .faults(faults)
+        .time(Duration::from_secs(30));
+    simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+/// `OARLOCK_SEEDS` says which seeds to run.
+#[test]
+fn no_checkpoint_shortens_a_lease_whichever_members_fail() {
+    let counts = Rc::new(Counts::default());
+    seeds(8).for_each(|seed| run_seed(seed, CHECKPOINT_PACE, &counts));
+    let counts = [&counts.recorded, &counts.renewed].map(Cell::get);
+    assert!(counts.iter().all(|count| *count > 50), "ends compared, leases renewed: {counts:?}");
 }
 
 /// Simulated runs that failed once, each with what it found.
@@ -336,27 +394,18 @@ const FAILED_ONCE: &[(&str, &str)] = &[(
 fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
     let counts = Rc::new(Counts::default());
     if let Ok(case) = std::env::var("CASE") {
-        let simulation = simulation(case.parse().expect("a case"), counts);
+        let simulation = simulation(case.parse().expect("a case"), 1, counts);
         let (trace, result) = simulation.run_in_words();
         trace.iter().for_each(|line| println!("{line}"));
         result.unwrap_or_else(|failure| panic!("{failure}"));
         return;
     }
     for (case, what) in FAILED_ONCE {
-        let simulation = simulation(case.parse().expect("a case"), Rc::clone(&counts));
+        let simulation = simulation(case.parse().expect("a case"), 1, Rc::clone(&counts));
         simulation.run().unwrap_or_else(|failure| panic!("{what}, again: {failure}"));
     }
-    for seed in seeds(12) {
-        let mut rng = Rng::with_seed(seed);
-        let faults = FAULTS.into_iter().filter(|_| rng.bool()).collect::<Vec<_>>();
-        let members = if rng.u8(..4) == 0 { 5 } else { 3 };
-        let simulation = simulation(seed.into(), Rc::clone(&counts))
-            .members(members)
-            .faults(faults)
-            .time(Duration::from_secs(30));
-        simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
-    }
-    let Counts { taken, renewed, expired, overruled, written, jumped } = &*counts;
+    seeds(12).for_each(|seed| run_seed(seed, 1, &counts));
+    let Counts { taken, renewed, expired, overruled, written, jumped, .. } = &*counts;
     let counts = [taken, renewed, expired, overruled, written, jumped].map(Cell::get);
     assert!(
         counts.iter().zip([15, 150, 15, 5, 15, 0]).all(|(count, least)| *count > least),

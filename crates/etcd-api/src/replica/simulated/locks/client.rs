@@ -79,6 +79,10 @@ pub(super) struct Client {
     pub(super) has_lease: bool,
     /// An index of the log at which the lease was there.
     pub(super) granted: u64,
+    /// An index of the log that covers all entries before the last successful grant or renewal.
+    pub(super) confirmed: u64,
+    /// The seconds of a lease that pass in a simulated second.
+    pace: u32,
     /// Until when the client knows its lease to be alive, in simulated time.
     alive: Duration,
     /// The time of the last jump of a leader's clock. Earlier requests prove nothing.
@@ -97,11 +101,13 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(number: i64, counts: Rc<Counts>) -> Self {
+    pub(super) fn new(number: i64, pace: u32, counts: Rc<Counts>) -> Self {
         Self {
             lease: number,
             has_lease: false,
             granted: 0,
+            confirmed: 0,
+            pace,
             alive: Duration::ZERO,
             doubted: Duration::ZERO,
             holds: false,
@@ -144,14 +150,14 @@ impl Client {
         self.lease += LEASE_ID_STEP;
     }
 
-    /// Takes the answers of a member that has applied the log up to `applied`. Returns whether the client has got the
-    /// lock.
-    pub(super) fn hear(&mut self, now: Duration, applied: u64) -> bool {
+    /// Takes the answers of a member that has applied the log up to `applied`, and others up to `latest`. Returns
+    /// whether the client has got the lock.
+    pub(super) fn hear(&mut self, now: Duration, applied: u64, latest: u64) -> bool {
         if let Some((asked, granted)) = Call::take(&mut self.grant, now, PATIENCE * 2) {
             match granted {
                 Ok(()) => {
                     (self.has_lease, self.alive) = (true, Duration::ZERO);
-                    self.granted = applied;
+                    (self.granted, self.confirmed) = (applied, latest);
                     self.count_from(asked);
                 }
                 Err(_) => self.take_another_id(),
@@ -161,6 +167,7 @@ impl Client {
             match renewed {
                 Ok(0) => self.lose(),
                 Ok(_) => {
+                    self.confirmed = latest;
                     self.count_from(asked);
                     count(&self.counts.renewed);
                 }
@@ -200,7 +207,7 @@ impl Client {
         }
         let api = at.api.clone();
         if !self.has_lease {
-            let request = LeaseGrantRequest { id: lease, ttl: TTL };
+            let request = LeaseGrantRequest { id: lease, ttl: TTL * i64::from(self.pace) };
             let grant = async move { api.lease_grant(Request::new(request)).await.map(drop) };
             self.grant = Call::new(at, now, grant);
             return;
