@@ -377,7 +377,7 @@ fn run_seed(seed: u64, pace: u32, counts: &Rc<Counts>) {
 #[test]
 fn no_checkpoint_shortens_a_lease_whichever_members_fail() {
     let counts = Rc::new(Counts::default());
-    seeds(8).for_each(|seed| run_seed(seed, CHECKPOINT_PACE, &counts));
+    seeds(12).for_each(|seed| run_seed(seed, CHECKPOINT_PACE, &counts));
     let counts = [&counts.recorded, &counts.renewed].map(Cell::get);
     assert!(counts.iter().all(|count| *count > 50), "ends compared, leases renewed: {counts:?}");
 }
