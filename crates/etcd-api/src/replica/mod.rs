@@ -36,8 +36,8 @@ pub(crate) mod quota;
 /// second, in which members rarely apply as much.
 const READER_HISTORY_BYTES: u64 = 64 << 20;
 
-/// The highest level of commands and images that this program reads: that of [`Level::Users`].
-const MAX_LEVEL: u32 = 3;
+/// The highest level of commands and images that this program reads: that of [`Level::LeaseCheckpoints`].
+const MAX_LEVEL: u32 = 4;
 
 /// The result of a command: a reply, or a refusal, which is the same on every member.
 pub type CommandResult = Result<Reply, Rejection>;
@@ -94,7 +94,7 @@ impl Default for KvMachine {
 }
 
 impl KvMachine {
-    fn with_leases(leases: LeaseDeadlines) -> Self {
+    pub(crate) fn with_leases(leases: LeaseDeadlines) -> Self {
         let store = Shared::new(Store::new(Level::Latest), READER_HISTORY_BYTES);
         let purger = Purger::new(store.clone());
         let published = PublishedState {
@@ -213,7 +213,8 @@ impl StateMachine for KvMachine {
             0 => Level::Latest,
             1 => Level::History,
             2 => Level::ChangedRanges,
-            _ => Level::Users,
+            3 => Level::Users,
+            _ => Level::LeaseCheckpoints,
         });
     }
 }
