@@ -21,7 +21,7 @@ pub struct ConfigError {
 pub enum ErrorKind {
     /// The operator has to change a flag or a file.
     Invalid,
-    /// A self-signed certificate cannot be made or written.
+    /// A self-signed certificate cannot be made or written, or DNS does not name the founders. A later try may work.
     Io,
 }
 

@@ -1,4 +1,5 @@
-//! The command line of the server `oarlock`: etcd's flags and environment variables, and the subcommands.
+//! The command line of the server `oarlock`: etcd's flags, environment variables and configuration file, and
+//! the subcommands.
 //!
 //! [`parse`] reads them, and [`Config::new`] checks them against each other and fills in the defaults.
 //!
@@ -12,16 +13,21 @@
 )]
 mod cli;
 pub use cli::{
-    Cli, CliError, DumpFlags, Form, LogLocation, Parsed, Payload, PlanFlags, RepairFlags,
-    RescueFlags, RestoreFlags, SaveFlags, ServeFlags, SnapshotTool, StatusFlags, TailChoice,
-    TlsFlags, Tool, UsersFlags, VerifyFlags, WalTool, parse,
+    Cli, CliError, DumpFlags, Form, LogFlags, LogLocation, ManualTool, Parsed, Payload, PlanFlags,
+    RepairFlags, RescueFlags, RestoreFlags, SaveFlags, ServeFlags, SnapshotTool, StatusFlags,
+    TailChoice, TlsFlags, Tool, UsersFlags, VerifyFlags, WalTool, parse,
 };
+
+mod check;
 
 mod config;
 pub use config::{
-    Certificates, Config, ForceNew, InitialState, ListenAddress, ListenUrl, Retention, TokenKind,
-    UsersConfig, member_dir,
+    Certificates, Config, Discovery, ForceNew, InitialState, ListenAddress, ListenUrl, Retention,
+    TokenKind, UsersConfig, member_dir,
 };
 
 mod error;
 pub use error::{ConfigError, ErrorKind};
+
+mod logs;
+pub use logs::Logger;

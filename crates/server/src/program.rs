@@ -1,8 +1,10 @@
 //! The program: its arguments, its log and its subcommands.
 
-use std::{process::ExitCode, sync::Arc};
+use std::{backtrace::Backtrace, io::Write, process::ExitCode, sync::Arc};
 
-use oarlock_etcd_config::{CliError, Config, SnapshotTool, Tool, WalTool, member_dir, parse};
+use oarlock_etcd_config::{
+    CliError, Logger, Parsed, SnapshotTool, TokenKind, Tool, WalTool, member_dir, parse,
+};
 
 use crate::{
     exit::{Failure, Kind},
@@ -25,10 +27,14 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return Failure::from(error).report(),
     };
-    init_log(
-        &parsed.cli.serve.log_level,
-        parsed.cli.serve.given.iter().any(|flag| flag == "log-level"),
-    );
+    let logger = match &parsed.cli.tool {
+        None => Logger::new(&parsed.cli.serve),
+        Some(_) => Ok(Logger::plain(&parsed.cli.serve)),
+    };
+    let is_log_plain = match logger {
+        Ok(logger) => install(logger),
+        Err(error) => return Failure::from(error).report(),
+    };
     if let Err(error) = survive_file_size_limit() {
         log::warn!(
             "reaching the limit on the size of files would end this process without a message: {error}"
@@ -39,13 +45,16 @@ pub fn main() -> ExitCode {
     }
     let done = |()| ExitCode::SUCCESS;
     let result = match &parsed.cli.tool {
-        None => Config::new(&parsed.cli.serve)
+        None => parsed
+            .config()
             .map_err(Failure::from)
             .and_then(|config| {
                 serve::run(&config)
                     .map_err(|failure| failure.within(&config.member_dir().join("wal")))
             })
             .map(done),
+        Some(Tool::CheckConfig) => check_config(&parsed).map(done),
+        Some(Tool::Manual(tool)) => print(&tool.text()).map(done),
         Some(Tool::Rescue(flags)) => tools::rescue(flags)
             .map(done)
             .map_err(|failure| failure.within(&member_dir(&flags.data_dir).join("wal"))),
@@ -56,7 +65,43 @@ pub fn main() -> ExitCode {
         Some(Tool::Wal(WalTool::Verify(flags))) => tools::verify(flags),
         Some(Tool::Wal(WalTool::Repair(flags))) => tools::repair(flags),
     };
-    result.unwrap_or_else(|failure| failure.report())
+    result.unwrap_or_else(|failure| {
+        if is_log_plain {
+            return failure.report();
+        }
+        log::error!("{}", failure.text());
+        failure.words("").report()
+    })
+}
+
+/// Installs the logger, and returns whether it writes text to stderr. If not, panics go to the log too.
+fn install(logger: Logger) -> bool {
+    let is_plain = logger.is_plain();
+    log::set_max_level(logger.max_level());
+    if log::set_boxed_logger(Box::new(logger)).is_ok() && !is_plain {
+        let hook = |panic: &std::panic::PanicHookInfo<'_>| log::error!(stacktrace:% = Backtrace::capture(); "{panic}");
+        std::panic::set_hook(Box::new(hook));
+    }
+    is_plain
+}
+
+/// Makes the checks of a start that need no port and write nothing, and prints the settings.
+fn check_config(parsed: &Parsed) -> Result<(), Failure> {
+    let config = parsed.config()?;
+    for warning in config.warnings() {
+        log::warn!("{warning}");
+    }
+    if let TokenKind::Jwt { method, private_key, public_key, ttl } = &config.users.tokens {
+        oarlock_etcd_api::Jwt::load(method, private_key.as_deref(), public_key.as_deref(), *ttl)
+            .map_err(|error| Failure::new(Kind::Usage, error).context("--auth-token"))?;
+    }
+    crate::etcd_data::check(&config)?;
+    print(&parsed.check(&config)?)
+}
+
+fn print(text: &str) -> Result<(), Failure> {
+    let printed = std::io::stdout().write_all(text.as_bytes());
+    printed.map_err(|error| Failure::new(Kind::Io, error).context("cannot print"))
 }
 
 /// Ignores SIGXFSZ, so that a write beyond `ulimit -f` fails with EFBIG and is reported like any other lack of space.
@@ -69,7 +114,7 @@ fn survive_file_size_limit() -> std::io::Result<()> {
 /// same line in a corrected file, and the member would seem to have lost its data.
 fn check_line_ends() -> Result<(), Failure> {
     let mut words: Vec<String> = std::env::args().skip(1).collect();
-    if words.first().is_none_or(|word| word.starts_with('-')) {
+    if words.first().is_none_or(|word| word.starts_with('-') || word == "check-config") {
         let flags = variables().filter(|(name, _)| name.starts_with("ETCD_"));
         words.extend(flags.map(|(name, value)| format!("{name}={value}")));
     }
@@ -87,41 +132,4 @@ fn check_line_ends() -> Result<(), Failure> {
 fn variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-}
-
-/// Logs to stderr. `--log-level` overrides `RUST_LOG`, which overrides the default of the flag.
-fn init_log(level: &str, given: bool) {
-    let mut builder = log_filters(level);
-    if !given {
-        builder.parse_default_env();
-    }
-    builder.format_timestamp_millis().init();
-}
-
-/// What is logged at this `--log-level`.
-fn log_filters(level: &str) -> env_logger::Builder {
-    let mut builder = env_logger::Builder::new();
-    // rustls warns at each connection of a client that sends an IP address as the server's name, as gRPC for JavaScript
-    // does. The server itself logs why a connection is refused.
-    builder.filter_module("rustls", log::LevelFilter::Error);
-    // etcd has three levels above "error". oarlock logs nothing there.
-    let above_error = ["dpanic", "panic", "fatal"].contains(&level);
-    builder.parse_filters(if above_error { "error" } else { level });
-    builder
-}
-
-#[cfg(test)]
-mod tests {
-    use log::{Level, Log, Metadata};
-
-    #[test]
-    fn warnings_of_the_tls_library_are_logged_only_on_request() {
-        let logs = |filters: &str, target: &str| {
-            let warning = Metadata::builder().level(Level::Warn).target(target).build();
-            super::log_filters(filters).build().enabled(&warning)
-        };
-        assert!(logs("info", "oarlock_server::tls::refusals"));
-        assert!(!logs("info", "rustls::msgs::handshake"));
-        assert!(logs("info,rustls=warn", "rustls::msgs::handshake"));
-    }
 }

@@ -3,13 +3,15 @@
 //! Sources: `AddFlags` in etcd's `server/embed/config.go`, `newConfig` in its `server/etcdmain/config.go`, and the same
 //! in 3.4's `etcdmain/config.go`. The flags that oarlock has are in [`ServeFlags`](super::ServeFlags).
 
-use super::go::Foreign;
+use clap::CommandFactory;
+
+use super::{Cli, gates, go};
 
 /// How a flag is treated.
 #[derive(Clone, Copy, Debug)]
 enum Treatment {
     /// Accepted silently: it tunes something that does not exist here, or asks for what oarlock does anyway.
-    Harmless,
+    Harmless(&'static str),
     /// Accepted, with a warning that explains the difference.
     Warned(&'static str),
     /// Refused with this reason, because the operator relies on its effect.
@@ -26,20 +28,24 @@ struct Group {
 }
 
 const NO: &[&str] = &["false", "f", "0"];
-const DISCOVERY: &str =
-    "this version does not look its members up: name all of them in --initial-cluster";
-const LOG_FILE: &str = "the log goes to stderr: let the service manager keep it, or redirect it to the file, and leave \
-    this flag out";
+const DISCOVERY: &str = "name all members in --initial-cluster, or use --discovery-srv";
+pub(super) const CHECKED_ANYWAY: &str = "every byte that is read from the disk is checked, and --corrupt-check-time \
+    compares the members' states while they run";
+
+const KEEPALIVE: &str = "clients that vanish are noticed at intervals of the server's own";
+
+/// The server's flags that etcd lacks.
+const ONLY_OURS: &[&str] = &[
+    "client-cert-allowed-cn",
+    "dry-run",
+    "ignore-ca-limits",
+    "keep-cluster-id",
+    "max-levels",
+    "moved-members",
+    "uncommitted-tail",
+];
 
 const GROUPS: &[Group] = &[
-    Group {
-        names: &["config-file"],
-        defaults: &[],
-        treatment: Refused(
-            "this version reads no configuration file: give its settings as flags, or as variables that begin \
-             with ETCD_",
-        ),
-    },
     Group {
         names: &["peer-skip-client-san-verification"],
         defaults: NO,
@@ -50,14 +56,13 @@ const GROUPS: &[Group] = &[
     },
     // Identity and discovery of members.
     Group {
-        names: &["discovery", "discovery-srv", "discovery-endpoints", "discovery-proxy"],
+        names: &["discovery", "discovery-endpoints", "discovery-proxy"],
         defaults: &[],
         treatment: Refused(DISCOVERY),
     },
     Group {
         names: &[
             "discovery-fallback",
-            "discovery-srv-name",
             "discovery-token",
             "discovery-dial-timeout",
             "discovery-request-timeout",
@@ -72,7 +77,7 @@ const GROUPS: &[Group] = &[
             "discovery-password",
         ],
         defaults: &[],
-        treatment: Harmless,
+        treatment: Harmless("they tune a discovery service, which is refused"),
     },
     // Services.
     Group {
@@ -87,16 +92,8 @@ const GROUPS: &[Group] = &[
     },
     Group {
         names: &["initial-corrupt-check", "compact-hash-check-enabled"],
-        defaults: &["false", "f"],
-        treatment: Warned(
-            "every byte that is read from the disk is checked, and --corrupt-check-time compares the members' states \
-             while they run",
-        ),
-    },
-    Group {
-        names: &["feature-gates"],
-        defaults: &[],
-        treatment: Warned("none of etcd's features can be switched here"),
+        defaults: NO,
+        treatment: Warned(CHECKED_ANYWAY),
     },
     Group {
         names: &["memory-mlock"],
@@ -107,38 +104,35 @@ const GROUPS: &[Group] = &[
         ),
     },
     // Connections.
+    Group { names: &["grpc-keepalive-interval"], defaults: &["2h"], treatment: Warned(KEEPALIVE) },
+    Group { names: &["grpc-keepalive-timeout"], defaults: &["20s"], treatment: Warned(KEEPALIVE) },
     Group {
-        names: &["grpc-keepalive-interval", "grpc-keepalive-timeout"],
-        defaults: &["2h", "2h0m0s", "20s"],
-        treatment: Warned("clients that vanish are noticed at intervals of the server's own"),
+        names: &["grpc-keepalive-min-time"],
+        defaults: &["5s", "0"],
+        treatment: Warned("a client is not disconnected for frequent pings"),
     },
     Group {
-        names: &[
-            "grpc-keepalive-min-time",
-            "raft-read-timeout",
-            "raft-write-timeout",
-            "socket-reuse-port",
-            "socket-reuse-address",
-        ],
+        names: &["socket-reuse-port"],
+        defaults: NO,
+        treatment: Warned("a port is never shared with another process"),
+    },
+    Group {
+        names: &["socket-reuse-address"],
         defaults: &[],
-        treatment: Harmless,
+        treatment: Harmless("a port can always be opened again at once"),
+    },
+    Group {
+        names: &["raft-read-timeout", "raft-write-timeout"],
+        defaults: &[],
+        treatment: Harmless("connections between members have timeouts of their own"),
     },
     // Logs, metrics and profiling.
     Group {
-        names: &["log-outputs", "log-output"],
-        defaults: &["default", "stderr", "stdout", "systemd/journal"],
-        treatment: Refused(LOG_FILE),
-    },
-    Group { names: &["enable-log-rotation"], defaults: NO, treatment: Refused(LOG_FILE) },
-    Group {
-        names: &["log-format"],
-        defaults: &["console"],
-        treatment: Warned("log lines are text; only the last line of a failing exit is JSON"),
-    },
-    Group {
-        names: &["logger"],
-        defaults: &["zap"],
-        treatment: Warned("the log has one form, whichever logger is named"),
+        names: &["enable-log-rotation"],
+        defaults: NO,
+        treatment: Refused(
+            "log files are not rotated: use the journal, or logrotate with copytruncate, and leave this flag out",
+        ),
     },
     Group {
         names: &["debug", "log-package-levels"],
@@ -154,7 +148,7 @@ const GROUPS: &[Group] = &[
     },
     Group {
         names: &["warning-apply-duration", "warning-unary-request-duration"],
-        defaults: &["100ms", "300ms", "0", "0s"],
+        defaults: &["100ms", "300ms", "0"],
         treatment: Warned("slow requests are not logged one by one"),
     },
     // Tuning of parts that do not exist here.
@@ -172,7 +166,6 @@ const GROUPS: &[Group] = &[
             "distributed-tracing-sampling-rate",
             "distributed-tracing-service-name",
             "downgrade-check-time",
-            "enable-lease-checkpoint-persist",
             "log-rotation-config-json",
             "max-snapshots",
             "max-wals",
@@ -185,7 +178,12 @@ const GROUPS: &[Group] = &[
             "stop-grpc-service-on-defrag",
             "txn-mode-write-with-shared-buffer",
             "v2-deprecation",
-            // etcd accepts and ignores these itself.
+        ],
+        defaults: &[],
+        treatment: Harmless("they tune parts of etcd that do not exist here"),
+    },
+    Group {
+        names: &[
             "cluster-active-size",
             "cluster-remove-delay",
             "cluster-sync-interval",
@@ -201,7 +199,7 @@ const GROUPS: &[Group] = &[
             "vv",
         ],
         defaults: &[],
-        treatment: Harmless,
+        treatment: Harmless("etcd ignores them too"),
     },
 ];
 
@@ -212,7 +210,6 @@ const BOOLEANS: &[&str] = &[
     "discovery-insecure-skip-tls-verify",
     "discovery-insecure-transport",
     "enable-distributed-tracing",
-    "enable-lease-checkpoint-persist",
     "enable-log-rotation",
     "enable-pprof",
     "enable-v2",
@@ -255,25 +252,95 @@ pub(crate) fn is_boolean(name: &str) -> Option<bool> {
 ///
 /// # Errors
 /// Why the flag must not be ignored, and what to do.
-pub(crate) fn judge(flag: &Foreign, spelled: &str) -> Result<Option<String>, &'static str> {
-    let Some(group) = group(&flag.name) else { return Ok(None) };
-    let default = |default: &&str| default.eq_ignore_ascii_case(&flag.value);
-    if flag.value.is_empty() || group.defaults.iter().any(default) {
+pub(crate) fn judge(
+    name: &str,
+    value: &str,
+    spelled: &str,
+) -> Result<Option<String>, &'static str> {
+    let Some(group) = group(name) else { return Ok(None) };
+    // In a configuration file, a number alone is a time in nanoseconds.
+    let time = go::duration(value).or_else(|_| go::duration(&format!("{value}ns")));
+    let is_default = |default: &&str| {
+        default.eq_ignore_ascii_case(value) || (time.is_ok() && go::duration(default) == time)
+    };
+    if value.is_empty() || group.defaults.iter().any(is_default) {
         return Ok(None);
     }
     match group.treatment {
-        Harmless => Ok(None),
+        Harmless(_) => Ok(None),
         Warned(reason) => Ok(Some(format!("{spelled} is etcd's and has no effect here: {reason}"))),
         Refused(reason) => Err(reason),
     }
 }
 
+/// A row of the list for operators.
+pub(super) struct Row {
+    pub(super) flags: Vec<String>,
+    pub(super) treatment: &'static str,
+    /// The values that are accepted in silence.
+    pub(super) unless: Vec<String>,
+    pub(super) reason: &'static str,
+}
+
+/// Every flag and gate of etcd: first the served ones, then the refused, the warned and the ignored ones.
+pub(super) fn rows() -> Vec<Row> {
+    let row = |flags: &[&str], treatment, reason| {
+        let flags = flags.iter().map(|flag| format!("--{flag}")).collect();
+        Row { flags, treatment, unless: Vec::new(), reason }
+    };
+    let gate_row = |gates: &[&str], treatment, reason| Row {
+        flags: gates.iter().map(|gate| format!("--feature-gates={gate}=true")).collect(),
+        ..row(&[], treatment, reason)
+    };
+    let command = Cli::command();
+    let own = command.get_arguments().filter_map(clap::Arg::get_long);
+    let served: Vec<_> = own.filter(|name| !ONLY_OURS.contains(name)).collect();
+    let mut rows = vec![
+        row(&served, "served", "see oarlock --help"),
+        gate_row(&gates::CHECKPOINTS, "served", "as --enable-lease-checkpoint"),
+    ];
+    rows.extend(GROUPS.iter().map(|group| {
+        let row = match group.treatment {
+            Refused(reason) => row(group.names, "refused", reason),
+            Warned(reason) => row(group.names, "warning", reason),
+            Harmless(reason) => row(group.names, "ignored", reason),
+        };
+        let unless = if group.defaults == NO { &NO[..1] } else { group.defaults };
+        Row { unless: unless.iter().map(|value| (*value).to_owned()).collect(), ..row }
+    }));
+    rows.extend(gates::WARNED.map(|(gate, reason)| gate_row(&[gate], "warning", reason)));
+    rows.push(gate_row(
+        &gates::HARMLESS,
+        "ignored",
+        "they switch parts of etcd that do not exist here",
+    ));
+    let order = ["served", "refused", "warning", "ignored"];
+    rows.sort_by_key(|row| order.iter().position(|treatment| *treatment == row.treatment));
+    rows
+}
+
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
-    use crate::cli::Cli;
+    use crate::cli::settings::own_flag;
+
+    /// The flags that etcd 3.4.45, 3.5.33 and 3.6.9 define. Those that take a value end with `=`.
+    const OF_ETCD: &str = include_str!("etcd_flags.txt");
+
+    #[test]
+    fn every_flag_of_etcd_is_known_and_takes_a_value_as_there() {
+        let command = Cli::command();
+        let mut unlisted: Vec<_> = command.get_arguments().filter_map(|it| it.get_long()).collect();
+        for flag in OF_ETCD.split_whitespace() {
+            let name = flag.trim_end_matches('=');
+            let own = own_flag(&command, name);
+            unlisted.retain(|long| own.and_then(|arg| arg.get_long()) != Some(long));
+            let own = own.map(|arg| arg.get_num_args().is_some_and(|it| it.min_values() == 0));
+            assert_eq!(own.or_else(|| is_boolean(name)), Some(name == flag), "--{name}");
+        }
+        unlisted.sort_unstable();
+        assert_eq!(unlisted, ONLY_OURS);
+    }
 
     #[test]
     fn no_flag_is_listed_twice_or_served_as_well() {
@@ -290,14 +357,11 @@ mod tests {
 
     #[test]
     fn what_an_operator_relies_on_is_refused_unless_it_asks_for_what_is_so() {
-        let judge = |name: &str, value: &str| {
-            judge(&Foreign { name: name.to_owned(), value: value.to_owned() }, "--it")
-        };
+        let judge = |name: &str, value: &str| judge(name, value, "--it");
         for (name, value) in [
-            ("config-file", "/etc/etcd.yml"),
             ("enable-v2", "True"),
-            ("discovery-srv", "example.com"),
-            ("log-outputs", "/var/log/etcd.log"),
+            ("discovery-endpoints", "example.com:2379"),
+            ("enable-log-rotation", "true"),
             ("experimental-memory-mlock", "true"),
         ] {
             assert!(judge(name, value).is_err(), "{name}={value}");
@@ -306,13 +370,13 @@ mod tests {
         for (name, value) in [
             ("enable-v2", "False"),
             ("proxy", "off"),
-            ("log-outputs", "stderr"),
+            ("grpc-keepalive-interval", "7200000000000"),
             ("max-wals", "5"),
             ("experimental-compaction-batch-limit", "100"),
         ] {
             assert_eq!(judge(name, value), Ok(None), "{name}={value}");
         }
-        let warning = judge("feature-gates", "InitialCorruptCheck=true").expect("taken");
+        let warning = judge("experimental-initial-corrupt-check", "true").expect("taken");
         assert!(warning.is_some_and(|text| text.starts_with("--it is etcd's")));
     }
 }

@@ -8,22 +8,18 @@ use std::{collections::HashMap, time::Duration};
 
 use clap::Command;
 
-use super::etcd_flags;
-
-/// A flag of etcd that oarlock does not have, with its value.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Foreign {
-    pub(crate) name: String,
-    pub(crate) value: String,
-}
+use super::{
+    etcd_flags,
+    settings::{Setting, Source},
+};
 
 /// The words of a command line, by kind.
 #[derive(Debug, Default)]
 pub(crate) struct Words {
     /// For clap: the program's name, then oarlock's flags, each as `--name=value` or `--name`.
     pub(crate) own: Vec<String>,
-    /// Flags that only etcd has.
-    pub(crate) foreign: Vec<Foreign>,
+    /// All flags that oarlock or etcd has.
+    pub(crate) settings: Vec<Setting>,
 }
 
 /// A boolean whose value is a separate word instead of following `=`.
@@ -51,7 +47,7 @@ pub(crate) fn words(
     let is_boolean = |name: &str| own.get(name).copied().or_else(|| etcd_flags::is_boolean(name));
 
     let mut args = args.into_iter().peekable();
-    let mut words = Words { own: args.next().into_iter().collect(), foreign: Vec::new() };
+    let mut words = Words { own: args.next().into_iter().collect(), settings: Vec::new() };
     while let Some(word) = args.next() {
         let Some((name, mut value)) = split(&word) else {
             words.own.push(word);
@@ -75,14 +71,13 @@ pub(crate) fn words(
             return Err(ValueApart { flag: name.to_owned() });
         }
         if own.contains_key(name) {
-            words.own.push(match value {
+            words.own.push(match &value {
                 Some(value) => format!("--{name}={value}"),
                 None => format!("--{name}"),
             });
-        } else {
-            let value = value.unwrap_or_else(|| "true".to_owned());
-            words.foreign.push(Foreign { name: name.to_owned(), value });
         }
+        let value = value.unwrap_or_else(|| "true".to_owned());
+        words.settings.push(Setting { name: name.to_owned(), value, source: Source::CommandLine });
     }
     words.own.extend(args);
     Ok(words)
@@ -188,9 +183,10 @@ mod tests {
         super::words(&Cli::command(), args)
     }
 
-    fn read(line: &str) -> (String, Vec<Foreign>) {
+    fn read(line: &str) -> (String, Vec<String>) {
         let words = words(line).expect(line);
-        (words.own[1..].join(" "), words.foreign)
+        let foreign = words.settings.iter().filter(|it| etcd_flags::is_boolean(&it.name).is_some());
+        (words.own[1..].join(" "), foreign.map(Setting::word).collect())
     }
 
     #[test]
@@ -224,12 +220,9 @@ mod tests {
 
     #[test]
     fn flags_of_etcd_alone_are_set_aside_with_their_values() {
-        let (own, foreign) = read("--wal-dir /w --name a -enable-v2 --max-wals=5 --pre-vote");
+        let (own, foreign) = read("--proxy off --name a -enable-v2 --max-wals=5 --pre-vote");
         assert_eq!(own, "--name=a --pre-vote");
-        let expected = [("wal-dir", "/w"), ("enable-v2", "true"), ("max-wals", "5")];
-        let expected = expected
-            .map(|(name, value)| Foreign { name: name.to_owned(), value: value.to_owned() });
-        assert_eq!(foreign, expected);
+        assert_eq!(foreign, ["--proxy=off", "--enable-v2=true", "--max-wals=5"]);
     }
 
     #[test]

@@ -1,34 +1,39 @@
-//! The command line and environment variables, named as in etcd.
+//! The flags and subcommands, named as in etcd.
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{
-    ArgAction::Set, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand,
-    ValueEnum, parser::ValueSource,
-};
+use clap::{ArgAction::Set, Args, Parser, Subcommand, ValueEnum};
 use oarlock_membership::Levels;
 
 mod etcd_flags;
+mod file;
+pub(crate) mod gates;
 pub(crate) mod go;
+pub(crate) mod logs;
+mod manual;
+mod parse;
+pub(crate) mod settings;
 mod snapshot;
 mod tls;
 mod users;
 mod wal;
+pub use logs::LogFlags;
+pub use manual::ManualTool;
+pub use parse::{CliError, Parsed, parse};
 pub use snapshot::{Form, RestoreFlags, SaveFlags, SnapshotTool, StatusFlags};
 pub use tls::TlsFlags;
 pub use users::UsersFlags;
 pub use wal::{DumpFlags, LogLocation, Payload, RepairFlags, VerifyFlags, WalTool};
 
-/// The prefix of the environment variables for flags, as in etcd.
-const ENV_PREFIX: &str = "ETCD_";
-/// Variables of etcd with this prefix that belong to no flag.
-const NO_FLAGS: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
+/// The subcommand that takes the flags of the server.
+const CHECK_CONFIG: &str = "check-config";
 
 /// Oarlock: a durable replicated key-value store that etcd v3 clients can use.
 ///
 /// Without a subcommand it serves. Every flag of the server can be given as an environment variable too: --data-dir is
 /// ETCD_DATA_DIR. A flag and its variable at once are an error. Flags of etcd's that are missing here are refused, or
-/// named in a warning, if a server without them would do something else than the operator wants.
+/// named in a warning, if a server without them would do something else than the operator wants: `oarlock
+/// etcd-flags` lists them.
 #[derive(Debug, Parser)]
 #[command(
     name = "oarlock",
@@ -56,6 +61,11 @@ pub enum Tool {
     /// Inspect a log, and repair it on request.
     #[command(subcommand)]
     Wal(WalTool),
+    /// Print what the server's flags, variables and file come to, check its certificates and keys, and exit.
+    CheckConfig,
+    /// Texts about the program.
+    #[command(flatten)]
+    Manual(ManualTool),
 }
 
 /// The flags of `oarlock rescue`.
@@ -100,6 +110,9 @@ pub enum TailChoice {
 /// The flags of the server. [`Config`](crate::Config) fills in defaults that depend on other flags.
 #[derive(Clone, Debug, Args)]
 pub struct ServeFlags {
+    /// A YAML file with etcd's keys. Other flags and variables are then ignored.
+    #[arg(long, value_name = "FILE")]
+    pub config_file: Option<String>,
     /// Human-readable name of this member.
     #[arg(long, default_value = "default")]
     pub name: String,
@@ -130,6 +143,13 @@ pub struct ServeFlags {
     /// The founding members: name=url,... [default: <name>=<initial-advertise-peer-urls>].
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
+    /// In place of --initial-cluster: the domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the
+    /// members. Only a member without data looks them up.
+    #[arg(long, value_name = "DOMAIN", default_value = "", hide_default_value = true)]
+    pub discovery_srv: String,
+    /// A suffix for these records, as in _etcd-server-SUFFIX._tcp, for several clusters in one domain.
+    #[arg(long, value_name = "SUFFIX", default_value = "", hide_default_value = true)]
+    pub discovery_srv_name: String,
     /// Found a cluster ("new") or join one ("existing"). Ignored if the member has data.
     #[arg(long, value_name = "STATE", default_value = "new")]
     pub initial_cluster_state: String,
@@ -197,6 +217,15 @@ pub struct ServeFlags {
     #[arg(default_missing_value = "true", default_value = "false")]
     #[arg(alias = "experimental-enable-lease-checkpoint")]
     pub enable_lease_checkpoint: bool,
+    /// The same as --enable-lease-checkpoint, whose records are always durable.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(alias = "experimental-enable-lease-checkpoint-persist")]
+    pub enable_lease_checkpoint_persist: bool,
+    /// etcd's gates, separated by commas. LeaseCheckpoint=true and LeaseCheckpointPersist=true mean
+    /// --enable-lease-checkpoint; the others have no effect.
+    #[arg(long, value_name = "GATES")]
+    pub feature_gates: Vec<String>,
     /// With "extensive", /metrics has the latency of each gRPC method.
     #[arg(long, value_parser = ["basic", "extensive"], value_name = "DETAIL", default_value = "basic")]
     pub metrics: String,
@@ -240,260 +269,16 @@ pub struct ServeFlags {
     /// what matters of it.
     #[arg(long, value_name = "FILTER", default_value = "info,raft=warn")]
     pub log_level: String,
+    /// The form of the log, and where it goes.
+    #[command(flatten)]
+    pub log: LogFlags,
     /// Passwords and tokens.
     #[command(flatten)]
     pub users: UsersFlags,
     /// The certificates of both ports.
     #[command(flatten)]
     pub tls: TlsFlags,
-    /// The flags that were given, on the command line or in the environment.
+    /// The flags that were given, on the command line, in the environment or in the file.
     #[arg(skip)]
     pub given: Vec<String>,
-}
-
-/// Why the command line is not valid.
-#[derive(Debug)]
-pub enum CliError {
-    /// An error of clap, or a request for help.
-    Clap(clap::Error),
-    /// A flag that is given on the command line and in the environment.
-    Shadowed {
-        /// The name of the variable.
-        variable: String,
-    },
-    /// A boolean whose value is a separate word.
-    ValueApart {
-        /// The name of the flag, without dashes.
-        flag: String,
-    },
-    /// A flag of etcd's, or its variable, that must not be ignored.
-    NotServed {
-        /// The flag or variable, as it was spelled.
-        flag: String,
-        /// What the operator can do instead.
-        reason: &'static str,
-    },
-}
-
-/// A parsed command line, and warnings about it and the environment.
-#[derive(Debug)]
-pub struct Parsed {
-    /// The flags, with those from the environment.
-    pub cli: Cli,
-    /// Warnings about flags and variables that have no effect, although the operator may rely on them.
-    pub warnings: Vec<String>,
-}
-
-/// Parses `args` (beginning with the program's name) and the variables of `env` that begin with `ETCD_`.
-///
-/// # Errors
-/// Any error of clap; etcd's error for a flag that is given both on the command line and in the environment; and flags
-/// of etcd's that a server without them must not ignore.
-pub fn parse(
-    args: impl IntoIterator<Item = String>,
-    env: impl IntoIterator<Item = (String, String)>,
-) -> Result<Parsed, CliError> {
-    let words = go::words(&Cli::command(), args)
-        .map_err(|go::ValueApart { flag }| CliError::ValueApart { flag })?;
-    let mut args = words.own;
-    let alone = Cli::command().try_get_matches_from(&args).map_err(CliError::Clap)?;
-    let mut warnings = Vec::new();
-    let mut judge = |flag: &go::Foreign, spelled: String| match etcd_flags::judge(flag, &spelled) {
-        Ok(warning) => {
-            warnings.extend(warning);
-            Ok(())
-        }
-        Err(reason) => Err(CliError::NotServed { flag: spelled, reason }),
-    };
-    for flag in &words.foreign {
-        judge(flag, format!("--{}", flag.name))?;
-    }
-    let (mut unknown, mut quoted) = (Vec::new(), Vec::new());
-    let variables = env.into_iter().filter(|_| alone.subcommand_name().is_none());
-    for (variable, value) in variables {
-        let Some(name) = variable.strip_prefix(ENV_PREFIX) else { continue };
-        let flag = name.to_lowercase().replace('_', "-");
-        if value.is_empty() || NO_FLAGS.contains(&variable.as_str()) {
-            // Ignored, as in etcd.
-        } else if let Some(id) = own_flag(&flag) {
-            if on_command_line(&alone, &id) {
-                return Err(CliError::Shadowed { variable });
-            }
-            if is_quoted(&value) {
-                quoted.push(variable);
-            }
-            args.push(format!("--{flag}={value}"));
-        } else if etcd_flags::is_boolean(&flag).is_some() {
-            judge(&go::Foreign { name: flag, value }, variable)?;
-        } else {
-            unknown.push(variable);
-        }
-    }
-    warnings.extend(unknown.into_iter().map(|variable| {
-        format!("the environment variable {variable} looks like a flag and stands for none; it has no effect")
-    }));
-    warnings.extend(quoted.into_iter().map(|variable| {
-        format!(
-            "the quotes around the value of {variable} are part of it: `docker --env-file` keeps them, a shell and \
-             systemd do not"
-        )
-    }));
-    let matches = Cli::command().try_get_matches_from(&args).map_err(CliError::Clap)?;
-    let mut cli = Cli::from_arg_matches(&matches).map_err(CliError::Clap)?;
-    cli.serve.given = Cli::command()
-        .get_arguments()
-        .map(|arg| arg.get_id().as_str())
-        .filter(|id| on_command_line(&matches, id))
-        .map(|id| id.replace('_', "-"))
-        .collect();
-    Ok(Parsed { cli, warnings })
-}
-
-/// Whether a value begins and ends with the same quote.
-fn is_quoted(value: &str) -> bool {
-    let inner = |quote| value.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote));
-    inner('"').or_else(|| inner('\'')).is_some()
-}
-
-/// clap's id of a flag of the server, by its name or an alias.
-fn own_flag(name: &str) -> Option<String> {
-    let has_name = |arg: &&clap::Arg| {
-        let aliases = arg.get_all_aliases().unwrap_or_default();
-        arg.get_long().into_iter().chain(aliases).any(|known| known == name)
-    };
-    Cli::command().get_arguments().find(has_name).map(|arg| arg.get_id().to_string())
-}
-
-fn on_command_line(matches: &ArgMatches, id: &str) -> bool {
-    matches.try_contains_id(id).is_ok()
-        && matches.value_source(id) == Some(ValueSource::CommandLine)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-
-    fn parse(line: &str, env: &[(&str, &str)]) -> Result<Parsed, CliError> {
-        let args = std::iter::once("oarlock").chain(line.split_whitespace()).map(String::from);
-        super::parse(
-            args,
-            env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
-        )
-    }
-
-    #[test]
-    fn quotes_that_are_part_of_a_value_are_named() {
-        let warnings = |value| parse("", &[("ETCD_DATA_DIR", value)]).expect("valid").warnings;
-        for quoted in ["\"/data\"", "'/data'"] {
-            assert!(warnings(quoted)[0].contains("quotes around the value of ETCD_DATA_DIR"));
-        }
-        for plain in ["/data", "/o'clock", "\"", "'x'y"] {
-            assert_eq!(warnings(plain), [""; 0], "{plain}");
-        }
-    }
-
-    #[test]
-    fn variables_stand_for_flags() {
-        let env =
-            [("ETCD_NAME", "a"), ("ETCD_PRE_VOTE", "false"), ("ETCD_DATA_DIR", ""), ("HOME", "x")];
-        let parsed = parse("--snapshot-count 7", &env).expect("valid");
-        let flags = parsed.cli.serve;
-        assert_eq!((flags.name.as_str(), flags.pre_vote, flags.snapshot_count), ("a", false, 7));
-        assert_eq!(flags.data_dir, None, "an empty variable is none");
-        assert!(
-            flags.given.contains(&"name".to_owned())
-                && !flags.given.contains(&"data-dir".to_owned())
-        );
-        assert_eq!(parsed.warnings, <[String; 0]>::default());
-    }
-
-    #[test]
-    fn a_flag_and_its_variable_at_once_are_refused() {
-        let error = parse("--name a", &[("ETCD_NAME", "b")]).expect_err("conflict");
-        assert!(matches!(error, CliError::Shadowed { variable } if variable == "ETCD_NAME"));
-    }
-
-    #[test]
-    fn unknown_variables_are_told_but_not_refused() {
-        let env = [
-            ("ETCD_NO_SUCH", "1"),
-            ("ETCDCTL_API", "3"),
-            ("ETCD_GIVEN", "x"),
-            ("ETCD_VERSION", "3"),
-            ("ETCD_EMPTY", ""),
-        ];
-        let parsed = parse("", &env).expect("valid");
-        assert_eq!(parsed.warnings.len(), 2, "{:?}", parsed.warnings);
-        assert!(parsed.warnings[0].contains("ETCD_NO_SUCH"), "{:?}", parsed.warnings);
-        assert!(parsed.warnings[1].contains("ETCD_GIVEN"), "{:?}", parsed.warnings);
-    }
-
-    /// A server that ignored these flags would be another member.
-    #[test]
-    fn what_must_not_be_ignored_is_refused_in_both_places() {
-        for (line, variable, flag) in [
-            ("--discovery http://d", None, "--discovery"),
-            ("", Some(("ETCD_DISCOVERY", "http://d")), "ETCD_DISCOVERY"),
-            ("", Some(("ETCD_CONFIG_FILE", "/etc/etcd.yml")), "ETCD_CONFIG_FILE"),
-            ("-enable-v2", None, "--enable-v2"),
-        ] {
-            let error = parse(line, variable.as_slice()).expect_err(flag);
-            assert!(matches!(error, CliError::NotServed { flag: named, .. } if named == flag));
-        }
-        let parsed = parse("--enable-v2=false --max-wals 5 --feature-gates A=true", &[]);
-        let warnings = parsed.expect("harmless").warnings;
-        assert!(
-            matches!(&warnings[..], [one] if one.starts_with("--feature-gates")),
-            "{warnings:?}"
-        );
-    }
-
-    #[test]
-    fn the_last_of_several_counts() {
-        let flags = parse("--name a --name=b --pre-vote=false --pre-vote", &[]).expect("valid");
-        assert_eq!((flags.cli.serve.name.as_str(), flags.cli.serve.pre_vote), ("b", true));
-    }
-
-    #[test]
-    fn a_flag_with_an_older_name_is_the_same() {
-        let older = "ETCD_EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES";
-        let entries = |line: &str, env: &[_]| {
-            parse(line, env).expect("valid").cli.serve.snapshot_catchup_entries
-        };
-        assert_eq!(entries("--experimental-snapshot-catchup-entries 7", &[]), Some(7));
-        assert_eq!(entries("", &[(older, "1_000")]), Some(1000));
-        assert!(parse("--snapshot-catchup-entries 7", &[(older, "8")]).is_err());
-    }
-
-    #[test]
-    fn booleans_are_spelled_as_in_go() {
-        for (line, expected) in [
-            ("", true),
-            ("--pre-vote", true),
-            ("--pre-vote=true", true),
-            ("--pre-vote=false", false),
-            ("-pre-vote=F", false),
-            ("--pre-vote=True", true),
-        ] {
-            assert_eq!(parse(line, &[]).expect(line).cli.serve.pre_vote, expected, "{line:?}");
-        }
-    }
-
-    #[test]
-    fn subcommands_take_their_own_flags() {
-        for (line, dir) in [
-            ("wal dump --from 5", "default.oarlock"),
-            ("wal dump --start-index 5 d", "d"),
-            ("wal dump --data-dir d --from 5", "d"),
-        ] {
-            let parsed = parse(line, &[("ETCD_NAME", "b")]).expect(line);
-            let Some(Tool::Wal(WalTool::Dump(flags))) = parsed.cli.tool else {
-                panic!("another tool")
-            };
-            assert_eq!((flags.location.dir(), flags.from), (Path::new(dir), Some(5)), "{line}");
-        }
-        assert!(parse("--name a rescue", &[]).is_err());
-    }
 }

@@ -33,6 +33,9 @@ pub struct TlsFlags {
     /// Let in only clients whose certificate is valid for one of these hosts, separated by commas.
     #[arg(long, value_name = "HOSTS")]
     pub client_cert_allowed_hostname: Option<String>,
+    /// Let in only clients whose certificate has one of these common names, separated by commas.
+    #[arg(long, value_name = "NAMES")]
+    pub client_cert_allowed_cn: Option<String>,
     /// Serve clients with a certificate that this member makes for itself, if there is no --cert-file.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
     #[arg(default_missing_value = "true", default_value = "false")]

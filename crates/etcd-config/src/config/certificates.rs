@@ -85,7 +85,7 @@ impl Certificates {
                 "--client-cert-allowed-hostname",
                 &flags.client_cert_allowed_hostname,
             ),
-            allowed_names: Flag::switch("", false), // only for members, as in etcd
+            allowed_names: Flag::new("--client-cert-allowed-cn", &flags.client_cert_allowed_cn),
         };
         let own = SelfSigned::new(data_dir.join("fixtures/client"), hosts);
         let Some(mut certificates) = port.certificates(flags, own)? else { return Ok(None) };
@@ -157,6 +157,14 @@ impl Certificates {
         let tls = Tls::load(self.options.clone());
         tls.and_then(|tls| tls.check_own(self.role.clone()).map(|()| tls))
             .map_err(|error| self.failure(&error))
+    }
+
+    /// As [`load`](Self::load), but writes nothing: files that a start would make may be missing.
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        match &self.self_signed {
+            Some(own) if !own.exists() => Ok(()),
+            _ => self.load().map(drop),
+        }
     }
 
     fn failure(&self, error: &TlsError) -> ConfigError {

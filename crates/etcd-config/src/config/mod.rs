@@ -8,14 +8,18 @@ use std::{
 use oarlock_membership::{Levels, parse_initial_cluster, same_urls};
 
 use crate::{
-    cli::{ServeFlags, TailChoice, go},
+    cli::{ServeFlags, TailChoice, gates, go, logs::Format},
     error::{ConfigError, invalid},
 };
 
 mod certificates;
 pub use certificates::Certificates;
 
+mod discovery;
+pub use discovery::Discovery;
+
 mod ports;
+mod resolver;
 mod self_signed;
 
 mod urls;
@@ -98,8 +102,10 @@ pub struct Config {
     pub claimed_peer: Vec<String>,
     /// The URLs at which clients reach this member.
     pub advertise_client: Vec<String>,
-    /// The name and the peer URLs of each founding member.
+    /// The name and the peer URLs of each founding member. Empty until `discovery` has looked them up.
     pub initial_cluster: Vec<(String, Vec<String>)>,
+    /// Where the founders are looked up, if they are not listed.
+    pub discovery: Option<Discovery>,
     /// The name or id, and the new peer URLs, of each member that has moved.
     pub moved_members: Vec<(String, Vec<String>)>,
     /// What a member without data does.
@@ -130,6 +136,8 @@ pub struct Config {
     pub lease_checkpoints: bool,
     /// Whether the metrics have the latency of each gRPC method.
     pub extensive_metrics: bool,
+    /// Whether the log is JSON. Nothing else may be printed then.
+    pub is_log_json: bool,
     /// The longest list of operations in a transaction.
     pub max_txn_ops: usize,
     /// The size of the state from which puts are refused; `None` for no limit.
@@ -174,7 +182,8 @@ impl Config {
         if flags.name.is_empty() {
             return Err(invalid("--name must not be empty"));
         }
-        if given("listen-client-urls") && !given("advertise-client-urls") {
+        // With a file, etcd keeps the default.
+        if given("listen-client-urls") && !given("advertise-client-urls") && !given("config-file") {
             return Err(invalid(
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly",
             ));
@@ -195,7 +204,9 @@ impl Config {
             Side::Members,
         )?;
         dialable("--initial-advertise-peer-urls", &advertise_peer)?;
+        let discovery = Discovery::new(flags)?;
         let initial_cluster = match &flags.initial_cluster {
+            _ if discovery.is_some() => Vec::new(),
             Some(list) => parse_initial_cluster(list)
                 .map_err(|error| invalid(format!("--initial-cluster: {error}")))?,
             None => vec![(flags.name.clone(), advertise_peer.clone())],
@@ -237,6 +248,7 @@ impl Config {
             },
             advertise_peer,
             initial_cluster,
+            discovery,
             moved_members: moved_members(flags, peer_certificates.is_some())?,
             initial_state: match flags.initial_cluster_state.as_str() {
                 "new" => InitialState::New,
@@ -261,7 +273,10 @@ impl Config {
             max_levels: flags.max_levels.unwrap_or(Levels::ALL),
             max_learners: flags.max_learners,
             max_streams: Some(flags.max_concurrent_streams).filter(|streams| *streams > 0),
-            lease_checkpoints: flags.enable_lease_checkpoint,
+            lease_checkpoints: flags.enable_lease_checkpoint
+                || flags.enable_lease_checkpoint_persist
+                || gates::has_checkpoints(&flags.feature_gates),
+            is_log_json: flags.log.format() == Format::Json,
             extensive_metrics: flags.metrics == "extensive",
             max_request_bytes: flags.max_request_bytes,
             max_txn_ops: flags.max_txn_ops,
@@ -305,14 +320,6 @@ impl Config {
     /// The directory of log and snapshots, as in etcd.
     pub fn member_dir(&self) -> PathBuf {
         member_dir(&self.data_dir)
-    }
-
-    /// The configuration of a member without data, with the founders that it had to look up.
-    ///
-    /// # Errors
-    /// The lookup failed.
-    pub fn with_discovered_members(&self) -> Result<Self, ConfigError> {
-        Ok(self.clone())
     }
 
     /// Makes the checks that matter only for a member without data: the initial cluster must contain this member with

@@ -48,13 +48,16 @@ impl SelfSigned {
         self.dir.join("key.pem")
     }
 
+    pub(super) fn exists(&self) -> bool {
+        self.cert().exists() && self.key().exists()
+    }
+
     /// Makes both files, unless they exist. They are used for ever, as in etcd.
     ///
     /// # Errors
     /// The files cannot be written.
     pub(super) fn make_once(&self) -> Result<(), ConfigError> {
-        let (cert, key) = (self.cert(), self.key());
-        if cert.exists() && key.exists() {
+        if self.exists() {
             return Ok(());
         }
         let failed = |error: &dyn std::error::Error| {
@@ -74,7 +77,7 @@ impl SelfSigned {
             .recursive(true)
             .mode(0o700)
             .create(&self.dir)
-            .and_then(|()| made.write(cert, key))
+            .and_then(|()| made.write(self.cert(), self.key()))
             .map_err(|error| failed(&error))?;
         log::info!(
             target: "oarlock_server::tls::self_signed",

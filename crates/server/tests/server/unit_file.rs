@@ -95,7 +95,7 @@ fn variables_and_flags_are_spelled_as_for_etcd() {
         let flags = Flags::new(scratch.path(), "m1")?;
         let mut command = flags.command(Path::new(BINARY));
         command.env("ETCD_STRICT_RECONFIG_CHECK", "True").env("ETCD_PRE_VOTE", "1");
-        command.env("ETCD_MAX_WALS", "5").env("ETCD_FEATURE_GATES", "LeaseCheckpoint=true");
+        command.env("ETCD_MAX_WALS", "5").env("ETCD_FEATURE_GATES", "SetMemberLocalAddr=true");
         command.args(["-snapshot-count", "10_000", "-client-cert-auth=false"]);
         let mut member = Process::spawn("m1", &mut command, &scratch.path().join("m1.log"))?;
         eventually("it serves", BOUND, || healthy(flags.client_port).then_some(()))?;
@@ -111,10 +111,10 @@ fn variables_and_flags_are_spelled_as_for_etcd() {
 #[test]
 fn settings_that_must_not_be_ignored_exit_64() {
     for (variable, value) in [
-        ("ETCD_CONFIG_FILE", "/etc/etcd.yml"),
-        ("ETCD_WAL_DIR", "/var/lib/etcd-wal"),
+        ("ETCD_ENABLE_V2", "true"),
+        ("ETCD_MEMORY_MLOCK", "true"),
         ("ETCD_AUTH_TOKEN", "jwt,pub-key=k"),
-        ("ETCD_DISCOVERY_SRV", "example.com"),
+        ("ETCD_DISCOVERY_ENDPOINTS", "127.0.0.1:1"),
     ] {
         let (code, last) =
             run(Command::new(BINARY).env_clear().env(variable, value)).expect("it runs");

@@ -1,0 +1,88 @@
+//! What the settings come to, and where each of them stands.
+
+use clap::{Arg, CommandFactory};
+
+use crate::{
+    cli::{
+        Cli, Parsed,
+        settings::{Source, has_name},
+    },
+    config::Config,
+    error::ConfigError,
+};
+
+impl Parsed {
+    /// Checks the flags of the server.
+    ///
+    /// # Errors
+    /// Those of [`Config::new`], with the lines of the configuration file that they are about.
+    pub fn config(&self) -> Result<Config, ConfigError> {
+        Config::new(&self.cli.serve).map_err(|error| self.with_lines(error))
+    }
+
+    /// Checks the certificates of `config`, and for a member without data its place in the initial cluster. Returns a
+    /// line for each flag, with its value and source. Writes nothing, and uses no network.
+    ///
+    /// # Errors
+    /// A start would fail for that reason.
+    pub fn check(&self, config: &Config) -> Result<String, ConfigError> {
+        let ports = [&config.client_certificates, &config.peer_certificates];
+        let mut checked = ports.into_iter().flatten().try_for_each(|port| port.check());
+        if config.discovery.is_none() && matches!(config.member_dir().try_exists(), Ok(false)) {
+            checked = checked.and(config.check_initial()).and(config.check_can_dial());
+        }
+        checked.map_err(|error| self.with_lines(error))?;
+        Ok(Cli::command().get_arguments().map(|arg| self.describe(arg, config)).collect())
+    }
+
+    fn describe(&self, arg: &Arg, config: &Config) -> String {
+        let name = arg.get_long().unwrap_or_default();
+        let line = |value: &str, source: &dyn std::fmt::Display| {
+            let value = if name == "auth-token" { without_keys(value) } else { value.to_owned() };
+            let is_plain = !value.contains(|c: char| c.is_whitespace() || c.is_control());
+            let value = if is_plain { value } else { format!("{value:?}") };
+            format!("{:<59} # {source}\n", format!("--{name}={value}"))
+        };
+        let given = self.settings.iter().filter(|setting| has_name(arg, &setting.name));
+        let mut given = given.map(|setting| line(&setting.value, &setting.source)).peekable();
+        if given.peek().is_some() {
+            return match name {
+                "feature-gates" => given.collect(),
+                _ => given.last().unwrap_or_default(),
+            };
+        }
+        let default = match name {
+            "data-dir" => config.data_dir.display().to_string(),
+            "snapshot-catchup-entries" => config.snapshot_catchup.to_string(),
+            "enable-lease-checkpoint" => config.lease_checkpoints.to_string(),
+            "log-format" if config.is_log_json => "json".to_owned(),
+            "initial-cluster" => {
+                let own = config.initial_cluster.iter().flat_map(|(_, urls)| urls);
+                own.map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",")
+            }
+            _ => arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
+        };
+        line(&default, &"default")
+    }
+
+    /// Adds the line of each flag that the message names and the file sets.
+    fn with_lines(&self, mut error: ConfigError) -> ConfigError {
+        let words = error.message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+        let flags: Vec<_> = words.filter_map(|word| word.strip_prefix("--")).collect();
+        let named = self.settings.iter().filter(|setting| {
+            matches!(setting.source, Source::File { .. }) && flags.contains(&&*setting.name)
+        });
+        let lines: String = named.map(|it| format!("; {} is in {}", it.name, it.source)).collect();
+        error.message += &lines;
+        error
+    }
+}
+
+/// The value of `--auth-token` without anything that may be a secret, given by mistake in place of a file.
+fn without_keys(value: &str) -> String {
+    let shown = |option: &str| match option.split_once('=') {
+        None | Some(("sign-method" | "ttl", _)) => option.to_owned(),
+        Some((name, _)) => format!("{name}=(hidden)"),
+    };
+    value.split(',').map(shown).collect::<Vec<_>>().join(",")
+}

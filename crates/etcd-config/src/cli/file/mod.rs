@@ -1,0 +1,249 @@
+//! Translates etcd's configuration file into flags, which are then checked like those of the command line.
+//!
+//! Sources: the `json` tags of `Config`, `configJSON` and `securityConfig` in etcd's `server/embed/config.go`.
+
+use std::{
+    any::TypeId,
+    error::Error,
+    fs::File,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::{Arg, Command};
+
+use super::{
+    etcd_flags, go,
+    settings::{Setting, Source, has_name, own_flag},
+};
+
+mod yaml;
+use yaml::{Cause, Entry, Fault, MAX_BYTES, Node};
+
+#[cfg(test)]
+mod tests;
+
+const CLIENT_TLS: &str = "client-transport-security";
+const PEER_TLS: &str = "peer-transport-security";
+
+/// The section, the key in it, and the flag that it stands for.
+const NESTED: &[(&str, &str, &str)] = &[
+    (CLIENT_TLS, "cert-file", "cert-file"),
+    (CLIENT_TLS, "key-file", "key-file"),
+    (CLIENT_TLS, "client-cert-file", "client-cert-file"),
+    (CLIENT_TLS, "client-key-file", "client-key-file"),
+    (CLIENT_TLS, "client-cert-auth", "client-cert-auth"),
+    (CLIENT_TLS, "trusted-ca-file", "trusted-ca-file"),
+    (CLIENT_TLS, "auto-tls", "auto-tls"),
+    (CLIENT_TLS, "allowed-cn", "client-cert-allowed-cn"),
+    (CLIENT_TLS, "allowed-hostname", "client-cert-allowed-hostname"),
+    (PEER_TLS, "cert-file", "peer-cert-file"),
+    (PEER_TLS, "key-file", "peer-key-file"),
+    (PEER_TLS, "client-cert-file", "peer-client-cert-file"),
+    (PEER_TLS, "client-key-file", "peer-client-key-file"),
+    (PEER_TLS, "client-cert-auth", "peer-client-cert-auth"),
+    (PEER_TLS, "trusted-ca-file", "peer-trusted-ca-file"),
+    (PEER_TLS, "auto-tls", "peer-auto-tls"),
+    (PEER_TLS, "allowed-cn", "peer-cert-allowed-cn"),
+    (PEER_TLS, "allowed-hostname", "peer-cert-allowed-hostname"),
+    (PEER_TLS, "skip-client-san-verification", "peer-skip-client-san-verification"),
+    ("socket-options", "reuse-port", "socket-reuse-port"),
+    ("socket-options", "reuse-address", "socket-reuse-address"),
+    ("discovery-config", "endpoints", "discovery-endpoints"),
+    ("discovery-config", "token", "discovery-token"),
+];
+
+/// Keys whose 0 means the default. Programs that write out etcd's whole structure leave them so.
+const ZERO_IS_DEFAULT: [&str; 2] = ["snapshot-count", "self-signed-cert-validity"];
+
+/// The most warnings about one file. Another program's file has thousands of unknown keys.
+const MAX_WARNINGS: usize = 50;
+
+/// Why the file cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error("cannot read the configuration file {}: {}", .0.display(), .1)]
+    Read(PathBuf, io::Error),
+    #[error("the configuration file {} has more than {} bytes", .0.display(), MAX_BYTES)]
+    TooLarge(PathBuf),
+    #[error("{}, {}", .0.display(), .1)]
+    Content(PathBuf, Fault),
+}
+
+/// The settings in the file at `path`, and warnings about its keys.
+///
+/// # Errors
+/// The file cannot be read or is beyond a limit, or a line of it is wrong.
+pub(super) fn read(
+    command: &Command,
+    path: &Path,
+) -> Result<(Vec<Setting>, Vec<String>), impl Error + use<>> {
+    let mut bytes = Vec::new();
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes));
+    match read {
+        Err(error) => return Err(FileError::Read(path.into(), error)),
+        Ok(length) if length > MAX_BYTES => return Err(FileError::TooLarge(path.into())),
+        Ok(_) => {}
+    }
+    let mut file = Translation { command, path, settings: Vec::new(), warnings: Vec::new() };
+    yaml::entries(&bytes)
+        .and_then(|entries| entries.iter().try_for_each(|entry| file.top(entry)))
+        .map_err(|fault| FileError::Content(path.into(), fault))?;
+    if file.settings.is_empty() {
+        file.warnings.push(format!("{} has no setting, so all are defaults", path.display()));
+    }
+    Ok((file.settings, file.warnings))
+}
+
+struct Translation<'a> {
+    command: &'a Command,
+    path: &'a Path,
+    settings: Vec<Setting>,
+    warnings: Vec<String>,
+}
+
+impl Translation<'_> {
+    fn warn(&mut self, entry: &Entry, text: &str) {
+        if self.warnings.len() < MAX_WARNINGS {
+            let Entry { key, line, .. } = entry;
+            self.warnings.push(format!("{}, line {line}: {key:?} {text}", self.path.display()));
+        }
+    }
+
+    fn top(&mut self, entry: &Entry) -> Result<(), Fault> {
+        let key = entry.key.as_str();
+        if NESTED.iter().any(|(section, ..)| *section == key) {
+            return self.section(key, entry);
+        }
+        if let Some((section, inner, _)) = NESTED.iter().find(|(.., flag)| *flag == key) {
+            let text = format!("has no effect here, as in etcd: give it as {inner} in {section}");
+            self.warn(entry, &text);
+            return Ok(());
+        }
+        match key {
+            "experimental-snapshot-catch-up-entries" => self.set("snapshot-catchup-entries", entry),
+            "config-file" => self.set("", entry),
+            _ => self.set(key, entry),
+        }
+    }
+
+    fn section(&mut self, section: &str, entry: &Entry) -> Result<(), Fault> {
+        let entries = match &entry.value {
+            Node::Null => return Ok(()),
+            Node::Map(entries) => entries,
+            _ => return Err(shape(entry, "indented keys")),
+        };
+        entries.iter().try_for_each(|entry| {
+            if section == "discovery-config" && entry.key == "client" {
+                return self.section(section, entry);
+            }
+            let known =
+                NESTED.iter().find(|(outer, key, _)| *outer == section && *key == entry.key);
+            self.set(known.map_or("", |(.., flag)| flag), entry)
+        })
+    }
+
+    /// Gives the value of `entry` to the flag `name`, if there is such a flag.
+    fn set(&mut self, name: &str, entry: &Entry) -> Result<(), Fault> {
+        let own = own_flag(self.command, name);
+        let is_boolean = match (own, etcd_flags::is_boolean(name)) {
+            (Some(arg), _) => arg.get_value_parser().type_id() == TypeId::of::<bool>(),
+            (None, Some(is_boolean)) => is_boolean,
+            (None, None) => {
+                self.warn(entry, "is no known key, and has no effect");
+                return Ok(());
+            }
+        };
+        let text = text(entry)?;
+        let is_same =
+            |other: &Setting| own.map_or(other.name == name, |it| has_name(it, &other.name));
+        if let Some(earlier) = self.settings.iter().position(is_same).filter(|_| !text.is_empty()) {
+            let earlier = self.settings.remove(earlier).source;
+            self.warn(entry, &format!("overrides the same setting in {earlier}"));
+        }
+        if text.is_empty() || (text == "0" && ZERO_IS_DEFAULT.contains(&name)) {
+            return Ok(());
+        }
+        let value = match own {
+            _ if is_boolean => boolean(&text),
+            Some(arg) => self.typed(arg, text, entry),
+            None => text,
+        };
+        let source = Source::File { path: self.path.into(), line: entry.line };
+        let setting = Setting { name: name.to_owned(), value, source };
+        if own.is_some() {
+            self.check(&setting, entry)?;
+        }
+        self.settings.push(setting);
+        Ok(())
+    }
+
+    /// Spells a time or a number as the flag takes it.
+    fn typed(&mut self, arg: &Arg, text: String, entry: &Entry) -> String {
+        let kind = arg.get_value_parser().type_id();
+        let numbers =
+            [TypeId::of::<u32>(), TypeId::of::<u64>(), TypeId::of::<i64>(), TypeId::of::<usize>()];
+        match whole_number(&text) {
+            Some(nanos) if kind == TypeId::of::<Duration>() => {
+                if (1..1_000_000).contains(&nanos) {
+                    self.warn(
+                        entry,
+                        "is a number of nanoseconds, as in etcd: add a unit, as in 5s",
+                    );
+                }
+                format!("{nanos}ns")
+            }
+            Some(number) if numbers.iter().any(|id| kind == *id) => number.to_string(),
+            _ => text,
+        }
+    }
+
+    /// Lets the flag's parser judge the value alone, while its line is known.
+    fn check(&self, setting: &Setting, entry: &Entry) -> Result<(), Fault> {
+        let parsed = self.command.clone().try_get_matches_from(["oarlock", &setting.word()]);
+        let Err(error) = parsed else { return Ok(()) };
+        let reason = match (error.source(), error.get(clap::error::ContextKind::ValidValue)) {
+            (Some(source), _) => source.to_string(),
+            (None, Some(valid)) => format!("one of {valid} is expected"),
+            (None, None) => error.kind().to_string(),
+        };
+        let cause = Cause::Value { key: entry.key.clone(), value: setting.value.clone(), reason };
+        Err(Fault { line: entry.line, cause })
+    }
+}
+
+fn shape(entry: &Entry, expected: &'static str) -> Fault {
+    Fault { line: entry.line, cause: Cause::Shape { key: entry.key.clone(), expected } }
+}
+
+/// The value as one text, with commas between the items of a list, and without the line end of a block scalar.
+fn text(entry: &Entry) -> Result<String, Fault> {
+    let scalar = |node: &Node| match node {
+        Node::Null => Ok(String::new()),
+        Node::Text(text) => Ok(text.trim_end_matches('\n').to_owned()),
+        _ => Err(shape(entry, "a value or a list of values")),
+    };
+    match &entry.value {
+        Node::List(items) => Ok(items.iter().map(scalar).collect::<Result<Vec<_>, _>>()?.join(",")),
+        node => scalar(node),
+    }
+}
+
+/// Spells the booleans of YAML 1.1, which etcd reads, as Go does.
+fn boolean(text: &str) -> String {
+    match text.to_lowercase().as_str() {
+        "true" | "yes" | "y" | "on" => "true".to_owned(),
+        "false" | "no" | "n" | "off" => "false".to_owned(),
+        _ => text.to_owned(),
+    }
+}
+
+/// An integer, also in the form `8.589934592e+09` that Helm gives to large ones.
+fn whole_number(text: &str) -> Option<i128> {
+    // A dot without an exponent may separate thousands: 10.000 is refused, and not read as 10.
+    let float = text.parse::<f64>().ok().filter(|_| text.contains(['e', 'E']));
+    let float = float.filter(|float| float.fract() == 0.0);
+    go::number(text).ok().or(float.map(|float| float as i128))
+}

@@ -1,0 +1,340 @@
+//! Merges the command line, the environment and the configuration file into one list of flags, and parses that.
+
+use clap::{
+    ArgMatches, Command, CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource,
+};
+
+use super::{
+    CHECK_CONFIG, Cli, Tool, etcd_flags, file, gates, go,
+    settings::{Setting, Source, has_name, own_flag},
+};
+
+/// The prefix of the environment variables for flags, as in etcd.
+const ENV_PREFIX: &str = "ETCD_";
+/// Variables of etcd with this prefix that belong to no flag.
+const NO_FLAGS: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
+/// The flags that count beside a configuration file. A rescue must not be carried out because --dry-run was ignored.
+const BESIDE_FILE: [&str; 3] = ["dry-run", "uncommitted-tail", "keep-cluster-id"];
+/// The flags that may stand beside their variables, and override them, because released versions started with both.
+const MAY_BE_SHADOWED: [&str; 6] = [
+    "discovery-srv-name",
+    "enable-lease-checkpoint-persist",
+    "feature-gates",
+    "log-format",
+    "log-outputs",
+    "logger",
+];
+
+/// Why the command line is not valid.
+#[derive(Debug)]
+pub enum CliError {
+    /// An error of clap or in the configuration file, or a request for help.
+    Clap(clap::Error),
+    /// A flag that is given on the command line and in the environment.
+    Shadowed {
+        /// The name of the variable.
+        variable: String,
+    },
+    /// A boolean whose value is a separate word.
+    ValueApart {
+        /// The name of the flag, without dashes.
+        flag: String,
+    },
+    /// A flag of etcd's, or its variable, that must not be ignored.
+    NotServed {
+        /// The flag or variable, as it was spelled.
+        flag: String,
+        /// What the operator can do instead.
+        reason: &'static str,
+    },
+}
+
+/// A parsed command line, and warnings about it and the environment.
+#[derive(Debug)]
+pub struct Parsed {
+    /// The flags, with those from the environment or the file.
+    pub cli: Cli,
+    /// Warnings about flags and variables that have no effect, although the operator may rely on them.
+    pub warnings: Vec<String>,
+    /// The settings that count.
+    pub(crate) settings: Vec<Setting>,
+}
+
+/// Parses `args` (beginning with the program's name), the variables of `env` that begin with `ETCD_`, and the
+/// configuration file that either names.
+///
+/// # Errors
+/// Any error of clap; a file that cannot be used; etcd's error for a flag that is given both on the command line and in
+/// the environment; and flags of etcd's that a server without them must not ignore.
+pub fn parse(
+    args: impl IntoIterator<Item = String>,
+    env: impl IntoIterator<Item = (String, String)>,
+) -> Result<Parsed, CliError> {
+    let mut args: Vec<String> = args.into_iter().collect();
+    let is_check = args.get(1).is_some_and(|word| word == CHECK_CONFIG);
+    if is_check {
+        args.remove(1);
+    }
+    let command = Cli::command();
+    let matches = |args: &[String]| command.clone().try_get_matches_from(args);
+    let go::Words { own: mut args, mut settings } = go::words(&command, args)
+        .map_err(|go::ValueApart { flag }| CliError::ValueApart { flag })?;
+    let alone = matches(&args).map_err(CliError::Clap)?;
+    let mut warnings = Vec::new();
+    match alone.subcommand_name() {
+        None => {
+            settings.extend(variables(&command, env, &mut warnings));
+            settings = with_file(&command, settings, &mut warnings)?;
+            check_shadowed(&command, &settings)?;
+            // The last of several counts.
+            settings.sort_by_key(|setting| setting.source == Source::CommandLine);
+            args.truncate(1);
+            let own = settings.iter().filter(|setting| own_flag(&command, &setting.name).is_some());
+            args.extend(own.map(Setting::word));
+        }
+        Some(tool) if is_check => {
+            return Err(usage(format_args!("{CHECK_CONFIG} takes flags, and not {tool:?}")));
+        }
+        Some(_) => {}
+    }
+    for setting in &settings {
+        let flag = setting.spelled();
+        if setting.name == "feature-gates" {
+            warnings.extend(gates::warnings(&setting.value, &flag));
+        }
+        let judged = etcd_flags::judge(&setting.name, &setting.value, &flag);
+        warnings.extend(judged.map_err(|reason| CliError::NotServed { flag, reason })?);
+    }
+    let matches = matches(&args).map_err(CliError::Clap)?;
+    let mut cli = Cli::from_arg_matches(&matches).map_err(CliError::Clap)?;
+    cli.serve.given = command
+        .get_arguments()
+        .map(|arg| arg.get_id().as_str())
+        .filter(|id| on_command_line(&matches, id))
+        .map(|id| id.replace('_', "-"))
+        .collect();
+    warnings.extend(cli.serve.log.warnings());
+    if is_check {
+        cli.tool = Some(Tool::CheckConfig);
+    }
+    Ok(Parsed { cli, warnings, settings })
+}
+
+fn usage(message: impl std::fmt::Display) -> CliError {
+    CliError::Clap(clap::Error::raw(ErrorKind::InvalidValue, format_args!("{message}\n")))
+}
+
+/// The variables that stand for flags.
+fn variables(
+    command: &Command,
+    env: impl IntoIterator<Item = (String, String)>,
+    warnings: &mut Vec<String>,
+) -> Vec<Setting> {
+    let mut settings = Vec::new();
+    for (variable, value) in env {
+        let Some(name) = variable.strip_prefix(ENV_PREFIX) else { continue };
+        if value.is_empty() || NO_FLAGS.contains(&variable.as_str()) {
+            continue; // as in etcd
+        }
+        let name = name.to_lowercase().replace('_', "-");
+        let is_own = own_flag(command, &name).is_some();
+        if is_own && is_quoted(&value) {
+            warnings.push(format!(
+                "the quotes around the value of {variable} are part of it: `docker --env-file` keeps them, a shell and \
+                 systemd do not"
+            ));
+        }
+        if is_own || etcd_flags::is_boolean(&name).is_some() {
+            settings.push(Setting { name, value, source: Source::Variable(variable) });
+        } else {
+            warnings.push(format!(
+                "the environment variable {variable} looks like a flag and stands for none; it has no effect"
+            ));
+        }
+    }
+    settings
+}
+
+/// If `given` names a configuration file, the file's settings replace the others, as in etcd.
+fn with_file(
+    command: &Command,
+    given: Vec<Setting>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Setting>, CliError> {
+    let (files, others): (Vec<_>, Vec<_>) =
+        given.into_iter().partition(|it| it.name == "config-file");
+    let named = files.into_iter().filter(|file| !file.value.is_empty());
+    let Some(file) = named.max_by_key(|file| file.source == Source::CommandLine) else {
+        return Ok(others);
+    };
+    let (mut settings, of_file) = file::read(command, file.value.as_ref())
+        .map_err(|error| usage(format_args!("{}: {error}", file.spelled())))?;
+    warnings.extend(of_file);
+    let (kept, ignored): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|it| BESIDE_FILE.contains(&it.name.as_str()));
+    if !ignored.is_empty() {
+        let ignored: Vec<_> = ignored.iter().map(Setting::spelled).collect();
+        let (file, ignored) = (&file.value, ignored.join(", "));
+        warnings
+            .push(format!("only {file} counts, as in etcd, so these have no effect: {ignored}"));
+    }
+    settings.extend(kept);
+    settings.push(file);
+    Ok(settings)
+}
+
+/// Refuses a variable whose flag is on the command line.
+fn check_shadowed(command: &Command, settings: &[Setting]) -> Result<(), CliError> {
+    let flags = || settings.iter().filter(|setting| setting.source == Source::CommandLine);
+    for setting in settings {
+        if let Source::Variable(variable) = &setting.source
+            && let Some(arg) = own_flag(command, &setting.name)
+            && flags().any(|flag| has_name(arg, &flag.name))
+            && !MAY_BE_SHADOWED.contains(&arg.get_long().unwrap_or_default())
+        {
+            return Err(CliError::Shadowed { variable: variable.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// Whether a value begins and ends with the same quote.
+fn is_quoted(value: &str) -> bool {
+    let inner = |quote| value.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote));
+    inner('"').or_else(|| inner('\'')).is_some()
+}
+
+fn on_command_line(matches: &ArgMatches, id: &str) -> bool {
+    matches.try_contains_id(id).is_ok()
+        && matches.value_source(id) == Some(ValueSource::CommandLine)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::WalTool;
+
+    fn parse(line: &str, env: &[(&str, &str)]) -> Result<Parsed, CliError> {
+        let args = std::iter::once("oarlock").chain(line.split_whitespace()).map(String::from);
+        super::parse(
+            args,
+            env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+        )
+    }
+
+    #[test]
+    fn quotes_that_are_part_of_a_value_are_named() {
+        let warnings = |value| parse("", &[("ETCD_DATA_DIR", value)]).expect("valid").warnings;
+        for quoted in ["\"/data\"", "'/data'"] {
+            assert!(warnings(quoted)[0].contains("quotes around the value of ETCD_DATA_DIR"));
+        }
+        for plain in ["/data", "/o'clock", "\"", "'x'y"] {
+            assert_eq!(warnings(plain), [""; 0], "{plain}");
+        }
+    }
+
+    #[test]
+    fn variables_stand_for_flags() {
+        let env =
+            [("ETCD_NAME", "a"), ("ETCD_PRE_VOTE", "false"), ("ETCD_DATA_DIR", ""), ("HOME", "x")];
+        let parsed = parse("--snapshot-count 7", &env).expect("valid");
+        let flags = parsed.cli.serve;
+        assert_eq!((flags.name.as_str(), flags.pre_vote, flags.snapshot_count), ("a", false, 7));
+        assert_eq!(flags.data_dir, None, "an empty variable is none");
+        assert!(
+            flags.given.contains(&"name".to_owned())
+                && !flags.given.contains(&"data-dir".to_owned())
+        );
+        assert_eq!(parsed.warnings, <[String; 0]>::default());
+    }
+
+    #[test]
+    fn a_flag_and_its_variable_at_once_are_refused() {
+        let error = parse("--name a", &[("ETCD_NAME", "b")]).expect_err("conflict");
+        assert!(matches!(error, CliError::Shadowed { variable } if variable == "ETCD_NAME"));
+    }
+
+    #[test]
+    fn unknown_variables_are_told_but_not_refused() {
+        let env = [
+            ("ETCD_NO_SUCH", "1"),
+            ("ETCDCTL_API", "3"),
+            ("ETCD_GIVEN", "x"),
+            ("ETCD_VERSION", "3"),
+            ("ETCD_EMPTY", ""),
+        ];
+        let parsed = parse("", &env).expect("valid");
+        assert_eq!(parsed.warnings.len(), 2, "{:?}", parsed.warnings);
+        assert!(parsed.warnings[0].contains("ETCD_NO_SUCH"), "{:?}", parsed.warnings);
+        assert!(parsed.warnings[1].contains("ETCD_GIVEN"), "{:?}", parsed.warnings);
+    }
+
+    /// A server that ignored these flags would be another member.
+    #[test]
+    fn what_must_not_be_ignored_is_refused_in_both_places() {
+        for (line, variable, flag) in [
+            ("--discovery http://d", None, "--discovery"),
+            ("", Some(("ETCD_DISCOVERY", "http://d")), "ETCD_DISCOVERY"),
+            ("", Some(("ETCD_MEMORY_MLOCK", "true")), "ETCD_MEMORY_MLOCK"),
+            ("-enable-v2", None, "--enable-v2"),
+        ] {
+            let error = parse(line, variable.as_slice()).expect_err(flag);
+            assert!(matches!(error, CliError::NotServed { flag: named, .. } if named == flag));
+        }
+        let parsed = parse("--enable-v2=false --max-wals 5 --feature-gates A=true", &[]);
+        let warnings = parsed.expect("harmless").warnings;
+        assert!(
+            matches!(&warnings[..], [one] if one.starts_with("--feature-gates")),
+            "{warnings:?}"
+        );
+    }
+
+    #[test]
+    fn the_last_of_several_counts() {
+        let flags = parse("--name a --name=b --pre-vote=false --pre-vote", &[]).expect("valid");
+        assert_eq!((flags.cli.serve.name.as_str(), flags.cli.serve.pre_vote), ("b", true));
+    }
+
+    #[test]
+    fn a_flag_with_an_older_name_is_the_same() {
+        let older = "ETCD_EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES";
+        let entries = |line: &str, env: &[_]| {
+            parse(line, env).expect("valid").cli.serve.snapshot_catchup_entries
+        };
+        assert_eq!(entries("--experimental-snapshot-catchup-entries 7", &[]), Some(7));
+        assert_eq!(entries("", &[(older, "1_000")]), Some(1000));
+        assert!(parse("--snapshot-catchup-entries 7", &[(older, "8")]).is_err());
+    }
+
+    #[test]
+    fn booleans_are_spelled_as_in_go() {
+        for (line, expected) in [
+            ("", true),
+            ("--pre-vote", true),
+            ("--pre-vote=true", true),
+            ("--pre-vote=false", false),
+            ("-pre-vote=F", false),
+            ("--pre-vote=True", true),
+        ] {
+            assert_eq!(parse(line, &[]).expect(line).cli.serve.pre_vote, expected, "{line:?}");
+        }
+    }
+
+    #[test]
+    fn subcommands_take_their_own_flags() {
+        for (line, dir) in [
+            ("wal dump --from 5", "default.oarlock"),
+            ("wal dump --start-index 5 d", "d"),
+            ("wal dump --data-dir d --from 5", "d"),
+        ] {
+            let parsed = parse(line, &[("ETCD_NAME", "b")]).expect(line);
+            let Some(Tool::Wal(WalTool::Dump(flags))) = parsed.cli.tool else {
+                panic!("another tool")
+            };
+            assert_eq!((flags.location.dir(), flags.from), (Path::new(dir), Some(5)), "{line}");
+        }
+        assert!(parse("--name a rescue", &[]).is_err());
+    }
+}

@@ -1,0 +1,166 @@
+//! Builds the logger that the flags ask for. The program installs it.
+
+use std::{
+    fs::OpenOptions,
+    io::{self, Write},
+};
+
+use env_logger::Target;
+use jiff::Timestamp;
+use log::{LevelFilter, Log, Metadata, Record};
+
+use crate::{
+    cli::{ServeFlags, logs::Format},
+    error::{ConfigError, invalid},
+};
+
+mod journal;
+use journal::Journal;
+
+mod zap;
+
+/// Writes the lines that `--log-level` selects, in the `--log-format`, to the `--log-outputs`.
+#[derive(Debug)]
+pub struct Logger {
+    /// One for each stream or file.
+    outputs: Vec<env_logger::Logger>,
+    journal: Option<Journal>,
+    /// Filters all lines, and takes those that the journal does not.
+    stderr: env_logger::Logger,
+    format: Format,
+    is_plain: bool,
+}
+
+impl Logger {
+    /// A logger for a member. Opens the files of `--log-outputs`.
+    ///
+    /// # Errors
+    /// An output cannot be opened.
+    pub fn new(flags: &ServeFlags) -> Result<Self, ConfigError> {
+        let mut names: Vec<_> = flags.log.log_outputs.split(',').map(output_name).collect();
+        names.sort_unstable();
+        names.dedup();
+        if names.contains(&"/dev/null") {
+            names = vec!["/dev/null"]; // silences the others, as in etcd
+        }
+        let format = flags.log.format();
+        let (mut outputs, mut journal) = (Vec::new(), None);
+        for &name in &names {
+            let failed = |error: io::Error| {
+                invalid(format!("--log-outputs: cannot open {name}: {error}")).at(name)
+            };
+            let target = match name {
+                "stderr" => Target::Stderr,
+                "stdout" => Target::Stdout,
+                "systemd/journal" => {
+                    journal = Some(Journal::new(journal::SOCKET).map_err(failed)?);
+                    continue;
+                }
+                path => {
+                    let file = OpenOptions::new().create(true).append(true).open(path);
+                    Target::Pipe(Box::new(file.map_err(failed)?))
+                }
+            };
+            outputs.push(output(flags, format, target));
+        }
+        let stderr = output(flags, format, Target::Stderr);
+        let is_plain = format == Format::Text && names == ["stderr"];
+        Ok(Self { outputs, journal, stderr, format, is_plain })
+    }
+
+    /// A logger for a subcommand: text on stderr.
+    pub fn plain(flags: &ServeFlags) -> Self {
+        let (format, stderr) = (Format::Text, || output(flags, Format::Text, Target::Stderr));
+        Self { outputs: vec![stderr()], journal: None, stderr: stderr(), format, is_plain: true }
+    }
+
+    /// The most detailed level of which a line may be written, for [`log::set_max_level`].
+    pub fn max_level(&self) -> LevelFilter {
+        self.stderr.filter()
+    }
+
+    /// Whether the log is text on stderr. Otherwise its reader misses what a program prints there.
+    pub const fn is_plain(&self) -> bool {
+        self.is_plain
+    }
+}
+
+impl Log for Logger {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.stderr.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        for output in &self.outputs {
+            output.log(record);
+        }
+        if let Some(journal) = self.journal.as_ref().filter(|_| self.stderr.matches(record))
+            && journal.send(record.level(), &line(self.format, record)).is_err()
+        {
+            self.stderr.log(record);
+        }
+    }
+
+    fn flush(&self) {}
+}
+
+/// An item of `--log-outputs`, with one spelling for each stream.
+fn output_name(item: &str) -> &str {
+    let item = item.trim();
+    match item.to_lowercase().as_str() {
+        "" | "default" | "stderr" => "stderr",
+        "stdout" => "stdout",
+        "systemd/journal" => "systemd/journal",
+        _ => item.strip_prefix("file://").unwrap_or(item),
+    }
+}
+
+/// A line without its end. As text it is for the journal, which has time and level itself.
+fn line(format: Format, record: &Record<'_>) -> String {
+    match format {
+        Format::Text => zap::message(record),
+        Format::Json => zap::json(record, Timestamp::now()),
+        Format::Console => zap::console(record, Timestamp::now()),
+    }
+}
+
+/// `--log-level` overrides `RUST_LOG`, which overrides the default of the flag.
+fn output(flags: &ServeFlags, format: Format, target: Target) -> env_logger::Logger {
+    let mut builder = log_filters(&flags.log_level);
+    if !flags.given.iter().any(|flag| flag == "log-level") {
+        builder.parse_default_env();
+    }
+    match format {
+        Format::Text => builder.format_timestamp_millis(),
+        _ => builder.format(move |out, record| writeln!(out, "{}", line(format, record))),
+    };
+    builder.target(target).build()
+}
+
+/// What is logged at this `--log-level`.
+fn log_filters(level: &str) -> env_logger::Builder {
+    let mut builder = env_logger::Builder::new();
+    // rustls warns at each connection of a client that sends an IP address as the server's name, as gRPC for JavaScript
+    // does. The server itself logs why a connection is refused.
+    builder.filter_module("rustls", LevelFilter::Error);
+    // etcd has three levels above "error". oarlock logs nothing there.
+    let above_error = ["dpanic", "panic", "fatal"].contains(&level);
+    builder.parse_filters(if above_error { "error" } else { level });
+    builder
+}
+
+#[cfg(test)]
+mod tests {
+    use log::{Level, Log, Metadata};
+
+    #[test]
+    fn warnings_of_the_tls_library_are_logged_only_on_request() {
+        let logs = |filters: &str, target: &str| {
+            let warning = Metadata::builder().level(Level::Warn).target(target).build();
+            super::log_filters(filters).build().enabled(&warning)
+        };
+        assert!(logs("info", "oarlock_server::tls::refusals"));
+        assert!(!logs("info", "rustls::msgs::handshake"));
+        assert!(logs("info,rustls=warn", "rustls::msgs::handshake"));
+    }
+}
