@@ -27,11 +27,7 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return Failure::from(error).report(),
     };
-    let logger = match &parsed.cli.tool {
-        None => Logger::new(&parsed.cli.serve),
-        Some(_) => Ok(Logger::plain(&parsed.cli.serve)),
-    };
-    let is_log_plain = match logger {
+    let is_log_plain = match Logger::new(&parsed.cli) {
         Ok(logger) => install(logger),
         Err(error) => return Failure::from(error).report(),
     };
@@ -40,9 +36,7 @@ pub fn main() -> ExitCode {
             "reaching the limit on the size of files would end this process without a message: {error}"
         );
     }
-    for warning in &parsed.warnings {
-        log::warn!("{warning}");
-    }
+    parsed.warnings.iter().for_each(|warning| log::warn!("{warning}"));
     let done = |()| ExitCode::SUCCESS;
     let result = match &parsed.cli.tool {
         None => parsed
@@ -88,9 +82,7 @@ fn install(logger: Logger) -> bool {
 /// Makes the checks of a start that need no port and write nothing, and prints the settings.
 fn check_config(parsed: &Parsed) -> Result<(), Failure> {
     let config = parsed.config()?;
-    for warning in config.warnings() {
-        log::warn!("{warning}");
-    }
+    config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
     if let TokenKind::Jwt { method, private_key, public_key, ttl } = &config.users.tokens {
         oarlock_etcd_api::Jwt::load(method, private_key.as_deref(), public_key.as_deref(), *ttl)
             .map_err(|error| Failure::new(Kind::Usage, error).context("--auth-token"))?;

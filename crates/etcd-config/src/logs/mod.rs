@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use log::{LevelFilter, Log, Metadata, Record};
 
 use crate::{
-    cli::{ServeFlags, logs::Format},
+    cli::{Cli, ServeFlags, logs::Format},
     error::{ConfigError, invalid},
 };
 
@@ -32,11 +32,15 @@ pub struct Logger {
 }
 
 impl Logger {
-    /// A logger for a member. Opens the files of `--log-outputs`.
+    /// Opens the files of `--log-outputs`. A subcommand logs text to stderr, whatever the flags say.
     ///
     /// # Errors
     /// An output cannot be opened.
-    pub fn new(flags: &ServeFlags) -> Result<Self, ConfigError> {
+    pub fn new(cli: &Cli) -> Result<Self, ConfigError> {
+        let flags = &cli.serve;
+        if cli.tool.is_some() {
+            return Ok(Self::plain(flags));
+        }
         let mut names: Vec<_> = flags.log.log_outputs.split(',').map(output_name).collect();
         names.sort_unstable();
         names.dedup();
@@ -68,8 +72,7 @@ impl Logger {
         Ok(Self { outputs, journal, stderr, format, is_plain })
     }
 
-    /// A logger for a subcommand: text on stderr.
-    pub fn plain(flags: &ServeFlags) -> Self {
+    fn plain(flags: &ServeFlags) -> Self {
         let (format, stderr) = (Format::Text, || output(flags, Format::Text, Target::Stderr));
         Self { outputs: vec![stderr()], journal: None, stderr: stderr(), format, is_plain: true }
     }
