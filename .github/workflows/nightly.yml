@@ -40,7 +40,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, long, schedules, states, upgrade, programs, requests, etcd, backups, patroni]
+        part: [planted, features, long, schedules, states, upgrade, programs, requests, etcd, backups, patroni, kubernetes]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -50,6 +50,10 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes $(cut -d ' ' -f 1 .ci/packages)
       - if: matrix.part == 'patroni'
         run: sudo apt-get install --yes patroni postgresql
+      - if: matrix.part == 'kubernetes'
+        run: |
+          "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/kubernetes" --override-channels --channel conda-forge kubernetes-server=1.34
+          echo "$RUNNER_TEMP/kubernetes/bin" >> "$GITHUB_PATH"
       - run: cargo xtask prove ${{ matrix.part }}
 
   advisories:

@@ -97,6 +97,20 @@ impl Member {
         self.process.as_mut().ok_or_else(|| Failure::new(format!("{name} was not started")))
     }
 
+    /// Stops the process in order (SIGTERM).
+    ///
+    /// # Errors
+    /// If it does not end within `bound`, or ends with an error.
+    pub fn stop(&mut self, bound: Duration) -> Outcome {
+        let process = self.process()?;
+        process.terminate()?;
+        if !process.wait(bound)?.success() {
+            return Err(process.failure("did not stop in order"));
+        }
+        self.process = None;
+        Ok(())
+    }
+
     /// `kill -9`, if it runs.
     pub fn kill(&mut self) {
         self.process = None; // dropping kills and reaps

@@ -41,3 +41,8 @@ impl<E: std::error::Error> From<E> for Failure {
         Self(text)
     }
 }
+
+/// Fails with the message `otherwise` unless `holds`.
+pub(crate) fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Outcome {
+    if holds { Ok(()) } else { Err(Failure(otherwise())) }
+}

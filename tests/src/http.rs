@@ -1,9 +1,13 @@
-//! A minimal HTTP `GET` over a plain socket, for `/health` and `/metrics`. It uses no library and no proxy.
+//! A minimal HTTP/1.1 client for servers on 127.0.0.1: one connection for each request, and no proxy.
 
 use crate::{Failure, Outcome};
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
+
+const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// An HTTP response.
 #[derive(Debug)]
@@ -20,41 +24,135 @@ pub struct HttpAnswer {
 /// If nobody answers within three seconds, or not in HTTP/1.
 pub fn http_get(port: u16, path: &str) -> Outcome<HttpAnswer> {
     const BOUND: Duration = Duration::from_secs(3); // more than /health takes to give up
-    let mut stream =
-        TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), BOUND)?;
-    stream.set_read_timeout(Some(BOUND))?;
-    stream.set_write_timeout(Some(BOUND))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
-    stream.take(16 << 20).read_to_end(&mut answer)?;
-    parse(&String::from_utf8_lossy(&answer))
-        .ok_or_else(|| Failure::new(format!("127.0.0.1:{port} does not answer {path} in HTTP/1")))
+    HttpClient { port, tls: None, timeout: BOUND }.send("GET", path, &[], "")?.complete()
 }
 
-fn parse(answer: &str) -> Option<HttpAnswer> {
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    let status = head.strip_prefix("HTTP/1.")?.split_whitespace().nth(1)?.parse().ok()?;
-    let chunked = head.lines().any(|line| line.eq_ignore_ascii_case("transfer-encoding: chunked"));
-    let body = if chunked { unchunk(body)? } else { body.to_owned() };
-    Some(HttpAnswer { status, body })
+/// A client of the server at 127.0.0.1:`port`.
+#[derive(Clone, Debug)]
+pub(crate) struct HttpClient {
+    pub(crate) port: u16,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    /// The bound on connecting, and on each read and write.
+    pub(crate) timeout: Duration,
 }
 
-fn unchunk(mut body: &str) -> Option<String> {
-    let mut out = String::new();
-    loop {
-        let (size, rest) = body.split_once("\r\n")?;
-        let size = usize::from_str_radix(size.trim(), 16).ok()?;
-        if size == 0 {
-            return Some(out);
+impl HttpClient {
+    /// Sends a request, and reads the head of the response. `headers` are whole lines without their ends.
+    pub(crate) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[&str],
+        body: &str,
+    ) -> Outcome<Response> {
+        let address = SocketAddr::new(HOST, self.port);
+        let stream = TcpStream::connect_timeout(&address, self.timeout)?;
+        stream.set_read_timeout(Some(self.timeout))?;
+        stream.set_write_timeout(Some(self.timeout))?;
+        stream.set_nodelay(true)?;
+        let mut request =
+            format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
+        request.extend(headers.iter().flat_map(|header| [header, "\r\n"]));
+        if !body.is_empty() {
+            request += &format!("Content-Length: {}\r\n", body.len());
         }
-        out.push_str(rest.get(..size)?);
-        body = rest.get(size..)?.strip_prefix("\r\n")?;
+        request.extend(["\r\n", body]);
+        let response = match &self.tls {
+            None => exchange(stream, &request),
+            Some(tls) => {
+                let connection = ClientConnection::new(Arc::clone(tls), HOST.into())?;
+                exchange(StreamOwned::new(connection, stream), &request)
+            }
+        };
+        response.map_err(|why| Failure::new(format!("{address} does not answer {path}: {why}")))
+    }
+}
+
+fn exchange(mut stream: impl Read + Write + 'static, request: &str) -> Outcome<Response> {
+    stream.write_all(request.as_bytes())?;
+    stream.flush()?;
+    Response::read(BufReader::new(stream))
+}
+
+/// A response whose body is read as it arrives.
+pub(crate) struct Response {
+    pub(crate) status: u16,
+    pub(crate) body: Box<dyn BufRead>,
+}
+
+impl Response {
+    fn read(mut stream: impl BufRead + 'static) -> Outcome<Self> {
+        let first = line(&mut stream)?;
+        let status = first.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
+        let status = status.ok_or_else(|| Failure::new("that is not HTTP/1"))?.parse()?;
+        let mut chunked = false;
+        loop {
+            match line(&mut stream)?.as_str() {
+                "" if chunked => {
+                    let chunks = Chunks { stream, left: Some(0) };
+                    return Ok(Self { status, body: Box::new(BufReader::new(chunks)) });
+                }
+                "" => return Ok(Self { status, body: Box::new(stream) }),
+                header => chunked |= header.eq_ignore_ascii_case("transfer-encoding: chunked"),
+            }
+        }
+    }
+
+    /// Reads the body to its end.
+    pub(crate) fn complete(self) -> Outcome<HttpAnswer> {
+        let mut body = Vec::new();
+        self.body.take(16 << 20).read_to_end(&mut body)?;
+        Ok(HttpAnswer { status: self.status, body: String::from_utf8_lossy(&body).into_owned() })
+    }
+}
+
+/// The next line, without its end.
+fn line(stream: &mut impl BufRead) -> io::Result<String> {
+    let mut line = String::new();
+    stream.take(64 << 10).read_line(&mut line)?;
+    Ok(line.strip_suffix("\r\n").ok_or(io::ErrorKind::UnexpectedEof)?.to_owned())
+}
+
+/// Decodes `Transfer-Encoding: chunked`.
+struct Chunks<R> {
+    stream: R,
+    /// The unread bytes of the current chunk; `None` after the last chunk.
+    left: Option<u64>,
+}
+
+impl<R: BufRead> Read for Chunks<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.left == Some(0) {
+            let size = u64::from_str_radix(line(&mut self.stream)?.trim(), 16);
+            self.left = Some(size.map_err(io::Error::other)?).filter(|&size| size > 0);
+        }
+        let Some(left) = &mut self.left else { return Ok(0) };
+        let read = self.stream.by_ref().take(*left).read(buffer)?;
+        *left -= read as u64;
+        if *left == 0 {
+            line(&mut self.stream)?;
+        } else if read == 0 && !buffer.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(read)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(answer: &'static str) -> Option<HttpAnswer> {
+        Response::read(answer.as_bytes()).and_then(Response::complete).ok()
+    }
+
+    #[test]
+    fn a_body_that_ends_before_its_last_chunk_is_no_answer() {
+        assert!(parse("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nno").is_none());
+        assert!(
+            parse("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nno\r\n").is_none()
+        );
+    }
 
     #[test]
     fn answers_are_understood() {

@@ -19,6 +19,8 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stderr, reason = "failures are printed with the test output")]
 
+mod certificates;
+
 mod churn;
 pub use churn::Churn;
 
@@ -37,8 +39,13 @@ pub use crash::{CrashOptions, CrashReport, crash_loop};
 mod failure;
 pub use failure::{Failure, Outcome};
 
+mod foreign;
+
 mod http;
 pub use http::{HttpAnswer, http_get};
+
+mod kubernetes;
+pub use kubernetes::kubernetes;
 
 mod ledger;
 pub use ledger::Ledger;

@@ -11,14 +11,14 @@
 //!
 //! The databases replicate synchronously, so every acknowledged row must be there in the end, on both.
 
-mod certificates;
 mod database;
 
+use crate::certificates::ClientFiles;
+use crate::foreign::find;
 use crate::{
     Administrator, Cluster, Credentials, Failure, KeyRange, Member, Outcome, Scratch, Version,
     eventually,
 };
-use certificates::ClientFiles;
 use database::{Database, Home};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,13 +43,11 @@ impl PatroniPrograms {
     /// # Errors
     /// The name of a program that is not installed.
     pub fn find() -> Result<Self, &'static str> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let on_path = |tool| std::env::split_paths(&path).find(|dir| dir.join(tool).is_file());
-        let postgresql =
-            latest(Path::new("/usr/lib/postgresql")).or_else(|| on_path("pg_controldata"));
+        let on_path = || Some(find("pg_controldata").ok()?.parent()?.to_owned());
+        let postgresql = latest(Path::new("/usr/lib/postgresql")).or_else(on_path);
         Ok(Self {
-            patroni: on_path("patroni").ok_or("patroni")?.join("patroni"),
-            patronictl: on_path("patronictl").ok_or("patronictl")?.join("patronictl"),
+            patroni: find("patroni")?,
+            patronictl: find("patronictl")?,
             postgresql: postgresql.ok_or("postgresql")?,
         })
     }
@@ -275,11 +273,7 @@ impl FailoverTest<'_> {
 
 /// Stops a member in order, and starts it with another version.
 fn upgrade(member: &mut Member, to: &Version) -> Outcome {
-    let process = member.process()?;
-    process.terminate()?;
-    if !process.wait(STEP_TIMEOUT)?.success() {
-        return Err(process.failure("did not stop in order"));
-    }
+    member.stop(STEP_TIMEOUT)?;
     member.binary.clone_from(&to.binary);
     member.flags.extra.clone_from(&to.flags);
     member.start()

@@ -59,7 +59,7 @@ pub fn etcdctl(program: &Path, endpoints: &str, args: &[&str]) -> Outcome<String
     Err(Failure::new(format!("etcdctl {}: {}\n{stdout}{stderr}", args.join(" "), output.status)))
 }
 
-fn look_for(tool: &str, path: &std::ffi::OsStr) -> Option<PathBuf> {
+pub(crate) fn look_for(tool: &str, path: &std::ffi::OsStr) -> Option<PathBuf> {
     std::env::split_paths(path).map(|dir| dir.join(tool)).find(|file| file.is_file())
 }
 

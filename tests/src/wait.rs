@@ -24,6 +24,27 @@ pub fn eventually<T>(
     }
 }
 
+/// Repeats `attempt` until it succeeds. It pauses longer than [`eventually`], for attempts that cost another program
+/// some work.
+///
+/// # Errors
+/// After `bound`: that `what` did not happen in time, and why the last attempt failed.
+pub(crate) fn retry<T>(
+    what: &str,
+    bound: Duration,
+    mut attempt: impl FnMut() -> Outcome<T>,
+) -> Outcome<T> {
+    let mut last = String::new();
+    let answer = eventually(what, bound, || {
+        let paused = |failure: Failure| {
+            last = failure.to_string();
+            std::thread::sleep(Duration::from_millis(200));
+        };
+        attempt().map_err(paused).ok()
+    });
+    answer.map_err(|failure| Failure::new(format!("{failure}: {last}")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -36,6 +57,12 @@ mod tests {
             (asked == 3).then_some(asked)
         });
         assert_eq!(answer.expect("in time"), 3);
+    }
+
+    #[test]
+    fn the_last_failure_of_a_retry_is_told() {
+        let failure = retry::<()>("never", Duration::ZERO, || Err(Failure::new("refused")));
+        assert_eq!(failure.expect_err("never").to_string(), "not within 0ns: never: refused");
     }
 
     #[test]

@@ -23,6 +23,7 @@ const PARTS: &[Part] = &[
     ("etcd", beside_etcd),
     ("backups", backups_of_etcd),
     ("patroni", databases_under_patroni),
+    ("kubernetes", control_plane),
 ];
 
 /// Random schedules of several cores; the tests try 40.
@@ -129,12 +130,21 @@ fn backups_of_etcd(root: &Path, steps: &mut Steps) {
 }
 
 fn databases_under_patroni(root: &Path, steps: &mut Steps) {
-    const NAME: &str = "databases under Patroni";
-    if sh::find("patroni").is_none() {
-        return steps.skip("patroni", NAME);
+    with_programs(root, steps, "databases under Patroni", "patroni", &["patroni"]);
+}
+
+fn control_plane(root: &Path, steps: &mut Steps) {
+    let programs = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+    with_programs(root, steps, "a control plane of Kubernetes", "kubernetes", &programs);
+}
+
+/// Runs a part of the tests' binary `prove` as the step `name`, or skips it unless all `programs` are on the `PATH`.
+fn with_programs(root: &Path, steps: &mut Steps, name: &str, part: &str, programs: &[&str]) {
+    if let Some(missing) = programs.iter().find(|program| sh::find(program).is_none()) {
+        return steps.skip(missing, name);
     }
-    let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "patroni"];
-    steps.count(NAME, || sh::run(sh::cargo(root).args(tool)));
+    let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "prove", "--", part];
+    steps.count(name, || sh::run(sh::cargo(root).args(tool)));
 }
 
 fn crash_states(_: &Path, steps: &mut Steps) {

@@ -1,8 +1,8 @@
 //! One database: a Patroni, and the PostgreSQL that it starts.
 
-use super::certificates::{ClientFiles, secure};
 use super::{LOCK_TTL_SECONDS, LOOP_WAIT_SECONDS, PatroniPrograms, STEP_TIMEOUT};
-use crate::{Cluster, Failure, Outcome, Process, eventually, free_port, http_get};
+use crate::certificates::{ClientFiles, secure};
+use crate::{Cluster, Failure, Outcome, Process, eventually, foreign, free_port, http_get};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -143,9 +143,7 @@ postgresql:
 
     /// A command that runs `program` as the user of the databases, with a clean environment.
     fn command(&self, program: &Path) -> Command {
-        let mut command = Command::new(program);
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        command.env("LC_ALL", "C.UTF-8").env("HOME", &self.home).current_dir(&self.home);
+        let mut command = foreign::command(program, &self.home);
         if let Some((user, group)) = self.user {
             command.uid(user).gid(group);
         }
@@ -177,11 +175,7 @@ postgresql:
         let mut command = self.command(&self.programs.patronictl);
         command.arg("-c").arg(&self.config);
         command.args(["switchover", "boats", "--force", "--candidate", &self.name]);
-        let mut patronictl = Process::spawn("patronictl", &mut command, &self.log)?;
-        if patronictl.wait(STEP_TIMEOUT)?.success() {
-            return Ok(());
-        }
-        Err(patronictl.failure("did not switch over"))
+        foreign::run("patronictl", &mut command, &self.log, STEP_TIMEOUT)
     }
 
     pub(super) fn insert(&self, row: u32) -> Outcome {

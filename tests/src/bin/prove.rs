@@ -1,0 +1,69 @@
+//! The parts of `cargo xtask prove` in which programs of other projects run against `oarlock`.
+#![forbid(unsafe_code)]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "a command-line tool prints its results"
+)]
+
+use oarlock_tests::{
+    Connections, Failure, Outcome, PatroniPrograms, Scratch, Version, kubernetes, patroni,
+    server_binary,
+};
+use std::process::ExitCode;
+use std::time::Instant;
+
+const USAGE: &str = "prove kubernetes | patroni [--without-tls] [EARLIER-BINARY]";
+
+/// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
+/// these.
+const EARLIER: &str = "--max-levels=1.1";
+
+fn main() -> ExitCode {
+    let args: Vec<_> = std::env::args().skip(1).collect();
+    let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["kubernetes"] => in_scratch("kubernetes", kubernetes),
+        ["patroni", "--without-tls", ref others @ ..] => databases(Connections::Plain, others),
+        ["patroni", ref others @ ..] => databases(Connections::Tls, others),
+        _ => Err(Failure::new(USAGE)),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            eprintln!("{failure}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn databases(connections: Connections, args: &[&str]) -> Outcome {
+    let programs =
+        PatroniPrograms::find().map_err(|missing| Failure::new(format!("{missing} is missing")))?;
+    let binary = server_binary()?;
+    let from = match args {
+        [] => Version { binary: binary.clone(), flags: vec![EARLIER.to_owned()] },
+        [earlier] if !earlier.starts_with('-') => {
+            Version { binary: earlier.into(), flags: Vec::new() }
+        }
+        _ => return Err(Failure::new(USAGE)),
+    };
+    let to = Version { binary, flags: Vec::new() };
+    in_scratch("patroni", |scratch, say| patroni(scratch, &programs, &from, &to, connections, say))
+}
+
+/// Runs `proof` in a new directory, which is kept if it fails, and prints its lines with the time since its start.
+fn in_scratch(
+    name: &str,
+    proof: impl FnOnce(&Scratch, &mut dyn FnMut(&str)) -> Outcome,
+) -> Outcome {
+    let (scratch, begin) = (Scratch::new(name)?, Instant::now());
+    let outcome =
+        proof(&scratch, &mut |line| println!("{:4} s  {line}", begin.elapsed().as_secs()));
+    outcome.map_err(|failure| {
+        Failure::new(format!(
+            "{}{failure}\nkept: {}",
+            scratch.log_tails(40),
+            scratch.keep().display()
+        ))
+    })
+}
