@@ -40,7 +40,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, long, schedules, states, upgrade, programs, requests, etcd, backups, patroni, kubernetes]
+        part: [planted, features, long, schedules, states, upgrade, programs, requests, etcd, backups, patroni, kubernetes, prometheus]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -54,6 +54,8 @@ jobs:
         run: |
           "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/kubernetes" --override-channels --channel conda-forge kubernetes-server=1.34
           echo "$RUNNER_TEMP/kubernetes/bin" >> "$GITHUB_PATH"
+      - if: matrix.part == 'prometheus'
+        run: sudo apt-get install --yes prometheus
       - run: cargo xtask prove ${{ matrix.part }}
 
   advisories:

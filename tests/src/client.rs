@@ -496,6 +496,19 @@ impl Client {
         Ok(())
     }
 
+    /// Clears every alarm, as `etcdctl alarm disarm` does.
+    ///
+    /// # Errors
+    /// The server's error.
+    pub fn disarm_alarms(&self) -> Result<(), Status> {
+        let ask = |action, member_id, alarm| {
+            let request = pb::AlarmRequest { action, member_id, alarm };
+            self.call::<_, pb::AlarmResponse>("/etcdserverpb.Maintenance/Alarm", request)
+        };
+        let raised = ask(LIST_ALARMS, 0, 0)?.alarms;
+        raised.iter().try_for_each(|it| ask(CLEAR_ALARM, it.member_id, it.alarm).map(drop))
+    }
+
     /// Asks the leader, which must be this member, to hand over to `target`.
     ///
     /// # Errors

@@ -34,7 +34,7 @@ const FLAGS: [&str; 4] = [
     "--peer-client-cert-auth=true",
     "--experimental-watch-progress-notify-interval=5s",
     "--snapshot-count=200",
-    "--experimental-snapshot-catchup-entries=100",
+    "--snapshot-catchup-entries=100",
 ];
 
 /// The collections with counters. The API server serves the first from its watch cache, and the second from the store.

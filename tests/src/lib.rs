@@ -19,6 +19,8 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stderr, reason = "failures are printed with the test output")]
 
+mod background;
+
 mod certificates;
 
 mod churn;
@@ -66,6 +68,9 @@ pub use ports::free_port;
 
 mod process;
 pub use process::Process;
+
+mod prometheus;
+pub use prometheus::prometheus;
 
 mod requests;
 pub use requests::{RandomRequest, random_request};

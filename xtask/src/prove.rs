@@ -24,6 +24,7 @@ const PARTS: &[Part] = &[
     ("backups", backups_of_etcd),
     ("patroni", databases_under_patroni),
     ("kubernetes", control_plane),
+    ("prometheus", alert_rules),
 ];
 
 /// Random schedules of several cores; the tests try 40.
@@ -136,6 +137,11 @@ fn databases_under_patroni(root: &Path, steps: &mut Steps) {
 fn control_plane(root: &Path, steps: &mut Steps) {
     let programs = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
     with_programs(root, steps, "a control plane of Kubernetes", "kubernetes", &programs);
+}
+
+fn alert_rules(root: &Path, steps: &mut Steps) {
+    let programs = ["prometheus", "promtool"];
+    with_programs(root, steps, "alert rules in Prometheus", "prometheus", &programs);
 }
 
 /// Runs a part of the tests' binary `prove` as the step `name`, or skips it unless all `programs` are on the `PATH`.

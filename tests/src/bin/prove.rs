@@ -8,12 +8,12 @@
 
 use oarlock_tests::{
     Connections, Failure, Outcome, PatroniPrograms, Scratch, Version, kubernetes, patroni,
-    server_binary,
+    prometheus, server_binary,
 };
 use std::process::ExitCode;
 use std::time::Instant;
 
-const USAGE: &str = "prove kubernetes | patroni [--without-tls] [EARLIER-BINARY]";
+const USAGE: &str = "prove kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]";
 
 /// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
 /// these.
@@ -23,6 +23,7 @@ fn main() -> ExitCode {
     let args: Vec<_> = std::env::args().skip(1).collect();
     let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["kubernetes"] => in_scratch("kubernetes", kubernetes),
+        ["prometheus"] => in_scratch("prometheus", prometheus),
         ["patroni", "--without-tls", ref others @ ..] => databases(Connections::Plain, others),
         ["patroni", ref others @ ..] => databases(Connections::Tls, others),
         _ => Err(Failure::new(USAGE)),
