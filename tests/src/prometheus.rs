@@ -1,4 +1,4 @@
-//! The shipped alert rules in a real Prometheus that scrapes three members under load. Its time runs 60 times faster.
+//! The shipped alert rules in a real Prometheus that scrapes three members under load. Its time runs 30 times faster.
 //!
 //! No alert fires while the cluster is healthy. Then a member is stopped, the leader is lost, requests fail, and the
 //! quota is filled. Each time the right alerts fire, no unrelated one does, and all end after the repair.
@@ -18,7 +18,7 @@ use tonic::Code;
 const STEP_TIMEOUT: Duration = Duration::from_secs(4 * 3600 / SPEED + 60);
 
 /// How long the healthy cluster is watched. Of the rules that wait less than a day, none needs more than 30 minutes.
-const HEALTHY: Duration = Duration::from_secs(45 * 60 / SPEED);
+const HEALTHY: Duration = Duration::from_secs(35 * 60 / SPEED);
 
 /// Without the first flag, the rule on slow requests has no series.
 const FLAGS: [&str; 2] = ["--metrics=extensive", "--quota-backend-bytes=8388608"];
@@ -53,14 +53,14 @@ impl AlertTest<'_> {
     fn healthy(&mut self) -> Outcome {
         std::thread::sleep(HEALTHY);
         // Silence proves nothing unless Prometheus has seen the load, on every member.
-        for method in load::METHODS {
-            let calls =
-                format!(r#"rate(grpc_server_handled_total{{grpc_method="{method}"}}[10s])"#);
-            let busy =
-                self.monitor.labels("instance", &format!("sum by (instance) ({calls}) > 0"))?;
-            ensure(busy.len() == self.cluster.members.len(), || {
-                format!("only {busy:?} end calls of {method}")
-            })?;
+        let window = format!("[{}s]", HEALTHY.as_secs());
+        let calls = load::METHODS.map(|method| {
+            format!(r#"increase(grpc_server_handled_total{{grpc_method="{method}"}}{window}) > 0"#)
+        });
+        for query in calls.into_iter().chain([format!("avg_over_time(up{window}) > 0.9")]) {
+            let found = self.monitor.labels("instance", &query)?;
+            let is_all = found.len() == self.cluster.members.len();
+            ensure(is_all, || format!("`{query}` holds only for {found:?}"))?;
         }
         self.expect_end("a healthy cluster under load", &[])
     }

@@ -6,7 +6,7 @@ use prost::Message;
 use std::time::Duration;
 
 /// The pause between two rounds of a client.
-pub(super) const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// The methods that the load calls on every member.
 pub(super) const METHODS: [&str; 8] =

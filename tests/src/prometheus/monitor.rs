@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// A minute of the rules takes a second.
-pub(super) const SPEED: u64 = 60;
+/// How much faster the rules run. A scrape must end within its interval, which limits this on a busy machine.
+pub(super) const SPEED: u64 = 30;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploy/prometheus-rules.yml");
 
@@ -115,7 +115,7 @@ mod tests {
     fn only_durations_are_scaled() {
         assert_eq!(
             speed_up("expr: predict_linear(a_5m[4h], 4 * 3600) > 0.15\nfor: 10m"),
-            "expr: predict_linear(a_5m[240000ms], 4 * 60) > 0.15\nfor: 10000ms"
+            "expr: predict_linear(a_5m[480000ms], 4 * 120) > 0.15\nfor: 20000ms"
         );
     }
 }
