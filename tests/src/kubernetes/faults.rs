@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The flags that etcd's guide to disaster recovery gives for Kubernetes: revisions never go back, and every watch ends.
+/// The flags for a restore under Kubernetes: revisions never go back, and every watch ends.
 const BUMP: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
 
 pub(super) fn kill_leader(cluster: &mut Cluster, progress: &dyn Fn() -> Outcome) -> Outcome {
