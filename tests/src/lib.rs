@@ -19,6 +19,10 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stderr, reason = "failures are printed with the test output")]
 
+mod background;
+
+mod certificates;
+
 mod churn;
 pub use churn::Churn;
 
@@ -37,8 +41,13 @@ pub use crash::{CrashOptions, CrashReport, crash_loop};
 mod failure;
 pub use failure::{Failure, Outcome};
 
+mod foreign;
+
 mod http;
 pub use http::{HttpAnswer, http_get};
+
+mod kubernetes;
+pub use kubernetes::kubernetes;
 
 mod ledger;
 pub use ledger::Ledger;
@@ -59,6 +68,9 @@ pub use ports::free_port;
 
 mod process;
 pub use process::Process;
+
+mod prometheus;
+pub use prometheus::prometheus;
 
 mod requests;
 pub use requests::{RandomRequest, random_request};
