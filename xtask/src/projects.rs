@@ -11,6 +11,14 @@ use std::path::{Path, PathBuf};
 /// Where the projects are, below the root of the workspace.
 pub(crate) const DIRECTORY: &str = "docs/examples";
 
+/// The project whose `etcd-client` needs a `protoc` to build.
+const NEEDS_PROTOC: &str = "embedded";
+
+/// The arguments that select all projects which this machine can build.
+fn buildable() -> &'static [&'static str] {
+    if sh::find("protoc").is_some() { &[] } else { &["--workspace", "--exclude", NEEDS_PROTOC] }
+}
+
 /// The directories of the projects, relative to `root` and sorted.
 pub(crate) fn find(root: &Path) -> Result<Vec<PathBuf>, String> {
     let parent = root.join(DIRECTORY);
@@ -33,24 +41,36 @@ pub(crate) fn find(root: &Path) -> Result<Vec<PathBuf>, String> {
 /// `dir` is in the workspace at `root`, or in a copy of it.
 pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -> Vec<Program> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let are_all = dir.ends_with(DIRECTORY);
+    if !buildable().is_empty() && (are_all || name == NEEDS_PROTOC) {
+        steps.skip("protoc", &format!("the example {NEEDS_PROTOC}"));
+        if !are_all {
+            return Vec::new();
+        }
+    }
     let cargo = |mode| {
         let mut cargo = sh::cargo_sharing_target(root, dir);
-        cargo.args(["test", "--quiet", mode]).args(args);
+        cargo
+            .args(["test", "--quiet", mode])
+            .args(if are_all { buildable() } else { &[] })
+            .args(args);
         cargo
     };
     let programs = steps.build(&name, &mut cargo("--no-run"));
-    if dir.ends_with(DIRECTORY) || dir.join("src/lib.rs").is_file() {
+    if are_all || dir.join("src/lib.rs").is_file() {
         steps.run(&format!("documentation: {name}"), &mut cargo("--doc"));
     }
     programs
 }
 
-/// Runs cargo with `args` on all projects. Returns its output if it fails.
-pub(crate) fn check(root: &Path, args: &[&str]) -> Option<String> {
+/// Runs a command of cargo on all projects. Returns its output if it fails.
+pub(crate) fn check(root: &Path, command: &str, args: &[&str]) -> Option<String> {
     let dir = root.join(DIRECTORY);
     if !dir.is_dir() {
         return None;
     }
-    let failure = sh::capture(sh::cargo_sharing_target(root, &dir).args(args)).err()?;
+    let mut cargo = sh::cargo_sharing_target(root, &dir);
+    let selected = if command == "fmt" { &[] } else { buildable() };
+    let failure = sh::capture(cargo.arg(command).args(selected).args(args)).err()?;
     Some(format!("{DIRECTORY}: {failure}"))
 }

@@ -76,8 +76,8 @@ impl MemberConfig {
 
     fn checked(&self) -> Result<(Config, Option<TempDir>), Failure> {
         let words = ["oarlock".to_owned()].into_iter().chain(self.flags.iter().cloned());
-        let parsed = parse(words, [])?;
-        let mut flags = parsed.cli.serve;
+        let mut parsed = parse(words, [])?;
+        let flags = &mut parsed.cli.serve;
         if parsed.cli.tool.is_some() || flags.plan.dry_run {
             return Err(Failure::new(Kind::Usage, "a member in a program runs no tool or dry run"));
         }
@@ -92,7 +92,7 @@ impl MemberConfig {
                 FREE_PORT.clone_into(urls);
             }
         }
-        flags.data_dir = self.data_dir.clone().or(flags.data_dir);
+        flags.data_dir = self.data_dir.clone().or(flags.data_dir.take());
         let create = || tempfile::Builder::new().prefix("oarlock-").tempdir();
         let temporary = flags.data_dir.is_none().then(create).transpose().map_err(|error| {
             Failure::new(Kind::Io, error).context("cannot create a temporary directory")
@@ -100,7 +100,7 @@ impl MemberConfig {
         if let Some(dir) = &temporary {
             flags.data_dir = Some(dir.path().join("data"));
         }
-        Ok((Config::new(&flags)?, temporary))
+        Ok((parsed.config()?, temporary))
     }
 }
 

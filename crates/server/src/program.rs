@@ -3,7 +3,7 @@
 use std::{backtrace::Backtrace, io::Write, process::ExitCode, sync::Arc};
 
 use oarlock_etcd_config::{
-    CliError, Logger, Parsed, SnapshotTool, TokenKind, Tool, WalTool, member_dir, parse,
+    CliError, Logger, Parsed, SnapshotTool, Tool, WalTool, member_dir, parse,
 };
 
 use crate::{
@@ -82,12 +82,7 @@ fn install(logger: Logger) -> bool {
 /// Makes the checks of a start that need no port and write nothing, and prints the settings.
 fn check_config(parsed: &Parsed) -> Result<(), Failure> {
     let config = parsed.config()?;
-    config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
-    if let TokenKind::Jwt { method, private_key, public_key, ttl } = &config.users.tokens {
-        oarlock_etcd_api::Jwt::load(method, private_key.as_deref(), public_key.as_deref(), *ttl)
-            .map_err(|error| Failure::new(Kind::Usage, error).context("--auth-token"))?;
-    }
-    crate::etcd_data::check(&config)?;
+    serve::check(&config)?;
     print(&parsed.check(&config)?)
 }
 

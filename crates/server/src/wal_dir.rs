@@ -6,7 +6,11 @@
 use std::{
     fs::{self, DirBuilder, File},
     hash::{BuildHasher, RandomState},
-    io::{self, Read, Write},
+    io::{
+        self,
+        ErrorKind::{NotADirectory, NotFound},
+        Read, Write,
+    },
     os::unix::fs::{DirBuilderExt, symlink},
     path::Path,
 };
@@ -127,7 +131,7 @@ fn id_in(dir: &Path) -> Result<Option<Vec<u8>>, Failure> {
     let mut id = Vec::new();
     match File::open(dir.join(ID_FILE)).and_then(|file| file.take(64).read_to_end(&mut id)) {
         Ok(_) => Ok(Some(id)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
         Err(error) => Err(failed(dir, &error)),
     }
 }

@@ -53,7 +53,7 @@ const PROST_LANE: Lane<'_> = Lane {
 pub(super) fn fmt(root: &Path) -> Report {
     let mut report = Report::default();
     report.check(sh::capture(sh::cargo(root).args(["fmt", "--all", "--check"])));
-    report.faults.extend(projects::check(root, &["fmt", "--check"]));
+    report.faults.extend(projects::check(root, "fmt", &["--check"]));
     report
 }
 
@@ -76,8 +76,8 @@ pub(super) fn clippy(root: &Path) -> Report {
 
 /// Clippy on the example projects. `--locked` also finds a lock file that a change to our crates has made stale.
 pub(super) fn clippy_of_projects(root: &Path) -> Report {
-    let args = ["clippy", "--quiet", "--locked", "--all-targets", "--", "-D", "warnings"];
-    projects::check(root, &args).into_iter().collect()
+    let args = ["--quiet", "--locked", "--all-targets", "--", "-D", "warnings"];
+    projects::check(root, "clippy", &args).into_iter().collect()
 }
 
 fn clippy_lane(root: &Path, lane: &Lane<'_>) -> Result<(), String> {

@@ -19,7 +19,7 @@ use tokio::{runtime, sync::oneshot, time::timeout};
 use crate::{
     etcd_data,
     exit::{Failure, Kind},
-    fault,
+    fault, wal_dir,
 };
 
 /// How long the threads of the API may take to end, after the node has stopped.
@@ -53,17 +53,13 @@ pub(crate) trait Owner {
 /// # Errors
 /// What prevented the start, or ended the node; see [`Kind`].
 pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
-    etcd_data::check(config)?;
+    let users = check(config)?;
     let mut runtime = runtime::Builder::new_multi_thread();
     if let Some(workers) = O::WORKERS {
         runtime.worker_threads(workers);
     }
     let runtime = runtime.thread_name("oarlock-api").enable_all().build().map_err(no_threads)?;
     let slots = owner.slots()?;
-    for warning in config.warnings() {
-        log::warn!("{warning}");
-    }
-    let users = api_config::users(&config.users)?;
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
     let mut config = config.clone();
     let (peer_ports, client_ports) = ports::open(&mut config, slots)?;
@@ -97,6 +93,14 @@ pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Fa
     handle.shutdown(); // for early returns; a second call has no effect
     runtime.shutdown_timeout(SHUTDOWN);
     result
+}
+
+/// Makes the checks of a start that open no port and write nothing, and loads the keys for tokens.
+pub(crate) fn check(config: &Config) -> Result<UsersConfig, Failure> {
+    config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
+    etcd_data::check(config)?;
+    wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
+    api_config::users(&config.users)
 }
 
 /// The failure to start a thread.

@@ -54,7 +54,7 @@ impl Owner for Process {
         let urls = config.advertise_client.join(",");
         let is_alone =
             config.initial_cluster.len() == 1 && config.initial_state == InitialState::New;
-        if !is_alone || urls.contains("s://") {
+        if !is_alone || config.is_log_json || urls.contains("s://") {
             return;
         }
         // Without this option, etcdctl uses 127.0.0.1:2379.

@@ -56,7 +56,6 @@ pub(crate) fn start(
     check_data_dir(&config.data_dir)?;
     tools::unfinished(&config.data_dir)?;
     let network = peers::options(config)?;
-    wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
     let attach =
         || config.wal_dir.iter().try_for_each(|dir| wal_dir::attach(&config.data_dir, dir));
     if config.wal_dir.as_deref().map_or(Ok(false), wal_dir::has_log)? {
