@@ -3,9 +3,9 @@
 //! Sources: `AddFlags` in etcd's `server/embed/config.go`, `newConfig` in its `server/etcdmain/config.go`, and the same
 //! in 3.4's `etcdmain/config.go`. The flags that oarlock has are in [`ServeFlags`](super::ServeFlags).
 
-use clap::CommandFactory;
+use clap::Command;
 
-use super::{Cli, gates, go};
+use super::{gates, go};
 
 /// How a flag is treated.
 #[derive(Clone, Copy, Debug)]
@@ -283,7 +283,7 @@ pub(super) struct Row {
 }
 
 /// Every flag and gate of etcd: first the served ones, then the refused, the warned and the ignored ones.
-pub(super) fn rows() -> Vec<Row> {
+pub(super) fn rows(command: &Command) -> Vec<Row> {
     let row = |flags: &[&str], treatment, reason| {
         let flags = flags.iter().map(|flag| format!("--{flag}")).collect();
         Row { flags, treatment, unless: Vec::new(), reason }
@@ -292,7 +292,6 @@ pub(super) fn rows() -> Vec<Row> {
         flags: gates.iter().map(|gate| format!("--feature-gates={gate}=true")).collect(),
         ..row(&[], treatment, reason)
     };
-    let command = Cli::command();
     let own = command.get_arguments().filter_map(clap::Arg::get_long);
     let served: Vec<_> = own.filter(|name| !ONLY_OURS.contains(name)).collect();
     let mut rows = vec![
@@ -321,8 +320,10 @@ pub(super) fn rows() -> Vec<Row> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
-    use crate::cli::settings::own_flag;
+    use crate::cli::{Cli, settings::own_flag};
 
     /// The flags that etcd 3.4.45, 3.5.33 and 3.6.9 define. Those that take a value end with `=`.
     const OF_ETCD: &str = include_str!("etcd_flags.txt");

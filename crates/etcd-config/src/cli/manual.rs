@@ -78,7 +78,7 @@ fn markdown() -> String {
         words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
     };
     let mut table = "| flags | here | unless | why |\n|---|---|---|---|\n".to_owned();
-    for row in etcd_flags::rows() {
+    for row in etcd_flags::rows(&Cli::command()) {
         let (flags, unless) = (code(&row.flags), code(&row.unless));
         table += &format!("| {flags} | {} | {unless} | {} |\n", row.treatment, row.reason);
     }
@@ -87,7 +87,7 @@ fn markdown() -> String {
 
 fn plain() -> String {
     let mut list = String::new();
-    for row in etcd_flags::rows() {
+    for row in etcd_flags::rows(&Cli::command()) {
         let unless = match row.unless.is_empty() {
             true => String::new(),
             false => format!(", unless {}", row.unless.join(" or ")),
