@@ -26,31 +26,10 @@ const LOOK_AT_DISK: &str = "look at the disk and the kernel's log, then start ag
 
 impl From<CliError> for Failure {
     fn from(error: CliError) -> Self {
-        match error {
-            CliError::Clap(error) => {
-                // People get the whole usage message, the last line for machines only its first paragraph.
-                let text = error.render().to_string();
-                let lines = text.lines().map(str::trim).take_while(|line| !line.is_empty());
-                let first = lines.collect::<Vec<_>>().join(" ");
-                Self::new(Kind::Usage, first.trim_start_matches("error: ")).words(text)
-            }
-            CliError::Shadowed { variable } => Self::new(
-                Kind::Usage,
-                format_args!(
-                    "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag"
-                ),
-            )
-            .help("either unset the environment variable or leave out the flag"),
-            CliError::ValueApart { flag } => Self::new(
-                Kind::Usage,
-                format_args!("the value of --{flag} stands apart from it"),
-            )
-            .help(format!("a boolean takes its value after =, as in --{flag}=false")),
-            CliError::NotServed { flag, reason } => Self::new(
-                Kind::Usage,
-                format_args!("{flag} is a setting of etcd's that oarlock has not got, and must not ignore"),
-            )
-            .help(reason),
+        match &error {
+            // People get the whole usage message, the last line for machines only its first paragraph.
+            CliError::Clap(clap) => Self::from(error.explain()).words(clap.render().to_string()),
+            _ => error.explain().into(),
         }
     }
 }

@@ -1,14 +1,15 @@
 //! The program: its arguments, its log and its subcommands.
 
-use std::{backtrace::Backtrace, io::Write, process::ExitCode, sync::Arc};
+use std::{backtrace::Backtrace, process::ExitCode, sync::Arc};
 
 use oarlock_etcd_config::{
     CliError, Logger, Parsed, SnapshotTool, Tool, WalTool, member_dir, parse,
 };
 
 use crate::{
-    exit::{Failure, Kind},
-    serve, tools,
+    exit::Failure,
+    serve,
+    tools::{self, print},
 };
 
 /// Runs the program: parses the command line and the environment, and then serves, or runs a subcommand.
@@ -16,9 +17,6 @@ use crate::{
 /// The exit code is 0 after a requested stop, and otherwise one of BSD's `sysexits`. The last line on stderr is then a
 /// JSON object with the code, the error and, if known, the file, the offset and what to do.
 pub fn main() -> ExitCode {
-    if let Err(failure) = check_line_ends() {
-        return failure.report();
-    }
     let parsed = match parse(std::env::args(), variables()) {
         Ok(parsed) => parsed,
         Err(CliError::Clap(error)) if !error.use_stderr() => {
@@ -86,33 +84,10 @@ fn check_config(parsed: &Parsed) -> Result<(), Failure> {
     print(&parsed.check(&config)?)
 }
 
-fn print(text: &str) -> Result<(), Failure> {
-    let printed = std::io::stdout().write_all(text.as_bytes());
-    printed.map_err(|error| Failure::new(Kind::Io, error).context("cannot print"))
-}
-
 /// Ignores SIGXFSZ, so that a write beyond `ulimit -f` fails with EFBIG and is reported like any other lack of space.
 /// The signal would end the process.
 fn survive_file_size_limit() -> std::io::Result<()> {
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default()).map(drop)
-}
-
-/// Refuses flags and variables from a file with Windows line ends. `--data-dir` would name another directory than the
-/// same line in a corrected file, and the member would seem to have lost its data.
-fn check_line_ends() -> Result<(), Failure> {
-    let mut words: Vec<String> = std::env::args().skip(1).collect();
-    if words.first().is_none_or(|word| word.starts_with('-') || word == "check-config") {
-        let flags = variables().filter(|(name, _)| name.starts_with("ETCD_"));
-        words.extend(flags.map(|(name, value)| format!("{name}={value}")));
-    }
-    let Some(word) = words.iter().find(|word| word.ends_with('\r')) else { return Ok(()) };
-    // The words of `snapshot save` may be a password.
-    let is_secret = words.starts_with(&["snapshot".into(), "save".into()]);
-    let word = if is_secret { "an argument".to_owned() } else { format!("{word:?}") };
-    Err(Failure::new(Kind::Usage, format_args!("{word} ends with a carriage return")).help(
-        "the script or environment file has Windows line ends: save it with Unix ones, as by sed -i 's/\\r$//' FILE. \
-         Rename a data directory whose name has got a carriage return, or its data will be missing",
-    ))
 }
 
 /// The environment variables that are valid text. No flag has another value.

@@ -8,6 +8,7 @@ use super::{
     CHECK_CONFIG, Cli, Tool, etcd_flags, file, gates, go,
     settings::{Setting, Source, has_name, own_flag},
 };
+use crate::error::{ConfigError, invalid};
 
 /// The prefix of the environment variables for flags, as in etcd.
 const ENV_PREFIX: &str = "ETCD_";
@@ -47,6 +48,54 @@ pub enum CliError {
         /// What the operator can do instead.
         reason: &'static str,
     },
+    /// A flag or variable from a file with Windows line ends.
+    CarriageReturn {
+        /// The flag or variable in quotes, unless it may be a password.
+        word: String,
+    },
+}
+
+impl CliError {
+    /// What is wrong, in one line, and what to do.
+    pub fn explain(&self) -> ConfigError {
+        match self {
+            Self::Clap(error) => {
+                let text = error.render().to_string();
+                let lines = text.lines().map(str::trim).take_while(|line| !line.is_empty());
+                invalid(lines.collect::<Vec<_>>().join(" ").trim_start_matches("error: "))
+            }
+            Self::Shadowed { variable } => invalid(format_args!(
+                "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag"
+            ))
+            .help("either unset the environment variable or leave out the flag"),
+            Self::ValueApart { flag } => invalid(format_args!("the value of --{flag} stands apart from it"))
+                .help(format!("a boolean takes its value after =, as in --{flag}=false")),
+            Self::NotServed { flag, reason } => invalid(format_args!(
+                "{flag} is a setting of etcd's that oarlock has not got, and must not ignore"
+            ))
+            .help(*reason),
+            Self::CarriageReturn { word } => invalid(format_args!("{word} ends with a carriage return")).help(
+                "the script or environment file has Windows line ends: save it with Unix ones, as by sed -i \
+                 's/\\r$//' FILE. Rename a data directory whose name has got a carriage return, or its data will be \
+                 missing",
+            ),
+        }
+    }
+}
+
+/// Refuses flags and variables from a file with Windows line ends. `--data-dir` would name another directory than the
+/// same line in a corrected file, and the member would seem to have lost its data.
+fn check_line_ends(args: &[String], env: &[(String, String)]) -> Result<(), CliError> {
+    let mut words = args.get(1..).unwrap_or_default().to_vec();
+    if words.first().is_none_or(|word| word.starts_with('-') || word == CHECK_CONFIG) {
+        let flags = env.iter().filter(|(name, _)| name.starts_with("ETCD_"));
+        words.extend(flags.map(|(name, value)| format!("{name}={value}")));
+    }
+    let Some(word) = words.iter().find(|word| word.ends_with('\r')) else { return Ok(()) };
+    // The words of `snapshot save` may be a password.
+    let is_secret = words.starts_with(&["snapshot".into(), "save".into()]);
+    let word = if is_secret { "an argument".to_owned() } else { format!("{word:?}") };
+    Err(CliError::CarriageReturn { word })
 }
 
 /// A parsed command line, and warnings about it and the environment.
@@ -71,6 +120,8 @@ pub fn parse(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Parsed, CliError> {
     let mut args: Vec<String> = args.into_iter().collect();
+    let env: Vec<_> = env.into_iter().collect();
+    check_line_ends(&args, &env)?;
     let is_check = args.get(1).is_some_and(|word| word == CHECK_CONFIG);
     if is_check {
         args.remove(1);

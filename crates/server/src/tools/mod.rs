@@ -13,7 +13,7 @@ pub(crate) use snapshot::{restore, save, status, unfinished};
 pub(crate) use wal::{dump, repair, verify};
 
 /// Prints a few lines. A closed output is no error.
-fn print(text: &str) -> Result<(), Failure> {
+pub(crate) fn print(text: &str) -> Result<(), Failure> {
     match io::stdout().lock().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::new(Kind::Io, error).context("cannot print"))
