@@ -77,7 +77,7 @@ pub(crate) struct Ranges {
 impl Ranges {
     /// The union of permissions that ascend by key.
     fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        let mut ranges: Vec<(&[u8], End<Cow<'_, [u8]>>)> = Vec::new();
+        let mut ranges: Vec<(_, End<Cow<'_, [u8]>>)> = Vec::new();
         for Permission { key, range_end, .. } in permissions {
             let end = match &range_end[..] {
                 [] => End::Before([key, &b"\0"[..]].concat().into()),
@@ -88,7 +88,7 @@ impl Ranges {
                 Some((_, last)) if End::Before(key[..].into()) <= *last => {
                     *last = end.max(last.clone());
                 }
-                _ => ranges.push((key, end)),
+                _ => ranges.push((&key[..], end)),
             }
         }
         let mut packed = Self::default();

@@ -19,6 +19,8 @@ use crate::{
     serve::{self, Owner, StopRequest},
 };
 
+type Thread = JoinHandle<Result<(), Failure>>;
+
 /// The URL of a free port on loopback.
 const FREE_PORT: &str = "http://127.0.0.1:0";
 /// The limit of client connections. The program's limit of open files is not the member's to raise or use up.
@@ -53,7 +55,7 @@ impl MemberConfig {
         self
     }
 
-    /// Starts a member on threads of its own, and blocks until its ports answer. Calls wait for a leader.
+    /// Starts a member on threads of its own, and blocks until its ports answer. Requests wait for a leader.
     ///
     /// # Errors
     /// What would end `oarlock` with an exit code: wrong flags, a port or directory in use, damaged data.
@@ -122,7 +124,7 @@ pub struct Member {
     /// Gets a message when the member is ready; `None` after that.
     readiness: Mutex<Option<mpsc::Receiver<()>>>,
     /// Dropping the sender requests the stop.
-    running: Option<(oneshot::Sender<()>, JoinHandle<Result<(), Failure>>)>,
+    running: Option<(oneshot::Sender<()>, Thread)>,
     _temporary: Option<TempDir>,
 }
 
@@ -145,8 +147,8 @@ impl Member {
         &self.config.data_dir
     }
 
-    /// Blocks for at most `timeout`, until the member has been ready to serve a write, which needs a majority. Returns
-    /// whether it has.
+    /// Waits up to `timeout` for the member to become ready for writes, which needs a majority. Returns `true` if it
+    /// did, now or earlier.
     #[must_use]
     pub fn wait_ready(&self, timeout: Duration) -> bool {
         let begun = Instant::now();
@@ -179,7 +181,7 @@ impl Drop for Member {
     }
 }
 
-fn join(thread: JoinHandle<Result<(), Failure>>) -> Result<(), Error> {
+fn join(thread: Thread) -> Result<(), Error> {
     let panicked = |_| Err(Failure::new(Kind::Internal, "the member's thread panicked"));
     thread.join().unwrap_or_else(panicked).map_err(Error::new)
 }
@@ -228,7 +230,7 @@ impl Error {
         Self(Box::new(failure))
     }
 
-    /// Whose fault it is.
+    /// The category of the failure.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.0.kind()

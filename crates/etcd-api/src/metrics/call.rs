@@ -108,7 +108,7 @@ impl HttpBody for CountedBody {
         let bytes = frame.and_then(Frame::data_ref).map(|data| self.framing.message_bytes(data));
         match (&mut self.side, bytes) {
             (Side::Request(counts, _), Some(bytes)) => {
-                _ = counts.received.fetch_add(bytes, Relaxed)
+                counts.received.fetch_add(bytes, Relaxed);
             }
             (Side::Request(_, is_abandoned), None) => {
                 // A status is the JSON gateway's refusal of a message.
@@ -117,7 +117,7 @@ impl HttpBody for CountedBody {
                 }
             }
             (Side::Response(Some(call)), Some(bytes)) => {
-                _ = call.counts.sent.fetch_add(bytes, Relaxed)
+                call.counts.sent.fetch_add(bytes, Relaxed);
             }
             (Side::Response(call), _) => {
                 if let Some(mut call) = call.take() {

@@ -238,7 +238,7 @@ impl Page {
         let help = "The version of etcd whose API is served, as a label.";
         info("etcd_server_version", help, "server_version", API_VERSION)?;
         let (minor, _) = CLUSTER_VERSION.rsplit_once('.').unwrap_or_default();
-        let help = "The version of etcd that the cluster stands for, as a label.";
+        let help = "The etcd version that the cluster reports, as a label.";
         info("etcd_cluster_version", help, "cluster_version", minor)?;
         let help = "The version of oarlock that runs, as a label.";
         info("oarlock_build_info", help, "version", env!("CARGO_PKG_VERSION"))?;

@@ -125,7 +125,7 @@ pub struct RestoreFlags {
     /// The data directory to write; it must be empty or absent [default: <name>.oarlock].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// A directory for the log alone. The member then needs the same --wal-dir.
+    /// A directory for the log alone.
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     /// Human-readable name of this member.

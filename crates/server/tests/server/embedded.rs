@@ -15,7 +15,7 @@ use tonic::codegen::tokio_stream;
 const BOUND: Duration = Duration::from_secs(20);
 
 fn client(member: &Member) -> Outcome<Client> {
-    Ok(Client::new(&member.endpoints()[0], BOUND)?)
+    Client::new(&member.endpoints()[0], BOUND)
 }
 
 #[test]
