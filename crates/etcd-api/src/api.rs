@@ -118,7 +118,7 @@ impl EtcdApi {
         tokio::spawn(node.purger().clone().run());
         tokio::spawn(level_warning::warn(node.clone()));
         tokio::spawn(compaction::auto_compact(node.clone(), retention));
-        tokio::spawn(leases::revoke_when_due(node.clone()));
+        tokio::spawn(leases::revoke_when_due(node.clone(), limits.max_request_bytes));
         if lease_checkpoints {
             tokio::spawn(leases::record_checkpoints(node.clone()));
         }

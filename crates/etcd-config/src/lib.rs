@@ -1,7 +1,8 @@
 //! The command line of the server `oarlock`: etcd's flags, environment variables and configuration file, and
 //! the subcommands.
 //!
-//! [`parse`] reads them, and [`Config::new`] checks them against each other and fills in the defaults.
+//! [`parse`] reads them, and [`Config::new`] checks them against each other and fills in the defaults. [`etcd_data`] and
+//! [`wal_dir`] check the directories that they name.
 //!
 //! This crate does not know how a member starts and stops, or exit codes. It promises no stable API.
 #![forbid(unsafe_code)]
@@ -29,5 +30,9 @@ pub use config::{
 mod error;
 pub use error::{ConfigError, ErrorKind};
 
+pub mod etcd_data;
+
 mod logs;
 pub use logs::Logger;
+
+pub mod wal_dir;

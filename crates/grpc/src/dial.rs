@@ -1,10 +1,10 @@
 //! Connects a client of tonic over TLS.
 
-use std::{io, pin::Pin, sync::Arc, task::Poll};
+use std::{io, path::PathBuf, pin::Pin, sync::Arc, task::Poll};
 
 use hyper_util::rt::TokioIo;
 use oarlock_transport::tls::HandshakeFault;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
@@ -12,16 +12,19 @@ use tokio_rustls::{
 };
 use tonic::codegen::{Service, http::Uri};
 
+use crate::accept::as_tcp;
+
 /// Opens connections for tonic, with errors that explain a failed handshake.
 #[derive(Clone, Debug)]
-pub struct TlsDialler(Arc<ClientConfig>);
+pub struct TlsDialler(Arc<ClientConfig>, Option<PathBuf>);
 
 impl TlsDialler {
-    /// Dials with these certificates.
-    pub fn new(config: Arc<ClientConfig>) -> Self {
+    /// Dials with these certificates: the Unix socket `file`, or else the host of the URL, which the server's certificate
+    /// must name in both cases.
+    pub fn new(config: Arc<ClientConfig>, file: Option<PathBuf>) -> Self {
         let mut config = Arc::unwrap_or_clone(config);
         config.alpn_protocols = vec![b"h2".to_vec()]; // servers of Go refuse gRPC without it
-        Self(Arc::new(config))
+        Self(Arc::new(config), file)
     }
 }
 
@@ -35,11 +38,14 @@ impl Service<Uri> for TlsDialler {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = TlsConnector::from(Arc::clone(&self.0));
+        let (connector, file) = (TlsConnector::from(Arc::clone(&self.0)), self.1.clone());
         Box::pin(async move {
             let host = uri.host().unwrap_or_default();
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-            let socket = TcpStream::connect((&*host, uri.port_u16().unwrap_or(443))).await?;
+            let socket = match file {
+                Some(file) => as_tcp(UnixStream::connect(file).await?)?,
+                None => TcpStream::connect((&*host, uri.port_u16().unwrap_or(443))).await?,
+            };
             let name = ServerName::try_from(host).map_err(io::Error::other)?;
             let stream = connector.connect(name, socket).await;
             let explained = |error| HandshakeFault::of_io(&error).map_or(error, io::Error::other);

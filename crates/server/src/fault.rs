@@ -2,7 +2,7 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use oarlock_etcd_config::{CliError, ConfigError, ErrorKind};
+use oarlock_etcd_config::{CliError, ConfigError, ErrorKind, etcd_data};
 use oarlock_grpc::TooFewFiles;
 use oarlock_raftnode::{
     LogError, NodeEnd, NodeError, SnapshotError, StartError, WalStoreError,
@@ -10,10 +10,7 @@ use oarlock_raftnode::{
 };
 use oarlock_wal::{Error as WalError, NoRoom, snapshot::Error as FileError};
 
-use crate::{
-    etcd_data,
-    exit::{Failure, Kind},
-};
+use crate::exit::{Failure, Kind};
 
 /// What to do with a member whose data is not reliable.
 pub(crate) const REPLACE: &str = "keep the directory for inspection; remove this member from its cluster (etcdctl \
@@ -229,7 +226,8 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
              remove), add it again and start it with --initial-cluster-state existing"
         }
         Unwelcome::ListedElsewhere { .. } => {
-            "join it with --initial-cluster-state existing instead of founding another one"
+            "give all founders the same --initial-cluster and --initial-cluster-token; if that cluster has added this \
+             member, join it with --initial-cluster-state existing instead of founding another one"
         }
         Unwelcome::Strangers { .. } => {
             "check --initial-cluster, --initial-cluster-token and --data-dir; to become a member of theirs, `etcdctl \

@@ -3,11 +3,9 @@
 #![warn(missing_debug_implementations)]
 
 mod cluster;
-mod etcd_data;
 mod fault;
 mod serve;
 mod tools;
-mod wal_dir;
 
 mod embed;
 pub use embed::{Error, Member, MemberConfig};

@@ -1,13 +1,14 @@
 //! The program: its arguments, its log and its subcommands.
 
-use std::{backtrace::Backtrace, process::ExitCode, sync::Arc};
+use std::{backtrace::Backtrace, ffi::OsString, process::ExitCode, sync::Arc};
 
+use log::Level;
 use oarlock_etcd_config::{
     CliError, Logger, Parsed, SnapshotTool, Tool, WalTool, member_dir, parse,
 };
 
 use crate::{
-    exit::Failure,
+    exit::{Failure, Kind},
     serve,
     tools::{self, print},
 };
@@ -17,7 +18,11 @@ use crate::{
 /// The exit code is 0 after a requested stop, and otherwise one of BSD's `sysexits`. The last line on stderr is then a
 /// JSON object with the code, the error and, if known, the file, the offset and what to do.
 pub fn main() -> ExitCode {
-    let parsed = match parse(std::env::args(), variables()) {
+    let args = std::env::args_os().map(OsString::into_string).collect::<Result<Vec<_>, _>>();
+    let Ok(args) = args else {
+        return Failure::new(Kind::Usage, "an argument is not UTF-8").report();
+    };
+    let parsed = match parse(args, variables()) {
         Ok(parsed) => parsed,
         Err(CliError::Clap(error)) if !error.use_stderr() => {
             drop(error.print()); // help or version; a closed output is no error
@@ -34,7 +39,9 @@ pub fn main() -> ExitCode {
             "reaching the limit on the size of files would end this process without a message: {error}"
         );
     }
-    parsed.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+    // An ignored setting may be one that was meant to protect the data.
+    let level = if log::log_enabled!(Level::Warn) { Level::Warn } else { Level::Error };
+    parsed.warnings.iter().for_each(|warning| log::log!(level, "{warning}"));
     let done = |()| ExitCode::SUCCESS;
     let result = match &parsed.cli.tool {
         None => parsed

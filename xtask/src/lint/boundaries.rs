@@ -39,7 +39,7 @@ const LAYERS: &[Layer] = &[
     Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
     Layer { brings: ASYNC, ..layer("grpc", &["transport"]) },
     layer("etcd-api", &["raftnode", "etcd-proto", "grpc"]),
-    Layer { brings: &["clap"], ..layer("etcd-config", &["membership", "transport"]) },
+    Layer { brings: &["clap"], ..layer("etcd-config", &["membership", "transport", "wal"]) },
     layer("server", &["etcd-api", "etcd-config"]),
 ];
 

@@ -34,12 +34,12 @@ pub(crate) async fn record_checkpoints(backend: impl Backend) {
 
 /// Writes the checkpoints that are due, one at a time. Every leader needs this, because an earlier one may have
 /// recorded leases. Does not end.
-pub(super) async fn write_checkpoints(backend: &impl Backend) {
+pub(super) async fn write_checkpoints(backend: &impl Backend, max_bytes: usize) {
     let leases = backend.leases();
     loop {
         let _ = timeout(INTERVAL, leases.checkpoint_awaited()).await;
         while let Some(term) = leads(backend)
-            && let Some(entry) = leases.next_checkpoint(term, backend.kv())
+            && let Some(entry) = leases.next_checkpoint(term, backend.kv(), max_bytes)
         {
             // An error within the term means that the entry has no effect (O32).
             while leads(backend) == Some(term) {

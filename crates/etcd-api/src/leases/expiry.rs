@@ -31,13 +31,14 @@ pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How much longer a lease lasts whose revocation is refused because of the alarm `CORRUPT`.
 const PUT_OFF: Duration = Duration::from_secs(5);
 
-/// Revokes leases when their time is over, each by an entry of its own, and writes their checkpoints. Does not end.
-pub(crate) async fn revoke_when_due(backend: impl Backend) {
+/// Revokes leases when their time is over, each by an entry of its own, and writes their checkpoints in entries of
+/// at most `max_entry_bytes`. Does not end.
+pub(crate) async fn revoke_when_due(backend: impl Backend, max_entry_bytes: usize) {
     let (sender, horizon) = watch::channel(Duration::ZERO);
     tokio::join!(
         advance_horizon(&backend, sender),
         revoke_up_to(&backend, horizon),
-        write_checkpoints(&backend)
+        write_checkpoints(&backend, max_entry_bytes)
     );
 }
 

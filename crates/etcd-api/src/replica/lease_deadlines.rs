@@ -111,6 +111,9 @@ impl LeaseDeadlines {
                 if let Some(lessor) = &mut state.lessor {
                     lessor.end(revoke.id);
                 }
+                if !state.lessor.as_ref().is_some_and(Lessor::is_checkpoint_awaited) {
+                    state.clearing.clear(); // no checkpoint may follow that would wake these renewals
+                }
                 state.waiting.remove(&revoke.id); // dropping the senders wakes the callers
             }
             _ => {}
@@ -246,7 +249,12 @@ impl LeaseDeadlines {
     }
 
     /// The checkpoint that is due in `term`. No other follows before [`checkpoint_applied`](Self::checkpoint_applied).
-    pub(crate) fn next_checkpoint(&self, term: u64, store: &Shared) -> Option<Bytes> {
+    pub(crate) fn next_checkpoint(
+        &self,
+        term: u64,
+        store: &Shared,
+        max_bytes: usize,
+    ) -> Option<Bytes> {
         // The store is read first: if it has counted a grant, the lessor has forgotten the former lease with that id.
         let (level, clock) = store.with(|store| (store.level(), store.lease_clock()));
         let mut state = self.0.state.lock();
@@ -254,7 +262,7 @@ impl LeaseDeadlines {
         if level >= Level::LeaseCheckpoints && self.0.records.load(Ordering::Relaxed) {
             lessor.enable_checkpoints();
         }
-        lessor.next_checkpoint(clock, self.now())
+        lessor.next_checkpoint(clock, self.now(), max_bytes)
     }
 
     /// Records that the checkpoint of `term` is applied.

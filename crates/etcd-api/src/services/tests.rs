@@ -115,7 +115,7 @@ impl Served {
             .serve(&[service], &RefusalCounters::default(), &stopping, &mut tasks)
             .expect("listens");
         tasks.detach_all();
-        tokio::spawn(revoke_when_due(fake.clone()));
+        tokio::spawn(revoke_when_due(fake.clone(), usize::MAX));
         let channel = Self::connect(address).await;
         Self { fake, address, channel, admission, counts, stop, data_dir }
     }

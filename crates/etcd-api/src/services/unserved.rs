@@ -18,7 +18,7 @@ const UNIMPLEMENTED: &str = "12";
 
 /// The answer to HTTP requests for anything else than what this text lists.
 const NO_PAGE: &str = "404 page not found: there are /health, /livez, /readyz, /version, /metrics, and etcd's JSON API \
-    below /v3/ unless it is switched off\n";
+    below /v3/ unless it is switched off; with --listen-client-http-urls, only on those ports\n";
 
 /// Whether a request is gRPC. A browser can send the content type, but not HTTP/2 without TLS.
 pub(crate) fn speaks_grpc(request: &Request) -> bool {

@@ -31,6 +31,9 @@ pub struct Logger {
     is_plain: bool,
 }
 
+/// etcd's levels above "error". oarlock logs nothing there.
+const ABOVE_ERROR: [&str; 3] = ["dpanic", "panic", "fatal"];
+
 impl Logger {
     /// Opens the files of `--log-outputs`. A subcommand logs text to stderr, whatever the flags say.
     ///
@@ -38,6 +41,7 @@ impl Logger {
     /// An output cannot be opened.
     pub fn new(cli: &Cli) -> Result<Self, ConfigError> {
         let flags = &cli.serve;
+        check_filter(&flags.log_level)?;
         if cli.tool.is_some() {
             return Ok(Self::plain(flags));
         }
@@ -107,6 +111,24 @@ impl Log for Logger {
     fn flush(&self) {}
 }
 
+/// Refuses a misspelt level, which would pass for the name of a module, and silence all others.
+fn check_filter(filter: &str) -> Result<(), ConfigError> {
+    const MODULES: [&str; 9] =
+        ["oarlock", "raft", "rustls", "h2", "hyper", "tonic", "tokio", "tower", "axum"];
+    let is_known = |word: &str| {
+        word.parse::<LevelFilter>().is_ok()
+            || ABOVE_ERROR.contains(&word)
+            || MODULES.iter().any(|module| word.starts_with(module))
+    };
+    let mut words =
+        filter.split('/').take(1).flat_map(|directives| directives.split(',')).map(str::trim);
+    match words.find(|word| !word.is_empty() && !word.contains('=') && !is_known(word)) {
+        Some(word) => Err(invalid(format_args!("--log-level: {word:?} is no level"))
+            .help("give debug, info, warn or error")),
+        None => Ok(()),
+    }
+}
+
 /// An item of `--log-outputs`, with one spelling for each stream.
 fn output_name(item: &str) -> &str {
     let item = item.trim();
@@ -146,9 +168,7 @@ fn log_filters(level: &str) -> env_logger::Builder {
     // rustls warns at each connection of a client that sends an IP address as the server's name, as gRPC for JavaScript
     // does. The server itself logs why a connection is refused.
     builder.filter_module("rustls", LevelFilter::Error);
-    // etcd has three levels above "error". oarlock logs nothing there.
-    let above_error = ["dpanic", "panic", "fatal"].contains(&level);
-    builder.parse_filters(if above_error { "error" } else { level });
+    builder.parse_filters(if ABOVE_ERROR.contains(&level) { "error" } else { level });
     builder
 }
 

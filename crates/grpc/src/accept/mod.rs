@@ -16,7 +16,7 @@ pub(crate) use socket::Socket;
 
 mod source;
 pub use source::ListenSocket;
-pub(crate) use source::Source;
+pub(crate) use source::{Source, as_tcp};
 
 mod tls;
 pub(crate) use tls::{Acceptor, TlsListener};

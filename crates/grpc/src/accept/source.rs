@@ -7,7 +7,7 @@ use std::{
 };
 
 use axum::serve::Listener;
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use super::plain::prepare;
 
@@ -56,10 +56,7 @@ impl Source {
                 }
                 Self::Unix(listener) => Listener::accept(listener).await,
             };
-            // Reading, writing, peeking and closing are the same calls for every stream socket, so one type serves.
-            let stream =
-                stream.into_std().map(|stream| net::TcpStream::from(OwnedFd::from(stream)));
-            match stream.and_then(TcpStream::from_std) {
+            match as_tcp(stream) {
                 Ok(stream) => return (stream, UNIX_CLIENT),
                 Err(error) => log::warn!(
                     target: "oarlock_server::clients",
@@ -75,4 +72,9 @@ impl Source {
             Self::Unix(_) => Ok(UNIX_CLIENT),
         }
     }
+}
+
+/// Reading, writing, peeking and closing are the same calls for every stream socket, so one type serves.
+pub(crate) fn as_tcp(stream: UnixStream) -> io::Result<TcpStream> {
+    TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())
 }

@@ -20,6 +20,9 @@ const RECORD_AFTER: Duration = Duration::from_secs(22);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// The limit of leases that an entry records, and of those that it clears. It bounds the time under the store's lock.
 const BATCH: usize = 4000;
+/// The most bytes of an entry without leases, and those for a lease that it records and one that it clears.
+const ENTRY_BYTES: usize = 64;
+const PAIR_BYTES: usize = 40;
 
 /// A lessor's knowledge of the checkpoints in the log.
 #[derive(Debug, Default)]
@@ -93,19 +96,25 @@ impl Lessor {
 
     /// The next entry that records or clears the remaining time of leases, if one is due. Ask every second, after each
     /// checkpoint, and when one [is awaited](Self::is_checkpoint_awaited). Read `clock` from the store before the
-    /// lessor is locked for this call.
+    /// lessor is locked for this call. The entry has at most `max_bytes`, if that is 128 or more.
     ///
     /// The entry has no effect in another term. Propose it until it is applied, but again only if it certainly had no
     /// effect. No other one is made before [`checkpoint_applied`](Self::checkpoint_applied), so none is overtaken.
-    pub fn next_checkpoint(&mut self, clock: LeaseClock, now: Duration) -> Option<Bytes> {
+    pub fn next_checkpoint(
+        &mut self,
+        clock: LeaseClock,
+        now: Duration,
+        max_bytes: usize,
+    ) -> Option<Bytes> {
         let state = &mut self.checkpoints;
         if state.in_flight.is_some() {
             return None;
         }
         let (base, begun) = (*state.clock_at_begin.get_or_insert(clock.millis), state.begun);
         let on_clock = |millis: u128| base.saturating_add(millis.try_into().unwrap_or(u64::MAX));
+        let batch = (max_bytes.saturating_sub(ENTRY_BYTES) / PAIR_BYTES).clamp(1, BATCH);
         let mut ends = Vec::new();
-        while ends.len() < BATCH
+        while ends.len() < batch
             && let Some(aging) = &mut state.aging
             && aging.first().is_some_and(|(since, _)| now.saturating_sub(*since) >= RECORD_AFTER)
             && let Some((_, id)) = aging.pop_first()
@@ -118,7 +127,7 @@ impl Lessor {
             ends.push(LeaseEnd { id, end: on_clock(millis) });
         }
         let cleared: Vec<_> =
-            std::iter::from_fn(|| state.outdated.pop_first()).take(BATCH).collect();
+            std::iter::from_fn(|| state.outdated.pop_first()).take(batch).collect();
         let is_clock_due = state.aging.is_some()
             && state.recorded > 0
             && now.saturating_sub(state.last) >= CLOCK_INTERVAL;

@@ -18,6 +18,7 @@ pub(crate) struct Leader {
     pub(crate) store: Store,
     lessor: Lessor,
     now: Duration,
+    max_bytes: usize,
     /// The checkpoints that were applied.
     pub(crate) log: Vec<Bytes>,
 }
@@ -27,7 +28,7 @@ impl Leader {
         let mut lessor = Lessor::new(1, [], Duration::ZERO);
         lessor.enable_checkpoints();
         let store = Store::new(Level::LeaseCheckpoints);
-        Self { store, lessor, now: Duration::ZERO, log: Vec::new() }
+        Self { store, lessor, now: Duration::ZERO, max_bytes: usize::MAX, log: Vec::new() }
     }
 
     /// Begins the next term, from an image of the store.
@@ -53,7 +54,7 @@ impl Leader {
     }
 
     fn next(&mut self) -> Option<Bytes> {
-        self.lessor.next_checkpoint(self.store.lease_clock(), self.now)
+        self.lessor.next_checkpoint(self.store.lease_clock(), self.now, self.max_bytes)
     }
 
     fn apply(&mut self, entry: Bytes) -> Result<(), Rejection> {
@@ -228,4 +229,25 @@ fn a_restored_lease_has_its_full_length() {
     assert!(backup(&leader.store) == before);
     let restored = backup::read(&&before[..], Checksum::Required).expect("whole").store;
     assert_eq!(restored.lease(1).map(|lease| (lease.ttl, lease.remaining)), Some((600, None)));
+}
+
+/// An entry that the log refuses would keep every renewal of its leases waiting.
+#[test]
+fn checkpoints_fit_the_largest_entry_that_the_log_takes() {
+    for max_bytes in [128, 1000] {
+        let (mut leader, ids) = (Leader { max_bytes, ..Leader::new() }, i64::MIN..i64::MIN + 200);
+        ids.clone().for_each(|id| leader.grant(id, 9_000_000_000));
+        leader.pass(21);
+        leader.now += SECOND;
+        while let Some(entry) = leader.next() {
+            assert!(entry.len() <= max_bytes, "{} bytes", entry.len());
+            leader.apply(entry).expect("of this term");
+            let recorded = leader.store.leases().filter(|it| it.remaining.is_some());
+            recorded.for_each(|lease| leader.lessor.prolong(lease.id, leader.now));
+        }
+        assert!(leader.log.len() > 8);
+        assert!(
+            ids.into_iter().all(|id| leader.lessor.renew(id, leader.now) != Renewal::Checkpointed)
+        );
+    }
 }

@@ -1,15 +1,22 @@
 //! The connections to the other members, and what they are asked before this one starts.
 
 use std::{
+    io::Read,
+    net::TcpListener,
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use oarlock_etcd_config::Config;
 use oarlock_membership::{Cluster, JoinError, Member, match_peers};
 use oarlock_raftnode::bootstrap::ask_members_with;
-use oarlock_transport::TcpOptions;
+use oarlock_transport::{
+    Accepts, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, TcpOptions, TcpTransport,
+};
 
+use super::succession::Answers;
 use crate::exit::{Failure, Kind};
 
 /// How long one member may take to answer. It may be starting too, and then it accepts connections without answering.
@@ -33,10 +40,65 @@ pub(crate) fn options(config: &Config) -> Result<TcpOptions, Failure> {
 }
 
 /// The clusters that the other founders report; `None` for each that does not answer.
-pub(crate) fn ask_founders(config: &Config, network: &TcpOptions) -> Vec<Option<Cluster>> {
+pub(crate) fn ask_founders(config: &Config, network: &TcpOptions) -> Answers {
     let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
-    let others: Vec<_> = others.map(|(_, urls)| urls.clone()).collect();
-    ask_members_with(network, &others, ANSWER_TIMEOUT)
+    let (names, urls): (Vec<_>, Vec<_>) = others.cloned().unzip();
+    names.into_iter().zip(ask_members_with(network, &urls, ANSWER_TIMEOUT)).collect()
+}
+
+/// Reports `cluster` on `ports`, as its member `id`, until the result is dropped. Admits no peer.
+///
+/// # Errors
+/// A port or a certificate cannot be used.
+pub(crate) fn announce(
+    cluster: &Cluster,
+    id: u64,
+    ports: &[(TcpListener, Accepts)],
+    network: &TcpOptions,
+) -> Result<TcpTransport, Failure> {
+    let start = || -> Result<_, Box<dyn std::error::Error>> {
+        let ports =
+            ports.iter().map(|(listener, accepts)| listener.try_clone().map(|it| (it, *accepts)));
+        let urls = cluster.member(id).into_iter().flat_map(|own| own.peer_urls.clone());
+        let identity = Identity::new(id, cluster.id()).urls(urls);
+        let transport = TcpTransport::with_listeners(
+            identity,
+            ports.collect::<Result<_, _>>()?,
+            network.clone(),
+        )?;
+        transport.start(Arc::new(Waiting(cluster.encode().into())))?;
+        Ok(transport)
+    };
+    start().map_err(|error| Failure::from_error(Kind::Io, &*error))
+}
+
+/// A founder without a node, and the encoded cluster that it waits to found.
+struct Waiting(Bytes);
+
+impl Handler for Waiting {
+    fn hello(&self, _: u64) -> Bytes {
+        Bytes::new()
+    }
+
+    fn admit(&self, _: &PeerInfo) -> Result<(), Refusal> {
+        Err(Refusal::Busy)
+    }
+
+    fn receive(&self, _: u64, _: Lane, _: Bytes, _: Vec<Bytes>) -> Result<(), FrameFault> {
+        Ok(())
+    }
+
+    fn receive_snapshot(&self, _: u64, _: Bytes, _: u64, _: &mut dyn Read) -> Result<(), Refusal> {
+        Err(Refusal::Busy)
+    }
+
+    fn unreachable(&self, _: u64) {}
+
+    fn refused(&self, _: u64, _: &Refusal) {}
+
+    fn members(&self) -> Option<Bytes> {
+        Some(self.0.clone())
+    }
 }
 
 /// Finds this process in the member list of the running cluster to which its peers belong.

@@ -1,11 +1,10 @@
 //! A new cluster that takes the addresses of an old one, machine by machine.
 //!
 //! A founder cannot tell this from the loss of its disk and its token, so it founds nothing beside the old cluster
-//! (M1). It waits until each address at which that has answered belongs to the new one. An old member that is only
-//! down holds it back, too.
+//! (M1). Once it has seen that, it waits until all other founders answer as such: a silent one may be an old member that
+//! is only down. Meanwhile it answers as a founder itself, or the first two would wait for each other.
 
 use std::{
-    collections::BTreeSet,
     thread,
     time::{Duration, Instant},
 };
@@ -18,46 +17,71 @@ use crate::exit::{Failure, Kind};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(15 * 60);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// The answers of the other `founders`, which `ask` gets, once none is or was that of a predecessor: a cluster with
-/// another token, in which the address of the member `id` has served.
-///
-/// # Errors
-/// The predecessor is still there after `patience` (exit 78).
-pub(crate) fn answers(
-    founders: &Cluster,
-    id: u64,
-    patience: Duration,
-    mut ask: impl FnMut() -> Vec<Option<Cluster>>,
-) -> Result<Vec<Option<Cluster>>, Failure> {
-    let deadline = Instant::now() + patience;
-    // The places in the answers at which the predecessor was the last to answer.
-    let mut old = BTreeSet::new();
-    loop {
-        let (answers, waited_for) = (ask(), old.len());
-        for (at, known) in answers.iter().enumerate() {
-            match known {
-                Some(known) if is_predecessor(known, founders, id) => old.insert(at),
-                Some(_) => old.remove(&at),
-                None => false,
-            };
+const HELP: &str = "to replace that cluster, start all its machines with an empty directory and the same new \
+    --initial-cluster-token; to be a member of it, remove this member (etcdctl member remove), add it again, and start \
+    it with --initial-cluster-state existing";
+
+/// The name of each other founder, and the cluster that it reports.
+pub(crate) type Answers = Vec<(String, Option<Cluster>)>;
+
+/// The member `id` of `founders`, which has no data.
+pub(crate) struct Founder<'a> {
+    pub(crate) founders: &'a Cluster,
+    pub(crate) id: u64,
+    pub(crate) patience: Duration,
+}
+
+impl Founder<'_> {
+    /// The cluster to found, which `judge` makes of the answers that `ask` gets, other than those of a predecessor: a
+    /// cluster with another token, in which this member's address has served. While the founder waits, it keeps the
+    /// result of `announce`.
+    ///
+    /// # Errors
+    /// Those of `judge`, in any round, and of `announce`; the wait has outlasted the patience (exit 78).
+    pub(crate) fn wait<T>(
+        &self,
+        mut ask: impl FnMut() -> Answers,
+        judge: impl Fn(Vec<Option<Cluster>>) -> Result<Cluster, Failure>,
+        announce: impl Fn(&Cluster) -> Result<T, Failure>,
+    ) -> Result<Cluster, Failure> {
+        let deadline = Instant::now() + self.patience;
+        let (mut has_predecessor, mut announced, mut logged) = (false, None, String::new());
+        loop {
+            let (mut answers, mut missing, mut is_predecessor_there) =
+                (Vec::new(), Vec::new(), false);
+            for (name, mut known) in ask() {
+                let is_old = |known: &mut Cluster| is_predecessor(known, self.founders, self.id);
+                is_predecessor_there |= known.take_if(is_old).is_some();
+                if known.as_ref().is_none_or(|known| known.member(self.id).is_none()) {
+                    missing.push(name);
+                }
+                answers.push(known);
+            }
+            has_predecessor |= is_predecessor_there;
+            let cluster = judge(answers.clone())?;
+            if !has_predecessor || missing.is_empty() {
+                return Ok(cluster);
+            }
+            let reason = format!(
+                "this member's address has belonged to a cluster with another token, and these machines are not \
+                 replaced yet: {}",
+                missing.join(", ")
+            );
+            if Instant::now() >= deadline {
+                return Err(Failure::new(Kind::NotMember, reason).help(HELP));
+            }
+            if announced.is_none() {
+                announced = Some(announce(&cluster)?);
+            }
+            if reason != logged {
+                log::warn!(
+                    "{reason}; waiting for up to {} minutes: {HELP}",
+                    self.patience.as_secs() / 60
+                );
+                logged = reason;
+            }
+            thread::sleep(PAUSE);
         }
-        if old.is_empty() {
-            return Ok(answers);
-        }
-        let reason = format!(
-            "{} of the other founders' addresses belong to a cluster with another token, which lists this member's too",
-            old.len()
-        );
-        let help = "to replace that cluster, start all its machines with an empty directory and the new token; to be a \
-                    member of it, remove this member (etcdctl member remove), add it again, and start it with \
-                    --initial-cluster-state existing";
-        if Instant::now() >= deadline {
-            return Err(Failure::new(Kind::NotMember, reason).help(help));
-        }
-        if old.len() != waited_for {
-            log::warn!("{reason}; waiting for up to {} minutes: {help}", patience.as_secs() / 60);
-        }
-        thread::sleep(PAUSE);
     }
 }
 
@@ -72,7 +96,10 @@ fn is_predecessor(known: &Cluster, founders: &Cluster, id: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use oarlock_membership::Levels;
+
     use super::*;
+    use crate::cluster::founding;
 
     /// A cluster whose members have served if `served`.
     fn cluster(token: &str, served: bool) -> Cluster {
@@ -88,24 +115,39 @@ mod tests {
 
     /// How often the founder `a` asks, if it gets these answers, and the last ones for ever.
     fn rounds(script: &[[Option<Cluster>; 2]]) -> Result<usize, Failure> {
-        let (founders, mut asked) = (cluster("new", false), 0);
+        let (founders, mut asked) = (&cluster("new", false), 0);
         let id = founders.member_by_name("a").expect("listed").id;
         let ask = || {
             asked += 1;
-            script[asked.min(script.len()) - 1].to_vec()
+            script[asked.min(script.len()) - 1]
+                .iter()
+                .map(|known| (String::new(), known.clone()))
+                .collect()
         };
-        let is_endless = script.last().is_some_and(|last| last[1].is_none());
+        let is_endless = script.last().is_some_and(|last| last.contains(&None));
         let patience = if is_endless { 3 * PAUSE } else { PATIENCE };
-        answers(&founders, id, patience, ask).map(|_| asked)
+        let judge = |answers| founding::cluster(founders, id, Levels::ZERO, answers);
+        Founder { founders, id, patience }.wait(ask, judge, |_| Ok(())).map(|_| asked)
     }
 
     #[test]
     fn a_founder_waits_until_every_old_member_is_replaced() {
         let (old, new) = (|| Some(cluster("old", true)), || Some(cluster("new", false)));
         let script = [[old(), old()], [None, old()], [None, new()], [new(), new()]];
-        assert_eq!(rounds(&script).expect("replaced"), 4);
-        let refused = rounds(&[[None, old()], [new(), None]]).expect_err("M1: it is only down");
-        assert_eq!(refused.kind(), Kind::NotMember);
+        assert_eq!(rounds(&script).expect("replaced"), 4, "M1");
+        // The last founder has gone down, or was down from the start.
+        for first in [[None, old()], [old(), None]] {
+            let refused = rounds(&[first, [new(), None]]).expect_err("M1: it is only down");
+            assert!(refused.text().contains("not replaced yet"), "{}", refused.text());
+        }
+    }
+
+    #[test]
+    fn a_founder_that_has_run_is_refused_also_while_it_waits() {
+        let (old, new) = (Some(cluster("old", true)), Some(cluster("new", false)));
+        let refused =
+            rounds(&[[Some(cluster("new", true)), old], [new.clone(), new]]).expect_err("M1");
+        assert!(refused.text().contains("already been bootstrapped"), "{}", refused.text());
     }
 
     #[test]
@@ -113,7 +155,8 @@ mod tests {
         let mut restored = cluster("new", true);
         restored.set_id(7);
         for known in [restored, cluster("new", true), cluster("old", false)] {
-            assert_eq!(rounds(&[[Some(known), None]]).expect("for the guard to judge"), 1);
+            let refused = rounds(&[[Some(known), None]]).expect_err("by the guard");
+            assert!(!refused.text().contains("not replaced yet"), "{}", refused.text());
         }
     }
 }

@@ -11,15 +11,14 @@ mod start;
 use std::{io, pin::Pin, thread, time::Duration};
 
 use oarlock_etcd_api::{ClientPorts, CommandResult, EtcdApi, NodeParts, UsersConfig};
-use oarlock_etcd_config::{Config, ListenUrl};
+use oarlock_etcd_config::{Config, ListenUrl, etcd_data, wal_dir};
 use oarlock_grpc::{ConnectionSlots, ConnectionThreads};
 use oarlock_raftnode::NodeHandle;
 use tokio::{runtime, sync::oneshot, time::timeout};
 
 use crate::{
-    etcd_data,
     exit::{Failure, Kind},
-    fault, wal_dir,
+    fault,
 };
 
 /// How long the threads of the API may take to end, after the node has stopped.

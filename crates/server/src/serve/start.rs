@@ -8,7 +8,7 @@ use std::{
 };
 
 use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens};
-use oarlock_etcd_config::{Config, InitialState};
+use oarlock_etcd_config::{Config, InitialState, wal_dir};
 use oarlock_membership::Cluster;
 use oarlock_raftnode::{
     NodeBuilder, WalOptions, WalStore, WalView,
@@ -20,9 +20,12 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use super::ports::PeerPorts;
 use crate::{
-    cluster::{founding, moved_members, peers, succession},
+    cluster::{
+        founding, moved_members, peers,
+        succession::{self, Founder},
+    },
     exit::{Failure, Kind},
-    fault, tools, wal_dir,
+    fault, tools,
 };
 
 /// Starts the node for `config`: founds or joins a cluster, continues with existing data, or makes a rescue. `None` if
@@ -56,10 +59,14 @@ pub(crate) fn start(
     check_data_dir(&config.data_dir)?;
     tools::unfinished(&config.data_dir)?;
     let network = peers::options(config)?;
-    let attach =
-        || config.wal_dir.iter().try_for_each(|dir| wal_dir::attach(&config.data_dir, dir));
-    if config.wal_dir.as_deref().map_or(Ok(false), wal_dir::has_log)? {
-        attach()?; // it may have moved
+    let attach = || wal_dir::attach(&config.data_dir, config.wal_dir.as_deref());
+    // Either directory may have been moved. If the usual one cannot be listed, opening the log reports that.
+    if config
+        .wal_dir
+        .as_deref()
+        .map_or(Ok(options().exists().unwrap_or(false)), wal_dir::has_log)?
+    {
+        attach()?;
     }
     let opened = |result: Result<WalStore, _>| result.map_err(|error| fault::store(&error, &dir));
     let exists = options().exists().map_err(|error| fault::store(&error, &dir))?;
@@ -71,7 +78,7 @@ pub(crate) fn start(
             Some(view) if initialised.map_err(|error| fault::boot(&error.into()))? => {
                 tools::show_plan(&view, tools::standalone(force)).map(|()| None)
             }
-            _ => boot_first(config, &network).map(|_| None), // reports that there is no data to rescue
+            _ => boot_first(config, &network, &peer_listeners).map(|_| None), // reports that there is no data to rescue
         };
     }
     let preload = exists.then(|| Preload::begin(&dir.join("snap"))).flatten();
@@ -79,7 +86,11 @@ pub(crate) fn start(
     // A crash between the first file and the first record leaves a log without an owner.
     let initialised = found.as_ref().map_or(Ok(false), |store| is_initialised(store));
     let initialised = initialised.map_err(|error| fault::boot(&error.into()))?;
-    let boot_as = if initialised { boot_again(config) } else { boot_first(config, &network)? };
+    let boot_as = if initialised {
+        boot_again(config)
+    } else {
+        boot_first(config, &network, &peer_listeners)?
+    };
     let mut store = match found {
         Some(store) => store,
         None => {
@@ -105,7 +116,7 @@ fn boot_again(config: &Config) -> Boot {
 }
 
 /// Without data: founds a cluster or joins one, after asking the other members.
-fn boot_first(config: &Config, network: &TcpOptions) -> Result<Boot, Failure> {
+fn boot_first(config: &Config, network: &TcpOptions, ports: &PeerPorts) -> Result<Boot, Failure> {
     if config.force_new.is_some() {
         let error = format_args!(
             "--force-new-cluster, but there is no data in {}",
@@ -126,9 +137,11 @@ fn boot_first(config: &Config, network: &TcpOptions) -> Result<Boot, Failure> {
                     Failure::new(Kind::Internal, "a listed member is not in the cluster")
                 })?
                 .id;
+            let judge = |answers| founding::cluster(&cluster, id, config.max_levels, answers);
             let ask = || peers::ask_founders(config, network);
-            let answers = succession::answers(&cluster, id, succession::PATIENCE, ask)?;
-            let cluster = founding::cluster(&cluster, id, config.max_levels, answers)?;
+            let announce = |cluster: &Cluster| peers::announce(cluster, id, ports, network);
+            let cluster = Founder { founders: &cluster, id, patience: succession::PATIENCE }
+                .wait(ask, judge, announce)?;
             Ok(Boot::New { id, cluster })
         }
         InitialState::Existing => {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use oarlock_etcd_config::{ForceNew, RescueFlags, TailChoice, member_dir};
+use oarlock_etcd_config::{ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
 use oarlock_membership::{StandalonePlan, UncommittedTail};
 use oarlock_raftnode::{
     LogStore, WalOptions, WalStoreError, WalView,
@@ -19,7 +19,7 @@ use crate::{
 /// # Errors
 /// There is no data, it is damaged or in use, or no plan can be made.
 pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
-    crate::wal_dir::check(&flags.data_dir, None)?;
+    wal_dir::check(&flags.data_dir, None)?;
     let dir = member_dir(&flags.data_dir);
     let failed = |error: WalStoreError| fault::store(&error, &dir);
     let force = ForceNew {

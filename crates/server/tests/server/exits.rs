@@ -315,3 +315,32 @@ fn data_of_another_member_exits_78() {
         Ok(())
     });
 }
+
+#[test]
+fn a_setting_that_is_misspelt_or_ignored_is_named_at_any_log_level() {
+    scenario("misspelt", |scratch| {
+        let check = |word: &std::ffi::OsStr, file: String| -> Outcome<_> {
+            std::fs::write(scratch.path().join("file"), file)?;
+            let mut command = Command::new(env!("CARGO_BIN_EXE_oarlock"));
+            let output =
+                command.current_dir(scratch.path()).arg("check-config").arg(word).output()?;
+            Ok((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned()))
+        };
+        for (word, file, code, text) in [
+            (&b"--log-level=warning"[..], String::new(), EX_USAGE, "is no level"),
+            (b"--log-level=oarlock_wal,warn", String::new(), 0, ""),
+            (b"--name=\xff", String::new(), EX_USAGE, "not UTF-8"),
+            (
+                b"--config-file=file",
+                "log-level: error\nclient-cert-auth: true".into(),
+                0,
+                "has no effect",
+            ),
+            (b"--config-file=file", "max-wals: 5\n".repeat(1001), EX_USAGE, "line 1001"),
+        ] {
+            let (found, log) = check(std::os::unix::ffi::OsStrExt::from_bytes(word), file)?;
+            assert!(found == Some(code) && log.contains(text), "{found:?}: {log}");
+        }
+        Ok(())
+    });
+}

@@ -38,6 +38,18 @@ fn logged(member: &Process, words: &str) -> String {
     rest.split_whitespace().next().unwrap_or_default().to_owned()
 }
 
+/// Saves a backup.
+fn save(scratch: &Scratch, flags: &[&str]) -> Outcome {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_oarlock"));
+    let output = command
+        .current_dir(scratch.path())
+        .args(["snapshot", "save", "backup"])
+        .args(flags)
+        .output()?;
+    assert!(output.status.success(), "{output:?}");
+    Ok(())
+}
+
 fn port(url: &str) -> Outcome<u16> {
     Ok(url.rsplit(':').next().unwrap_or_default().parse()?)
 }
@@ -84,6 +96,7 @@ fn a_unix_socket_is_taken_over_only_from_a_process_that_has_ended() {
             let mut other = spawn(scratch, "other", "unix://store:0", &["--name=other"])?;
             assert_eq!(other.wait(BOUND)?.code(), Some(EX_TEMPFAIL), "{}", other.log_text());
             assert!(health(connect(&member)?)?.contains(r#""health":"true""#));
+            save(scratch, &["--endpoints=unix:store:0"])?;
             member.kill();
         }
         fs::write(scratch.path().join("notes"), "mine")?;
@@ -111,6 +124,7 @@ fn a_unixs_socket_demands_tls() {
         let session = rustls::ClientConnection::new(config, "localhost".try_into()?)?;
         let answer = health(rustls::StreamOwned::new(session, connect()?))?;
         assert!(answer.contains(r#""health":"true""#), "{answer}");
+        save(scratch, &["--endpoints=unixs://store", "--cacert=ca", "--cert=cert", "--key=key"])?;
         Ok(())
     });
 }

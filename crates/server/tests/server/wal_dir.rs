@@ -35,7 +35,7 @@ fn is_refused(member: &mut Member, text: &str) -> Outcome {
     let ended = member.spawn()?.wait(BOUND / 4).ok().and_then(|status| status.code());
     let log = member.log_text();
     assert_eq!(ended, Some(EX_USAGE), "S5: {log}");
-    assert!(log.lines().last().is_some_and(|last| last.contains(text)), "{log}");
+    assert!(log.lines().last().is_some_and(|last| last.contains(text)), "S5: {log}");
     Ok(())
 }
 
@@ -47,6 +47,7 @@ fn the_log_is_in_its_directory_and_is_found_without_the_flag_and_after_a_move() 
         let mut member = written(scratch, "m1", Some(&disk))?;
         assert!(oarlock_wal::Options::new().exists(&disk)?);
         serves(&mut member)?;
+        assert!(!member.log_text().contains("does not belong to the log"), "{}", member.log_text());
         member.flags.extra.clear();
         serves(&mut member)?;
 
@@ -69,9 +70,11 @@ fn a_log_and_a_data_directory_that_do_not_belong_together_are_refused() {
         let mut member = written(scratch, "m1", Some(&own))?;
         written(scratch, "m2", Some(&other))?;
         fs::create_dir(&empty)?; // a disk that is not mounted
-        for dir in [&other, &empty] {
+        for (dir, text) in
+            [(&empty, "does not hold the log of"), (&other, "m2.oarlock, and not of")]
+        {
             give(&mut member, dir);
-            is_refused(&mut member, "does not hold the log of")?;
+            is_refused(&mut member, text)?;
         }
         assert_eq!(fs::read_dir(&empty)?.count(), 0);
         give(&mut member, &own);
@@ -138,8 +141,43 @@ fn a_restore_writes_the_log_into_a_directory_that_holds_none() {
         assert_eq!(restore("old")?, Some(EX_USAGE));
         assert_eq!(restore("new")?, Some(0));
         member.flags.data_dir = scratch.path().join("restored");
-        is_refused(&mut member, "does not hold the log of")?;
+        is_refused(&mut member, "m1.oarlock, and not of")?;
         give(&mut member, &new);
         serves(&mut member)
+    });
+}
+
+#[test]
+fn a_copy_of_a_data_directory_keeps_off_the_log_of_the_original() {
+    scenario("copied wal-dir", |scratch| {
+        let run = |program: &str, words: &[&str]| {
+            let output = Command::new(program).current_dir(scratch.path()).args(words).output();
+            output.map(|output| output.status.code())
+        };
+        let mut member = written(scratch, "m1", Some(&scratch.path().join("log")))?;
+        // The log follows a data directory that is moved.
+        let original = scratch.path().join("original");
+        fs::rename(&member.flags.data_dir, &original)?;
+        (member.flags.data_dir, member.flags.extra) = (original.clone(), Vec::new());
+        serves(&mut member)?;
+
+        assert_eq!(
+            [run("cp", &["-a", "original", "copy"])?, run("cp", &["-a", "log", "log2"])?],
+            [Some(0); 2]
+        );
+        for words in [&["rescue", "--data-dir=copy"][..], &["wal", "repair", "copy"]] {
+            assert_eq!(run(env!("CARGO_BIN_EXE_oarlock"), words)?, Some(EX_USAGE), "S5: {words:?}");
+        }
+        member.flags.data_dir = scratch.path().join("copy");
+        is_refused(&mut member, "copy the log too")?;
+        give(&mut member, &scratch.path().join("log2"));
+        member.start()?;
+        member.client()?.put("copy", "v")?;
+        member.kill();
+
+        (member.flags.data_dir, member.flags.extra) = (original, Vec::new());
+        member.start()?;
+        assert_eq!(member.client()?.prefix("")?.kvs.len(), 1, "S5: the copy wrote here");
+        Ok(())
     });
 }

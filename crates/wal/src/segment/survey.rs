@@ -51,7 +51,7 @@ impl Listing {
                 listing.spares.push(name);
             } else if text.split_once(".torn-").and_then(|s| SegmentId::from_stem(s.0)).is_some() {
                 listing.torn.push(name);
-            } else if text != LOCK {
+            } else if text != LOCK && text != "lost+found" && !text.ends_with(".id") {
                 listing.unknown.push(name);
             }
         }

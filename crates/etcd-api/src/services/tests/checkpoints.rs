@@ -2,14 +2,14 @@
 
 use oarlock_kv::{
     Level,
-    pb::{Grant, command},
+    pb::{Grant, Revoke, command},
 };
 use tokio::time::{self, sleep, timeout};
 
 use super::*;
 use crate::{
     leases::{LeaseQuestion, ask, record_checkpoints},
-    replica::{KvMachine, LeaseDeadlines, own_command},
+    replica::{KvMachine, LeaseDeadlines, RenewalResult, own_command},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ async fn aged(level: Level) -> Fake {
 fn start(level: Level) -> Fake {
     let fake = Fake::with(Arc::new(KvMachine::with_leases(LeaseDeadlines::with_clock(clock))));
     fake.kv().raise(level);
-    tokio::spawn(revoke_when_due(fake.clone()));
+    tokio::spawn(revoke_when_due(fake.clone(), usize::MAX));
     fake
 }
 
@@ -101,4 +101,14 @@ async fn checkpoints_wait_for_their_level() {
     sleep(SECOND * 2).await;
     fake.lead(TERM + 1);
     assert!((498..=500).contains(&left(&fake).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_that_waits_for_a_checkpoint_is_woken_by_the_end_of_its_lease() {
+    let fake = aged(Level::LeaseCheckpoints).await;
+    let Some(RenewalResult::Pending(mut woken)) = fake.leases().renew(TERM, LEASE) else {
+        panic!("the lease is recorded")
+    };
+    fake.leases().applied(&command::Op::Revoke(Revoke { id: LEASE }));
+    assert_eq!(woken.try_recv(), Err(tokio::sync::oneshot::error::TryRecvError::Closed));
 }

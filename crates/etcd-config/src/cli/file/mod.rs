@@ -87,7 +87,8 @@ pub(super) fn read(
         Ok(length) if length > MAX_BYTES => return Err(FileError::TooLarge(path.into())),
         Ok(_) => {}
     }
-    let mut file = Translation { command, path, settings: Vec::new(), warnings: Vec::new() };
+    let mut file =
+        Translation { command, path, settings: Vec::new(), count: 0, warnings: Vec::new() };
     yaml::entries(&bytes)
         .and_then(|entries| entries.iter().try_for_each(|entry| file.top(entry)))
         .map_err(|fault| FileError::Content(path.into(), fault))?;
@@ -101,6 +102,8 @@ struct Translation<'a> {
     command: &'a Command,
     path: &'a Path,
     settings: Vec<Setting>,
+    /// Known keys so far, with repeated ones.
+    count: usize,
     warnings: Vec<String>,
 }
 
@@ -156,6 +159,10 @@ impl Translation<'_> {
                 return Ok(());
             }
         };
+        self.count += 1;
+        if self.count > yaml::MAX_SETTINGS {
+            return Err(Fault { line: entry.line, cause: Cause::TooMany });
+        }
         let text = text(entry)?;
         let is_same =
             |other: &Setting| own.map_or(other.name == name, |it| has_name(it, &other.name));

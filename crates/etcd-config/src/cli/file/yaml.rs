@@ -8,6 +8,8 @@ use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 pub(super) const MAX_BYTES: usize = 1 << 20;
 /// The deepest nesting of mappings and lists. etcd's keys need four levels.
 const MAX_DEPTH: usize = 16;
+/// Several times the number of flags. Each value is checked by a run of the parser.
+pub(super) const MAX_SETTINGS: usize = 1000;
 
 /// A value of the file. Scalars stay text: the flag decides what they mean.
 #[derive(Clone, Debug)]
@@ -44,6 +46,8 @@ pub(super) enum Cause {
     TooDeep,
     #[error("aliases expand the file beyond {MAX_BYTES} bytes")]
     TooLarge,
+    #[error("the file has more than {MAX_SETTINGS} settings")]
+    TooMany,
     #[error("a key is expected, with a colon, a space and a value, as in `name: m1`")]
     NoKey,
     #[error("a second document begins, and only one can count")]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use oarlock_etcd_api::{snapshot_content, used_bytes};
-use oarlock_etcd_config::{Config, RestoreFlags, member_dir};
+use oarlock_etcd_config::{Config, RestoreFlags, member_dir, wal_dir};
 use oarlock_kv::{
     Level,
     backup::{self, Checksum, Restored, UsersPolicy},
@@ -22,7 +22,6 @@ use crate::{
     exit::{Failure, Kind},
     fault,
     tools::print,
-    wal_dir,
 };
 
 /// A file in the data directory for as long as it is incomplete. A member does not start beside it.
@@ -187,7 +186,7 @@ fn found(
     cluster: &Cluster,
     store: oarlock_kv::Store,
 ) -> Result<u64, Failure> {
-    config.wal_dir.iter().try_for_each(|dir| wal_dir::attach(&config.data_dir, dir))?;
+    wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
     let dir = config.member_dir();
     let log = WalOptions::new(&dir).create();
     let mut log = log.map_err(|error| fault::store(&error, &dir))?;

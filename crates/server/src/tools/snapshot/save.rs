@@ -72,7 +72,8 @@ fn url(flags: &SaveFlags) -> Result<String, Failure> {
     let has_certificates =
         [&flags.cacert, &flags.cert, &flags.key].into_iter().any(Option::is_some);
     let scheme = if has_certificates { "https" } else { "http" };
-    Ok(if one.contains("://") { one.to_owned() } else { format!("{scheme}://{one}") })
+    let has_scheme = one.contains("://") || one.starts_with("unix:") || one.starts_with("unixs:");
+    Ok(if has_scheme { one.to_owned() } else { format!("{scheme}://{one}") })
 }
 
 async fn connect(url: &str, flags: &SaveFlags) -> Result<Channel, Failure> {
@@ -85,10 +86,11 @@ async fn connect(url: &str, flags: &SaveFlags) -> Result<Channel, Failure> {
         Ok(endpoint) => Ok(endpoint.connect_timeout(CONNECT)),
         Err(error) => Err(unreachable(error)),
     };
-    match url.strip_prefix("https://") {
+    let file = url.strip_prefix("unixs:").map(|rest| rest.strip_prefix("//").unwrap_or(rest));
+    match url.strip_prefix("https://").or(file.and(Some("localhost"))) {
         // With `https` in the URL, tonic would use its own TLS.
         Some(rest) => {
-            let connector = secure::dialler(flags)?;
+            let connector = secure::dialler(flags, file)?;
             endpoint(format!("http://{rest}"))?.connect_with_connector(connector).await
         }
         None => endpoint(url.to_owned())?.connect().await,

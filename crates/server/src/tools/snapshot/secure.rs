@@ -9,11 +9,11 @@ use tokio_rustls::rustls::ClientConfig;
 
 use crate::exit::{Failure, Kind};
 
-/// Opens connections with the certificates of `flags`.
+/// Opens connections with the certificates of `flags`, to the Unix socket `file` if there is one.
 ///
 /// # Errors
 /// The flags do not say whom to trust, or a file cannot be used.
-pub(super) fn dialler(flags: &SaveFlags) -> Result<TlsDialler, Failure> {
+pub(super) fn dialler(flags: &SaveFlags, file: Option<&str>) -> Result<TlsDialler, Failure> {
     let usage = |error| Err(Failure::new(Kind::Usage, error));
     let ca = match (&flags.cacert, flags.insecure_skip_tls_verify) {
         (_, true) => None,
@@ -30,7 +30,9 @@ pub(super) fn dialler(flags: &SaveFlags) -> Result<TlsDialler, Failure> {
         (None, None) => anonymous_dialler(ca),
         _ => return usage("--cert and --key must both be present or both absent"),
     };
-    config.map(TlsDialler::new).map_err(|error| Failure::from_error(Kind::Usage, &error))
+    config
+        .map(|config| TlsDialler::new(config, file.map(Into::into)))
+        .map_err(|error| Failure::from_error(Kind::Usage, &error))
 }
 
 fn with_certificate(

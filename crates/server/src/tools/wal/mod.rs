@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use oarlock_etcd_config::{LogLocation, member_dir};
+use oarlock_etcd_config::{LogLocation, member_dir, wal_dir};
 use oarlock_wal::Options;
 
 use crate::{
@@ -34,7 +34,7 @@ impl LogDirs {
     /// The log of the member with this data directory, or the directory itself if it is a log.
     ///
     /// # Errors
-    /// The path is a file (exit 64).
+    /// The path is a file, or a data directory beside another log than its own (exit 64).
     fn of(location: &LogLocation) -> Result<Self, Failure> {
         let dir = location.dir();
         if dir.is_file() {
@@ -42,6 +42,7 @@ impl LogDirs {
             let help = "give the data directory of a member, or the directory of a log: its files belong together";
             return Err(Failure::new(Kind::Usage, error).at(dir, None).help(help));
         }
+        wal_dir::check(dir, None)?;
         let of_member = member_dir(dir).join("wal");
         let alone = !of_member.is_dir() && Options::new().exists(dir).unwrap_or(false);
         let log = if alone { dir.to_owned() } else { of_member };

@@ -81,7 +81,7 @@ impl Server {
             Backups::new("/nowhere".into()),
             Default::default(),
         );
-        tokio::spawn(revoke_when_due(node.clone()));
+        tokio::spawn(revoke_when_due(node.clone(), usize::MAX));
         drop(entered);
         Self { start: on.start, node, api: GrpcServices(api), runtime, last: at, _running: running }
     }

@@ -8,10 +8,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oarlock_etcd_config::Config;
 use oarlock_wal::Options;
 
-use crate::exit::{Failure, Kind};
+use crate::{
+    config::Config,
+    error::{ConfigError, invalid},
+};
 
 /// How many entries of a directory are checked. A data directory has only a few.
 const MAX_ENTRIES: usize = 1_000;
@@ -35,14 +37,15 @@ fn help(found: &Path) -> String {
 /// warning.
 ///
 /// # Errors
-/// A [`Failure`] of kind usage (exit 64) that names the file.
-pub(crate) fn check(config: &Config) -> Result<(), Failure> {
+/// The error names the file.
+pub fn check(config: &Config) -> Result<(), ConfigError> {
     let log = config.member_dir().join("wal");
     // If a directory cannot be listed, opening the log reports the error.
     let has_own = Options::new().exists(log).unwrap_or(true);
     if has_own {
         if let Some(found) = found_in(&config.data_dir) {
             log::warn!(
+                target: "oarlock_server::etcd_data",
                 "{} is data of etcd's beside oarlock's own, and is not served: if nobody needs it, move it away",
                 found.display()
             );
@@ -58,11 +61,11 @@ pub(crate) fn check(config: &Config) -> Result<(), Failure> {
         config.data_dir.display()
     );
     let help = help(&found);
-    Err(Failure::new(Kind::Usage, error).at(found, None).help(help))
+    Err(invalid(error).at(found).help(help))
 }
 
 /// A file of etcd in `dir`, which may be its data directory, the `member` directory in it, or its `--wal-dir`.
-pub(crate) fn found_in(dir: &Path) -> Option<PathBuf> {
+pub fn found_in(dir: &Path) -> Option<PathBuf> {
     let keys = ["member/snap/db", "snap/db"].map(|name| dir.join(name));
     let logs = ["member/wal", "wal", ""].map(|name| dir.join(name));
     let segment = |dir: &PathBuf| {
@@ -96,7 +99,7 @@ mod tests {
 
     fn config(args: &[&str]) -> Config {
         let args = ["oarlock"].iter().chain(args).map(ToString::to_string);
-        Config::new(&oarlock_etcd_config::parse(args, []).expect("valid").cli.serve).expect("valid")
+        Config::new(&crate::parse(args, []).expect("valid").cli.serve).expect("valid")
     }
 
     /// Where etcd's files are, and the directory that an operator may then give to oarlock.
@@ -117,8 +120,8 @@ mod tests {
             let data_dir = tmp.path().join(data_dir);
             let given = ["--data-dir", data_dir.to_str().expect("text")];
             let failure = check(&config(&given)).expect_err("refused");
-            assert_eq!(failure.kind(), Kind::Usage);
-            assert_eq!(failure.location(), (Some(&*file), None), "{}", failure.text());
+            assert_eq!(failure.kind, crate::ErrorKind::Invalid);
+            assert_eq!(failure.file, Some(file), "{}", failure.message);
         }
     }
 

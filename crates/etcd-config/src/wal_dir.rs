@@ -1,0 +1,220 @@
+//! `--wal-dir`: the log in a directory of its own.
+//!
+//! `member/wal` is then a link to that directory, so the tools and earlier versions find the log without the flag. Both
+//! directories hold a file with the same random id, which shows that they belong together. Beside the log, that file
+//! also names the data directory, since a copy of it has the id and the link too.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, DirBuilder, File},
+    hash::{BuildHasher, RandomState},
+    io::{
+        self,
+        ErrorKind::{NotADirectory, NotFound},
+        Read, Write,
+    },
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{DirBuilderExt, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+use oarlock_wal::Options;
+
+use crate::{
+    config::member_dir,
+    error::{ConfigError, ErrorKind, invalid},
+    etcd_data,
+};
+
+/// The file with the id, in `member` and in the log's directory.
+const ID_FILE: &str = "wal-dir.id";
+/// More than an id and the longest path.
+const MAX_ID_FILE_BYTES: u64 = 8 << 10;
+
+/// The content of an [`ID_FILE`]: a line with the id, and beside the log the path of `member`.
+#[derive(Debug, PartialEq, Eq)]
+struct Pairing {
+    id: Vec<u8>,
+    owner: PathBuf,
+}
+
+/// Checks that the log in `wal_dir`, or else behind `member/wal`, is that of `data_dir`. Changes nothing.
+///
+/// # Errors
+/// They do not belong together, or cannot be read.
+pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError> {
+    let member = member_dir(data_dir);
+    let link = member.join("wal");
+    let dir = wal_dir.unwrap_or(&link);
+    let refuse = |reason: &str, help: &str| {
+        let error = format_args!("{} {reason} {}", shown(dir), data_dir.display());
+        Err(invalid(error).at(dir).help(format!("nothing was changed. {help}")))
+    };
+    if let Some(owner) = other_owner(dir, &member) {
+        return refuse(
+            &format!("holds the log of {}, and not of", owner.parent().unwrap_or(&owner).display()),
+            "Each member needs a --wal-dir of its own. For a copy of a data directory, copy the log too, and start \
+             once with that copy as --wal-dir",
+        );
+    }
+    match id_in(&member)? {
+        Some(id) if id_in(dir)?.as_ref() != Some(&id) => refuse(
+            "does not hold the log of",
+            "Mount the disk with this member's log, or start the member with its place as --wal-dir. If the log is \
+             lost, replace the member, with two empty directories",
+        ),
+        Some(id)
+            if !is_same(dir, &link)
+                && id_in(&link)?.as_ref() == Some(&id)
+                && other_owner(&link, &member).is_none() =>
+        {
+            refuse(
+                &format!("and {} both hold a log of", shown(&link)),
+                "One is a copy, and may be outdated: remove the one that the member does not run with",
+            )
+        }
+        Some(_) => Ok(()),
+        None if wal_dir.is_none() || is_same(dir, &link) => Ok(()),
+        None if link.is_symlink() || has_log(&link)? => refuse(
+            "is not the place of the log of",
+            &format!(
+                "To move the log, stop the member, move all files in {} there, and replace that directory by a link \
+                 to it",
+                link.display()
+            ),
+        ),
+        None if has_log(dir)? || etcd_data::found_in(dir).is_some() => refuse(
+            "holds a log that does not belong to",
+            "Give the --data-dir that belongs to it. If that is lost, replace the member, with two empty directories",
+        ),
+        None => Ok(()),
+    }
+}
+
+/// The directory other than `member` that uses the log in `dir`. None does if the data directory was moved.
+fn other_owner(dir: &Path, member: &Path) -> Option<PathBuf> {
+    let Pairing { id, owner } = read(dir).ok()??;
+    let uses_it = id_in(&owner).ok()? == Some(id) && is_same(&owner.join("wal"), dir);
+    (uses_it && !is_same(&owner, member)).then_some(owner)
+}
+
+/// Makes `member/wal` lead to `wal_dir`, durably, and notes where both directories are now. Without `wal_dir`, only a
+/// member that has had one is affected.
+///
+/// A crash at any point leaves a state that passes [`check`]: the link is made only when both ids are durable, and the
+/// log only behind the link.
+///
+/// # Errors
+/// As for [`check`]; a directory cannot be written.
+pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError> {
+    let member = member_dir(data_dir);
+    let link = member.join("wal");
+    if wal_dir.is_none() && id_in(&member)?.is_none() {
+        return Ok(());
+    }
+    let dir = wal_dir.unwrap_or(&link);
+    // Two members that start together with one directory must not both find it free.
+    let lock = || -> io::Result<_> {
+        create_dir(&member).and_then(|()| create_dir(dir))?;
+        let lock = File::open(dir)?;
+        lock.try_lock()?;
+        Ok(lock)
+    };
+    let _lock = lock().map_err(|error| failed(dir, &error))?;
+    check(data_dir, wal_dir)?;
+    let (own, found) = (id_in(&member)?, read(dir)?);
+    let attach = || {
+        if own.is_none() && is_same(dir, &link) && !link.is_symlink() {
+            return Ok(()); // the usual place
+        }
+        let [high, low] = [0, 1].map(|part| RandomState::new().hash_one(part));
+        let id = own.clone().unwrap_or_else(|| format!("{high:016x}{low:016x}").into());
+        let pairing = Pairing { id, owner: member.canonicalize()? };
+        if found.as_ref() != Some(&pairing) {
+            write(dir, &pairing.id, &pairing.owner)?;
+        }
+        if own.is_none() {
+            write(&member, &pairing.id, Path::new(""))?;
+        }
+        if !is_same(dir, &link) {
+            if !link.is_symlink() && link.exists() {
+                fs::remove_dir(&link)?;
+            }
+            let target = std::path::absolute(dir)?;
+            replace(&link, |path| symlink(target, path))?;
+        }
+        sync(&member) // also what a killed process has left in the page cache
+    };
+    attach().map_err(|error| failed(dir, &error))
+}
+
+fn write(dir: &Path, id: &[u8], owner: &Path) -> io::Result<()> {
+    replace(&dir.join(ID_FILE), |path| {
+        let mut file = File::create_new(path)?;
+        file.write_all(&[id, b"\n", owner.as_os_str().as_bytes()].concat())?;
+        file.sync_all()
+    })
+}
+
+fn read(dir: &Path) -> Result<Option<Pairing>, ConfigError> {
+    let mut bytes = Vec::new();
+    match File::open(dir.join(ID_FILE))
+        .and_then(|file| file.take(MAX_ID_FILE_BYTES).read_to_end(&mut bytes))
+    {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => return Ok(None),
+        read => read.map_err(|error| failed(dir, &error))?,
+    };
+    let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
+    let (id, owner) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    Ok(Some(Pairing { id: id.to_vec(), owner: OsStr::from_bytes(owner).into() }))
+}
+
+fn id_in(dir: &Path) -> Result<Option<Vec<u8>>, ConfigError> {
+    Ok(read(dir)?.map(|pairing| pairing.id))
+}
+
+/// Creates `path` in one step, whatever was there.
+fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let _ = fs::remove_file(&new); // left by a crash
+    create(&new)?;
+    fs::rename(new, path)?;
+    path.parent().map_or(Ok(()), sync)
+}
+
+/// Creates a directory for its owner alone, and makes its name and those of its new parents durable.
+fn create_dir(dir: &Path) -> io::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+    dir.ancestors().skip(1).take(missing).try_for_each(sync)
+}
+
+fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Whether `dir` holds a log.
+///
+/// # Errors
+/// It cannot be listed.
+pub fn has_log(dir: &Path) -> Result<bool, ConfigError> {
+    Options::new().exists(dir).map_err(|error| failed(dir, &format_args!("{error:?}")))
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
+}
+
+/// Where `dir` leads.
+fn shown(dir: &Path) -> String {
+    dir.read_link().as_deref().unwrap_or(dir).display().to_string()
+}
+
+fn failed(dir: &Path, error: &dyn std::fmt::Display) -> ConfigError {
+    ConfigError::new(ErrorKind::Io, format_args!("cannot use {}: {error}", dir.display()))
+        .at(dir)
+        .help("--data-dir and --wal-dir must be directories of this member alone, which its user may write to")
+}
