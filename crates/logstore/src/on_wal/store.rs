@@ -317,6 +317,13 @@ fn mark_from_wal(mark: oarlock_wal::SnapshotMark) -> Result<SnapshotMark, LogErr
     Ok(SnapshotMark { index: mark.index, term: mark.term, conf_state })
 }
 
+/// The error that a store on `oarlock-wal` returns for one of its log.
+impl From<oarlock_wal::Error> for LogError {
+    fn from(error: oarlock_wal::Error) -> Self {
+        log_error(error)
+    }
+}
+
 pub(super) fn log_error(error: oarlock_wal::Error) -> LogError {
     use oarlock_wal::Error;
     match error {

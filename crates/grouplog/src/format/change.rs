@@ -1,0 +1,128 @@
+//! What a batch record changes, and the bodies of its entries.
+
+use bytes::Bytes;
+use oarlock_logstore::{
+    SnapshotMark, convert,
+    raft::eraftpb::{ConfState, Entry, EntryType, HardState},
+};
+
+use super::varint::{Input, Malformed, put, put_bytes};
+
+/// Consecutive entries of one term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) first: u64,
+    /// One more than the last index.
+    pub(crate) end: u64,
+    pub(crate) term: u64,
+}
+
+/// The head of a batch record. Its parts take effect, and are stored, in the order of the fields.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Change {
+    pub(crate) metadata: Option<Bytes>,
+    pub(crate) install: Option<Box<SnapshotMark>>,
+    pub(crate) entries: Option<Span>,
+    pub(crate) hard_state: Option<HardState>,
+    pub(crate) compact: Option<Box<SnapshotMark>>,
+    /// The entries below this index are released.
+    pub(crate) release: Option<u64>,
+}
+
+impl Change {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let Self { metadata, install, entries, hard_state, compact, release } = self;
+        let present = [
+            metadata.is_some(),
+            install.is_some(),
+            entries.is_some(),
+            hard_state.is_some(),
+            compact.is_some(),
+            release.is_some(),
+        ];
+        out.push(present.iter().rfold(0, |flags, is_there| flags << 1 | u8::from(*is_there)));
+        metadata.iter().for_each(|metadata| put_bytes(out, metadata));
+        install.iter().for_each(|mark| put_mark(out, mark));
+        let entries = entries.iter().flat_map(|it| [it.first, it.end - it.first, it.term]);
+        let hard_state = hard_state.iter().flat_map(|it| [it.term, it.vote, it.commit]);
+        entries.chain(hard_state).for_each(|number| put(out, number));
+        compact.iter().for_each(|mark| put_mark(out, mark));
+        release.iter().for_each(|before| put(out, *before));
+    }
+
+    pub(crate) fn decode(input: &mut Input<'_>) -> Result<Self, Malformed> {
+        let flags = input.byte()?;
+        if flags >> 6 != 0 {
+            return Err(Malformed("it has an unknown part"));
+        }
+        let (has, mut change) = (|bit: u8| flags >> bit & 1 == 1, Self::default());
+        if has(0) {
+            change.metadata = Some(Bytes::copy_from_slice(input.bytes()?));
+        }
+        if has(1) {
+            change.install = Some(mark(input)?);
+        }
+        if has(2) {
+            let (first, count, term) = (input.number()?, input.count()?, input.number()?);
+            let end = first.checked_add(count as u64).filter(|end| *end > first);
+            let end = end.ok_or(Malformed("its indexes are impossible"))?;
+            change.entries = Some(Span { first, end, term });
+        }
+        if has(3) {
+            let (term, vote, commit) = (input.number()?, input.number()?, input.number()?);
+            change.hard_state = Some(convert::hard_state(term, vote, commit));
+        }
+        if has(4) {
+            change.compact = Some(mark(input)?);
+        }
+        if has(5) {
+            change.release = Some(input.number()?);
+        }
+        Ok(change)
+    }
+}
+
+fn put_mark(out: &mut Vec<u8>, mark: &SnapshotMark) {
+    put(out, mark.index);
+    put(out, mark.term);
+    let conf = convert::conf_state_to_record(&mark.conf_state);
+    for ids in [conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next] {
+        put(out, ids.len() as u64);
+        ids.into_iter().for_each(|id| put(out, id));
+    }
+    out.push(conf.auto_leave.into());
+}
+
+fn mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
+    let (index, term, mut conf) = (input.number()?, input.number()?, ConfState::default());
+    let mut ids = || (0..input.count()?).map(|_| input.number()).collect::<Result<Vec<_>, _>>();
+    conf.set_voters(ids()?);
+    conf.set_learners(ids()?);
+    conf.set_voters_outgoing(ids()?);
+    conf.set_learners_next(ids()?);
+    conf.auto_leave = input.byte()? != 0;
+    Ok(Box::new(SnapshotMark::new(index, term, conf)))
+}
+
+/// Writes what a [`Span`] does not say of an entry.
+pub(crate) fn put_body(out: &mut Vec<u8>, entry: &Entry) {
+    let has_context = !entry.context.is_empty();
+    out.push(convert::entry_kind_to_number(entry.get_entry_type()) | u8::from(has_context) << 7);
+    put_bytes(out, &entry.data);
+    if has_context {
+        put_bytes(out, &entry.context);
+    }
+}
+
+/// The bodies behind a [`Change`].
+pub(crate) struct Bodies<'a>(pub(crate) Input<'a>);
+
+impl<'a> Bodies<'a> {
+    /// The kind, the data and the context of the next entry.
+    pub(crate) fn next(&mut self) -> Result<(EntryType, &'a [u8], &'a [u8]), Malformed> {
+        let tag = self.0.byte()?;
+        let kind = convert::entry_kind_from_number(tag & 0x7f);
+        let (kind, data) = (kind.ok_or(Malformed("an entry's kind is unknown"))?, self.0.bytes()?);
+        Ok((kind, data, if tag >> 7 == 1 { self.0.bytes()? } else { &[] }))
+    }
+}

@@ -1,0 +1,224 @@
+//! The public handle of the shared log: its groups, its sync and its sweeps.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use oarlock_wal::{Maintainer, Wal};
+use parking_lot::{Mutex, RwLock};
+
+use crate::{
+    Error, GroupStore, Options,
+    format::{Kind, Owner},
+    group::Group,
+    journal::{Journal, cost},
+    replay::{Replayed, replay},
+    shared::{Counters, Shared, Slot, Usage},
+    sweep::Sweeps,
+    sweeper::Sweeper,
+};
+
+/// An open log of many groups. Clones are handles to the same log; any number of threads may use them.
+///
+/// Dropping the last handle and the last [`GroupStore`] closes the log, and logs a failure; [`close`](Self::close)
+/// returns it.
+#[derive(Clone, Debug)]
+pub struct GroupLog(Arc<Open>);
+
+#[derive(Debug)]
+struct Open {
+    shared: Arc<Shared>,
+    threads: Mutex<Option<(Sweeper, Maintainer)>>,
+}
+
+/// The size of the log, and what it has done since it was opened. Sizes are bytes, with the headers of records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Stats {
+    /// Groups that exist.
+    pub groups: u64,
+    /// Groups that were removed. They are kept for ever.
+    pub tombstones: u64,
+    /// The records with entries that are not released.
+    pub live_bytes: u64,
+    /// The part of the files that holds records, live or not.
+    pub used_bytes: u64,
+    /// The memory of the groups' indexes, and of that of the log below.
+    pub index_bytes: u64,
+    /// The records of the groups' own batches.
+    pub appended_bytes: u64,
+    /// The copies and tables of sweeps.
+    pub swept_bytes: u64,
+    /// Finished sweeps.
+    pub sweeps: u64,
+}
+
+impl GroupLog {
+    pub(crate) fn new(wal: Wal, options: &Options) -> Result<Self, Error> {
+        let Replayed { groups, bytes } = replay(&wal)?;
+        let counters = Counters::default();
+        let slot = |(owner, group): (Owner, Option<Group>)| {
+            counters.update(Usage::NONE, Usage::of(group.as_ref()));
+            (owner.group, Slot::new(owner, group))
+        };
+        let groups = RwLock::new(groups.into_iter().map(slot).collect());
+        let journal = Journal::new(wal);
+        let sweeps =
+            Mutex::new(Sweeps::new(options.sweep_bytes.max(2 * journal.unit_limit), bytes));
+        let shared = Arc::new(Shared { journal, groups, sweeps, counters });
+        let spawn = || {
+            Ok::<_, Error>((
+                Sweeper::spawn(Arc::clone(&shared))?,
+                Maintainer::spawn(&shared.journal.wal)?,
+            ))
+        };
+        let threads = Mutex::new(options.has_threads.then(spawn).transpose()?);
+        Ok(Self(Arc::new(Open { shared, threads })))
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.0.shared
+    }
+
+    /// Creates the empty log of `group`, in which this machine is `member`. It is durable after the next sync.
+    ///
+    /// # Errors
+    /// [`Error::Exists`]; [`Error::Removed`] unless `member` is higher than all that were removed from the group; a
+    /// full disk, or a poisoned log.
+    pub fn create_group(&self, group: u64, member: u64) -> Result<GroupStore, Error> {
+        let (shared, owner) = (self.shared(), Owner { group, member });
+        let record = owner.begin(0);
+        shared.make_space(cost(&record), true)?;
+        let mut groups = shared.groups.write();
+        let mut before = Usage::NONE;
+        if let Some(slot) = groups.get(&group) {
+            if slot.state.read().is_some() {
+                return Err(Error::Exists { group, member: slot.owner.member });
+            }
+            if member <= slot.owner.member {
+                return Err(slot.removed()); // G6
+            }
+            before = Usage::of(None);
+        }
+        shared.journal.stage([(Kind::Create, record.into())], true);
+        let state = Group::default();
+        shared.counters.update(before, Usage::of(Some(&state)));
+        let slot = Slot::new(owner, Some(state));
+        groups.insert(group, Arc::clone(&slot));
+        GroupStore::new(self.clone(), slot)
+    }
+
+    /// The store of an existing group.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::Removed`], or [`Error::InUse`] while the group has another store.
+    pub fn open_group(&self, group: u64) -> Result<GroupStore, Error> {
+        let slot = self.slot(group)?;
+        slot.read(|_| Ok::<_, Error>(()))?;
+        GroupStore::new(self.clone(), slot)
+    }
+
+    /// Removes a group, and keeps a tombstone of its member. Returns when that is durable. The group's store, if it has
+    /// one, fails from now on. Removing it again is no error.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]; as for [`sync`](Self::sync).
+    pub fn remove_group(&self, group: u64) -> Result<(), Error> {
+        let (shared, slot) = (self.shared(), self.slot(group)?);
+        let record = slot.owner.begin(0);
+        shared.make_space(cost(&record), false)?;
+        let mut state = slot.state.write();
+        if let Some(removed) = state.take() {
+            shared.journal.stage([(Kind::Remove, record.into())], true);
+            shared.counters.update(Usage::of(Some(&removed)), Usage::of(None));
+        }
+        drop(state);
+        self.sync()
+    }
+
+    fn slot(&self, group: u64) -> Result<Arc<Slot>, Error> {
+        self.shared().groups.read().get(&group).cloned().ok_or(Error::NotFound { group })
+    }
+
+    /// The ids of the groups that exist, ascending.
+    #[must_use]
+    pub fn groups(&self) -> Vec<u64> {
+        let groups = self.shared().groups.read();
+        groups.iter().filter(|(_, slot)| slot.state.read().is_some()).map(|(id, _)| *id).collect()
+    }
+
+    /// Makes all that any group has appended durable, with one write and one sync. Callers that wait at the same time
+    /// share the sync.
+    ///
+    /// # Errors
+    /// A failed write or sync poisons the log, for all groups: open it again. After a lack of space, nothing is lost or
+    /// acknowledged, and the call may be repeated.
+    pub fn sync(&self) -> Result<(), Error> {
+        Ok(self.shared().journal.sync()?)
+    }
+
+    /// Does a slice of about 256 KiB of a sweep, if one is running or due, and returns whether it did. Only a log
+    /// without [threads](Options::threads) needs this: call it between rounds, or until it returns `false`.
+    ///
+    /// # Errors
+    /// As for [`sync`](Self::sync). The next call goes on where this one stopped.
+    pub fn sweep(&self) -> Result<bool, Error> {
+        self.shared().sweeps.lock().slice(self.shared())
+    }
+
+    /// The present numbers. This visits every group.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let Shared { journal, groups, counters, .. } = &**self.shared();
+        let swept_bytes = counters.swept.load(Relaxed);
+        let mut stats = Stats {
+            live_bytes: counters.live.load(Relaxed),
+            used_bytes: journal.used(),
+            index_bytes: journal.wal.stats().index_bytes,
+            appended_bytes: journal.position().1 - swept_bytes,
+            swept_bytes,
+            sweeps: counters.sweeps.load(Relaxed),
+            ..Stats::default()
+        };
+        for slot in groups.read().values() {
+            match &*slot.state.read() {
+                Some(group) => {
+                    stats.groups += 1;
+                    stats.index_bytes += group.index_bytes() as u64;
+                }
+                None => stats.tombstones += 1,
+            }
+        }
+        stats
+    }
+
+    /// The log below, for its statistics, its recovery report and its maintenance. Never append to it, or release it.
+    #[must_use]
+    pub fn wal(&self) -> &Wal {
+        &self.shared().journal.wal
+    }
+
+    /// Makes everything durable, and unlocks the directory. Other handles and stores can only read afterwards.
+    ///
+    /// # Errors
+    /// As for [`sync`](Self::sync). The directory is unlocked all the same.
+    pub fn close(self) -> Result<(), Error> {
+        self.0.close()
+    }
+}
+
+impl Open {
+    fn close(&self) -> Result<(), Error> {
+        drop(self.threads.lock().take());
+        Ok(self.shared.journal.close()?)
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        let was_usable = self.shared.journal.check().is_ok();
+        if let Some(error) = self.close().err().filter(|_| was_usable) {
+            log::warn!(
+                "the log of the groups could not be closed, and is recovered at the next start: {error:?}"
+            );
+        }
+    }
+}

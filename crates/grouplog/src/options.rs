@@ -1,0 +1,96 @@
+//! How to create and open the log.
+
+use std::path::Path;
+
+use oarlock_wal::Wal;
+
+use crate::{Error, FORMAT_VERSION, GroupLog, format::MAGIC};
+
+/// How to create or open a [`GroupLog`].
+#[derive(Clone, Debug)]
+pub struct Options {
+    wal: oarlock_wal::Options,
+    pub(crate) sweep_bytes: u64,
+    pub(crate) has_threads: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Options {
+    /// The defaults.
+    #[must_use]
+    pub fn new() -> Self {
+        Self { wal: oarlock_wal::Options::new(), sweep_bytes: 256 << 20, has_threads: true }
+    }
+
+    /// The options of the log below: the size of segments, the file system, an observer. A batch may take a quarter of
+    /// a segment. With [`verify`](oarlock_wal::Options::verify), damage to any old entry refuses the start of all
+    /// groups; without it, only a read of that entry fails.
+    #[must_use]
+    pub fn wal(mut self, options: oarlock_wal::Options) -> Self {
+        self.wal = options;
+        self
+    }
+
+    /// Sweeps after this many bytes were appended or released, or after 16 times the size of the last sweep's tables if
+    /// that is more. Defaults to 256 MiB, and is at least two segments. Less makes files and replays smaller.
+    #[must_use]
+    pub const fn sweep_bytes(mut self, bytes: u64) -> Self {
+        self.sweep_bytes = bytes;
+        self
+    }
+
+    /// Whether two threads prepare segments and sweep. On by default. Without them, call [`GroupLog::sweep`], and do
+    /// the work of a [`Maintainer`](oarlock_wal::Maintainer) on [`GroupLog::wal`].
+    #[must_use]
+    pub const fn threads(mut self, on: bool) -> Self {
+        self.has_threads = on;
+        self
+    }
+
+    /// Whether there is a log in `dir`.
+    ///
+    /// # Errors
+    /// The directory cannot be listed.
+    pub fn exists(&self, dir: impl AsRef<Path>) -> Result<bool, Error> {
+        Ok(self.wal.exists(dir)?)
+    }
+
+    /// Creates a log without groups in `dir`, durably.
+    ///
+    /// # Errors
+    /// As for [`oarlock_wal::Options::create`].
+    pub fn create(&self, dir: impl AsRef<Path>) -> Result<GroupLog, Error> {
+        self.assemble(self.wal.create(dir, &[MAGIC, &[FORMAT_VERSION]].concat())?)
+    }
+
+    /// Opens the log in `dir`, and reads the records since the start of its last finished sweep.
+    ///
+    /// # Errors
+    /// As for [`oarlock_wal::Options::open`]; [`Error::Foreign`], [`Error::UnknownVersion`] and [`Error::Corrupt`].
+    /// Damage to any of these records refuses all groups, since it may hide the vote of any.
+    pub fn open(&self, dir: impl AsRef<Path>) -> Result<GroupLog, Error> {
+        self.assemble(self.wal.open(dir)?)
+    }
+
+    /// Opens the log in `dir`, or creates one. A log that was lost looks like none, so call [`open`](Self::open) if you
+    /// know that one must exist.
+    ///
+    /// # Errors
+    /// As for [`open`](Self::open) and [`create`](Self::create).
+    pub fn open_or_create(&self, dir: impl AsRef<Path>) -> Result<GroupLog, Error> {
+        if self.exists(&dir)? { self.open(dir) } else { self.create(dir) }
+    }
+
+    fn assemble(&self, wal: Wal) -> Result<GroupLog, Error> {
+        match wal.metadata().strip_prefix(MAGIC) {
+            Some([FORMAT_VERSION]) => GroupLog::new(wal, self),
+            Some(&[found, ..]) if found > FORMAT_VERSION => Err(Error::UnknownVersion { found }),
+            _ => Err(Error::Foreign),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Reads the entries of one group. No lock is held while a record is read, which may wait for the disk.
+
+use std::{ops::ControlFlow, sync::Arc};
+
+use oarlock_logstore::{LogError, LogReader, convert, raft::eraftpb::Entry};
+
+use crate::{
+    Error,
+    format::{Bodies, Change, Input, Kind, Malformed, Owner, Span},
+    group::LOST,
+    journal::Journal,
+    shared::{Shared, Slot},
+};
+
+pub(crate) struct GroupReader {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) slot: Arc<Slot>,
+}
+
+impl LogReader for GroupReader {
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
+        let (mut entries, mut bytes) = (Vec::new(), 0_u64);
+        // The count of rewrites at which `entries` were read, and the last record that was found released.
+        let (mut version, mut released) = (None, None);
+        while let next = low + entries.len() as u64
+            && next < high
+        {
+            let (rewrites, (record, span)) = self.slot.read(|group| {
+                group.check_range(next, high)?;
+                Ok::<_, LogError>((group.rewrites, group.place(group.extent_at(next))))
+            })?;
+            // Entries from before and after a rewrite make no log, so the read ends with those from before.
+            if *version.get_or_insert(rewrites) != rewrites && !entries.is_empty() {
+                break;
+            }
+            version = Some(rewrites);
+            if record == LOST {
+                let Owner { group, .. } = self.slot.owner;
+                let detail =
+                    format!("entry {next} of group {group} was in a record that did not read back");
+                return Err(LogError::Corrupt { detail, place: None });
+            }
+            let span = Span { first: next, end: span.end.min(high), ..span };
+            let read = read(&self.shared.journal, self.slot.owner, record, span, |entry| {
+                bytes = bytes.saturating_add(entry.data.len() as u64);
+                if bytes > max_bytes && !entries.is_empty() {
+                    return ControlFlow::Break(());
+                }
+                entries.push(entry);
+                ControlFlow::Continue(())
+            });
+            match read {
+                Ok(ControlFlow::Break(())) => break,
+                Ok(ControlFlow::Continue(())) => {}
+                // A sweep has moved the entries since they were looked up.
+                Err(Error::Wal(oarlock_wal::Error::OutOfRange { .. }))
+                    if released != Some(record) =>
+                {
+                    released = Some(record);
+                }
+                Err(Error::Wal(oarlock_wal::Error::OutOfRange { .. })) => {
+                    return Err(Error::Corrupt { record, what: "it is missing" }.into());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(entries)
+    }
+
+    fn term(&self, index: u64) -> Result<u64, LogError> {
+        self.slot.read(|group| group.term(index))
+    }
+
+    fn first_index(&self) -> u64 {
+        self.slot.state.read().as_ref().map_or(1, |group| group.first)
+    }
+
+    fn last_index(&self) -> u64 {
+        self.slot.state.read().as_ref().map_or(0, |group| group.end - 1)
+    }
+}
+
+/// Calls `visit` for the entries of `wanted`, which the index expects in `record`, until it breaks.
+pub(crate) fn read(
+    journal: &Journal,
+    owner: Owner,
+    record: u64,
+    wanted: Span,
+    mut visit: impl FnMut(Entry) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, Error> {
+    let stored = journal.read(record)?;
+    let mut decode = || {
+        let mut input = Input(&stored.data);
+        let is_own = matches!(Kind::from_number(stored.kind)?, Kind::Batch | Kind::Copy)
+            && Owner::decode(&mut input)? == owner;
+        let covers = |span: &Span| {
+            span.first <= wanted.first && wanted.end <= span.end && span.term == wanted.term
+        };
+        let span = if is_own { Change::decode(&mut input)?.entries.filter(covers) } else { None };
+        let span = span.ok_or(Malformed("it lacks the entries that the index expects"))?;
+        let mut bodies = Bodies(input);
+        for index in span.first..wanted.end {
+            let (kind, data, context) = bodies.next()?;
+            if index < wanted.first {
+                continue;
+            }
+            let mut entry = convert::entry(index, span.term, kind, stored.data.slice_ref(data));
+            entry.set_context(convert::to_raft(stored.data.slice_ref(context)));
+            if visit(entry).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    };
+    decode().map_err(|Malformed(what)| Error::Corrupt { record, what })
+}

@@ -1,0 +1,89 @@
+//! Rebuilds the groups from the records since the start of the last finished sweep.
+//!
+//! A group begins with its first table, creation or tombstone. Later tables are those of unfinished sweeps: they differ
+//! only in naming copies, whose originals are still there, and so they are skipped (G3).
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+use oarlock_wal::{EntryRef, Wal};
+
+use crate::{
+    Error,
+    format::{Change, Input, Kind, Malformed, Owner, decode_table},
+    group::Group,
+    journal::cost,
+};
+
+/// What the records so far say about a group.
+enum Known {
+    /// It has records, whose effect its table will show. These are the parts of that so far, and the record that
+    /// continues them.
+    Awaited(Vec<u8>, u64),
+    Live(u64, Box<Group>),
+    Removed(u64),
+}
+
+pub(crate) struct Replayed {
+    /// Without a state for a tombstone.
+    pub(crate) groups: Vec<(Owner, Option<Group>)>,
+    /// The size of the records that were read.
+    pub(crate) bytes: u64,
+}
+
+pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
+    let (start, end) = (wal.snapshot().map_or(1, |mark| mark.index + 1), wal.last_index() + 1);
+    let (mut groups, mut bytes) = (BTreeMap::new(), 0);
+    let flow = wal.visit(start..end, |record| {
+        bytes += cost(record.data);
+        match apply(&mut groups, record) {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(Malformed(what)) => {
+                ControlFlow::Break(Error::Corrupt { record: record.index, what })
+            }
+        }
+    })?;
+    if let ControlFlow::Break(error) = flow {
+        return Err(error);
+    }
+    let finish = |(group, known)| match known {
+        Known::Awaited(..) => {
+            Err(Error::Corrupt { record: start, what: "its sweep lacks a table" })
+        }
+        Known::Live(member, state) => Ok((Owner { group, member }, Some(*state))),
+        Known::Removed(member) => Ok((Owner { group, member }, None)),
+    };
+    Ok(Replayed { groups: groups.into_iter().map(finish).collect::<Result<_, _>>()?, bytes })
+}
+
+fn apply(groups: &mut BTreeMap<u64, Known>, record: EntryRef<'_>) -> Result<(), Malformed> {
+    let (kind, mut input) = (Kind::from_number(record.kind)?, Input(record.data));
+    let Owner { group, member } = Owner::decode(&mut input)?;
+    let known = groups.entry(group).or_insert(Known::Awaited(Vec::new(), 0));
+    match (kind, &mut *known) {
+        (Kind::Batch, Known::Live(own, state)) if *own == member => {
+            state.apply(Change::decode(&mut input)?, record.index, cost(record.data) as u32)?;
+        }
+        (Kind::Create, Known::Awaited(..)) => *known = Known::Live(member, Box::default()),
+        (Kind::Create, Known::Removed(last)) if *last < member => {
+            *known = Known::Live(member, Box::default())
+        }
+        (Kind::Remove, Known::Awaited(..)) => *known = Known::Removed(member),
+        (Kind::Remove, Known::Live(own, _) | Known::Removed(own)) if *own == member => {
+            *known = Known::Removed(member);
+        }
+        (Kind::TablePart | Kind::Table, Known::Awaited(table, next)) => {
+            if !table.is_empty() && *next != record.index {
+                return Err(Malformed("it does not continue its table"));
+            }
+            table.extend_from_slice(input.0);
+            *next = record.index + 1;
+            if kind == Kind::Table {
+                *known = Known::Live(member, Box::new(decode_table(table, record.index)?));
+            }
+        }
+        (Kind::Batch | Kind::Copy, Known::Awaited(..)) => {}
+        (Kind::Copy | Kind::TablePart | Kind::Table, Known::Live(own, _)) if *own == member => {}
+        _ => return Err(Malformed("it is not of its group's member")),
+    }
+    Ok(())
+}

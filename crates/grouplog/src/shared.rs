@@ -1,0 +1,120 @@
+//! What all handles of one log share.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::{Mutex, RwLock};
+
+use crate::{Error, format::Owner, group::Group, journal::Journal, sweep::Sweeps};
+
+/// Locks are taken in this order: `sweeps`, `groups`, a group's state, the journal's staged records. Only `sweeps` is
+/// held while the disk is waited for.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) journal: Journal,
+    /// With the tombstones.
+    pub(crate) groups: RwLock<BTreeMap<u64, Arc<Slot>>>,
+    pub(crate) sweeps: Mutex<Sweeps>,
+    pub(crate) counters: Counters,
+}
+
+/// The latest member of a group. A later one gets a new slot.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    pub(crate) owner: Owner,
+    /// `None` after the removal. A record is staged under the same write lock as its change, so a table that is staged
+    /// under this lock shows exactly the records before it (G2).
+    pub(crate) state: RwLock<Option<Group>>,
+    /// Whether a store exists.
+    pub(crate) is_open: Mutex<bool>,
+}
+
+/// Sizes in bytes.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    /// Records that hold entries which are not released.
+    pub(crate) live: AtomicU64,
+    /// Records of entries that have become unused since the log was opened.
+    pub(crate) freed: AtomicU64,
+    /// An upper bound for the tables of the next sweep.
+    pub(crate) tables: AtomicU64,
+    /// Copies and tables since the log was opened.
+    pub(crate) swept: AtomicU64,
+    /// Finished sweeps; a count.
+    pub(crate) sweeps: AtomicU64,
+}
+
+/// The bytes that a table takes for a group, without its metadata and lists, and at most for an item in these.
+const TABLE_BYTES: u64 = 256;
+const ITEM_BYTES: u64 = 20;
+
+/// What a group adds to the [`Counters`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usage {
+    live: u64,
+    table: u64,
+}
+
+impl Usage {
+    pub(crate) const NONE: Self = Self { live: 0, table: 0 };
+
+    /// Of a group, or of its tombstone.
+    pub(crate) fn of(group: Option<&Group>) -> Self {
+        let Some(group) = group else { return Self { live: 0, table: 64 } };
+        let items = (group.extents.len() + group.terms.len()) as u64;
+        Self {
+            live: group.live,
+            table: TABLE_BYTES + group.metadata.len() as u64 + items * ITEM_BYTES,
+        }
+    }
+}
+
+impl Counters {
+    /// Notes that a group's writer has changed it.
+    pub(crate) fn update(&self, before: Usage, after: Usage) {
+        self.relocate(before, after);
+        if after.live < before.live {
+            self.freed.fetch_add(before.live - after.live, Relaxed);
+        }
+    }
+
+    /// Notes that a sweep has moved entries, which makes no further sweep due.
+    pub(crate) fn relocate(&self, before: Usage, after: Usage) {
+        self.live.fetch_add(after.live.wrapping_sub(before.live), Relaxed);
+        self.tables.fetch_add(after.table.wrapping_sub(before.table), Relaxed);
+    }
+}
+
+impl Shared {
+    /// Prepares for records of `bytes`. On a full disk, the tables of a sweep must still fit (G5), and so must the
+    /// records that make a sweep worthwhile: those without entries may use a part of the reserve.
+    pub(crate) fn make_space(&self, bytes: u64, has_entries: bool) -> Result<(), Error> {
+        let tables = self.counters.tables.load(Relaxed);
+        let reserve =
+            2 * tables + if has_entries { tables + self.journal.unit_limit / 4 } else { 0 };
+        Ok(self.journal.make_space(bytes, reserve)?)
+    }
+}
+
+impl Slot {
+    pub(crate) fn new(owner: Owner, group: Option<Group>) -> Arc<Self> {
+        Arc::new(Self { owner, state: RwLock::new(group), is_open: Mutex::new(false) })
+    }
+
+    pub(crate) const fn removed(&self) -> Error {
+        Error::Removed { group: self.owner.group, member: self.owner.member }
+    }
+
+    /// Reads the group's state.
+    pub(crate) fn read<T, E: From<Error>>(
+        &self,
+        read: impl FnOnce(&Group) -> Result<T, E>,
+    ) -> Result<T, E> {
+        read(self.state.read().as_ref().ok_or_else(|| self.removed())?)
+    }
+}

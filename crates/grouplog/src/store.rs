@@ -1,0 +1,193 @@
+//! Implements [`LogStore`] for one group.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use oarlock_logstore::{LogBatch, LogError, LogReader, LogState, LogStore, raft::eraftpb::Entry};
+
+use crate::{
+    Error, GroupLog,
+    format::{Change, Kind, Owner, Span, put_body},
+    group::Group,
+    journal::cost,
+    reader::GroupReader,
+    shared::{Slot, Usage},
+};
+
+/// The log of one group, for its only writer. It keeps the shared log open.
+///
+/// [`append`](LogStore::append) stages a batch in memory. [`sync`](LogStore::sync) is [`GroupLog::sync`], and so makes
+/// the batches of all groups durable. After the group's removal, every call fails, and readers find no entries.
+#[derive(Debug)]
+pub struct GroupStore {
+    log: GroupLog,
+    slot: Arc<Slot>,
+}
+
+impl GroupStore {
+    pub(crate) fn new(log: GroupLog, slot: Arc<Slot>) -> Result<Self, Error> {
+        match std::mem::replace(&mut *slot.is_open.lock(), true) {
+            true => Err(Error::InUse { group: slot.owner.group }),
+            false => Ok(Self { log, slot: Arc::clone(&slot) }),
+        }
+    }
+
+    /// The group's id.
+    #[must_use]
+    pub fn group(&self) -> u64 {
+        self.slot.owner.group
+    }
+
+    /// The id of the member with which the group was created.
+    #[must_use]
+    pub fn member(&self) -> u64 {
+        self.slot.owner.member
+    }
+
+    /// Stages `records` as one unit, and applies them. The caller has checked that they fit the group's state, which
+    /// only this store changes.
+    fn write(&self, records: Vec<(Change, Bytes)>) -> Result<(), LogError> {
+        let shared = self.log.shared();
+        let bytes = records.iter().map(|(_, data)| cost(data)).sum();
+        if bytes > shared.journal.unit_limit {
+            return Err(LogError::TooLarge { bytes });
+        }
+        shared.make_space(bytes, records.iter().any(|(change, _)| change.entries.is_some()))?;
+        let mut state = self.slot.state.write();
+        let group = state.as_mut().ok_or_else(|| self.slot.removed())?;
+        let before = Usage::of(Some(group));
+        let staged = records.iter().map(|(_, data)| (Kind::Batch, data.clone()));
+        for (record, (change, data)) in (shared.journal.stage(staged, true)..).zip(records) {
+            let applied = group.apply(change, record, cost(&data) as u32);
+            applied.map_err(|malformed| Error::Corrupt { record, what: malformed.0 })?;
+        }
+        shared.counters.update(before, Usage::of(Some(group)));
+        Ok(())
+    }
+}
+
+/// Checks that `batch` can follow, by the rules of [`LogState::after`], which would copy the state.
+fn check(group: &Group, batch: &LogBatch<'_>) -> Result<(), LogError> {
+    let (mut lowest, mut next) = (group.first, group.end);
+    if let Some(mark) = &batch.install {
+        next =
+            mark.index.checked_add(1).ok_or(LogError::Gap { found: mark.index, expected: next })?;
+        lowest = next;
+    }
+    for Entry { index, .. } in batch.entries {
+        if !(lowest..=next.min(u64::MAX - 1)).contains(index) {
+            return Err(LogError::Gap { found: *index, expected: next });
+        }
+        (lowest, next) = (index + 1, index + 1);
+    }
+    match batch.compact.as_ref().filter(|mark| mark.index >= next) {
+        Some(mark) => Err(LogError::Unavailable { index: mark.index, last: next - 1 }),
+        None => Ok(()),
+    }
+}
+
+/// The record of `change`, which gets the span of `entries`. These are consecutive, and of one term.
+pub(crate) fn record(owner: Owner, mut change: Change, entries: &[Entry]) -> (Change, Bytes) {
+    let span = |first: &Entry| Span {
+        first: first.index,
+        end: first.index + entries.len() as u64,
+        term: first.term,
+    };
+    change.entries = entries.first().map(span);
+    let mut out = owner.begin(32 + entries.iter().map(body_len).sum::<usize>());
+    change.encode(&mut out);
+    entries.iter().for_each(|entry| put_body(&mut out, entry));
+    (change, out.into())
+}
+
+/// At most the bytes of an entry in a record.
+pub(crate) fn body_len(entry: &Entry) -> usize {
+    entry.data.len() + entry.context.len() + 11
+}
+
+impl LogStore for GroupStore {
+    fn state(&self) -> Result<LogState, LogError> {
+        self.slot.read(|group| Ok(group.state()))
+    }
+
+    fn reader(&self) -> Arc<dyn LogReader> {
+        Arc::new(GroupReader {
+            shared: Arc::clone(self.log.shared()),
+            slot: Arc::clone(&self.slot),
+        })
+    }
+
+    fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
+        let journal = &self.log.shared().journal;
+        journal.check()?;
+        self.slot.read(|group| check(group, batch))?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+        // A copy, so that the group keeps no larger buffer in memory.
+        let metadata = batch.metadata.as_deref().map(Bytes::copy_from_slice);
+        let mut change =
+            Change { metadata, install: batch.install.clone().map(Box::new), ..Change::default() };
+        let (mut records, mut rest) = (Vec::with_capacity(1), batch.entries);
+        loop {
+            let mut bytes = 0;
+            let fits = |entry: &&Entry| {
+                let is_first = bytes == 0;
+                bytes += body_len(entry);
+                is_first || (bytes <= journal.record_bytes && entry.term == rest[0].term)
+            };
+            let (entries, later) = rest.split_at(rest.iter().take_while(fits).count());
+            if later.is_empty() {
+                change.hard_state.clone_from(&batch.hard_state);
+                change.compact = batch.compact.clone().map(Box::new);
+            }
+            records.push(record(self.slot.owner, std::mem::take(&mut change), entries));
+            if later.is_empty() {
+                return self.write(records);
+            }
+            rest = later;
+        }
+    }
+
+    /// A quarter of a segment, since each entry may need a record of its own.
+    fn max_batch(&self) -> u64 {
+        self.log.shared().journal.unit_limit / 4
+    }
+
+    fn sync(&mut self) -> Result<(), LogError> {
+        self.log.sync()?;
+        self.slot.read(|_| Ok(()))
+    }
+
+    /// Takes effect at once, and exactly. The files shrink with the next sweeps.
+    fn release(&mut self, before: u64) -> Result<(), LogError> {
+        let first = self.slot.read(|group| match group.may_release(before) {
+            true => Ok(group.first),
+            false => Err(LogError::NoMark { before }),
+        })?;
+        if before <= first {
+            return Ok(());
+        }
+        self.write(vec![record(
+            self.slot.owner,
+            Change { release: Some(before), ..Change::default() },
+            &[],
+        )])
+    }
+
+    /// The size of this group's records that hold entries.
+    fn size(&self) -> u64 {
+        self.slot.state.read().as_ref().map_or(0, |group| group.live)
+    }
+
+    /// The shared log stays open while it has other handles.
+    fn close(self: Box<Self>) -> Result<(), LogError> {
+        Ok(self.log.sync()?)
+    }
+}
+
+impl Drop for GroupStore {
+    fn drop(&mut self) {
+        *self.slot.is_open.lock() = false;
+    }
+}

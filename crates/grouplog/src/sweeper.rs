@@ -1,0 +1,49 @@
+//! The thread that sweeps.
+
+use std::{
+    sync::{Arc, mpsc},
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use crate::{Error, shared::Shared};
+
+/// How often the thread checks whether a sweep is due.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// Dropping it stops the thread after its present slice, and waits for it.
+#[derive(Debug)]
+pub(crate) struct Sweeper {
+    stop: mpsc::Sender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Sweeper {
+    pub(crate) fn spawn(shared: Arc<Shared>) -> Result<Self, Error> {
+        let (stop, stopping) = mpsc::channel();
+        let run = move || {
+            let (mut pause, mut has_failed) = (Duration::ZERO, false);
+            while stopping.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let swept = shared.sweeps.lock().slice(&shared);
+                if let Some(error) = swept.as_ref().err().filter(|_| !has_failed) {
+                    log::warn!(
+                        "cannot sweep the log, whose files grow until that works again: {error:?}"
+                    );
+                }
+                has_failed = swept.is_err();
+                pause = if swept.unwrap_or(false) { Duration::ZERO } else { PERIOD };
+            }
+        };
+        let thread = thread::Builder::new().name("oarlock-sweep".into()).spawn(run);
+        Ok(Self { stop, thread: Some(thread.map_err(Error::Thread)?) })
+    }
+}
+
+impl Drop for Sweeper {
+    fn drop(&mut self) {
+        let _ = self.stop.send(()); // an error means that the thread has ended
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            log::error!("the thread that sweeps the log has panicked");
+        }
+    }
+}

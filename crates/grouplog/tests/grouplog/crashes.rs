@@ -1,0 +1,77 @@
+//! Power cuts after every operation on the disk, and failing operations.
+
+use oarlock_grouplog::wal::testing::{Fault, Op, SimDisk, Unsynced};
+
+use crate::{
+    DIR, create,
+    model::{Model, Workload, contents, seeds},
+    options, sweep,
+};
+
+/// Each state must open to a prefix that has all acknowledged changes, and be able to go on.
+#[test]
+fn every_crash_state_opens_to_what_was_acknowledged_also_within_sweeps() {
+    for seed in seeds(1) {
+        let disk = SimDisk::new();
+        let (log, mut work) = (create(&disk), Workload::new(seed, Model::new()));
+        disk.record();
+        let first = log.wal().first_index();
+        // Until a sweep has copied the first entries of group 1, and freed their segment.
+        while log.wal().first_index() == first || log.stats().sweeps < 4 {
+            work.step(&log).expect("no fault");
+            disk.note(format!("{} {}", work.acknowledged, work.history.len()));
+            assert!(work.history.len() < 2000, "seed {seed}: nothing was freed");
+        }
+        let mut states = 0;
+        for point in disk.crash_points() {
+            let note = point.notes.last().map_or("0 1", String::as_str);
+            let numbers: Vec<usize> =
+                note.split(' ').map(|it| it.parse().expect("noted")).collect();
+            // The step in progress may have made one more change.
+            let allowed = &work.history[numbers[0]..work.history.len().min(numbers[1] + 1)];
+            for outcome in point.disk.outcomes(1) {
+                let context = format!("seed {seed}, after {} changes, {outcome:?}", point.changes);
+                let after = point.disk.after(outcome);
+                let log = options(&after)
+                    .open(DIR)
+                    .unwrap_or_else(|error| panic!("G3: {context}: {error:?}"));
+                let found =
+                    contents(&log).unwrap_or_else(|error| panic!("G3: {context}: {error:?}"));
+                assert!(allowed.contains(&found), "G1: {context}");
+                states += 1;
+                if states % 8 == 0 {
+                    sweep(&log);
+                    let log = options(&after.reboot(Unsynced::Lost)).open(DIR).expect(&context);
+                    assert_eq!(
+                        contents(&log).expect(&context),
+                        found,
+                        "G3: {context}, swept again"
+                    );
+                }
+            }
+        }
+        assert!(states > 1000, "seed {seed}: only {states} states");
+    }
+}
+
+#[test]
+fn a_failing_disk_loses_nothing_that_was_acknowledged() {
+    let mut reported = 0;
+    for seed in seeds(40) {
+        let disk = SimDisk::new();
+        let (log, mut work) = (create(&disk), Workload::new(seed, Model::new()));
+        let op = [Op::Write, Op::Sync, Op::SyncDir, Op::Rename][seed as usize % 4];
+        let most = if seed % 4 < 2 { 100 } else { 12 };
+        disk.fail_nth(op, work.random.u64(1..most), Fault::Io);
+        reported += u64::from((0..2000).any(|_| work.step(&log).is_err()));
+        for _ in 0..20 {
+            let _ = work.step(&log); // what succeeds now counts too
+        }
+        let outcome = work.random.choice(disk.outcomes(2)).expect("some");
+        let log = options(&disk.reboot(outcome)).open(DIR).expect("it opens");
+        let found = contents(&log).expect("readable");
+        assert!(work.history[work.acknowledged..].contains(&found), "G1: seed {seed}");
+    }
+    // A segment that cannot be recycled is created instead, which is no failure of the log.
+    assert!(reported > seeds(40).end / 2, "only {reported} failures were reported");
+}

@@ -1,0 +1,166 @@
+//! Damaged files, and records that make no sense.
+
+use std::{path::Path, sync::Arc};
+
+use oarlock_grouplog::{
+    Error, GroupLog, LogError, LogStore,
+    wal::{
+        self, Batch, Vfs,
+        testing::{SimDisk, Unsynced},
+    },
+};
+
+use crate::{
+    DIR, SEGMENT, all, compact, create,
+    model::{Model, Workload, contents, seeds},
+    options, push, sweep,
+};
+
+/// Flips a bit of `text` in the segment that has it.
+fn spoil(disk: &SimDisk, text: &str) {
+    let mut found = 0;
+    for name in disk.list(Path::new(DIR)).expect("a directory") {
+        disk.tamper(Path::new(DIR).join(name), |bytes| {
+            if let Some(at) = bytes.windows(text.len()).position(|it| it == text.as_bytes()) {
+                bytes[at] ^= 1;
+                found += 1;
+            }
+        });
+    }
+    assert_eq!(found, 1, "{text}");
+}
+
+/// Appends to group 3 and releases, until `done`.
+fn churn(log: &GroupLog, done: impl Fn() -> bool) {
+    let mut busy = log.open_group(3).expect("created");
+    for _ in 0..1000 {
+        if done() {
+            return;
+        }
+        push(&mut busy, 2000).and_then(|()| compact(&mut busy)).expect("no fault");
+        sweep(log);
+    }
+    panic!("G4: the sweeps made no progress");
+}
+
+/// Three entries in each of the groups 1 to 3.
+fn filled(disk: &SimDisk) -> GroupLog {
+    let log = create(disk);
+    for group in 1..=3 {
+        let mut store = log.create_group(group, 1).expect("new");
+        (0..3).for_each(|_| push(&mut store, 0).expect("no fault"));
+    }
+    log
+}
+
+#[test]
+fn damage_to_a_record_that_is_replayed_refuses_all_groups() {
+    let disk = SimDisk::new();
+    filled(&disk).close().expect("no fault");
+    spoil(&disk, "<1/2@1>");
+    let error = options(&disk).open(DIR).expect_err("G4");
+    assert!(matches!(error, Error::Wal(wal::Error::Corrupt { .. })), "{error:?}");
+}
+
+#[test]
+fn older_damage_fails_only_its_own_entries_and_keeps_no_segment() {
+    let disk = SimDisk::new();
+    let log = filled(&disk);
+    churn(&log, || log.stats().sweeps == 1);
+    log.close().expect("no fault");
+    spoil(&disk, "<1/2@1>");
+    let check = |log: &GroupLog| {
+        let reader = log.open_group(1).expect("there").reader();
+        let read = reader.entries(1, 4, u64::MAX);
+        assert!(matches!(read, Err(LogError::Corrupt { .. })), "G4: {read:?}");
+        for index in [1, 3] {
+            assert_eq!(reader.entries(index, index + 1, 0).expect("intact").len(), 1);
+        }
+        assert_eq!(all(&log.open_group(2).expect("there")).expect("intact").len(), 3);
+    };
+    let log = options(&disk).open(DIR).expect("the record is not replayed");
+    check(&log);
+    churn(&log, || log.wal().first_index() > 20);
+    check(&log);
+    let log = options(&disk.reboot(Unsynced::Lost)).open(DIR).expect("it opens");
+    check(&log);
+    let mut repaired = log.open_group(1).expect("there");
+    compact(&mut repaired)
+        .and_then(|()| push(&mut repaired, 0))
+        .expect("a snapshot covers the loss");
+    assert_eq!(all(&repaired).expect("intact").len(), 1);
+}
+
+#[test]
+fn a_rotten_sector_is_refused_or_harmless_and_never_changes_an_answer() {
+    let disk = SimDisk::new();
+    let (log, mut work) = (create(&disk), Workload::new(1, Model::new()));
+    (0..900).for_each(|_| work.step(&log).expect("no fault"));
+    log.close().expect("no fault");
+    let mut refused = 0;
+    for seed in seeds(300) {
+        let disk = disk.fork();
+        let rot = disk.rot(seed, |path| path.extension().is_some_and(|it| it == "wal"));
+        match options(&disk).open(DIR).map_err(LogError::from).and_then(|log| contents(&log)) {
+            Ok(found) => assert_eq!(found, *work.model(), "G4: seed {seed}, {rot:?}"),
+            Err(LogError::Corrupt { .. }) => refused += 1,
+            Err(error) => panic!("seed {seed}, {rot:?}: {error:?}"),
+        }
+    }
+    assert!(refused > 30, "only {refused} were refused");
+}
+
+/// Another writer, or a bug, can give wrong bytes a right checksum.
+#[test]
+fn no_record_is_too_strange() {
+    let disk = SimDisk::new();
+    let (log, mut work) = (create(&disk), Workload::new(2, Model::new()));
+    while log.stats().sweeps == 0 {
+        work.step(&log).expect("no fault");
+    }
+    (0..30).for_each(|_| work.step(&log).expect("no fault"));
+    log.sync().expect("no fault");
+    let (source, mut refused) = (log.wal(), 0);
+    let records = source.entries(1..source.last_index() + 1, u64::MAX).expect("all are there");
+    let mark = source.snapshot().expect("swept");
+    for seed in seeds(400) {
+        let (mut random, mut records) = (fastrand::Rng::with_seed(seed), records.clone());
+        let from = if seed % 4 == 0 { 0 } else { mark.index as usize };
+        let at = random.usize(from..records.len());
+        let (record, mut data) = (&mut records[at], Vec::new());
+        data.extend_from_slice(&record.data);
+        let place = random.usize(..data.len().min(60));
+        match seed % 5 {
+            0 => data.truncate(place),
+            1 => record.kind = random.u8(0..8),
+            2 => drop(data.splice(place..=place, [0xff; 9].into_iter().chain([1]))),
+            _ => data[place] = random.u8(..),
+        }
+        record.data = data.into();
+        let disk = SimDisk::new();
+        let wal = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(8 * SEGMENT);
+        let wal = wal.create(DIR, &source.metadata()).expect("new");
+        let _ticket = wal.append(&Batch::of(&records).with_compact(mark.clone())).expect("it fits");
+        wal.close().expect("no fault");
+        let opened = options(&disk).open(DIR).map_err(LogError::from);
+        match opened.and_then(|log| contents(&log)) {
+            Ok(_) => {}
+            Err(LogError::Corrupt { .. }) => refused += 1,
+            Err(error) => panic!("seed {seed}: {error:?}"),
+        }
+    }
+    assert!(refused > 100, "only {refused} were refused");
+}
+
+#[test]
+fn another_log_and_a_newer_one_are_named() {
+    for (metadata, text) in
+        [("member 1", "not the log of many"), ("oarlock-grouplog\x02", "format 2")]
+    {
+        let disk = SimDisk::new();
+        let wal = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(SEGMENT);
+        wal.create(DIR, metadata.as_bytes()).expect("new");
+        let error = options(&disk).open_or_create(DIR).expect_err(text).to_string();
+        assert!(error.contains(text), "{error}");
+    }
+}
