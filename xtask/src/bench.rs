@@ -1,17 +1,18 @@
-//! `cargo xtask bench wal | raftnode | transport | server`: measures our crate, its competitors and the physical limit
+//! `cargo xtask bench wal | groups | raftnode | transport | server`: measures our crate, its competitors and the physical limit
 //! in one run. The harness is a workspace of its own in `tests/bench`, with its own lock file and target directory.
-//! Only the benches of the log and of the node build competing crates.
+//! Only the benches of the logs and of the node build competing crates.
 
 use std::process::Command;
 
 use crate::{RELEASES, sh, upgrade};
 
-const USAGE: &str = "usage: cargo xtask bench wal|raftnode|transport|server [--only A,B] [--quick] [--list] ...   \
-                     (--help says more)";
+const USAGE: &str = "usage: cargo xtask bench wal|groups|raftnode|transport|server [--only A,B] [--quick] [--list] \
+                     ...   (--help says more)";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let package = match args.first().map(String::as_str) {
         Some("wal") => "oarlock-bench",
+        Some("groups") => "oarlock-bench-groups",
         Some("raftnode") => "oarlock-bench-raftnode",
         Some("transport") => "oarlock-bench-transport",
         Some("server") => "oarlock-bench-server",

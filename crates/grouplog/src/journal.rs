@@ -197,7 +197,7 @@ impl Journal {
     /// Makes replay begin at the record `start`, and then frees the records before `keep`. The mark follows all that is
     /// staged now, so it is durable only together with that (G3).
     pub(crate) fn restart_at(&self, start: u64, keep: u64) -> Result<(), Error> {
-        self.write()?;
+        self.write()?; // the tables come first
         let _ticket =
             self.noted(self.wal.append(&Batch::compact(SnapshotMark::new(start - 1, TERM, ""))))?;
         if self.noted(self.wal.release(keep))?.segments > 0 {

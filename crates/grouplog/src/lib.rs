@@ -3,7 +3,9 @@
 #![warn(missing_debug_implementations)]
 
 /// The traits that a [`GroupStore`] implements, and raft-rs.
-pub use oarlock_logstore::{self as logstore, LogBatch, LogError, LogReader, LogState, LogStore, raft};
+pub use oarlock_logstore::{
+    self as logstore, LogBatch, LogError, LogReader, LogState, LogStore, raft,
+};
 /// The log below, for its options and statistics.
 pub use oarlock_wal as wal;
 

@@ -241,3 +241,28 @@ fn relocate(shared: &Shared, slot: &Slot, run: &[(u64, Span)], copy: Option<Byte
     shared.counters.swept.fetch_add(bytes, Relaxed);
     true
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use oarlock_logstore::{LogBatch, LogStore, testing::entries};
+    use oarlock_wal::testing::SimDisk;
+
+    use super::*;
+
+    /// No call of the API gets between the two halves of a copy.
+    #[test]
+    fn a_copy_of_entries_that_were_replaced_meanwhile_is_dropped() {
+        let wal = oarlock_wal::Options::new().vfs(Arc::new(SimDisk::new())).segment_size(32 << 10);
+        let log = crate::Options::new().wal(wal).threads(false).create("/log").expect("empty");
+        let mut store = log.create_group(1, 1).expect("new");
+        store.append(&LogBatch::of(&entries(1, 3, 1))).expect("no fault");
+        let slot = Arc::clone(&log.shared().groups.read()[&1]);
+        let run = [slot.state.read().as_ref().expect("live").place(0)];
+        let (_, copy) = record(slot.owner, Change::default(), &entries(1, 3, 1));
+        store.append(&LogBatch::of(&entries(1, 3, 2))).expect("no fault");
+        assert!(!relocate(log.shared(), &slot, &run, Some(copy)), "G2");
+        assert_eq!(store.reader().entries(1, 4, u64::MAX).expect("readable"), entries(1, 3, 2));
+    }
+}

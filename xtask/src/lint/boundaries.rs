@@ -31,6 +31,7 @@ const LAYERS: &[Layer] = &[
     Layer { shuns: &["fastrand", "rand", "tempfile"], ..layer("kv", &["auth"]) },
     layer("linearizability", &[]),
     Layer { brings: RAFT, ..layer("logstore", &["membership", "wal"]) },
+    layer("grouplog", &["logstore"]),
     layer("wire", &["logstore", "transport"]),
     layer("core", &["wire"]),
     layer("sim", &["core", "linearizability"]),

@@ -84,3 +84,24 @@ fn after_a_close_stores_fail_and_the_directory_is_free() {
     let log = options(&disk).open(DIR).expect("unlocked");
     assert_eq!(all(&log.open_group(1).expect("there")).expect("readable").len(), 1);
 }
+
+#[test]
+fn a_batch_of_many_records_is_whole_or_absent_after_any_crash() {
+    let disk = SimDisk::new();
+    let log = create(&disk);
+    let mut store = log.create_group(1, 1).expect("new");
+    store.sync().expect("no fault");
+    disk.record();
+    // Together they are more than a round.
+    for (first, last) in [(1, 2), (3, 11)] {
+        let entries: Vec<_> = (first..=last).map(|index| entry(1, index, 1, 2000)).collect();
+        store.append(&LogBatch::of(&entries)).expect("it fits");
+    }
+    store.sync().expect("no fault");
+    let mut seen = std::collections::BTreeSet::new();
+    for point in disk.crash_points() {
+        let log = options(&point.disk.after(Unsynced::Kept)).open(DIR).expect("it opens");
+        seen.insert(log.open_group(1).expect("synced").reader().last_index());
+    }
+    assert_eq!(seen, [0, 2, 11].into(), "G1");
+}

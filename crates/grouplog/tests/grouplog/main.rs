@@ -5,6 +5,7 @@ mod crashes;
 mod damage;
 mod golden;
 mod groups;
+mod kill;
 mod model;
 mod space;
 mod threads;
