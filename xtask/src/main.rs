@@ -62,7 +62,7 @@ usage: cargo xtask <task>
                      --seeds N   --seed S   --keep-going
   fuzz [target ...] [--seconds N]
                      libFuzzer on the log, its frames and snapshot files, and on the store's entries, images and backups
-  bench wal|raftnode|transport|server [options]
+  bench wal|groups|raftnode|transport|server [options]
                      the log beside its peers, the node beside raft-rs and a plain loop, or the transport beside plain
                      TCP, and the physical limit; or the server beside etcd. Builds them first
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N

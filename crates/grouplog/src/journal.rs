@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -16,6 +16,8 @@ use crate::format::{Kind, TERM};
 
 /// The bytes of an entry's header in the log below, as [`Wal::batch_limit`] counts them.
 pub(crate) const RECORD_OVERHEAD: u64 = 32;
+/// The bytes of a segment that hold no records; see [`oarlock_wal::Options::segment_size`].
+const SEGMENT_OVERHEAD: u64 = 13 << 10;
 /// The size of a round that is written without waiting for a sync.
 const ROUND_BYTES: u64 = 1 << 20;
 /// The size at which records are cut, since reading one entry verifies its whole record.
@@ -35,6 +37,7 @@ pub(crate) struct Journal {
     poison: OnceLock<Arc<Error>>,
     is_closed: AtomicBool,
     is_full: AtomicBool,
+    max_reserve: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -46,8 +49,34 @@ struct Staged {
     next: u64,
     /// [`Wal::space_left`] after the last round.
     space: u64,
-    /// The size of all records since the log was opened.
-    total: u64,
+    /// The space for records that are about to be staged.
+    admitted: u64,
+    /// The size of all records since the log was opened, by [`Origin`].
+    totals: [u64; 2],
+}
+
+/// Who has written a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Group,
+    Sweep,
+}
+
+/// Space that no other record gets. Keep it until the records are staged.
+#[must_use]
+pub(crate) struct Admitted<'a> {
+    journal: &'a Journal,
+    bytes: u64,
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.journal.staged.lock().admitted -= self.bytes;
+    }
+}
+
+fn max_reserve(wal: &Wal) -> u64 {
+    wal.size().min(3 * wal.batch_limit()) / 2
 }
 
 /// The space that a record takes.
@@ -69,6 +98,7 @@ impl Journal {
             poison: OnceLock::new(),
             is_closed: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            max_reserve: max_reserve(&wal).into(),
             wal,
         }
     }
@@ -96,54 +126,79 @@ impl Journal {
         result
     }
 
-    /// Prepares for `bytes` of records. On a full disk, it refuses them unless `reserve` bytes stay free. Call it
-    /// without the lock of a group, since it may wait for the disk.
-    pub(crate) fn make_space(&self, bytes: u64, reserve: u64) -> Result<(), Error> {
+    /// Sets space aside for `bytes` of records. On a full disk, it refuses them unless `floor` bytes stay free.
+    pub(crate) fn admit(&self, bytes: u64, floor: u64) -> Result<Admitted<'_>, Error> {
         self.check()?;
         if self.staged.lock().bytes >= self.round_bytes {
             self.write()?;
         }
-        // The end of a segment stays empty if the next round does not fit there.
-        let fits = |staged: &Staged| 2 * (staged.bytes + bytes) + reserve <= staged.space;
-        if fits(&self.staged.lock()) {
-            return Ok(());
+        let take = |is_certain: bool| {
+            let mut staged = self.staged.lock();
+            // The end of a segment stays empty if the next round does not fit there.
+            let waiting = staged.bytes + staged.admitted + bytes;
+            let fits =
+                is_certain || waiting + waiting.min(self.unit_limit / 4) + floor <= staged.space;
+            staged.admitted += if fits { bytes } else { 0 };
+            fits.then(|| Admitted { journal: self, bytes })
+        };
+        if let Some(admitted) = take(false) {
+            return Ok(admitted);
         }
-        let _writing = self.writing.lock();
         let prepared = self.noted(self.wal.prepare());
-        if prepared.is_ok() {
-            self.is_full.store(false, Relaxed);
+        let writing = self.writing.lock();
+        self.measure();
+        drop(writing);
+        match prepared {
+            Ok(_) => self.is_full.store(false, Relaxed),
+            Err(_) => self.check()?,
         }
-        let space = self.wal.space_left();
-        let mut staged = self.staged.lock();
-        staged.space = space;
-        prepared.map(drop).or_else(|error| if fits(&staged) { self.check() } else { Err(error) })
+        take(prepared.is_ok()).ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
     }
 
-    /// Adds consecutive records, and returns the number of the first. If they `are_one`, a crash keeps all or none.
+    /// Half of what the log below keeps prepared, so that appends do not wait for its maintainer.
+    pub(crate) fn max_reserve(&self) -> u64 {
+        self.max_reserve.load(Relaxed)
+    }
+
+    /// Reads the free space anew. The caller holds `writing`.
+    fn measure(&self) {
+        let space = self.wal.space_left();
+        if space > std::mem::replace(&mut self.staged.lock().space, space) {
+            self.is_full.store(false, Relaxed);
+            self.max_reserve.store(max_reserve(&self.wal), Relaxed);
+        }
+    }
+
+    /// Adds consecutive records, and returns the number of the first. A crash keeps all or none of them, unless they
+    /// are the pieces of a table.
     pub(crate) fn stage(
         &self,
         records: impl IntoIterator<Item = (Kind, Bytes)>,
-        are_one: bool,
+        origin: Origin,
     ) -> u64 {
         let mut staged = self.staged.lock();
         let (first, mut records) = (staged.next, records.into_iter().peekable());
         while let Some((kind, data)) = records.next() {
             let (bytes, entry) = (cost(&data), Entry::new(staged.next, TERM, kind as u8, data));
-            staged.records.push_back((entry, !are_one || records.peek().is_none()));
+            staged.records.push_back((entry, origin == Origin::Sweep || records.peek().is_none()));
             staged.next += 1;
             staged.bytes += bytes;
-            staged.total += bytes;
+            staged.totals[origin as usize] += bytes;
         }
         first
     }
 
-    /// The number of the next record, and the size of all records since the log was opened.
-    pub(crate) fn position(&self) -> (u64, u64) {
-        let staged = self.staged.lock();
-        (staged.next, staged.total)
+    /// The number of the next record.
+    pub(crate) fn next(&self) -> u64 {
+        self.staged.lock().next
     }
 
-    /// Writes what is staged now: in one write, unless that is more than a segment holds.
+    /// The size of the records from `origin` since the log was opened.
+    pub(crate) fn total(&self, origin: Origin) -> u64 {
+        self.staged.lock().totals[origin as usize]
+    }
+
+    /// Writes what is staged now: in one write, or in several if that is more than four rounds.
     fn write(&self) -> Result<(), Error> {
         let mut round = self.writing.lock();
         self.check()?;
@@ -170,10 +225,10 @@ impl Journal {
             let written = self.noted(self.wal.append(&Batch::of(&round[..count])));
             round.clear();
             let _ticket = written?;
-            let space = self.wal.space_left();
+            self.measure();
             let mut staged = self.staged.lock();
             staged.records.drain(..count);
-            (staged.bytes, staged.space) = (staged.bytes - bytes, space);
+            staged.bytes -= bytes;
         }
     }
 
@@ -213,7 +268,8 @@ impl Journal {
 
     /// The bytes of the files that hold records.
     pub(crate) fn used(&self) -> u64 {
-        self.wal.size().saturating_sub(self.wal.space_left())
+        let heads = self.wal.stats().segments * SEGMENT_OVERHEAD;
+        self.wal.size().saturating_sub(self.wal.space_left() + heads)
     }
 
     /// Makes everything durable, and unlocks the directory.

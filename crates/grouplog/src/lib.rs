@@ -27,9 +27,9 @@ pub use options::Options;
 mod reader;
 mod replay;
 mod shared;
+mod space;
 
 mod store;
 pub use store::GroupStore;
 
 mod sweep;
-mod sweeper;

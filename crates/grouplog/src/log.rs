@@ -9,11 +9,11 @@ use crate::{
     Error, GroupStore, Options,
     format::{Kind, Owner},
     group::Group,
-    journal::{Journal, cost},
+    journal::{Journal, Origin, cost},
     replay::{Replayed, replay},
     shared::{Counters, Shared, Slot, Usage},
-    sweep::Sweeps,
-    sweeper::Sweeper,
+    space::Purpose,
+    sweep::{Sweeper, Sweeps},
 };
 
 /// An open log of many groups. Clones are handles to the same log; any number of threads may use them.
@@ -86,7 +86,7 @@ impl GroupLog {
     pub fn create_group(&self, group: u64, member: u64) -> Result<GroupStore, Error> {
         let (shared, owner) = (self.shared(), Owner { group, member });
         let record = owner.begin(0);
-        shared.make_space(cost(&record), true)?;
+        let _space = shared.admit(cost(&record), Purpose::Growth)?;
         let mut groups = shared.groups.write();
         let mut before = Usage::NONE;
         if let Some(slot) = groups.get(&group) {
@@ -98,7 +98,7 @@ impl GroupLog {
             }
             before = Usage::of(None);
         }
-        shared.journal.stage([(Kind::Create, record.into())], true);
+        shared.journal.stage([(Kind::Create, record.into())], Origin::Group);
         let state = Group::default();
         shared.counters.update(before, Usage::of(Some(&state)));
         let slot = Slot::new(owner, Some(state));
@@ -124,10 +124,10 @@ impl GroupLog {
     pub fn remove_group(&self, group: u64) -> Result<(), Error> {
         let (shared, slot) = (self.shared(), self.slot(group)?);
         let record = slot.owner.begin(0);
-        shared.make_space(cost(&record), false)?;
+        let _space = shared.admit(cost(&record), Purpose::Release)?;
         let mut state = slot.state.write();
         if let Some(removed) = state.take() {
-            shared.journal.stage([(Kind::Remove, record.into())], true);
+            shared.journal.stage([(Kind::Remove, record.into())], Origin::Group);
             shared.counters.update(Usage::of(Some(&removed)), Usage::of(None));
         }
         drop(state);
@@ -145,8 +145,8 @@ impl GroupLog {
         groups.iter().filter(|(_, slot)| slot.state.read().is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Makes all that any group has appended durable, with one write and one sync. Callers that wait at the same time
-    /// share the sync.
+    /// Makes all that any group has appended durable, with one sync, and one write for each 4 MiB. Callers that wait at
+    /// the same time share the sync.
     ///
     /// # Errors
     /// A failed write or sync poisons the log, for all groups: open it again. After a lack of space, nothing is lost or
@@ -155,8 +155,11 @@ impl GroupLog {
         Ok(self.shared().journal.sync()?)
     }
 
-    /// Does a slice of about 256 KiB of a sweep, if one is running or due, and returns whether it did. Only a log
-    /// without [threads](Options::threads) needs this: call it between rounds, or until it returns `false`.
+    /// Does a slice of a sweep, if one is running or due, and returns whether it did. Only a log without
+    /// [threads](Options::threads) needs this: call it between rounds, or until it returns `false`.
+    ///
+    /// A slice writes 256 KiB more than the groups have appended since the last one. A group's table is not divided: it
+    /// takes about 5 bytes for each batch that the group holds, and the group waits while it is encoded.
     ///
     /// # Errors
     /// As for [`sync`](Self::sync). The next call goes on where this one stopped.
@@ -168,13 +171,12 @@ impl GroupLog {
     #[must_use]
     pub fn stats(&self) -> Stats {
         let Shared { journal, groups, counters, .. } = &**self.shared();
-        let swept_bytes = counters.swept.load(Relaxed);
         let mut stats = Stats {
             live_bytes: counters.live.load(Relaxed),
             used_bytes: journal.used(),
             index_bytes: journal.wal.stats().index_bytes,
-            appended_bytes: journal.position().1 - swept_bytes,
-            swept_bytes,
+            appended_bytes: journal.total(Origin::Group),
+            swept_bytes: journal.total(Origin::Sweep),
             sweeps: counters.sweeps.load(Relaxed),
             ..Stats::default()
         };

@@ -41,17 +41,15 @@ pub(crate) struct Counters {
     pub(crate) live: AtomicU64,
     /// Records of entries that have become unused since the log was opened.
     pub(crate) freed: AtomicU64,
-    /// An upper bound for the tables of the next sweep.
+    /// An estimate of the tables of the next sweep.
     pub(crate) tables: AtomicU64,
-    /// Copies and tables since the log was opened.
-    pub(crate) swept: AtomicU64,
     /// Finished sweeps; a count.
     pub(crate) sweeps: AtomicU64,
 }
 
-/// The bytes that a table takes for a group, without its metadata and lists, and at most for an item in these.
+/// The bytes that a table takes for a group, without its metadata and lists, and for an item in these: more than usual.
 const TABLE_BYTES: u64 = 256;
-const ITEM_BYTES: u64 = 20;
+const ITEM_BYTES: u64 = 8;
 
 /// What a group adds to the [`Counters`].
 #[derive(Clone, Copy, Debug)]
@@ -87,17 +85,6 @@ impl Counters {
     pub(crate) fn relocate(&self, before: Usage, after: Usage) {
         self.live.fetch_add(after.live.wrapping_sub(before.live), Relaxed);
         self.tables.fetch_add(after.table.wrapping_sub(before.table), Relaxed);
-    }
-}
-
-impl Shared {
-    /// Prepares for records of `bytes`. On a full disk, the tables of a sweep must still fit (G5), and so must the
-    /// records that make a sweep worthwhile: those without entries may use a part of the reserve.
-    pub(crate) fn make_space(&self, bytes: u64, has_entries: bool) -> Result<(), Error> {
-        let tables = self.counters.tables.load(Relaxed);
-        let reserve =
-            2 * tables + if has_entries { tables + self.journal.unit_limit / 4 } else { 0 };
-        Ok(self.journal.make_space(bytes, reserve)?)
     }
 }
 

@@ -9,15 +9,16 @@ use crate::{
     Error, GroupLog,
     format::{Change, Kind, Owner, Span, put_body},
     group::Group,
-    journal::cost,
+    journal::{Origin, cost},
     reader::GroupReader,
     shared::{Slot, Usage},
+    space::Purpose,
 };
 
 /// The log of one group, for its only writer. It keeps the shared log open.
 ///
 /// [`append`](LogStore::append) stages a batch in memory. [`sync`](LogStore::sync) is [`GroupLog::sync`], and so makes
-/// the batches of all groups durable. After the group's removal, every call fails, and readers find no entries.
+/// the batches of all groups durable. After the group's removal, it can neither write, sync nor read.
 #[derive(Debug)]
 pub struct GroupStore {
     log: GroupLog,
@@ -52,12 +53,24 @@ impl GroupStore {
         if bytes > shared.journal.unit_limit {
             return Err(LogError::TooLarge { bytes });
         }
-        shared.make_space(bytes, records.iter().any(|(change, _)| change.entries.is_some()))?;
+        let any = |has: fn(&Change) -> bool| records.iter().any(|(change, _)| has(change));
+        let purpose = match () {
+            () if any(|it| it.entries.is_some()) => Purpose::Growth,
+            () if any(|it| {
+                it.install.is_some() || it.compact.is_some() || it.release.is_some()
+            }) =>
+            {
+                Purpose::Release
+            }
+            () => Purpose::State,
+        };
+        let _space = shared.admit(bytes, purpose)?;
         let mut state = self.slot.state.write();
         let group = state.as_mut().ok_or_else(|| self.slot.removed())?;
         let before = Usage::of(Some(group));
         let staged = records.iter().map(|(_, data)| (Kind::Batch, data.clone()));
-        for (record, (change, data)) in (shared.journal.stage(staged, true)..).zip(records) {
+        for (record, (change, data)) in (shared.journal.stage(staged, Origin::Group)..).zip(records)
+        {
             let applied = group.apply(change, record, cost(&data) as u32);
             applied.map_err(|malformed| Error::Corrupt { record, what: malformed.0 })?;
         }

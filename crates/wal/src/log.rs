@@ -307,6 +307,14 @@ impl Wal {
         self.release(before)
     }
 
+    /// The lowest index with which [`release`](Self::release) removes at least `bytes` of files, or else all segments
+    /// but the last. It may be beyond the newest snapshot. An owner that copies old entries forward learns here which
+    /// ones are in the way.
+    #[must_use]
+    pub fn release_point(&self, bytes: u64) -> u64 {
+        self.inner.state.read().index.release_point(bytes)
+    }
+
     /// The largest sum of payloads that one batch can hold, in bytes; count 32 more for each entry. A batch must fit
     /// into one segment, so this is about the segment size. [`append`](Self::append) refuses larger ones with
     /// [`Error::TooLarge`].

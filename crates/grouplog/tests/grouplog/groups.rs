@@ -14,6 +14,7 @@ fn a_round_of_all_groups_is_one_write_and_one_sync() {
     let log = create(&disk);
     let mut stores: Vec<_> =
         (1..=50).map(|group| log.create_group(group, 1).expect("new")).collect();
+    log.wal().prepare().expect("no fault");
     log.sync().expect("no fault");
     let count = || (disk.count(Op::Write), disk.count(Op::Sync));
     let (writes, syncs) = count();

@@ -1,8 +1,12 @@
 //! What sweeps bound, and a full disk.
 
 use oarlock_grouplog::{
-    LogStore,
-    wal::testing::{SimDisk, Unsynced},
+    GroupStore, LogBatch, LogStore,
+    logstore::testing::hard_state,
+    wal::{
+        self,
+        testing::{SimDisk, Unsynced},
+    },
 };
 
 use crate::{
@@ -17,22 +21,26 @@ fn space_replay_and_copies_are_bounded_beside_a_group_that_never_compacts() {
     let disk = SimDisk::new();
     let log = options(&disk).sweep_bytes(INTERVAL).create(DIR).expect("an empty disk");
     let [mut hoarder, mut busy] = [1, 2].map(|group| log.create_group(group, 1).expect("new"));
-    for round in 0..6000 {
+    let mut longest = 0;
+    for round in 0..12_000 {
         push(&mut busy, 1000).expect("no fault");
         if round % 10 == 0 {
             push(&mut hoarder, 500).and_then(|()| compact(&mut busy)).expect("no fault");
-            sweep(&log);
+            log.sweep().expect("no fault"); // one slice, so that appends go on within sweeps
             let stats = log.stats();
             assert!(stats.used_bytes <= 4 * stats.live_bytes + 4 * INTERVAL, "G5: {stats:?}");
-            let replayed =
-                log.wal().last_index() - log.wal().snapshot().map_or(0, |mark| mark.index);
-            assert!(replayed < 1000, "G5: a start would read {replayed} records");
+            let (wal, start) = (log.wal(), log.wal().snapshot().map_or(1, |mark| mark.index + 1));
+            if round % 100 == 0 {
+                let replayed = wal.entries(start..wal.last_index() + 1, u64::MAX).expect("there");
+                longest = longest.max(replayed.iter().map(|it| it.data.len() as u64).sum());
+            }
         }
     }
     let stats = log.stats();
     assert!(stats.appended_bytes > 15 * stats.live_bytes, "{stats:?}");
     assert!(stats.swept_bytes <= stats.appended_bytes / 2, "G5: {stats:?}");
-    assert_eq!(all(&hoarder).expect("readable").len(), 600);
+    assert!(longest <= 4 * INTERVAL, "G5: a start would read {longest} bytes");
+    assert_eq!(all(&hoarder).expect("readable").len(), 1200);
 
     log.remove_group(1).expect("no fault");
     sweep(&log);
@@ -111,4 +119,56 @@ fn random_work_on_a_disk_that_fills_up_loses_nothing() {
         assert!(work.history[work.acknowledged..].contains(&found), "G5: seed {seed}");
         assert!(refusals > 0, "seed {seed}: the disk was never full");
     }
+}
+
+#[test]
+fn a_full_disk_is_freed_although_many_groups_keep_entries_in_every_segment() {
+    let disk = SimDisk::new();
+    let log = options(&disk).sweep_bytes(u64::MAX).create(DIR).expect("an empty disk");
+    disk.set_capacity(Some(40 * SEGMENT as usize));
+    let mut stores: Vec<_> =
+        (1..=12).map(|group| log.create_group(group, 1).expect("new")).collect();
+    let (busy, hoarders) = stores.split_first_mut().expect("some");
+    let mut fill = |busy: &mut GroupStore| {
+        let round = |round: usize| {
+            let pushed = push(busy, 1500).and_then(|()| push(&mut hoarders[round % 11], 100));
+            log.sync().expect("G5: what was taken has space");
+            pushed.err().inspect(|error| assert!(is_full(error), "{error:?}"))
+        };
+        (0..).map(round).take_while(Option::is_none).count()
+    };
+    assert!(fill(busy) > 400);
+    // Nothing can be freed yet. Votes and futile sweeps must leave the space for later.
+    for term in 1..2000 {
+        let _ = busy
+            .append(&LogBatch { hard_state: Some(hard_state(term, 1, 0)), ..LogBatch::default() });
+        assert!(!log.sweep().expect("G5: no fault"), "G5: a sweep that frees nothing");
+    }
+    compact(busy).and_then(|()| busy.sync()).expect("G5: a release has space");
+    let mut taken = 0;
+    for _ in 0..60 {
+        sweep(&log);
+        taken += fill(busy);
+    }
+    assert!(taken > 200, "G5: only {taken} rounds fit after the release");
+}
+
+#[test]
+fn an_entry_from_larger_segments_stays_where_it_is() {
+    let disk = SimDisk::new();
+    let large =
+        wal::Options::new().vfs(std::sync::Arc::new(disk.clone())).segment_size(4 * SEGMENT);
+    let log = options(&disk).wal(large).create(DIR).expect("an empty disk");
+    push(&mut log.create_group(1, 1).expect("new"), SEGMENT as usize).expect("it fits");
+    log.close().expect("no fault");
+    let log = options(&disk).open(DIR).expect("it opens");
+    let mut busy = log.create_group(2, 1).expect("new");
+    for _ in 0..400 {
+        push(&mut busy, 2000)
+            .and_then(|()| compact(&mut busy))
+            .and_then(|()| busy.sync())
+            .expect("no fault");
+        sweep(&log);
+    }
+    assert_eq!(all(&log.open_group(1).expect("there")).expect("readable").len(), 1);
 }

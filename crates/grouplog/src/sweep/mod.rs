@@ -1,7 +1,12 @@
 //! Sweeps, which bound the time of a replay and the size of the files.
 //!
 //! A sweep writes a table for each group, moves the start of replay to its own start, and frees the segments that no
-//! table needs. If much of the files is unused, it first copies each group's entries to the end of the log.
+//! table needs. If much of the files is unused, it first copies the entries of the oldest segments to the end of
+//! the log.
+
+mod schedule;
+mod thread;
+pub(crate) use thread::Sweeper;
 
 use std::{
     ops::{Bound, ControlFlow},
@@ -10,43 +15,27 @@ use std::{
 
 use bytes::Bytes;
 
+use self::schedule::Schedule;
 use crate::{
     Error,
     format::{Change, Kind, Span, encode_table},
     group::{Extent, LOST},
-    journal::cost,
+    journal::{Origin, cost},
     reader,
     shared::{Shared, Slot, Usage},
+    space::Purpose,
     store::record,
 };
 
-/// The work of one slice, in bytes written. A sync of any group may have to wait for one slice.
+/// The least work of one slice, in bytes written. A sync of any group may have to wait for one slice.
 const SLICE_BYTES: u64 = 256 << 10;
-/// Sweeps are this many times as far apart as their tables are large.
-const TABLE_RATIO: u64 = 16;
-/// Entries are copied only if the files are this many times as large as they. A copy of `n` bytes then follows appends
-/// of `2n`, so that at most 1.5 bytes are written for each.
-const SPACE_RATIO: u64 = 3;
 /// The extents that one step looks at while it holds a group's lock.
 const STEP_EXTENTS: usize = 4096;
 
 #[derive(Debug)]
 pub(crate) struct Sweeps {
-    /// The least distance between two sweeps, in bytes.
-    interval: u64,
-    /// The size of the last sweep's tables.
-    table_bytes: u64,
-    /// What the log held beyond the last sweep's start when it was opened, until the next sweep.
-    replayed: u64,
-    /// The counters when the last sweep began; `None` before the first of this process.
-    last: Option<Counts>,
+    schedule: Schedule,
     running: Option<Sweep>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Counts {
-    appended: u64,
-    freed: u64,
 }
 
 #[derive(Debug)]
@@ -55,39 +44,57 @@ struct Sweep {
     start: u64,
     /// The lowest record that a table names, or `start`.
     keep: u64,
+    /// The entries in records before this one are copied, while `copies` is set.
+    horizon: u64,
     copies: bool,
     /// The last group that has its table.
     done: Option<u64>,
     /// The first index of the next group that may need a copy.
     next_index: u64,
     table_bytes: u64,
+    /// What the groups had appended at the last slice.
+    appended: u64,
 }
 
 impl Sweeps {
     pub(crate) const fn new(interval: u64, replayed: u64) -> Self {
-        Self { interval, table_bytes: 0, replayed, last: None, running: None }
+        Self { schedule: Schedule::new(interval, replayed), running: None }
     }
 
     /// Does one slice of a sweep that is running or due. Returns whether there was one.
     pub(crate) fn slice(&mut self, shared: &Shared) -> Result<bool, Error> {
-        shared.journal.check()?;
+        let journal = &shared.journal;
+        journal.check()?;
+        let appended = journal.total(Origin::Group);
         if self.running.is_none() {
-            self.running = self.begin(shared);
+            self.running = self.schedule.begin(shared).map(|horizon| {
+                let start = journal.next();
+                Sweep {
+                    start,
+                    keep: start,
+                    horizon,
+                    copies: horizon > 0,
+                    done: None,
+                    next_index: 0,
+                    table_bytes: 0,
+                    appended,
+                }
+            });
         }
         let Some(sweep) = &mut self.running else { return Ok(false) };
+        // It keeps pace with the groups, or the files would grow while it runs.
+        let since = appended - std::mem::replace(&mut sweep.appended, appended);
         let mut bytes = 0;
-        while bytes < SLICE_BYTES.min(shared.journal.unit_limit / 4) {
+        while bytes < SLICE_BYTES.min(journal.unit_limit / 4) + since {
             let after = sweep.done.map_or(Bound::Unbounded, Bound::Excluded);
-            let next = shared
-                .groups
-                .read()
-                .range((after, Bound::Unbounded))
-                .next()
-                .map(|(_, slot)| Arc::clone(slot));
+            let groups = shared.groups.read();
+            let next = groups.range((after, Bound::Unbounded)).next().map(|(_, it)| Arc::clone(it));
+            drop(groups);
             let Some(slot) = next else {
-                shared.journal.restart_at(sweep.start, sweep.keep)?;
+                journal.restart_at(sweep.start, sweep.keep)?;
                 shared.counters.sweeps.fetch_add(1, Relaxed);
-                (self.table_bytes, self.running) = (sweep.table_bytes, None);
+                self.schedule.finish(sweep.table_bytes, journal.wal.first_index() < sweep.horizon);
+                self.running = None;
                 return Ok(true);
             };
             bytes += match sweep.copy(shared, &slot)? {
@@ -96,39 +103,13 @@ impl Sweeps {
             };
         }
         // Otherwise the next round would wait for all slices since the last one.
-        shared.journal.sync()?;
+        journal.sync()?;
         Ok(true)
-    }
-
-    fn begin(&mut self, shared: &Shared) -> Option<Sweep> {
-        let Shared { journal, counters, .. } = shared;
-        let (start, total) = journal.position();
-        let now = Counts {
-            appended: total - counters.swept.load(Relaxed),
-            freed: counters.freed.load(Relaxed),
-        };
-        let last = self.last.unwrap_or_default();
-        let (appended, freed) =
-            (self.replayed + now.appended - last.appended, now.freed - last.freed);
-        let interval = self.interval.max(TABLE_RATIO * self.table_bytes);
-        let is_wasteful =
-            || journal.used() > SPACE_RATIO * counters.live.load(Relaxed) + 2 * interval;
-        let is_due = appended.max(freed) >= interval
-            || (self.last.is_none() && is_wasteful())
-            || (journal.is_full() && (freed > 0 || self.last.is_none()));
-        if !is_due || start == 1 {
-            return None;
-        }
-        (self.last, self.replayed) = (Some(now), 0);
-        // On a full disk, a few old entries may be all that keeps it so.
-        let is_mostly_unused = || journal.used() > SPACE_RATIO * counters.live.load(Relaxed);
-        let copies = is_wasteful() || (journal.is_full() && is_mostly_unused());
-        Some(Sweep { start, keep: start, copies, done: None, next_index: 0, table_bytes: 0 })
     }
 }
 
 impl Sweep {
-    /// Copies the next entries of the group that are in records from before the sweep. Returns the work in bytes, or
+    /// Copies the next entries of the group that are in records before the horizon. Returns the work in bytes, or
     /// `None` if nothing is left to copy.
     fn copy(&mut self, shared: &Shared, slot: &Slot) -> Result<Option<u64>, Error> {
         let state = slot.state.read();
@@ -142,7 +123,7 @@ impl Sweep {
         let from = group.extent_at(self.next_index.max(group.first));
         for position in (from..group.extents.len()).take(STEP_EXTENTS) {
             let (record, span) = group.place(position);
-            let is_old = (LOST + 1..self.start).contains(&record);
+            let is_old = (LOST + 1..self.horizon).contains(&record);
             let size = group.extents[position].bytes as usize;
             let fits = bytes + size <= shared.journal.record_bytes;
             if run.first().is_some_and(|(_, first)| !is_old || !fits || first.term != span.term) {
@@ -180,10 +161,13 @@ impl Sweep {
             }
         }
         let (_, data) = record(slot.owner, Change::default(), &entries);
-        match shared.make_space(cost(&data), false) {
-            Ok(()) if relocate(shared, slot, &run, Some(data)) => {}
+        if cost(&data) > shared.journal.unit_limit {
+            return Ok(Some(bytes as u64)); // written with larger segments: it stays until it is released
+        }
+        match shared.admit(cost(&data), Purpose::Copy) {
+            Ok(_space) if relocate(shared, slot, &run, Some(data)) => {}
             // The group has released or replaced some of them. Those that are left get another try.
-            Ok(()) => self.next_index = first.first,
+            Ok(_) => self.next_index = first.first,
             Err(Error::Wal(oarlock_wal::Error::NoSpace { .. })) => self.copies = false,
             Err(error) => return Err(error),
         }
@@ -192,11 +176,12 @@ impl Sweep {
 
     /// Stages the table or the tombstone of a group. Returns its size.
     fn write_table(&mut self, shared: &Shared, group: u64) -> Result<u64, Error> {
-        shared.journal.make_space(0, 0)?;
-        // The lock of the map keeps a later member from being created meanwhile.
+        drop(shared.admit(0, Purpose::Table)?);
+        // A later member must not be created meanwhile. Beside a tombstone, only the lock of the map prevents that.
         let groups = shared.groups.read();
-        let slot = &groups[&group];
+        let slot = Arc::clone(&groups[&group]);
         let state = slot.state.read();
+        let _groups = state.is_none().then_some(groups);
         let piece = |bytes: &[u8]| Bytes::from([&slot.owner.begin(0)[..], bytes].concat());
         let mut records = vec![(Kind::Remove, piece(&[]))];
         if let Some(state) = &*state {
@@ -210,8 +195,7 @@ impl Sweep {
             records.last_mut().into_iter().for_each(|(kind, _)| *kind = Kind::Table);
         }
         let bytes = records.iter().map(|(_, data)| cost(data)).sum();
-        shared.journal.stage(records, false);
-        shared.counters.swept.fetch_add(bytes, Relaxed);
+        shared.journal.stage(records, Origin::Sweep);
         (self.done, self.next_index, self.table_bytes) = (Some(group), 0, self.table_bytes + bytes);
         Ok(bytes)
     }
@@ -234,11 +218,11 @@ fn relocate(shared: &Shared, slot: &Slot, run: &[(u64, Span)], copy: Option<Byte
         return false;
     }
     let bytes = copy.as_deref().map_or(0, cost);
-    let record = copy.map_or(LOST, |data| shared.journal.stage([(Kind::Copy, data)], true));
+    let record =
+        copy.map_or(LOST, |data| shared.journal.stage([(Kind::Copy, data)], Origin::Sweep));
     let before = Usage::of(Some(group));
     group.relocate(extents, Extent { first, record, bytes: bytes as u32 });
     shared.counters.relocate(before, Usage::of(Some(group)));
-    shared.counters.swept.fetch_add(bytes, Relaxed);
     true
 }
 
