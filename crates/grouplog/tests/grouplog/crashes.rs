@@ -17,7 +17,7 @@ fn every_crash_state_opens_to_what_was_acknowledged_also_within_sweeps() {
         disk.record();
         let first = log.wal().first_index();
         // Until a sweep has copied the first entries of group 1, and freed their segment.
-        while log.wal().first_index() == first || log.stats().sweeps < 4 {
+        while log.wal().first_index() == first || log.stats().sweeps < 7 {
             work.step(&log).expect("no fault");
             disk.note(format!("{} {}", work.acknowledged, work.history.len()));
             assert!(work.history.len() < 2000, "seed {seed}: nothing was freed");
