@@ -7,16 +7,19 @@ use crate::steps::Steps;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// Where the projects are, below the root of the workspace.
 pub(crate) const DIRECTORY: &str = "docs/examples";
 
-/// The project whose `etcd-client` needs a `protoc` to build.
+/// The project whose `etcd-client` needs `protoc`, and protobuf's own definitions, to build.
 const NEEDS_PROTOC: &str = "embedded";
 
 /// The arguments that select all projects which this machine can build.
 fn buildable() -> &'static [&'static str] {
-    if sh::find("protoc").is_some() { &[] } else { &["--workspace", "--exclude", NEEDS_PROTOC] }
+    let mut protoc = Command::new("protoc");
+    protoc.args(["--descriptor_set_out=/dev/null", "google/protobuf/descriptor.proto"]);
+    if sh::capture(&mut protoc).is_ok() { &[] } else { &["--workspace", "--exclude", NEEDS_PROTOC] }
 }
 
 /// The directories of the projects, relative to `root` and sorted.
@@ -43,7 +46,7 @@ pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let are_all = dir.ends_with(DIRECTORY);
     if !buildable().is_empty() && (are_all || name == NEEDS_PROTOC) {
-        steps.skip("protoc", &format!("the example {NEEDS_PROTOC}"));
+        steps.skip("protoc with libprotobuf-dev", &format!("the example {NEEDS_PROTOC}"));
         if !are_all {
             return Vec::new();
         }
