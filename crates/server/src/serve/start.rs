@@ -5,6 +5,7 @@ use std::{
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens};
@@ -27,6 +28,9 @@ use crate::{
     exit::{Failure, Kind},
     fault, tools,
 };
+
+/// How long the start of a sole member waits for its log to be applied.
+const SHORT_REPLAY: Duration = Duration::from_millis(50);
 
 /// Starts the node for `config`: founds or joins a cluster, continues with existing data, or makes a rescue. `None` if
 /// only the plan of a rescue was requested.
@@ -240,6 +244,13 @@ fn run(
             Ok(Arc::clone(&transport))
         })
         .map_err(|error| fault::start(&error))?;
+    // A sole member campaigns at its first tick anyway. A short log is applied long before that.
+    if config.initial_cluster.len() == 1
+        && started.wait_applied(commit, config.heartbeat.min(SHORT_REPLAY))
+        && started.cluster().members().len() == 1
+    {
+        started.campaign();
+    }
     moved_members::warn_of_unknown(&config.moved_members, &started, commit);
     Ok(NodeParts {
         handle: started,
