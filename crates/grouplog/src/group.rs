@@ -118,7 +118,7 @@ impl Group {
     fn push(&mut self, extent: Extent) {
         let len = self.extents.len();
         if len == self.extents.capacity() {
-            self.extents.reserve_exact(4.max(len / 8)); // doubling would waste half of the index
+            self.extents.reserve_exact(4.max(len / 4)); // doubling would waste half of the index
         }
         self.extents.push_back(extent);
         self.live += u64::from(extent.bytes);

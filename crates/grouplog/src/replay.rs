@@ -3,7 +3,7 @@
 //! A group begins with its first table, creation or tombstone. Later tables are those of unfinished sweeps: they differ
 //! only in naming copies, whose originals are still there, and so they are skipped (G3).
 
-use std::{collections::BTreeMap, ops::ControlFlow};
+use std::{collections::HashMap, ops::ControlFlow};
 
 use oarlock_wal::{EntryRef, Wal};
 
@@ -24,7 +24,7 @@ enum Known {
 }
 
 pub(crate) struct Replayed {
-    /// Without a state for a tombstone.
+    /// In no order; without a state for a tombstone.
     pub(crate) groups: Vec<(Owner, Option<Group>)>,
     /// The size of the records that were read.
     pub(crate) bytes: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Replayed {
 
 pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
     let (start, end) = (wal.snapshot().map_or(1, |mark| mark.index + 1), wal.last_index() + 1);
-    let (mut groups, mut bytes) = (BTreeMap::new(), 0);
+    let (mut groups, mut bytes) = (HashMap::new(), 0);
     let flow = wal.visit(start..end, |record| {
         bytes += cost(record.data);
         match apply(&mut groups, record) {
@@ -55,10 +55,10 @@ pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
     Ok(Replayed { groups: groups.into_iter().map(finish).collect::<Result<_, _>>()?, bytes })
 }
 
-fn apply(groups: &mut BTreeMap<u64, Known>, record: EntryRef<'_>) -> Result<(), Malformed> {
+fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), Malformed> {
     let (kind, mut input) = (Kind::from_number(record.kind)?, Input(record.data));
     let Owner { group, member } = Owner::decode(&mut input)?;
-    let known = groups.entry(group).or_insert(Known::Awaited(Vec::new(), 0));
+    let known = groups.entry(group).or_insert_with(|| Known::Awaited(Vec::new(), 0));
     match (kind, &mut *known) {
         (Kind::Batch, Known::Live(own, state)) if *own == member => {
             state.apply(Change::decode(&mut input)?, record.index, cost(record.data) as u32)?;

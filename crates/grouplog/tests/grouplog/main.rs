@@ -7,6 +7,7 @@ mod golden;
 mod groups;
 mod kill;
 mod model;
+mod nodes;
 mod space;
 mod threads;
 
