@@ -1,6 +1,6 @@
-//! `cargo xtask bench wal | groups | raftnode | transport | server`: measures our crate, its competitors and the physical limit
-//! in one run. The harness is a workspace of its own in `tests/bench`, with its own lock file and target directory.
-//! Only the benches of the logs and of the node build competing crates.
+//! `cargo xtask bench wal | groups | raftnode | transport | server`: measures our crate, its competitors and the
+//! physical limit in one run. The harness is a workspace of its own in `tests/bench`, with its own lock file and target
+//! directory. Only the benches of the logs and of the node build competing crates.
 
 use std::process::Command;
 

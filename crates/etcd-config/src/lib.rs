@@ -1,8 +1,8 @@
 //! The command line of the server `oarlock`: etcd's flags, environment variables and configuration file, and
 //! the subcommands.
 //!
-//! [`parse`] reads them, and [`Config::new`] checks them against each other and fills in the defaults. [`etcd_data`] and
-//! [`wal_dir`] check the directories that they name.
+//! [`parse`] reads them, and [`Config::new`] checks them against each other and fills in the defaults. [`etcd_data`]
+//! and [`wal_dir`] check the directories that they name.
 //!
 //! This crate does not know how a member starts and stops, or exit codes. It promises no stable API.
 #![forbid(unsafe_code)]

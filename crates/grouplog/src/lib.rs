@@ -33,3 +33,4 @@ mod store;
 pub use store::GroupStore;
 
 mod sweep;
+mod table;

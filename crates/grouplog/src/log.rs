@@ -26,6 +26,7 @@ pub struct GroupLog(Arc<Open>);
 #[derive(Debug)]
 struct Open {
     shared: Arc<Shared>,
+    sweeps: Arc<Mutex<Sweeps>>,
     threads: Mutex<Option<(Sweeper, Maintainer)>>,
 }
 
@@ -63,15 +64,16 @@ impl GroupLog {
         let journal = Journal::new(wal);
         let sweeps =
             Mutex::new(Sweeps::new(options.sweep_bytes.max(2 * journal.unit_limit), bytes));
-        let shared = Arc::new(Shared { journal, groups, sweeps, counters });
+        let sweeps = Arc::new(sweeps);
+        let shared = Arc::new(Shared { journal, groups, counters });
         let spawn = || {
             Ok::<_, Error>((
-                Sweeper::spawn(Arc::clone(&shared))?,
+                Sweeper::spawn(Arc::clone(&shared), Arc::clone(&sweeps))?,
                 Maintainer::spawn(&shared.journal.wal)?,
             ))
         };
         let threads = Mutex::new(options.has_threads.then(spawn).transpose()?);
-        Ok(Self(Arc::new(Open { shared, threads })))
+        Ok(Self(Arc::new(Open { shared, sweeps, threads })))
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -164,7 +166,7 @@ impl GroupLog {
     /// # Errors
     /// As for [`sync`](Self::sync). The next call goes on where this one stopped.
     pub fn sweep(&self) -> Result<bool, Error> {
-        self.shared().sweeps.lock().slice(self.shared())
+        self.0.sweeps.lock().slice(self.shared())
     }
 
     /// The present numbers. This visits every group.

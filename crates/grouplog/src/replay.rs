@@ -9,9 +9,10 @@ use oarlock_wal::{EntryRef, Wal};
 
 use crate::{
     Error,
-    format::{Change, Input, Kind, Malformed, Owner, decode_table},
+    format::{Change, Input, Kind, Malformed, Owner},
     group::Group,
     journal::cost,
+    table::decode_table,
 };
 
 /// What the records so far say about a group.
@@ -65,7 +66,7 @@ fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), M
         }
         (Kind::Create, Known::Awaited(..)) => *known = Known::Live(member, Box::default()),
         (Kind::Create, Known::Removed(last)) if *last < member => {
-            *known = Known::Live(member, Box::default())
+            *known = Known::Live(member, Box::default());
         }
         (Kind::Remove, Known::Awaited(..)) => *known = Known::Removed(member),
         (Kind::Remove, Known::Live(own, _) | Known::Removed(own)) if *own == member => {

@@ -10,16 +10,15 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::{Error, format::Owner, group::Group, journal::Journal, sweep::Sweeps};
+use crate::{Error, format::Owner, group::Group, journal::Journal};
 
-/// Locks are taken in this order: `sweeps`, `groups`, a group's state, the journal's staged records. Only `sweeps` is
-/// held while the disk is waited for.
+/// Locks are taken in this order: `groups`, a group's state, the journal's staged records. None of them is held while
+/// the disk is waited for.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) journal: Journal,
     /// With the tombstones.
     pub(crate) groups: RwLock<BTreeMap<u64, Arc<Slot>>>,
-    pub(crate) sweeps: Mutex<Sweeps>,
     pub(crate) counters: Counters,
 }
 

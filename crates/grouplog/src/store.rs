@@ -7,7 +7,7 @@ use oarlock_logstore::{LogBatch, LogError, LogReader, LogState, LogStore, raft::
 
 use crate::{
     Error, GroupLog,
-    format::{Change, Kind, Owner, Span, put_body},
+    format::{Change, Kind, body_len, record},
     group::Group,
     journal::{Origin, cost},
     reader::GroupReader,
@@ -97,25 +97,6 @@ fn check(group: &Group, batch: &LogBatch<'_>) -> Result<(), LogError> {
         Some(mark) => Err(LogError::Unavailable { index: mark.index, last: next - 1 }),
         None => Ok(()),
     }
-}
-
-/// The record of `change`, which gets the span of `entries`. These are consecutive, and of one term.
-pub(crate) fn record(owner: Owner, mut change: Change, entries: &[Entry]) -> (Change, Bytes) {
-    let span = |first: &Entry| Span {
-        first: first.index,
-        end: first.index + entries.len() as u64,
-        term: first.term,
-    };
-    change.entries = entries.first().map(span);
-    let mut out = owner.begin(32 + entries.iter().map(body_len).sum::<usize>());
-    change.encode(&mut out);
-    entries.iter().for_each(|entry| put_body(&mut out, entry));
-    (change, out.into())
-}
-
-/// At most the bytes of an entry in a record.
-pub(crate) fn body_len(entry: &Entry) -> usize {
-    entry.data.len() + entry.context.len() + 11
 }
 
 impl LogStore for GroupStore {

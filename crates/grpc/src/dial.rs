@@ -19,8 +19,8 @@ use crate::accept::as_tcp;
 pub struct TlsDialler(Arc<ClientConfig>, Option<PathBuf>);
 
 impl TlsDialler {
-    /// Dials with these certificates: the Unix socket `file`, or else the host of the URL, which the server's certificate
-    /// must name in both cases.
+    /// Dials with these certificates: the Unix socket `file`, or else the host of the URL, which the server's
+    /// certificate must name in both cases.
     pub fn new(config: Arc<ClientConfig>, file: Option<PathBuf>) -> Self {
         let mut config = Arc::unwrap_or_clone(config);
         config.alpn_protocols = vec![b"h2".to_vec()]; // servers of Go refuse gRPC without it

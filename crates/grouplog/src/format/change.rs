@@ -6,7 +6,10 @@ use oarlock_logstore::{
     raft::eraftpb::{ConfState, Entry, EntryType, HardState},
 };
 
-use super::varint::{Input, Malformed, put, put_bytes};
+use super::{
+    Owner,
+    varint::{Input, Malformed, put, put_bytes},
+};
 
 /// Consecutive entries of one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,8 +107,27 @@ fn mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
     Ok(Box::new(SnapshotMark::new(index, term, conf)))
 }
 
+/// The record of `change`, which gets the span of `entries`. These are consecutive, and of one term.
+pub(crate) fn record(owner: Owner, mut change: Change, entries: &[Entry]) -> (Change, Bytes) {
+    let span = |first: &Entry| Span {
+        first: first.index,
+        end: first.index + entries.len() as u64,
+        term: first.term,
+    };
+    change.entries = entries.first().map(span);
+    let mut out = owner.begin(32 + entries.iter().map(body_len).sum::<usize>());
+    change.encode(&mut out);
+    entries.iter().for_each(|entry| put_body(&mut out, entry));
+    (change, out.into())
+}
+
+/// At most the bytes of an entry in a record.
+pub(crate) fn body_len(entry: &Entry) -> usize {
+    entry.data.len() + entry.context.len() + 11
+}
+
 /// Writes what a [`Span`] does not say of an entry.
-pub(crate) fn put_body(out: &mut Vec<u8>, entry: &Entry) {
+fn put_body(out: &mut Vec<u8>, entry: &Entry) {
     let has_context = !entry.context.is_empty();
     out.push(convert::entry_kind_to_number(entry.get_entry_type()) | u8::from(has_context) << 7);
     put_bytes(out, &entry.data);

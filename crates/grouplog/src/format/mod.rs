@@ -1,10 +1,7 @@
 //! The bytes of records. `docs/grouplog-format.md` in the repository describes them.
 
 mod change;
-pub(crate) use change::{Bodies, Change, Span, put_body};
-
-mod table;
-pub(crate) use table::{decode_table, encode_table};
+pub(crate) use change::{Bodies, Change, Span, body_len, record};
 
 mod varint;
 pub(crate) use varint::{Input, Malformed, put};

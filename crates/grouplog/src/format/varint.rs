@@ -28,7 +28,7 @@ impl<'a> Input<'a> {
         self.0.split_off_first().copied().ok_or(CUT_OFF)
     }
 
-    pub(super) fn number(&mut self) -> Result<u64, Malformed> {
+    pub(crate) fn number(&mut self) -> Result<u64, Malformed> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -41,7 +41,7 @@ impl<'a> Input<'a> {
     }
 
     /// The length of a list, which cannot have more items than there are bytes left.
-    pub(super) fn count(&mut self) -> Result<usize, Malformed> {
+    pub(crate) fn count(&mut self) -> Result<usize, Malformed> {
         let count = usize::try_from(self.number()?).ok();
         count.filter(|count| *count <= self.0.len()).ok_or(CUT_OFF)
     }

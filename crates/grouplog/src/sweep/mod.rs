@@ -18,13 +18,13 @@ use bytes::Bytes;
 use self::schedule::Schedule;
 use crate::{
     Error,
-    format::{Change, Kind, Span, encode_table},
+    format::{Change, Kind, Span, record},
     group::{Extent, LOST},
     journal::{Origin, cost},
     reader,
     shared::{Shared, Slot, Usage},
     space::Purpose,
-    store::record,
+    table::encode_table,
 };
 
 /// The least work of one slice, in bytes written. A sync of any group may have to wait for one slice.

@@ -6,6 +6,9 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
+
+use super::Sweeps;
 use crate::{Error, shared::Shared};
 
 /// How often the thread checks whether a sweep is due.
@@ -19,12 +22,12 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    pub(crate) fn spawn(shared: Arc<Shared>) -> Result<Self, Error> {
+    pub(crate) fn spawn(shared: Arc<Shared>, sweeps: Arc<Mutex<Sweeps>>) -> Result<Self, Error> {
         let (stop, stopping) = mpsc::channel();
         let run = move || {
             let (mut pause, mut has_failed) = (Duration::ZERO, false);
             while stopping.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let swept = shared.sweeps.lock().slice(&shared);
+                let swept = sweeps.lock().slice(&shared);
                 if let Some(error) = swept.as_ref().err().filter(|_| !has_failed) {
                     log::warn!(
                         "cannot sweep the log, whose files grow until that works again: {error:?}"

@@ -36,7 +36,7 @@ pub(crate) fn contents(log: &GroupLog) -> Result<Model, LogError> {
                 found.insert(group, Member { id: store.member(), log: Some((state, entries)) });
             }
             Err(Error::Removed { member, .. }) => {
-                _ = found.insert(group, Member { id: member, log: None })
+                found.insert(group, Member { id: member, log: None });
             }
             Err(Error::NotFound { .. }) => {}
             Err(error) => return Err(error.into()),

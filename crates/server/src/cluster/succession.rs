@@ -1,8 +1,8 @@
 //! A new cluster that takes the addresses of an old one, machine by machine.
 //!
 //! A founder cannot tell this from the loss of its disk and its token, so it founds nothing beside the old cluster
-//! (M1). Once it has seen that, it waits until all other founders answer as such: a silent one may be an old member that
-//! is only down. Meanwhile it answers as a founder itself, or the first two would wait for each other.
+//! (M1). Once it has seen that, it waits until all other founders answer as such: a silent one may be an old member
+//! that is only down. Meanwhile it answers as a founder itself, or the first two would wait for each other.
 
 use std::{
     thread,

@@ -23,8 +23,8 @@ const NAMES: [&str; 2] = ["raft-engine", "oarlock-grouplog"];
 pub(crate) const OPEN: Work = Work {
     name: "open",
     title: "a million entries in 1,000 groups, warm",
-    notes: "Both logs run at their defaults, and were written in rounds of all groups. No sweep has run, so every record \
-            is replayed. Memory is the growth of a new process's anonymous memory.",
+    notes: "Both logs run at their defaults, and were written in rounds of all groups. No sweep has run, so every \
+            record is replayed. Memory is the growth of a new process's anonymous memory.",
     run: |setting, report| {
         let rounds = setting.args.scaled(1000) as u64;
         let dirs = NAMES.map(|name| setting.dir.join(name));

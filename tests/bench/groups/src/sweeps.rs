@@ -20,9 +20,9 @@ const KEPT: u64 = 200;
 pub(crate) const SWEEPS: Work = Work {
     name: "sweeps",
     title: "1,000 groups, of which one never compacts",
-    notes: "That group writes a tenth of all entries; 3 GiB of records are appended, in synced rounds. Bytes written are \
-            all that the log below has written, and bytes appended the groups' own records. A round counts as *beside a \
-            sweep* if the sweep's thread has written during it.",
+    notes: "That group writes a tenth of all entries; 3 GiB of records are appended, in synced rounds. Bytes written \
+            are all that the log below has written, and bytes appended the groups' own records. A round counts as \
+            *beside a sweep* if the sweep's thread has written during it.",
     run: |setting, report| {
         let (noise, log) = (Noise::new(), Options::new().create(setting.dir.join("log"))?);
         let stores = (1..=GROUPS).map(|group| log.create_group(group, 1));

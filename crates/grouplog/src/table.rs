@@ -2,11 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::{
-    Change,
-    varint::{Input, Malformed, put},
+use crate::{
+    format::{Change, Input, Malformed, put},
+    group::{Extent, Group},
 };
-use crate::group::{Extent, Group};
 
 const IMPOSSIBLE: Malformed = Malformed("its table is impossible");
 
