@@ -52,7 +52,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
         let error = format_args!("{} {reason} {}", shown(dir), data_dir.display());
         Err(invalid(error).at(dir).help(format!("nothing was changed. {help}")))
     };
-    if let Some(owner) = other_owner(dir, &member) {
+    if let Some(owner) = other_owner(dir, &member)? {
         return refuse(
             &format!("holds the log of {}, and not of", owner.parent().unwrap_or(&owner).display()),
             "Each member needs a --wal-dir of its own. For a copy of a data directory, copy the log too, and start \
@@ -68,7 +68,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
         Some(id)
             if !is_same(dir, &link)
                 && id_in(&link)?.as_ref() == Some(&id)
-                && other_owner(&link, &member).is_none() =>
+                && other_owner(&link, &member)?.is_none() =>
         {
             refuse(
                 &format!("and {} both hold a log of", shown(&link)),
@@ -94,10 +94,10 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
 }
 
 /// The directory other than `member` that uses the log in `dir`. None does if the data directory was moved.
-fn other_owner(dir: &Path, member: &Path) -> Option<PathBuf> {
-    let Pairing { id, owner } = read(dir).ok()??;
-    let uses_it = id_in(&owner).ok()? == Some(id) && is_same(&owner.join("wal"), dir);
-    (uses_it && !is_same(&owner, member)).then_some(owner)
+fn other_owner(dir: &Path, member: &Path) -> Result<Option<PathBuf>, ConfigError> {
+    let Some(Pairing { id, owner }) = read(dir)? else { return Ok(None) };
+    let uses_it = id_in(&owner)? == Some(id) && is_same(&owner.join("wal"), dir);
+    Ok((uses_it && !is_same(&owner, member)).then_some(owner))
 }
 
 /// Makes `member/wal` lead to `wal_dir`, durably, and notes where both directories are now. Without `wal_dir`, only a

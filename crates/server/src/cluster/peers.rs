@@ -14,6 +14,7 @@ use oarlock_membership::{Cluster, JoinError, Member, match_peers};
 use oarlock_raftnode::bootstrap::ask_members_with;
 use oarlock_transport::{
     Accepts, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, TcpOptions, TcpTransport,
+    query_with,
 };
 
 use super::succession::Answers;
@@ -25,6 +26,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// same time.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The query for the cluster that a founder waits to found. It is not that for the members, since a joiner would join
+/// that cluster, and a member with data would take itself for the stranger (M1).
+const QUERY_PLAN: &str = "oarlock.planned";
 
 /// How members connect. Reads the certificates.
 ///
@@ -39,14 +43,20 @@ pub(crate) fn options(config: &Config) -> Result<TcpOptions, Failure> {
     })
 }
 
-/// The clusters that the other founders report; `None` for each that does not answer.
-pub(crate) fn ask_founders(config: &Config, network: &TcpOptions) -> Answers {
+/// The clusters that the other founders report; `None` for each that does not answer. Founders that wait for a
+/// predecessor are asked only if this one `is_waiting` too.
+pub(crate) fn ask_founders(config: &Config, network: &TcpOptions, is_waiting: bool) -> Answers {
     let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
     let (names, urls): (Vec<_>, Vec<_>) = others.cloned().unzip();
-    names.into_iter().zip(ask_members_with(network, &urls, ANSWER_TIMEOUT)).collect()
+    let mut answers = ask_members_with(network, &urls, ANSWER_TIMEOUT);
+    for (answer, urls) in answers.iter_mut().zip(&urls).filter(|it| is_waiting && it.0.is_none()) {
+        let planned = query_with(network, urls, QUERY_PLAN, Bytes::new(), ANSWER_TIMEOUT);
+        *answer = planned.ok().and_then(|planned| Cluster::decode(&planned).ok());
+    }
+    names.into_iter().zip(answers).collect()
 }
 
-/// Reports `cluster` on `ports`, as its member `id`, until the result is dropped. Admits no peer.
+/// Reports `cluster` to waiting founders on `ports`, as its member `id`, until the result is dropped.
 ///
 /// # Errors
 /// A port or a certificate cannot be used.
@@ -97,7 +107,11 @@ impl Handler for Waiting {
     fn refused(&self, _: u64, _: &Refusal) {}
 
     fn members(&self) -> Option<Bytes> {
-        Some(self.0.clone())
+        None
+    }
+
+    fn query(&self, kind: &str, _: Bytes) -> Option<Bytes> {
+        (kind == QUERY_PLAN).then(|| self.0.clone())
     }
 }
 

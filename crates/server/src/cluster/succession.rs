@@ -33,14 +33,14 @@ pub(crate) struct Founder<'a> {
 
 impl Founder<'_> {
     /// The cluster to found, which `judge` makes of the answers that `ask` gets, other than those of a predecessor: a
-    /// cluster with another token, in which this member's address has served. While the founder waits, it keeps the
-    /// result of `announce`.
+    /// cluster with another token, on the founders' addresses alone, in which this member's has served. `ask` is told
+    /// whether the founder waits, which keeps the result of `announce` meanwhile.
     ///
     /// # Errors
     /// Those of `judge`, in any round, and of `announce`; the wait has outlasted the patience (exit 78).
     pub(crate) fn wait<T>(
         &self,
-        mut ask: impl FnMut() -> Answers,
+        mut ask: impl FnMut(bool) -> Answers,
         judge: impl Fn(Vec<Option<Cluster>>) -> Result<Cluster, Failure>,
         announce: impl Fn(&Cluster) -> Result<T, Failure>,
     ) -> Result<Cluster, Failure> {
@@ -49,7 +49,7 @@ impl Founder<'_> {
         loop {
             let (mut answers, mut missing, mut is_predecessor_there) =
                 (Vec::new(), Vec::new(), false);
-            for (name, mut known) in ask() {
+            for (name, mut known) in ask(has_predecessor) {
                 let is_old = |known: &mut Cluster| is_predecessor(known, self.founders, self.id);
                 is_predecessor_there |= known.take_if(is_old).is_some();
                 if known.as_ref().is_none_or(|known| known.member(self.id).is_none()) {
@@ -91,6 +91,9 @@ fn is_predecessor(known: &Cluster, founders: &Cluster, id: u64) -> bool {
     let own_urls = founders.member(id).into_iter().flat_map(|own| &own.peer_urls);
     let mut listed = own_urls.filter_map(|url| known.member_by_peer_url(url));
     listed.any(|member| !member.client_urls.is_empty())
+        && known
+            .members()
+            .all(|old| old.peer_urls.iter().any(|url| founders.member_by_peer_url(url).is_some()))
         && !founders.members().any(|founder| is_common(founder.id))
 }
 
@@ -117,7 +120,7 @@ mod tests {
     fn rounds(script: &[[Option<Cluster>; 2]]) -> Result<usize, Failure> {
         let (founders, mut asked) = (&cluster("new", false), 0);
         let id = founders.member_by_name("a").expect("listed").id;
-        let ask = || {
+        let ask = |_| {
             asked += 1;
             script[asked.min(script.len()) - 1]
                 .iter()
@@ -151,10 +154,15 @@ mod tests {
     }
 
     #[test]
-    fn the_own_token_and_a_place_that_never_served_are_judged_at_once() {
+    fn the_own_token_a_larger_cluster_and_a_place_that_never_served_are_judged_at_once() {
         let mut restored = cluster("new", true);
         restored.set_id(7);
-        for known in [restored, cluster("new", true), cluster("old", false)] {
+        // Its other members would go on beside the new cluster.
+        let list = ["a", "b", "c", "d"].map(|name| (name, [format!("http://{name}:1")]));
+        let mut larger = Cluster::from_initial("old", &list).expect("a valid list");
+        let a = larger.member_by_name("a").expect("listed").id;
+        larger.update_attributes(a, "a", &["http://x:2".into()]).expect("a member");
+        for known in [larger, restored, cluster("new", true), cluster("old", false)] {
             let refused = rounds(&[[Some(known), None]]).expect_err("by the guard");
             assert!(!refused.text().contains("not replaced yet"), "{}", refused.text());
         }

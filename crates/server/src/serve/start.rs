@@ -65,11 +65,11 @@ pub(crate) fn start(
     let network = peers::options(config)?;
     let attach = || wal_dir::attach(&config.data_dir, config.wal_dir.as_deref());
     // Either directory may have been moved. If the usual one cannot be listed, opening the log reports that.
-    if config
+    let has_log = config
         .wal_dir
         .as_deref()
-        .map_or(Ok(options().exists().unwrap_or(false)), wal_dir::has_log)?
-    {
+        .map_or(Ok(options().exists().unwrap_or(false)), wal_dir::has_log)?;
+    if has_log && config.force_new.is_none_or(|force| !force.dry_run) {
         attach()?;
     }
     let opened = |result: Result<WalStore, _>| result.map_err(|error| fault::store(&error, &dir));
@@ -142,7 +142,7 @@ fn boot_first(config: &Config, network: &TcpOptions, ports: &PeerPorts) -> Resul
                 })?
                 .id;
             let judge = |answers| founding::cluster(&cluster, id, config.max_levels, answers);
-            let ask = || peers::ask_founders(config, network);
+            let ask = |is_waiting| peers::ask_founders(config, network, is_waiting);
             let announce = |cluster: &Cluster| peers::announce(cluster, id, ports, network);
             let cluster = Founder { founders: &cluster, id, patience: succession::PATIENCE }
                 .wait(ask, judge, announce)?;
