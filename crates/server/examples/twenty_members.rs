@@ -1,5 +1,5 @@
 //! Twenty members in one process, and the time from the start of each to the answer to its first put.
-#![allow(clippy::print_stdout)]
+#![expect(clippy::print_stdout, reason = "an example prints what it measured")]
 
 use std::time::Instant;
 
