@@ -77,6 +77,25 @@ pub mod bootstrap {
     pub use crate::ask::{ask_members, ask_members_with};
 }
 
+/// A node without threads, for programs that run many: `oarlock-host` is one.
+///
+/// [`NodeBuilder::start_hosted`] returns the usual [`NodeHandle`], and a [`Hosted`](hosted::Hosted) that does the
+/// node's work when you call it. Your [`Runtime`](hosted::Runtime) learns which call is due. It is the code that the
+/// threads of other nodes run, so all their promises hold.
+///
+/// | work | may block | so run it on |
+/// |---|---|---|
+/// | [`pass`](hosted::Hosted::pass) | never | one thread for each core |
+/// | [`write`](hosted::Hosted::write), [`sync`](hosted::Hosted::sync) | on the disk | one thread for each log |
+/// | [`apply`](hosted::Hosted::apply) | as the state machine does | a pool |
+/// | [jobs](hosted::Job) | on the disk, and as the state machine does | a pool |
+///
+/// One thread can do all of it, as in a simulation. The handle's methods that block then have no place on that thread.
+pub mod hosted {
+    pub use crate::driver::hosted::Hosted;
+    pub use crate::driver::runtime::{Job, JobKind, Memory, Runtime, Work};
+}
+
 /// A node's decisions without threads, clocks, files or sockets, for simulators and for loops of your own.
 ///
 /// [`Core`](core::Core) owns raft-rs's `RawNode`. It takes everything that arrives, and returns the work to do as

@@ -438,6 +438,11 @@ impl Core {
         self.raw.store().cached_bytes()
     }
 
+    /// Replaces the limit of [`cached_bytes`](Self::cached_bytes). Entries that are not durable stay in memory.
+    pub fn limit_cache(&mut self, bytes: u64) {
+        self.raw.mut_store().limit_cache(bytes);
+    }
+
     /// The highest index known to be durable on each peer of a leader; empty on other nodes.
     #[must_use]
     pub fn matched_peers(&self) -> BTreeMap<u64, u64> {

@@ -207,6 +207,12 @@ impl LogView {
         }
     }
 
+    /// Replaces the budget in bytes, and frees the durable entries beyond it.
+    pub(crate) fn limit_cache(&mut self, budget: u64) {
+        self.tail.set_budget(budget);
+        self.tail.shrink(self.durable);
+    }
+
     /// Frees the memory of durable entries up to `index`, because no read of them is expected. The log still has them.
     pub(crate) fn free_through(&mut self, index: u64) {
         self.tail.free_through(index.min(self.durable));

@@ -48,6 +48,10 @@ impl Tail {
         Self { batches: VecDeque::new(), bytes: 0, budget }
     }
 
+    pub(super) const fn set_budget(&mut self, budget: u64) {
+        self.budget = budget;
+    }
+
     /// The index of the first cached entry.
     pub(super) fn first(&self) -> Option<u64> {
         self.batches.front().map(|batch| batch.held.start)

@@ -16,9 +16,9 @@ use oarlock_core::driver::apply::{Applier, Machine, Step};
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_core::{
-    Config, ConfigError, Core, NoObserver, Observer, StartError, StateMachine, WriteMode,
+    Config, ConfigError, Core, NoObserver, NodeEnd, Observer, StartError, StateMachine, WriteMode,
 };
-use oarlock_logstore::{LogBatch, LogStore, SnapshotId, SnapshotStore};
+use oarlock_logstore::{LogBatch, LogReader, LogStore, SnapshotId, SnapshotStore};
 use oarlock_membership::{Levels, Member, Profile};
 use oarlock_transport::{Handler, Transport};
 use oarlock_wire::{Payload, SnapshotHead};
@@ -26,18 +26,23 @@ use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 
 use super::apply::handoff::ApplyQueue;
+use super::apply::thread::ApplyLoop;
+use super::disk::hosted::HostedWriter;
 use super::disk::reader::Reader;
 use super::disk::writer::{Writer, WriterHandle};
 use super::handle::{NodeHandle, Running};
-use super::node::{Node, Threads};
+use super::hosted::Hosted;
+use super::node::{HostedLoop, Node, Threads};
 use super::peers::handler::{PeerHandler, Queries};
 use super::peers::membership_check::MembershipCheck;
 use super::requests::timing::Timing;
 use super::requests::waiters::Waiters;
+use super::runtime::Runtime;
 use super::state::NodeState;
 use super::state::answers::{Answerer, Question};
 use super::state::url_overrides::UrlOverrides;
-use super::{apply, panicked, snapshots};
+use super::state::watchdog::Watcher;
+use super::{panicked, snapshots};
 
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
 /// snapshots.
@@ -237,7 +242,7 @@ impl NodeBuilder {
     /// Called on a thread of its own, with one question after the other, while this node takes itself for the leader.
     /// Another member may lead already: if the answer depends on who leads, first call
     /// [`confirm_leadership`](crate::NodeHandle::confirm_leadership), and answer when it resolves. A question may come
-    /// more than once.
+    /// more than once. On a node without threads, each question is a job, so calls may overlap.
     #[must_use]
     pub fn answer_questions(mut self, answer: impl Fn(Question) + Send + Sync + 'static) -> Self {
         self.answerer = Some(Box::new(answer));
@@ -254,28 +259,15 @@ impl NodeBuilder {
     /// [`StartError`]. No thread is left running, and nothing was written except perhaps a
     /// [promise](Recovered::promise) and the [limit of learners](Recovered::record_max_learners).
     pub fn start<S: StateMachine, T: Transport>(
-        mut self,
+        self,
         machine: S,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<NodeHandle<S::Output>, StartError> {
-        let applied = machine.applied_index();
-        self.machine_level = machine.max_level();
-        self.keeps_own_data = machine.keeps_own_data();
-        let start = self.prepare(applied)?;
-        start.shared.session_level.store(machine.session_level(), Ordering::Relaxed);
-        let mut machine = Machine::new(machine, start.recovered.cluster.levels().machine);
-        if let Some(id) = start.to_restore() {
-            let restore = || {
-                let (_, mut content) = start.open(id)?;
-                machine.state.restore(id, &mut *content).map_err(StartError::Restore)
-            };
-            start.shared.watch_first_restore(restore).map_err(StartError::Thread)??;
-        }
-        machine.state.members_changed(&start.recovered.cluster);
+        let (start, machine) = self.restore(machine, None)?;
         let Launched { handle, queue, finished } = start.launch(connect)?;
         let thread = thread::Builder::new()
             .name("oarlock-apply".into())
-            .spawn(move || apply::thread::serve(finished, queue, machine));
+            .spawn(move || ApplyLoop::new(queue, machine).serve(finished));
         match thread {
             Ok(thread) => {
                 handle.adopt(thread);
@@ -302,23 +294,81 @@ impl NodeBuilder {
         applied: u64,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<(NodeHandle<R>, ApplyQueue<R>), StartError> {
-        let start = self.prepare(applied)?;
+        let start = self.prepare(applied, None)?;
+        let NodeParts { shared, recovered, .. } = &start.parts;
         let mut first = Vec::new();
-        if let Some(id) = start.to_restore() {
-            let (_, content) = start.open(id)?;
+        if let Some(id) = start.parts.to_restore() {
+            let (_, content) = start.parts.open(id)?;
             first.push(Step::Snapshot { id, content });
-            start.shared.begins_with_restore.store(true, Ordering::Relaxed); // before the transport or a caller can ask
-            start.shared.publish(|published| published.vitals.applied = 0);
+            shared.begins_with_restore.store(true, Ordering::Relaxed); // before the transport or a caller can ask
+            shared.publish(|published| published.vitals.applied = 0);
         }
-        first.push(Step::Members(Arc::new(start.recovered.cluster.clone())));
+        first.push(Step::Members(Arc::new(recovered.cluster.clone())));
         let Launched { handle, mut queue, finished } = start.launch(connect)?;
         queue.begin_with(first, finished);
         Ok((handle, queue))
     }
 
+    /// As [`start`](Self::start), without any thread: the caller does the node's [work](crate::hosted), and `runtime`
+    /// supplies the rest.
+    ///
+    /// The node asks no other member for the list of members, and [`Config::write_mode`] and
+    /// [`Config::shared_passes`] have no effect. Dropping the last handle asks the node to stop, and does not wait.
+    ///
+    /// # Errors
+    /// As for [`start`](Self::start).
+    pub fn start_hosted<S: StateMachine, T: Transport>(
+        self,
+        machine: S,
+        runtime: Arc<dyn Runtime>,
+        connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
+    ) -> Result<(NodeHandle<S::Output>, Hosted), StartError> {
+        let (start, machine) = self.restore(machine, Some(runtime))?;
+        let PreparedNode { mut parts, mut store, answerer, .. } = start;
+        let (shared, log) = (Arc::clone(&parts.shared), store.reader());
+        let core = parts.core(&mut *store)?;
+        let (writer, jobs) = HostedWriter::new(store, Arc::clone(&shared));
+        if let Some(answerer) = answerer {
+            shared.answers.start_hosted(answerer, Arc::clone(&shared.runtime));
+        }
+        let (node, running, queue, _) = parts.assemble(core, log, (jobs, None), connect)?;
+        let mut apply = ApplyLoop::new(queue, machine);
+        let hosted =
+            Hosted::new(shared, HostedLoop::new(node), writer, Box::new(move || apply.turn()));
+        Ok((NodeHandle::new(running), hosted))
+    }
+
+    /// Makes the checks, and restores the state machine from the snapshot, if it is behind one.
+    fn restore<S: StateMachine>(
+        mut self,
+        machine: S,
+        host: Option<Arc<dyn Runtime>>,
+    ) -> Result<(PreparedNode, Machine<S>), StartError> {
+        let applied = machine.applied_index();
+        self.machine_level = machine.max_level();
+        self.keeps_own_data = machine.keeps_own_data();
+        let start = self.prepare(applied, host)?;
+        let NodeParts { shared, recovered, .. } = &start.parts;
+        shared.session_level.store(machine.session_level(), Ordering::Relaxed);
+        let mut machine = Machine::new(machine, recovered.cluster.levels().machine);
+        if let Some(id) = start.parts.to_restore() {
+            let restore = || {
+                let (_, mut content) = start.parts.open(id)?;
+                machine.state.restore(id, &mut *content).map_err(StartError::Restore)
+            };
+            shared.watch_first_restore(restore).map_err(StartError::Thread)??;
+        }
+        machine.state.members_changed(&recovered.cluster);
+        Ok((start, machine))
+    }
+
     /// Makes all checks that are possible before the node runs. The state machine contains the commands up to
     /// `applied`.
-    fn prepare(self, applied: u64) -> Result<PreparedNode, StartError> {
+    fn prepare(
+        self,
+        applied: u64,
+        host: Option<Arc<dyn Runtime>>,
+    ) -> Result<PreparedNode, StartError> {
         let Self {
             config,
             keeps_own_data,
@@ -357,29 +407,77 @@ impl NodeBuilder {
         }
         recovered.check_applied(applied)?;
         recovered.check_max_learners()?;
-        let mut shared = NodeState::new(config, &recovered, snapshots, observer, gate, attributes);
+        let mut shared =
+            NodeState::new(config, &recovered, snapshots, observer, gate, attributes, host);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
         (shared.configured_urls, shared.url_overrides) = (configured_urls, url_overrides);
         shared.duplicate_marker = duplicate_marker;
         let membership_check = MembershipCheck::of(&recovered, &shared);
-        let shared = Arc::new(shared);
-        Ok(PreparedNode { shared, recovered, store, queries, answerer, applied, membership_check })
+        let parts = NodeParts { shared: Arc::new(shared), recovered, queries, applied };
+        Ok(PreparedNode { parts, store, answerer, membership_check })
     }
 }
 
 /// A node that was checked and does not run yet.
 struct PreparedNode {
-    shared: Arc<NodeState>,
-    recovered: Recovered,
+    parts: NodeParts,
     store: Box<dyn LogStore>,
-    queries: Option<Queries>,
     answerer: Option<Answerer>,
-    /// The index up to which the state machine contains every command.
-    applied: u64,
     membership_check: MembershipCheck,
 }
 
 impl PreparedNode {
+    /// Starts the node thread. The caller starts the apply loop.
+    fn launch<R: Send + 'static, T: Transport>(
+        self,
+        connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
+    ) -> Result<Launched<R>, StartError> {
+        let Self { mut parts, mut store, answerer, membership_check } = self;
+        let (shared, log) = (Arc::clone(&parts.shared), store.reader());
+        let core = parts.core(&mut *store)?;
+
+        let mut writer = WriterHandle::Inline(Box::new(Writer::new(store, Arc::clone(&shared))));
+        let alone = parts.recovered.contacts.iter().all(|member| member.id == shared.id)
+            && (core.is_alone() || core.configuration().ids().is_empty());
+        let inline = alone && shared.config.write_mode == WriteMode::Auto;
+        let watcher = if inline {
+            Some(shared.watch_inline_writes().map_err(StartError::Thread)?)
+        } else {
+            writer.move_to_thread().map_err(StartError::Thread)?;
+            None
+        };
+        let answers = answerer.map(|answerer| shared.answers.start(answerer)).transpose();
+        let answers = answers.map_err(StartError::Thread)?; // it ends with `shared`
+
+        let (node, running, queue, finished) =
+            parts.assemble(core, log, (writer, watcher), connect)?;
+        let thread = thread::Builder::new().name("oarlock-node".into()).spawn(move || node.run());
+        let thread = thread.map_err(|error| {
+            // The closure, and with it the node, the log and the queues, is gone.
+            shared.transport.get().inspect(|transport| transport.stop());
+            shared.publish(|published| published.end = Some(NodeEnd::Stopped)); // so that `running` does not wait
+            StartError::Thread(error)
+        })?;
+        *running.threads.lock() = answers.into_iter().chain([thread]).collect();
+        let handle = NodeHandle::new(running);
+        membership_check.ask(shared).map_err(StartError::Thread)?; // an error drops the handle, and so stops the node
+        Ok(Launched { handle, queue, finished })
+    }
+}
+
+/// What a node is made of, with or without threads.
+struct NodeParts {
+    shared: Arc<NodeState>,
+    recovered: Recovered,
+    queries: Option<Queries>,
+    /// The index up to which the state machine contains every command.
+    applied: u64,
+}
+
+/// The ready loop, the callers' side, the apply loop's queue, and the sender to drop when that loop has ended.
+type Assembled<R> = (Node, Running<R>, ApplyQueue<R>, Sender<()>);
+
+impl NodeParts {
     /// The snapshot to restore first, if the state machine is behind it.
     fn to_restore(&self) -> Option<SnapshotId> {
         self.recovered.snapshot_id().filter(|id| self.applied < id.index)
@@ -389,44 +487,37 @@ impl PreparedNode {
         Ok(open_snapshot(&*self.shared.snapshots, id)?)
     }
 
-    /// Starts the node thread. The caller starts the apply loop.
-    fn launch<R: Send + 'static, T: Transport>(
-        self,
-        connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
-    ) -> Result<Launched<R>, StartError> {
-        let Self { shared, mut recovered, mut store, queries, answerer, applied, membership_check } =
-            self;
-
+    /// Records what later starts have to know, and makes the core.
+    fn core(&mut self, store: &mut dyn LogStore) -> Result<Core, StartError> {
+        let Self { shared, recovered, .. } = self;
         recovered.promise(&mut *store, &shared.config)?;
         recovered.record_max_learners(&mut *store)?;
         if shared.keeps_own_data {
             record_own_data(&mut *store)?;
         }
-        let log = store.reader();
-        let view = recovered.view(Arc::clone(&log), shared.config.tail_cache_bytes)?;
+        let view = recovered.view(store.reader(), shared.config.tail_cache_bytes)?;
         // raft-rs panics on a log that contradicts itself.
-        let core = AssertUnwindSafe(|| Core::new(&shared.config, &recovered, view));
-        let core = catch_unwind(core).unwrap_or_else(|panic| {
+        let core = AssertUnwindSafe(|| Core::new(&shared.config, recovered, view));
+        catch_unwind(core).unwrap_or_else(|panic| {
             Err(StartError::Raft(panicked("the thread that starts the node", &*panic).to_string()))
-        })?;
+        })
+    }
+
+    /// Connects, and joins the parts. Nothing runs yet.
+    fn assemble<R: Send + 'static, T: Transport>(
+        self,
+        core: Core,
+        log: Arc<dyn LogReader>,
+        (writer, watcher): (WriterHandle, Option<Watcher>),
+        connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
+    ) -> Result<Assembled<R>, StartError> {
+        let Self { shared, recovered, queries, applied } = self;
         let mut waiters = Waiters::new(recovered.id, recovered.incarnation);
+        waiters.epoch = shared.now();
         waiters.timing =
             shared.config.time_proposals.then(|| Timing::new(Arc::clone(&shared.observer)));
         let waiters = Arc::new(waiters);
 
-        let mut writer = WriterHandle::Inline(Box::new(Writer::new(store, Arc::clone(&shared))));
-        let alone = recovered.contacts.iter().all(|member| member.id == recovered.id)
-            && (core.is_alone() || core.configuration().ids().is_empty());
-        let inline = alone && shared.config.write_mode == WriteMode::Auto;
-        let watcher = if inline {
-            Some(shared.watch_inline_writes().map_err(StartError::Thread)?)
-        } else {
-            writer.move_to_thread().map_err(StartError::Thread)?;
-            None
-        };
-
-        let answers = answerer.map(|answerer| shared.answers.start(answerer)).transpose();
-        let answers = answers.map_err(StartError::Thread)?; // it ends with `shared`
         let handler = Arc::new(PeerHandler::new(Arc::clone(&shared), queries));
         let transport: Arc<dyn Transport> =
             connect(Arc::clone(&handler) as _).map_err(StartError::Transport)?;
@@ -450,21 +541,12 @@ impl PreparedNode {
             &recovered,
         );
         let reader = Reader::new(log, Arc::clone(&shared), Arc::clone(&stop));
-        let threads = Threads { writer, reader, apply: jobs, apply_done, stop, _watcher: watcher };
+        let threads =
+            Threads { writer, reader, apply: Some(jobs), apply_done, stop, _watcher: watcher };
         let table = Arc::clone(&waiters);
-        let failed = Arc::clone(&transport);
         let node =
             Node::new(core, Arc::clone(&shared), table, transport, threads, recovered.contacts);
-        let thread = thread::Builder::new().name("oarlock-node".into()).spawn(move || node.run());
-        let thread = thread.map_err(|error| {
-            failed.stop(); // the closure, and with it the node, the log and the queues, is gone
-            StartError::Thread(error)
-        })?;
-        let threads = answers.into_iter().chain([thread]).collect();
-        let asked = membership_check.ask(Arc::clone(&shared));
-        let handle = NodeHandle::new(Running { shared, waiters, threads: Mutex::new(threads) });
-        asked.map_err(StartError::Thread)?; // which drops the handle, and so stops the node
-        Ok(Launched { handle, queue, finished })
+        Ok((node, Running { shared, waiters, threads: Mutex::default() }, queue, finished))
     }
 }
 

@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_core::driver::after;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{
     Applied, Busy, Comparison, NodeEnd, ProposeError, ReadError, Stats, Status, TransferError,
@@ -110,7 +109,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        after(self.shared().config.effective_request_timeout())
+        self.shared().after(self.shared().config.effective_request_timeout())
     }
 
     /// This member's id.
@@ -160,7 +159,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
         let id = proposal.id();
         // Register first: the answer may come before `Inbox::data` returns.
-        let max = usize::try_from(self.shared().config.max_uncommitted_bytes).unwrap_or(usize::MAX);
+        let max = self.shared().max_pending_bytes();
         let bytes = proposal.len() + PROPOSAL_BYTES;
         if !self.node.waiters.register(id, deadline, (bytes, max), waiter) {
             return;
@@ -240,7 +239,7 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     fn transfer(&self, to: Option<u64>) -> Pending<(), TransferError> {
         let (resolver, pending) = pending();
-        let deadline = Instant::now()
+        let deadline = self.shared().now()
             + 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
         match self.shared().inbox.data(Data::Transfer { to, resolver, deadline }) {
             Ok(()) => pending.by(deadline),
@@ -319,7 +318,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// [`PeerStatus::stuck_ms`](crate::PeerStatus::stuck_ms). Empty on other nodes.
     #[must_use]
     pub fn followers_stuck(&self) -> BTreeMap<u64, Duration> {
-        let since = |(id, at): (&u64, &Instant)| (*id, at.elapsed());
+        let since = |(id, at): (&u64, &Instant)| (*id, self.shared().now() - *at);
         self.shared().read(|published| published.stuck.iter().map(since).collect())
     }
 
@@ -384,7 +383,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// take over within an election timeout, the leader tries again. It stops as soon as the successor has deposed it,
     /// which can be just before that has won.
     pub fn shutdown_gracefully(&self, patience: Duration) -> NodeEnd {
-        self.node.shutdown(Some(after(patience)))
+        self.node.shutdown(Some(self.shared().after(patience)))
     }
 
     /// Waits until the node has ended, by itself or by [`shutdown`](Self::shutdown), and its log is closed.
@@ -404,7 +403,7 @@ impl<R> Running<R> {
     fn shutdown(&self, transfer_until: Option<Instant>) -> NodeEnd {
         self.shared.inbox.control(Control::Stop { transfer_until });
         let patience = transfer_until
-            .map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()));
+            .map_or(Duration::ZERO, |until| until.saturating_duration_since(self.shared.now()));
         let timeout = self.shared.config.stop_timeout.saturating_add(patience);
         let end = self.shared.wait(Some(timeout), |published| published.end.clone());
         let Some(end) = end else {
@@ -432,6 +431,11 @@ impl<R> Running<R> {
 
 impl<R> Drop for Running<R> {
     fn drop(&mut self) {
-        self.shutdown(None);
+        if self.shared.is_hosted {
+            // This may be the only thread that runs the node.
+            self.shared.inbox.control(Control::Stop { transfer_until: None });
+        } else {
+            self.shutdown(None);
+        }
     }
 }

@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use super::inbox::input::{Control, Data};
+use super::runtime::{OwnThreads, Runtime, Work};
 
 mod caller_runs;
 pub(super) mod input;
@@ -21,6 +22,8 @@ pub(crate) use caller_runs::EventLoop;
 const MAX_MESSAGES: usize = 4096;
 /// The limit for the size of these messages: as much as a transport's lane holds. A single message may be larger.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
+/// What a node without threads takes from a queue in one turn, so that other nodes get theirs.
+pub(crate) const TURN_BYTES: usize = 256 << 10;
 /// Arrivals closer together than this belong to one burst.
 const BURST_GAP: Duration = Duration::from_micros(3);
 /// The longest wait for the end of a burst.
@@ -39,6 +42,9 @@ pub(crate) struct Inbox {
     max_requests: usize,
     /// The event loop, if callers may run it.
     event_loop: OnceLock<Weak<dyn EventLoop>>,
+    runtime: Arc<dyn Runtime>,
+    /// Whether data is taken in turns of [`TURN_BYTES`].
+    takes_turns: bool,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +66,26 @@ struct Queues {
 }
 
 impl Queues {
+    /// Takes back the part of `taken` that follows one turn. Returns whether there is any.
+    fn keep_beyond_turn(&mut self, taken: &mut VecDeque<Data>) -> bool {
+        let mut bytes = 0;
+        let ends_turn = |data: &Data| {
+            bytes += data.bytes();
+            bytes >= TURN_BYTES
+        };
+        let Some(last) = taken.iter().position(ends_turn) else { return false };
+        self.data = taken.split_off(last + 1);
+        for data in &self.data {
+            if data.is_request() {
+                self.requests += 1;
+            } else {
+                self.messages += 1;
+                self.message_bytes += data.bytes();
+            }
+        }
+        !self.data.is_empty()
+    }
+
     /// Adds something from a peer, if there is room.
     fn message(&mut self, data: Data) -> Result<(), InboxError> {
         if self.closed {
@@ -128,7 +154,14 @@ impl Inbox {
             defers_routine: AtomicBool::new(false),
             max_requests,
             event_loop: OnceLock::new(),
+            runtime: Arc::new(OwnThreads),
+            takes_turns: false,
         }
+    }
+
+    /// The inbox of a node without threads.
+    pub(crate) fn hosted(max_requests: usize, runtime: Arc<dyn Runtime>) -> Self {
+        Self { runtime, takes_turns: true, ..Self::new(max_requests) }
     }
 
     /// Adds a report. Dropped, with any resolver in it, once the node thread has ended.
@@ -209,9 +242,10 @@ impl Inbox {
         if !queues.is_caller_running {
             self.arrived.notify_one();
         }
+        self.runtime.wake(Work::Pass);
     }
 
-    /// Takes everything, in exchange for two empty queues.
+    /// Takes everything, or one turn, in exchange for two empty queues.
     ///
     /// Returns a time at which all of it had arrived. A lease must be in force at that time for the reads in it
     /// ([`Core::set_time`](crate::core::Core::set_time)), because it may have ended while this thread slept.
@@ -228,9 +262,12 @@ impl Inbox {
         self.queued.store(0, Ordering::Relaxed);
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
+        if self.takes_turns && queues.keep_beyond_turn(data) {
+            self.arrived(&queues);
+        }
         drop(queues);
         bursts.taken(data.iter().map(Data::callers).sum());
-        Instant::now()
+        self.runtime.now()
     }
 
     /// Waits until there is something or `deadline` has passed.
@@ -297,8 +334,6 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use oarlock_core::ReadError;
     use oarlock_logstore::convert;
     use raft::eraftpb::{Entry, Message};
@@ -358,6 +393,18 @@ mod tests {
         assert_eq!(empty(&inbox), (0, 1));
         assert_eq!(inbox.data(message(1)), Ok(()));
         assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES + 1)), Err(InboxError::Full));
+    }
+
+    #[test]
+    fn a_turn_leaves_the_rest_in_order_and_within_the_limits() {
+        let inbox = Inbox::hosted(1, Arc::new(OwnThreads));
+        for data in [message(TURN_BYTES / 2), message(TURN_BYTES / 2), message(1), read()] {
+            inbox.data(data).expect("there is room");
+        }
+        assert_eq!(empty(&inbox), (0, 2));
+        assert_eq!(inbox.data(read()), Err(InboxError::Full), "the request that was left counts");
+        assert_eq!(empty(&inbox), (0, 2));
+        assert_eq!(inbox.data(read()), Ok(()));
     }
 
     #[test]

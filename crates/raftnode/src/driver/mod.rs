@@ -7,7 +7,7 @@
 //! * `oarlock-apply`, or the owner of an [`ApplyQueue`]: owns the state machine; waits for jobs of the node thread, and
 //!   for that thread's answer to a conf change.
 //! * `oarlock-answers`, if the owner answers questions: waits for the owner's handler.
-//! * `oarlock-compare`: owns a fingerprint, while it is computed; waits for the fingerprint's entry in the log.
+//! * `oarlock-compare`: owns a fingerprint, while it is computed; waits for nothing.
 //! * `oarlock-snapshot`: owns a view, while it is written; waits for the disk.
 //! * `oarlock-purge`, while older snapshots are removed: waits for the disk.
 //! * `oarlock-welcome`, after a start with others or an unlisted peer's refusal, and its `oarlock-ask`: waits for the
@@ -23,13 +23,17 @@
 //! while the node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of
 //! this iteration.
 //!
+//! A [node without threads](crate::hosted) runs the same code. Its owner runs the parts of `oarlock-node`, `-writer` and
+//! `-apply`; the next five are jobs; and it has none of the last three.
+//!
 //! Each folder imports only from earlier ones:
 //!
-//! 1. `requests` and `inbox`: values without threads;
+//! 1. `runtime`, `requests` and `inbox`: values without threads;
 //! 2. `state`: what all threads share;
 //! 3. `snapshots`, `peers`, `disk` and `apply`: the threads around the node thread;
 //! 4. `node`: the ready loop; `handle`: the callers' side;
-//! 5. `builder`, which starts all of them.
+//! 5. `hosted`: the same parts for the caller's threads;
+//! 6. `builder`, which starts all of them.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -49,6 +53,7 @@ pub use handle::NodeHandle;
 #[cfg(feature = "wal")]
 pub(crate) use handle::WeakHandle;
 
+pub(crate) mod hosted;
 mod inbox;
 mod node;
 mod padded;
@@ -58,6 +63,7 @@ mod requests;
 pub use requests::backup::Backup;
 pub use requests::results::Results;
 
+pub(crate) mod runtime;
 mod snapshots;
 mod spin;
 

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
-use oarlock_core::driver::after;
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_core::driver::ready_loop::Driver;
 use oarlock_core::driver::snapshot::Compactor;
@@ -31,6 +30,7 @@ use super::requests::conditions::ConditionWaiters;
 use super::requests::framer::Framer;
 use super::requests::reads::{Reads, Transfers};
 use super::requests::waiters::WaiterTable;
+use super::runtime::Work;
 use super::snapshots::SnapshotRequests;
 use super::state::NodeState;
 use super::state::stalls::ApplyWatch;
@@ -43,6 +43,7 @@ mod control;
 mod data;
 mod event_loop;
 mod events;
+mod hosted;
 mod levels;
 mod own_urls;
 mod peer_discovery;
@@ -52,6 +53,7 @@ mod stalls;
 mod stop;
 mod timers;
 mod wakeups;
+pub(super) use hosted::HostedLoop;
 use publish::Publisher;
 use timers::EARLY_ELECTION;
 
@@ -64,7 +66,8 @@ const UNAPPLIED_LOG: u64 = 16;
 pub(super) struct Threads {
     pub(super) writer: WriterHandle,
     pub(super) reader: Reader,
-    pub(super) apply: Sender<ApplyJob>,
+    /// `None` once the node is stopping.
+    pub(super) apply: Option<Sender<ApplyJob>>,
     pub(super) apply_done: Receiver<()>,
     pub(super) stop: Arc<AtomicBool>,
     /// Watches writes of the node thread.
@@ -102,6 +105,8 @@ pub(super) struct Node {
     proposals: Framer,
     /// The size of the entries that were given to the apply loop and are not applied yet.
     unapplied: u64,
+    /// The runtime's limit for `unsynced`, and for `unapplied`.
+    backlog_budget: u64,
     /// Whether the apply loop has a snapshot that is not restored yet.
     restoring: bool,
 
@@ -116,6 +121,7 @@ pub(super) struct Node {
     own_urls_compared: bool,
     /// When this node, if it leads then, begins the next comparison of states.
     next_comparison: Instant,
+    fingerprint: Option<comparison::OwnFingerprint>,
     /// When to send or expire the waiting questions next.
     next_questions: Instant,
     /// Set while the node stops with a transfer of leadership: stop when that is done, or at this time.
@@ -142,7 +148,7 @@ impl Node {
         threads: Threads,
         contacts: Vec<Member>,
     ) -> Self {
-        let now = Instant::now();
+        let now = shared.now();
         let interval = shared.config.heartbeat_interval;
         let mut out = Outbox::new(Arc::clone(&shared), transport);
         let others = contacts.iter().any(|member| member.id != shared.id);
@@ -166,6 +172,7 @@ impl Node {
             unsynced: 0,
             reading: None,
             unapplied: 0,
+            backlog_budget: u64::MAX,
             restoring: false,
             started: now,
             ticker: Ticker::new(interval, now),
@@ -175,7 +182,8 @@ impl Node {
             far_behind: false,
             publisher: Publisher::new(now),
             own_urls_compared: false,
-            next_comparison: after(shared.config.comparison_interval),
+            next_comparison: shared.after(shared.config.comparison_interval),
+            fingerprint: None,
             next_questions: now,
             leaving: None,
             removed_until: None,
@@ -207,13 +215,16 @@ impl Node {
 
     /// Sends a job to the apply loop. If the loop has ended, it has reported why.
     fn tell_apply(&self, job: ApplyJob) {
-        let _ = self.threads.apply.send(job);
+        if self.threads.apply.as_ref().is_some_and(|apply| apply.send(job).is_ok()) {
+            self.shared.runtime.wake(Work::Apply);
+        }
     }
 
     fn submit(&mut self, job: WriteJob) -> Result<(), NodeError> {
         for report in self.threads.writer.submit(job)? {
             self.on_control(report)?;
         }
+        self.shared.runtime.wake(Work::Write);
         Ok(())
     }
 
@@ -239,8 +250,8 @@ impl Node {
         if self.is_apply_full() && (leads || self.is_far_behind()) {
             return Some(Busy::ApplyLag);
         }
-        let config = &self.settings;
-        if self.unsynced > config.max_unsynced_bytes { Some(Busy::Unsynced) } else { None }
+        let max_unsynced = self.settings.max_unsynced_bytes.min(self.backlog_budget);
+        if self.unsynced > max_unsynced { Some(Busy::Unsynced) } else { None }
     }
 
     /// Whether this follower's log has too many entries that its state machine has not applied. Until then, entries are
@@ -277,7 +288,7 @@ pub(super) fn status(core: &Core, shared: &NodeState, out: &Outbox, unapplied: u
     status.log_bytes = shared.log_bytes.load(Ordering::Relaxed);
     status.apply_backlog = unapplied;
     status.handshake_skipped = shared.handshake_skipped.load(Ordering::Relaxed);
-    status.links = shared.links.status(out.peers.ids(), &**out.transport());
+    status.links = shared.links.status(out.peers.ids(), &**out.transport(), shared.now());
     status.stats = shared.counters.stats();
     status.levels = shared.level_status();
     status.comparison = shared.read(|published| published.comparison.clone());

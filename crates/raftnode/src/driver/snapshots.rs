@@ -1,7 +1,6 @@
 //! Writes snapshots while entries are applied, sends them to followers, and receives them from a leader.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use oarlock_core::StartError;
@@ -12,6 +11,7 @@ use oarlock_core::util::hex::Hex;
 use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
 use oarlock_wire::SnapshotHead;
 
+use super::runtime::JobKind;
 use super::state::NodeState;
 
 mod receive;
@@ -66,8 +66,8 @@ pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<
     Ok(())
 }
 
-/// Removes older snapshots on a new thread, because removing a large file takes time, and the node thread must not wait
-/// for a disk (O12).
+/// Removes older snapshots in a job, because removing a large file takes time, and the node thread must not wait for a
+/// disk (O12).
 pub(super) fn purge(shared: &Arc<NodeState>, keep_from: u64) {
     let (id, snapshots) = (shared.id, Arc::clone(&shared.snapshots));
     let purge = move || {
@@ -79,7 +79,7 @@ pub(super) fn purge(shared: &Arc<NodeState>, keep_from: u64) {
             );
         }
     };
-    let spawned = thread::Builder::new().name("oarlock-purge".into()).spawn(purge);
+    let spawned = shared.spawn(JobKind::Purge, purge);
     if let Err(error) = spawned {
         log::warn!(
             id:% = Hex(id), error:%;

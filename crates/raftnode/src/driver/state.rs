@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use oarlock_core::bootstrap::Recovered;
@@ -18,8 +18,10 @@ use oarlock_transport::Transport;
 use oarlock_wire::levels::Gate;
 use parking_lot::{Condvar, Mutex};
 
-use super::inbox::Inbox;
+use super::inbox::input::Control;
+use super::inbox::{EventLoop, Inbox};
 use super::padded::Padded;
+use super::runtime::{JobKind, OwnThreads, Runtime};
 use super::state::attributes::DesiredAttributes;
 use super::state::stalls::InlineWrite;
 use super::state::url_overrides::UrlOverrides;
@@ -39,6 +41,13 @@ use questions::OutgoingQuestions;
 
 pub(crate) struct NodeState {
     pub(crate) id: u64,
+    pub(crate) runtime: Arc<dyn Runtime>,
+    /// Whether the node has no threads of its own.
+    pub(crate) is_hosted: bool,
+    /// The event loop of such a node.
+    pub(crate) hosted_loop: OnceLock<Weak<dyn EventLoop>>,
+    /// The present limit for the bytes of all proposals that wait for their result.
+    max_pending_bytes: AtomicU64,
     /// The configuration at the start. Read settings that may change from `settings`, or from a thread's copy of it.
     pub(crate) config: Config,
     pub(crate) settings: Mutex<Config>,
@@ -137,13 +146,23 @@ impl NodeState {
         observer: Arc<dyn Observer>,
         gate: Gate,
         attributes: Option<Attributes>,
+        host: Option<Arc<dyn Runtime>>,
     ) -> Self {
+        let inbox = match &host {
+            Some(host) => Inbox::hosted(config.max_waiting_proposals, Arc::clone(host)),
+            None => Inbox::new(config.max_waiting_proposals),
+        };
+        let is_hosted = host.is_some();
+        let runtime = host.unwrap_or_else(|| Arc::new(OwnThreads));
         let mut vitals = Vitals::default();
         (vitals.term, vitals.commit) = (recovered.hard_state.term, recovered.hard_state.commit);
         vitals.applied = recovered.applied();
         Self {
             id: recovered.id,
-            inbox: Padded(Inbox::new(config.max_waiting_proposals)),
+            is_hosted,
+            hosted_loop: OnceLock::new(),
+            max_pending_bytes: AtomicU64::new(config.max_uncommitted_bytes),
+            inbox: Padded(inbox),
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
@@ -155,7 +174,7 @@ impl NodeState {
             config,
             incarnation: recovered.incarnation,
             birth: recovered.birth,
-            start_nonce: fastrand::u64(1..),
+            start_nonce: runtime.random().max(1),
             log_bytes: AtomicU64::new(0),
             counters: Counters::default(),
             snapshots,
@@ -163,7 +182,7 @@ impl NodeState {
             apply_steps: Padded::default(),
             begins_with_restore: AtomicBool::new(false),
             inline_write: InlineWrite::default(),
-            writes_inline: AtomicBool::new(true),
+            writes_inline: AtomicBool::new(!is_hosted),
             transport: OnceLock::new(),
             links: Links::default(),
             configured_urls: Vec::new(),
@@ -171,7 +190,7 @@ impl NodeState {
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
             received: Mutex::default(),
-            attributes: DesiredAttributes::new(attributes),
+            attributes: DesiredAttributes::new(attributes, runtime.now()),
             profile: Mutex::default(),
             questions: OutgoingQuestions::default(),
             answers: IncomingQuestions::default(),
@@ -194,7 +213,43 @@ impl NodeState {
             changed: Condvar::new(),
             ended: Condvar::new(),
             end_waiters: Mutex::default(),
+            runtime,
         }
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.runtime.now()
+    }
+
+    /// The runtime's time after `timeout`, or after a century, which an `Instant` can hold.
+    pub(crate) fn after(&self, timeout: Duration) -> Instant {
+        self.now() + timeout.min(Duration::from_secs(100 * 365 * 24 * 3600))
+    }
+
+    pub(crate) fn spawn(
+        &self,
+        kind: JobKind,
+        job: impl FnOnce() + Send + 'static,
+    ) -> std::io::Result<()> {
+        self.runtime.spawn(kind, Box::new(job))
+    }
+
+    /// Gives the node a report whose answer the caller waits for. A node without threads handles it on this thread,
+    /// because its owner may have no other.
+    pub(crate) fn ask_node(&self, control: Control) {
+        self.inbox.control(control);
+        if let Some(event_loop) = self.hosted_loop.get().and_then(Weak::upgrade) {
+            event_loop.run_iteration();
+        }
+    }
+
+    pub(crate) fn max_pending_bytes(&self) -> usize {
+        usize::try_from(self.max_pending_bytes.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn limit_pending_bytes(&self, budget: u64) {
+        let limit = budget.min(self.config.max_uncommitted_bytes);
+        self.max_pending_bytes.store(limit, Ordering::Relaxed);
     }
 
     /// An id that no other proposal has ever had (O22): each start has an incarnation of its own.

@@ -165,11 +165,18 @@ impl<R: Send + 'static> ApplyQueue<R> {
         let deadline = after(timeout);
         self.close();
         while !self.ended {
-            if self.fetch(Some(deadline)) || Instant::now() >= deadline {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if self.fetch(Some(left)) || Instant::now() >= deadline {
                 return Some(self.open());
             }
         }
         None
+    }
+
+    /// The next [`Apply`], if one waits.
+    pub(super) fn try_recv(&mut self) -> Option<Apply<'_, R>> {
+        self.close();
+        (!self.ended && self.fetch(Some(Duration::ZERO))).then(|| self.open())
     }
 
     /// The machine's level as of what was pulled last, in which [`snapshot`](Self::snapshot) is to write the state. See
@@ -199,18 +206,16 @@ impl<R: Send + 'static> ApplyQueue<R> {
     }
 
     /// Waits for a job. Returns whether there is one.
-    fn fetch(&mut self, deadline: Option<Instant>) -> bool {
+    fn fetch(&mut self, timeout: Option<Duration>) -> bool {
         if !self.upcoming.is_empty() {
             return true; // the first steps after a start
         }
         if std::mem::take(&mut self.gave_backup) {
             return true;
         }
-        let sleep = || match deadline {
+        let sleep = || match timeout {
             None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            Some(deadline) => {
-                self.jobs.recv_timeout(deadline.saturating_duration_since(Instant::now()))
-            }
+            Some(timeout) => self.jobs.recv_timeout(timeout),
         };
         let job = if let Some(job) = self.next_job.take() {
             Ok(job)

@@ -173,7 +173,7 @@ fn ask_node(
 ) -> Result<MembersApplied, End> {
     fail_point!("beforeApplyOneConfChange", shared.id);
     let (reply, answer) = sync_channel(1);
-    shared.inbox.control(Control::Members { entry, reply });
+    shared.ask_node(Control::Members { entry, reply });
     let members = loop {
         match answer.recv_timeout(STOP_POLL) {
             Ok(members) => break members,

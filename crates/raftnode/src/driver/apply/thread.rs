@@ -1,4 +1,4 @@
-//! The apply thread: calls a [`StateMachine`] for the steps of an [`ApplyQueue`].
+//! The built-in apply loop: calls a [`StateMachine`] for the steps of an [`ApplyQueue`].
 
 use std::sync::mpsc::Sender;
 
@@ -8,39 +8,74 @@ use oarlock_core::{ApplyError, StateMachine};
 use super::fingerprint;
 use super::handoff::{Apply, ApplyQueue};
 use crate::driver::panicked;
+use crate::driver::runtime::Work;
 
 /// The number of entries for one call of [`StateMachine::prefetch`].
 const PREFETCHED: usize = 16;
 
-/// Runs until the node ends or the state machine fails. Then it drops `_finished`, which tells the node.
-pub(crate) fn serve<S: StateMachine>(
-    _finished: Sender<()>,
-    mut queue: ApplyQueue<S::Output>,
-    mut machine: Machine<S>,
-) {
-    let pull = std::panic::AssertUnwindSafe(|| apply_all(&mut machine, &mut queue));
-    if let Err(panic) = std::panic::catch_unwind(pull) {
-        queue.fail(panicked("oarlock-apply", &*panic));
+/// The most batches that a node without threads applies in one turn.
+const TURN_BATCHES: usize = 4;
+
+/// A state machine, and the queue that it pulls from.
+pub(crate) struct ApplyLoop<S: StateMachine> {
+    queue: ApplyQueue<S::Output>,
+    machine: Machine<S>,
+}
+
+impl<S: StateMachine> ApplyLoop<S> {
+    pub(crate) fn new(mut queue: ApplyQueue<S::Output>, machine: Machine<S>) -> Self {
+        if machine.state.applies_in_batches() {
+            queue.merge_jobs();
+        }
+        Self { queue, machine }
+    }
+
+    /// Runs until the node ends or the state machine fails. Then it drops `finished`, which tells the node.
+    pub(crate) fn serve(mut self, finished: Sender<()>) {
+        while self.batch(ApplyQueue::recv) {}
+        drop(self);
+        drop(finished);
+    }
+
+    /// Applies some of the batches that wait. Returns `false` when the node has ended or the state machine has failed.
+    pub(crate) fn turn(&mut self) -> bool {
+        if (0..TURN_BATCHES).all(|_| self.batch(ApplyQueue::try_recv)) {
+            self.queue.shared.runtime.wake(Work::Apply);
+        }
+        !self.queue.ended
+    }
+
+    /// Applies the batch that `pull` returns, and takes a snapshot if one is due. Returns whether there was a batch.
+    fn batch(&mut self, pull: Pull<S::Output>) -> bool {
+        let Self { queue, machine } = self;
+        let work = std::panic::AssertUnwindSafe(|| {
+            let Some(mut apply) = pull(queue) else { return false };
+            match apply_steps(machine, &mut apply) {
+                Ok(()) => {
+                    apply.done();
+                    checkpoint(machine, queue);
+                }
+                Err(error) => apply.fail(error),
+            }
+            true
+        });
+        std::panic::catch_unwind(work).unwrap_or_else(|panic| {
+            self.queue.fail(panicked("oarlock-apply", &*panic));
+            false
+        })
     }
 }
 
-fn apply_all<S: StateMachine>(machine: &mut Machine<S>, queue: &mut ApplyQueue<S::Output>) {
-    if machine.state.applies_in_batches() {
-        queue.merge_jobs();
-    }
-    while let Some(mut apply) = queue.recv() {
-        if let Err(error) = apply_steps(machine, &mut apply) {
-            return apply.fail(error);
-        }
-        apply.done();
-        let has_content = queue.snapshot_due(machine.state.size());
-        if has_content || queue.flush_due().is_some() {
-            let index = queue.applied();
-            match machine.checkpoint(index, has_content) {
-                Ok(Some(view)) => queue.snapshot(view),
-                Ok(None) => queue.flushed(index),
-                Err(error) => return queue.fail_at_applied(error),
-            }
+type Pull<R> = fn(&mut ApplyQueue<R>) -> Option<Apply<'_, R>>;
+
+fn checkpoint<S: StateMachine>(machine: &mut Machine<S>, queue: &mut ApplyQueue<S::Output>) {
+    let has_content = queue.snapshot_due(machine.state.size());
+    if has_content || queue.flush_due().is_some() {
+        let index = queue.applied();
+        match machine.checkpoint(index, has_content) {
+            Ok(Some(view)) => queue.snapshot(view),
+            Ok(None) => queue.flushed(index),
+            Err(error) => queue.fail_at_applied(error),
         }
     }
 }

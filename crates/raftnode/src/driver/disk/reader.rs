@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
 use std::time::Duration;
 
 use oarlock_core::Fetch;
@@ -11,10 +10,11 @@ use oarlock_logstore::{LogError, LogReader};
 
 use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
+use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
 
 /// Makes reads that the node thread must not wait for (O12), one after the other. The thread is started with the first
-/// one.
+/// one. A node without threads makes a job of each.
 pub(crate) struct Reader {
     log: Arc<dyn LogReader>,
     shared: Arc<NodeState>,
@@ -34,9 +34,14 @@ impl Reader {
 
     /// Submits a read, whose result is reported through the inbox. The core limits how many are in flight.
     pub(crate) fn submit(&mut self, fetch: Fetch) -> Result<(), LogError> {
+        let failed = |source| LogError::Io { op: "start the reader thread", source };
+        if self.shared.is_hosted {
+            return self.spawn([fetch], None).map_err(failed);
+        }
         if self.thread.is_none() {
-            let op = "start the reader thread";
-            self.thread = Some(self.spawn().map_err(|source| LogError::Io { op, source })?);
+            let ((fetches, queue), (finished, done)) = (channel(), channel());
+            self.spawn(queue, Some(finished)).map_err(failed)?;
+            self.thread = Some((fetches, done));
         }
         if let Some((fetches, _)) = &self.thread {
             let _ = fetches.send(fetch); // if the thread has ended, it has reported why
@@ -44,14 +49,17 @@ impl Reader {
         Ok(())
     }
 
-    fn spawn(&self) -> std::io::Result<(Sender<Fetch>, Receiver<()>)> {
+    /// Makes these reads in one job, which drops `finished` at its end.
+    fn spawn(
+        &self,
+        fetches: impl IntoIterator<Item = Fetch> + Send + 'static,
+        finished: Option<Sender<()>>,
+    ) -> std::io::Result<()> {
         let (log, shared, stop) =
             (Arc::clone(&self.log), Arc::clone(&self.shared), Arc::clone(&self.stop));
-        let (fetches, queue) = channel::<Fetch>();
-        let (finished, done) = channel();
-        thread::Builder::new().name("oarlock-reader".into()).spawn(move || {
+        self.shared.spawn(JobKind::Read, move || {
             let serve = std::panic::AssertUnwindSafe(|| {
-                for fetch in &queue {
+                for fetch in fetches {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
@@ -64,14 +72,13 @@ impl Reader {
             }
             drop(log); // before the end of the thread is announced
             drop(finished);
-        })?;
-        Ok((fetches, done))
+        })
     }
 
     /// Waits for the read in progress; returns whether it ended in time. A disk that hangs must not make stopping the
     /// node hang (O14).
-    pub(crate) fn close(self, timeout: Duration) -> bool {
-        self.thread.is_none_or(|(fetches, done)| {
+    pub(crate) fn close(&mut self, timeout: Duration) -> bool {
+        self.thread.take().is_none_or(|(fetches, done)| {
             drop(fetches);
             done.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected)
         })

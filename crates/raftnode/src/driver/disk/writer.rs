@@ -48,6 +48,14 @@ pub(crate) struct Writer {
     shared: Arc<NodeState>,
 }
 
+/// Jobs that were appended to the log, and wait for its sync.
+pub(super) struct Unsynced {
+    began: Instant,
+    pub(super) must_sync: bool,
+    reports: Vec<Control>,
+    after_sync: Vec<WriteJob>,
+}
+
 impl Writer {
     pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<NodeState>) -> Self {
         shared.log_bytes.store(store.size(), Ordering::Relaxed);
@@ -56,7 +64,13 @@ impl Writer {
 
     /// Carries out jobs in order, with one sync for all the writes among them, and returns what to report.
     pub(crate) fn run(&mut self, jobs: Vec<WriteJob>) -> Result<Vec<Control>, LogError> {
-        let began = Instant::now();
+        let written = self.write(jobs)?;
+        self.sync(written)
+    }
+
+    /// The part of [`run`](Self::run) before the sync.
+    pub(super) fn write(&mut self, jobs: Vec<WriteJob>) -> Result<Unsynced, LogError> {
+        let began = self.shared.now();
         let mut reports = Vec::new();
         let mut merged = MergedWrites::default();
         let mut must_sync = false;
@@ -97,11 +111,17 @@ impl Writer {
         }
         fail_point!("raftBeforeSave", self.shared.id, Err(injected()));
         self.append(merged)?;
+        Ok(Unsynced { began, must_sync, reports, after_sync })
+    }
+
+    /// The rest of [`run`](Self::run).
+    pub(super) fn sync(&mut self, written: Unsynced) -> Result<Vec<Control>, LogError> {
+        let Unsynced { began, must_sync, reports, after_sync } = written;
         if must_sync {
             fail_point!("raftBeforeSync", self.shared.id, Err(injected()));
             self.store.sync()?; // an error poisons the log for good, and ends the node (O13)
             self.shared.counters.syncs.add(1);
-            self.shared.observer.log_synced(began.elapsed());
+            self.shared.observer.log_synced(self.shared.now().saturating_duration_since(began));
         }
         fail_point!("raftAfterSave", self.shared.id, Err(injected()));
         for job in after_sync {
@@ -173,6 +193,8 @@ pub(crate) enum WriterHandle {
     Inline(Box<Writer>),
     /// The writer runs on a separate thread.
     Thread { jobs: Sender<WriteJob>, done: Receiver<()> },
+    /// The owner of a node without threads runs the writer.
+    Hosted(Sender<WriteJob>),
     /// The writer was closed, or its thread could not be started.
     Gone,
 }
@@ -188,7 +210,7 @@ impl WriterHandle {
                 shared.inline_write.ended();
                 done
             }
-            Self::Thread { jobs, .. } => {
+            Self::Thread { jobs, .. } | Self::Hosted(jobs) => {
                 let _ = jobs.send(job); // a writer that has gone has reported why
                 Ok(Vec::new())
             }
@@ -222,7 +244,7 @@ impl WriterHandle {
     /// Waits until all submitted jobs are done. Returns whether they were done in time.
     pub(crate) fn drain(&mut self, timeout: Duration) -> bool {
         match self {
-            Self::Inline(_) | Self::Gone => true,
+            Self::Inline(_) | Self::Hosted(_) | Self::Gone => true,
             Self::Thread { jobs, .. } => {
                 let (barrier, done) = channel();
                 jobs.send(WriteJob::Barrier(barrier)).is_err()
@@ -242,7 +264,7 @@ impl WriterHandle {
             );
         }
         match std::mem::replace(self, Self::Gone) {
-            Self::Gone | Self::Inline(_) => true,
+            Self::Gone | Self::Inline(_) | Self::Hosted(_) => true,
             Self::Thread { jobs, done } => {
                 drop(jobs);
                 done.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected)
@@ -251,7 +273,7 @@ impl WriterHandle {
     }
 }
 
-fn close(writer: Writer) {
+pub(super) fn close(writer: Writer) {
     let id = writer.shared.id;
     if let Err(error) = writer.close() {
         // What was acknowledged had been synced before; a poisoned log was reported when it failed.
@@ -262,21 +284,21 @@ fn close(writer: Writer) {
 
 /// The jobs that the thread takes together, up to the next sync.
 #[derive(Debug, Default)]
-struct WriteGroup {
-    jobs: Vec<WriteJob>,
+pub(super) struct WriteGroup {
+    pub(super) jobs: Vec<WriteJob>,
     /// Entries for which only this member's own callers wait. These callers will propose again when they are answered.
     own: usize,
-    bytes: u64,
+    pub(super) bytes: u64,
     /// Whether it needs a sync.
     syncs: bool,
     /// Whether something in the group must not be delayed for more entries.
     urgent: bool,
     /// The highest urgency of its reports.
-    reports: Urgency,
+    pub(super) reports: Urgency,
 }
 
 impl WriteGroup {
-    fn add(&mut self, job: WriteJob) {
+    pub(super) fn add(&mut self, job: WriteJob) {
         match &job {
             WriteJob::Write { persist, awaited, urgency } => {
                 self.reports = self.reports.max(*urgency);

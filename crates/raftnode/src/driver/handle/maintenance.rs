@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use oarlock_core::driver::after;
 use oarlock_core::{Config, ConfigError, WaitError};
 use parking_lot::Mutex;
 
@@ -41,7 +40,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// }
     /// ```
     pub fn backup(&self, timeout: Duration) -> Pending<Backup, WaitError> {
-        let ((resolver, pending), deadline) = (pending(), after(timeout));
+        let ((resolver, pending), deadline) = (pending(), self.shared().after(timeout));
         let (index, resolver) = (self.vitals().commit, Mutex::new(Some(resolver)));
         let request = Arc::new(BackupRequest { index, deadline, resolver });
         self.ask_node(Data::Backup(request), pending.by(deadline))

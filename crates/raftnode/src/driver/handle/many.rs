@@ -73,7 +73,7 @@ impl<R: Send + 'static> NodeHandle<R> {
             }
         }
         // Registered first: an answer may come before `Inbox::requests` returns.
-        let max = usize::try_from(shared.config.max_uncommitted_bytes).unwrap_or(usize::MAX);
+        let max = shared.max_pending_bytes();
         let not_registered = self.waiters().register_many(deadline, max, waiters);
         if !not_registered.is_empty() {
             let ids: Vec<_> = not_registered.iter().map(|(id, ..)| *id).collect(); // in ascending order

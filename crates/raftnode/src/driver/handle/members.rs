@@ -176,7 +176,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         let wanted = Attributes { name: name.into(), client_urls };
         let shared = self.shared();
         let update = wanted.clone().update(shared.id, shared.birth);
-        shared.attributes.want(wanted);
+        shared.attributes.want(wanted, shared.now());
         self.propose_update(update)
     }
 

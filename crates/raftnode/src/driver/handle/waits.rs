@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use oarlock_core::driver::after;
 use oarlock_core::{Busy, NodeEnd, Status, Subscription, WaitError};
 
 use super::NodeHandle;
@@ -59,13 +58,14 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// [`shutdown_gracefully`](Self::shutdown_gracefully) as a future. With a `patience` of zero, a leader does not
     /// transfer leadership. After this has resolved, dropping the last handle only joins threads that are ending.
     pub fn request_shutdown(&self, patience: Duration) -> Pending<NodeEnd, WaitError> {
-        let transfer_until = (!patience.is_zero()).then(|| after(patience));
+        let transfer_until = (!patience.is_zero()).then(|| self.shared().after(patience));
         self.shared().inbox.control(Control::Stop { transfer_until });
-        self.until_end().by(after(self.shared().config.stop_timeout.saturating_add(patience)))
+        self.until_end()
+            .by(self.shared().after(self.shared().config.stop_timeout.saturating_add(patience)))
     }
 
     pub(super) fn until(&self, condition: Condition, timeout: Duration) -> Pending<u64, WaitError> {
-        let ((resolver, pending), deadline) = (pending(), after(timeout));
+        let ((resolver, pending), deadline) = (pending(), self.shared().after(timeout));
         self.ask_node(
             Data::Wait { condition, waiter: ConditionWaiter { resolver, deadline } },
             pending.by(deadline),

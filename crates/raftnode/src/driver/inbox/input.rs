@@ -50,6 +50,8 @@ pub(crate) enum Control {
     SnapshotArrived { from: u64, message: Box<Message>, reply: SyncSender<Result<(), StepError>> },
     /// The leader of `term` remembers that this node acknowledged `index`; its commit index is `commit`.
     Acknowledged { term: u64, index: u64, commit: u64 },
+    /// The fingerprint of this node's state at the entry `index` was computed (O30).
+    Fingerprint { index: u64, value: u64 },
     /// The clusters that other members know, asked while no leader was known.
     MemberLists(Vec<Cluster>),
     /// The other members object to this one.

@@ -1,7 +1,5 @@
 //! Passes the tasks of the [`Compactor`](oarlock_core::driver::snapshot::Compactor) to the other threads.
 
-use std::time::Instant;
-
 use oarlock_core::driver::snapshot::{CompactionTask, SnapshotNotice, Written};
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{NodeError, WaitError};
@@ -61,7 +59,7 @@ impl Node {
     }
 
     pub(super) fn snapshot_failed(&mut self) {
-        self.snapshot_requests.failed(Instant::now());
+        self.snapshot_requests.failed(self.shared.now());
         let covered = self.core.snapshot_index();
         self.conditions.answer(|condition| match condition {
             Condition::Snapshot(index) | Condition::Compacted(index) if index > covered => {

@@ -1,13 +1,24 @@
-//! Begins comparisons of the members' states (O30).
+//! Begins comparisons of the members' states, and proposes this member's fingerprint (O30).
 
 use std::time::Instant;
 
 use oarlock_core::Role;
-use oarlock_core::driver::{COMPARISON_LEVEL, after};
-use oarlock_wire::ComparisonStep;
+use oarlock_core::driver::COMPARISON_LEVEL;
+use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
 
 use super::Node;
-use crate::driver::apply::fingerprint::step;
+
+/// How often a fingerprint is proposed until it is in the log. After that, the next comparison has to do.
+const TRIES: u32 = 5;
+
+/// This member's fingerprint of the state at entry `index`, until the log holds it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnFingerprint {
+    index: u64,
+    value: u64,
+    tries: u32,
+    due: Instant,
+}
 
 impl Node {
     /// Begins a comparison when one is due, on a leader of several members that know such entries.
@@ -16,7 +27,7 @@ impl Node {
         if interval.is_zero() || now < self.next_comparison {
             return;
         }
-        self.next_comparison = after(interval); // also on followers, so that a change of leaders delays nothing
+        self.next_comparison = self.shared.after(interval); // also on followers, so that a change of leaders delays nothing
         let is_alone = self.core.cluster().members().count() < 2;
         if self.core.vitals().role != Role::Leader
             || is_alone
@@ -24,6 +35,30 @@ impl Node {
         {
             return;
         }
-        self.core.handle_propose([step(&self.shared, ComparisonStep::Begin)]);
+        self.propose_step(ComparisonStep::Begin);
+    }
+
+    pub(super) fn on_fingerprint(&mut self, index: u64, value: u64) {
+        self.fingerprint = Some(OwnFingerprint { index, value, tries: 0, due: self.shared.now() });
+    }
+
+    /// Proposes this member's fingerprint until the log holds it, unless the next comparison begins before.
+    pub(super) fn propose_fingerprint(&mut self, now: Instant) {
+        let Some(own) = self.fingerprint.take_if(|own| own.due <= now) else { return };
+        let is_missing = self.shared.read(|published| {
+            let known = &published.comparison;
+            known.index == own.index && !known.answered.contains(&self.shared.id)
+        });
+        if is_missing && own.tries < TRIES {
+            self.propose_step(ComparisonStep::Answer { index: own.index, fingerprint: own.value });
+            let due = self.shared.after(self.shared.config.effective_request_timeout());
+            self.fingerprint = Some(OwnFingerprint { tries: own.tries + 1, due, ..own });
+        }
+    }
+
+    fn propose_step(&mut self, step: ComparisonStep) {
+        let id = self.shared.next_id();
+        let data = Payload::Comparison { id, step }.encode();
+        self.core.handle_propose([Forward { id, kind: ForwardKind::Normal, data, term: 0 }]);
     }
 }

@@ -26,7 +26,7 @@ impl Node {
             | Condition::CaughtUp { .. }
             | Condition::Applied(_) => {}
         }
-        self.conditions.add(condition, waiter);
+        self.conditions.add(condition, waiter, self.shared.now());
     }
 
     pub(super) fn on_backup(&mut self, request: Arc<BackupRequest>) {

@@ -1,7 +1,6 @@
 //! Reports of the node's own threads.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use oarlock_core::bootstrap::Unwelcome;
 use oarlock_core::driver::ready_loop::{self, Driver};
@@ -61,7 +60,7 @@ impl Node {
                 self.tell_apply(ApplyJob::Reconfigured);
             }
             Control::SnapshotSent { to, index, ok } => {
-                if self.out.snapshots.ended(to, index, ok, Instant::now()) {
+                if self.out.snapshots.ended(to, index, ok, self.shared.now()) {
                     fail_point!("raftBeforeReportSnap", self.shared.id);
                     self.core.handle_snapshot_sent(to, ok); // O10
                     fail_point!("raftAfterReportSnap", self.shared.id);
@@ -74,6 +73,7 @@ impl Node {
                 // It has room for the answer; an error means that the transport no longer waits.
                 let _ = reply.try_send(taken);
             }
+            Control::Fingerprint { index, value } => self.on_fingerprint(index, value),
             Control::MemberLists(answers) => self.add_discovered_peers(&answers),
             Control::Unwelcome(reason) => {
                 log::error!(

@@ -16,7 +16,7 @@ use crate::waiter::Resolver;
 
 impl Node {
     pub(super) fn on_data(&mut self, data: &mut VecDeque<Data>) {
-        let now = Instant::now();
+        let now = self.shared.now();
         let mut proposed = 0;
         for data in data.drain(..) {
             match data {
@@ -89,7 +89,7 @@ impl Node {
             Proposal::AtLevel(forward, level) => {
                 self.awaiting_level.push((forward, level, deadline));
                 if self.core.cluster().levels().library >= level {
-                    self.propose_at_level(Instant::now());
+                    self.propose_at_level(self.shared.now());
                 }
             }
             Proposal::InTerm(forward) => {
@@ -129,7 +129,7 @@ impl Node {
         match error {
             StepError::Refused(refused) => {
                 self.shared.counters.messages_refused.add(1);
-                let now = Instant::now();
+                let now = self.shared.now();
                 let due =
                     self.refused_logged.is_none_or(|last| now - last > Duration::from_secs(60));
                 if refused.is_fault() && due {
@@ -170,7 +170,7 @@ impl Node {
     /// to pass the answer on before the node ends.
     pub(super) fn removal_reported(&mut self) {
         if self.core.answer_own_removal() {
-            self.removed_until.get_or_insert(Instant::now() + LINGER);
+            self.removed_until.get_or_insert(self.shared.now() + LINGER);
         } else if self.removed_until.is_none() {
             self.ending.get_or_insert(NodeEnd::Removed);
         }

@@ -12,20 +12,22 @@ use super::Node;
 use crate::driver::inbox::input::{Control, Data};
 use crate::driver::inbox::{Bursts, EventLoop};
 use crate::driver::panicked;
+use crate::driver::requests::waiters::WaiterTable;
 use crate::driver::spin::Spin;
+use crate::driver::state::NodeState;
 
 /// The node with the state of its loop. The thread that holds the lock runs the iteration.
-struct LoopState {
+pub(super) struct LoopState {
     /// `None` once the node thread has taken the node to stop it.
-    node: Option<Node>,
+    pub(super) node: Option<Node>,
     arrivals: Arrivals,
     /// Set by the iteration after which the node ends. No other follows.
-    end: Option<NodeEnd>,
+    pub(super) end: Option<NodeEnd>,
 }
 
 /// What was taken from the inbox. Both queues are empty between two iterations, and are kept for their capacity.
 #[derive(Default)]
-struct Arrivals {
+pub(super) struct Arrivals {
     control: VecDeque<Control>,
     data: VecDeque<Data>,
     bursts: Bursts,
@@ -37,8 +39,7 @@ impl Node {
     /// Runs until the node ends. A panic, here or in raft-rs, ends the node and not the process.
     pub(crate) fn run(self) {
         let (shared, waiters) = (Arc::clone(&self.shared), Arc::clone(&self.waiters));
-        let state = LoopState { node: Some(self), arrivals: Arrivals::default(), end: None };
-        let state = Arc::new(Mutex::new(state));
+        let state = Arc::new(Mutex::new(LoopState::new(self)));
         if shared.config.shared_passes {
             shared.inbox.enable_caller_runs(Arc::downgrade(&state) as Weak<dyn EventLoop>);
         }
@@ -58,16 +59,11 @@ impl Node {
         }
         let (Some(node), Some(end)) = (state.node.take(), state.end.clone()) else { return };
         drop(state);
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| node.finish(end))) {
-            // The transport or the observer panicked. Waiting callers must still be answered (O14, O29).
-            waiters.close();
-            let end = NodeEnd::Failed(panicked("oarlock-node", &*panic));
-            shared.publish(|published| published.end = published.end.take().or(Some(end)));
-        }
+        guard_stop(&shared, &*waiters, || node.finish(end));
     }
 
     /// One iteration: handles everything in the inbox, and the work that is due.
-    fn iterate(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
+    pub(super) fn iterate(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
         let Arrivals { control, data, bursts, done } = arrivals;
         let taken = self.shared.inbox.take(bursts, control, data);
         *done = data.len();
@@ -76,14 +72,18 @@ impl Node {
             self.on_control(control)?;
         }
         self.on_data(data);
-        self.on_time(Instant::now());
+        self.on_time(self.shared.now());
         self.poll()
     }
 }
 
 impl LoopState {
+    pub(super) fn new(node: Node) -> Self {
+        Self { node: Some(node), arrivals: Arrivals::default(), end: None }
+    }
+
     /// Calls `work` unless the node is ending. Returns when the next iteration is due; `None` if the node ends.
-    fn guarded(
+    pub(super) fn guarded(
         &mut self,
         work: impl FnOnce(&mut Node, &mut Arrivals) -> Result<(), NodeError>,
     ) -> Option<Instant> {
@@ -106,6 +106,15 @@ impl LoopState {
         // Answers the callers of an iteration that was cut short. Their wakers may panic too.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(std::mem::take(&mut self.arrivals))));
         None
+    }
+}
+
+/// Runs a step of the stop. If the transport or the observer panics, waiting callers are still answered (O14, O29).
+pub(super) fn guard_stop(shared: &NodeState, waiters: &dyn WaiterTable, step: impl FnOnce()) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(step)) {
+        waiters.close();
+        let end = NodeEnd::Failed(panicked("oarlock-node", &*panic));
+        shared.publish(|published| published.end = published.end.take().or(Some(end)));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Handles events of the core: refusals, and changes of role and members.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use oarlock_core::driver::snapshot::SnapshotNotice;
 use oarlock_core::util::failpoint::fail_point;
@@ -39,7 +39,7 @@ impl Node {
                     self.submit(WriteJob::Promised(longest))?;
                 }
                 Event::SnapshotWanted(wish) => {
-                    if self.snapshot_requests.request(wish.to, Instant::now()) {
+                    if self.snapshot_requests.request(wish.to, self.shared.now()) {
                         let to = self.shared.member_label(wish.to);
                         log::info!(
                             id:% = Hex(self.shared.id), to:%;
@@ -66,7 +66,7 @@ impl Node {
                         id:% = Hex(self.shared.id);
                         "this member, {me}, was removed from the cluster, so its node stops"
                     );
-                    self.removed_until = Some(Instant::now() + LINGER);
+                    self.removed_until = Some(self.shared.now() + LINGER);
                     self.core.refuse_waiting(&ProposeError::NotMember);
                 }
                 Event::Disagreement { index, reason } => {
@@ -109,7 +109,7 @@ impl Node {
             None => log::info!("member {name} takes entries again, or no longer answers"),
         }
         self.shared.publish(|published| {
-            match since.and_then(|since| Instant::now().checked_sub(since)) {
+            match since.and_then(|since| self.shared.now().checked_sub(since)) {
                 Some(at) => published.stuck.insert(id, at),
                 None => published.stuck.remove(&id),
             };
@@ -176,13 +176,13 @@ impl Node {
         });
         let has_difference = |published: &Published| published.comparison.difference.is_some();
         if vitals.role == Role::Leader && self.shared.read(has_difference) {
-            self.next_comparison = Instant::now(); // the last leader may not have acted on it (O30)
+            self.next_comparison = self.shared.now(); // the last leader may not have acted on it (O30)
         }
         self.shared.observer.role_changed(&vitals);
         self.transfers.leader(leader);
         self.reads.note_leadership(self.core.leads_in(), leader); // O31
         if self.shared.questions.any() {
-            self.send_due_questions(Instant::now());
+            self.send_due_questions(self.shared.now());
         }
     }
 }

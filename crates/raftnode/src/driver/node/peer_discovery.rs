@@ -22,7 +22,8 @@ impl Node {
     pub(super) fn discover_peers(&mut self, now: Instant) {
         let timeout = self.shared.config.election_timeout();
         let has_leader = self.core.vitals().leader != 0;
-        if timeout.is_zero() || !self.peer_discovery.is_due(has_leader, timeout, now) {
+        let is_off = timeout.is_zero() || self.shared.is_hosted; // a host knows where its peers are
+        if is_off || !self.peer_discovery.is_due(has_leader, timeout, now) {
             return;
         }
         let others = self.core.cluster().members().filter(|member| member.id != self.shared.id);

@@ -2,8 +2,6 @@
 //!
 //! [`oarlock_core::driver::ready_loop`] calls these methods in the order that Raft demands, for the simulator too.
 
-use std::time::Instant;
-
 use oarlock_core::driver::entry_bytes;
 use oarlock_core::driver::ready_loop::{self, Driver};
 use oarlock_core::{
@@ -107,7 +105,7 @@ impl Driver for Node {
 
     /// The apply loop gets whole batches, so one batch may exceed the limit.
     fn is_apply_full(&self) -> bool {
-        self.unapplied > self.settings.max_apply_backlog
+        self.unapplied > self.settings.max_apply_backlog.min(self.backlog_budget)
     }
 
     fn apply(&mut self, entries: Vec<Entry>) {
@@ -140,13 +138,13 @@ impl Driver for Node {
         self.compactor.appended(&persist);
         let (number, bytes) = (persist.number, persist.bytes() + overhead);
         self.unsynced += bytes;
-        self.writes.push_back((number, Instant::now(), bytes));
+        self.writes.push_back((number, self.shared.now(), bytes));
         self.submit(WriteJob::Write { persist, awaited, urgency })
     }
 
     fn fetch(&mut self, fetch: Fetch) -> Result<(), NodeError> {
         if fetch.is_to_apply() {
-            self.reading = Some(Instant::now());
+            self.reading = Some(self.shared.now());
         }
         Ok(self.threads.reader.submit(fetch)?)
     }

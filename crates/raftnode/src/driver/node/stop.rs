@@ -9,7 +9,7 @@ use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Event, NodeEnd, ProposeError, ReadError, Role, TransferError};
 
-use super::{Node, status};
+use super::{Node, Threads, status};
 use crate::driver::inbox::input::Data;
 
 impl Node {
@@ -38,7 +38,37 @@ impl Node {
     pub(super) fn finish(mut self, end: NodeEnd) {
         let timeout = self.shared.config.stop_timeout;
         let (id, begun) = (self.shared.id, Instant::now());
-        fail_point!("raftBeforeStop", id);
+        self.refuse_callers();
+        let written = self.threads.writer.drain(timeout);
+        self.disconnect();
+        // `shutdown` waits for `timeout` in all. A state machine that hangs must leave time to close the log (O46).
+        let Threads { apply_done, reader, writer, .. } = &mut self.threads;
+        let has_apply_ended = |within: Duration| {
+            let left = within.saturating_sub(begun.elapsed());
+            apply_done.recv_timeout(left) == Err(RecvTimeoutError::Disconnected)
+        };
+        let applied = has_apply_ended(timeout / 2);
+        let read = reader.close(timeout);
+        fail_point!("raftBeforeLogClose", id);
+        let closed = writer.close(timeout);
+        fail_point!("raftAfterLogClose", id);
+        let applied = applied || has_apply_ended(timeout / 4 * 3);
+        if !(written && applied && read && closed) {
+            log::warn!(
+                id:% = Hex(id), written, applied, read, closed;
+                "a thread did not end within {timeout:?} and is left behind: what was to be written was {}, the state \
+                 machine has {}, the log is {}",
+                if written { "written" } else { "not written in time" },
+                if applied { "ended" } else { "not ended" },
+                if read && closed { "closed" } else { "not closed" }
+            );
+        }
+        self.announce(end);
+    }
+
+    /// Takes no more requests, answers those that certainly have no effect, and tells the other threads to stop.
+    pub(super) fn refuse_callers(&mut self) {
+        fail_point!("raftBeforeStop", self.shared.id);
         self.shared.publish(|published| published.leads_alone = false);
         for data in self.shared.inbox.close() {
             match data {
@@ -61,33 +91,20 @@ impl Node {
             }
         }
         self.threads.stop.store(true, Ordering::Relaxed);
-        let written = self.threads.writer.drain(timeout);
-        fail_point!("raftBeforeTransportStop", id);
+    }
+
+    /// Stops the transport, and hears no more of the other threads.
+    pub(super) fn disconnect(&mut self) {
+        fail_point!("raftBeforeTransportStop", self.shared.id);
         self.out.transport().stop();
-        fail_point!("raftAfterTransportStop", id);
+        fail_point!("raftAfterTransportStop", self.shared.id);
         self.shared.inbox.discard_all(); // which also ends every wait of the apply loop for this thread
-        drop(self.threads.apply);
-        // `shutdown` waits for `timeout` in all. A state machine that hangs must leave time to close the log (O46).
-        let has_apply_ended = |within: Duration| {
-            let left = within.saturating_sub(begun.elapsed());
-            self.threads.apply_done.recv_timeout(left) == Err(RecvTimeoutError::Disconnected)
-        };
-        let applied = has_apply_ended(timeout / 2);
-        let read = self.threads.reader.close(timeout);
-        fail_point!("raftBeforeLogClose", id);
-        let closed = self.threads.writer.close(timeout);
-        fail_point!("raftAfterLogClose", id);
-        let applied = applied || has_apply_ended(timeout / 4 * 3);
-        if !(written && applied && read && closed) {
-            log::warn!(
-                id:% = Hex(id), written, applied, read, closed;
-                "a thread did not end within {timeout:?} and is left behind: what was to be written was {}, the state \
-                 machine has {}, the log is {}",
-                if written { "written" } else { "not written in time" },
-                if applied { "ended" } else { "not ended" },
-                if read && closed { "closed" } else { "not closed" }
-            );
-        }
+        self.threads.apply = None;
+    }
+
+    /// Answers the remaining callers, and publishes the end.
+    pub(super) fn announce(&mut self, end: NodeEnd) {
+        let id = self.shared.id;
         self.reads.refuse_all(&ReadError::Stopped);
         self.waiters.close();
         let me = self.shared.own_label();

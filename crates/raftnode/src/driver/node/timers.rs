@@ -18,7 +18,7 @@ pub(super) const IDLE: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn next_wake(&self) -> Instant {
-        let now = Instant::now();
+        let now = self.shared.now();
         let stall =
             self.writes.front().map(|(_, at, _)| *at + self.shared.config.election_timeout());
         [
@@ -66,6 +66,7 @@ impl Node {
         self.compare_own_urls(now);
         self.discover_peers(now);
         self.begin_comparison(now);
+        self.propose_fingerprint(now);
         if let Some(until) = self.leaving {
             if now >= until || self.core.vitals().role != Role::Leader {
                 self.ending = Some(NodeEnd::Stopped);

@@ -353,7 +353,8 @@ mod tests {
         let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
         let (snapshots, observer) = (Arc::new(snapshots), Arc::new(NoObserver));
         let gate = Gate::new(Levels::ZERO, Rises::default());
-        let shared = NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None);
+        let shared =
+            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None, None);
         (PeerHandler::new(Arc::new(shared), None), peer)
     }
 

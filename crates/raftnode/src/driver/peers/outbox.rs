@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
 
 use oarlock_core::prune_messages;
 use oarlock_core::util::hex::Hex;
@@ -123,7 +122,7 @@ impl Outbox {
         if interval.is_zero() {
             return;
         }
-        let (now, expected) = (Instant::now(), 2 * interval);
+        let (now, expected) = (self.shared.now(), 2 * interval);
         if let Some(late) = self.heartbeats.observe(to, now, expected) {
             self.shared.counters.heartbeats_late.add(1);
             self.shared.observer.heartbeat_late(to, late);

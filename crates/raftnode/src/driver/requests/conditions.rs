@@ -48,9 +48,9 @@ impl ConditionWaiters {
         self.len
     }
 
-    pub(crate) fn add(&mut self, condition: Condition, waiter: ConditionWaiter) {
+    pub(crate) fn add(&mut self, condition: Condition, waiter: ConditionWaiter, now: Instant) {
         self.len += 1;
-        self.next_check.get_or_insert_with(|| Instant::now() + DEADLINE_GRAIN);
+        self.next_check.get_or_insert(now + DEADLINE_GRAIN);
         self.waiting.entry(condition).or_default().push(waiter);
     }
 

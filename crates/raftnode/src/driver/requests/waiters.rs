@@ -39,7 +39,7 @@ pub(crate) struct Waiters<R> {
     /// Nanoseconds from `epoch` to the next deadline, or to an earlier time; `u64::MAX` for none. Written with the
     /// table's lock held, and read without it.
     earliest: Padded<AtomicU64>,
-    epoch: Instant,
+    pub(crate) epoch: Instant,
     /// Set if proposals are timed.
     pub(crate) timing: Option<Timing>,
 }
@@ -204,6 +204,8 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
     fn is_timed(&self) -> bool;
     /// How many wait.
     fn len(&self) -> usize;
+    /// The memory of their proposals, in bytes.
+    fn bytes(&self) -> usize;
     /// The node has ended. Resolves all remaining requests with *outcome unknown*, and refuses new ones.
     fn close(&self);
 }
@@ -414,6 +416,10 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
 
     fn len(&self) -> usize {
         self.table.lock().waiting.len()
+    }
+
+    fn bytes(&self) -> usize {
+        self.table.lock().bytes
     }
 
     fn close(&self) {

@@ -59,6 +59,9 @@ pub(crate) fn receive(
     }
     let deadline = Instant::now() + ACCEPT_TIMEOUT;
     while !offer(shared, from, &message)? {
+        if shared.is_hosted {
+            return Err(Refusal::Busy); // a wait would hold up the snapshots of the host's other nodes
+        }
         // Earlier entries are being applied (O17). After a refusal, the leader would send the whole snapshot again.
         thread::sleep(OFFER_INTERVAL);
         if !wait_applied(shared, deadline) {
@@ -76,7 +79,7 @@ pub(crate) fn receive(
 fn offer(shared: &NodeState, from: u64, message: &Message) -> Result<bool, Refusal> {
     let (reply, answer) = sync_channel(1);
     let message = Box::new(message.clone());
-    shared.inbox.control(Control::SnapshotArrived { from, message, reply });
+    shared.ask_node(Control::SnapshotArrived { from, message, reply });
     match answer.recv_timeout(shared.config.stop_timeout) {
         Ok(Ok(()) | Err(StepError::Stale)) => Ok(true), // stale: the log already has the entries
         Ok(Err(StepError::Refused(Refused::NotNow(_)))) => Ok(false),

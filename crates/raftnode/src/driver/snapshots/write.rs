@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use oarlock_core::SnapshotView;
 use oarlock_core::driver::snapshot::write_snapshot;
@@ -12,9 +11,10 @@ use oarlock_wire::SnapshotHead;
 
 use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
+use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
 
-/// Writes a snapshot of this node's state on a new thread. Unless the node stops, the outcome is reported, as
+/// Writes a snapshot of this node's state in a job. Unless the node stops, the outcome is reported, as
 /// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.
 ///
 /// Without a view it writes a head without content, which announces a length of 0.
@@ -25,7 +25,7 @@ pub(crate) fn write(
     mut view: Option<Box<dyn SnapshotView>>,
 ) {
     let (worker, stop) = (Arc::clone(shared), Arc::clone(stop));
-    let spawned = thread::Builder::new().name("oarlock-snapshot".into()).spawn(move || {
+    let spawned = shared.spawn(JobKind::Snapshot, move || {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             write_snapshot(worker.id, &*worker.snapshots, &head, view.as_mut(), &stop)
         }));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::channel;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::NodeState;
 use super::questions::MAX_BYTES;
+use crate::driver::runtime::{JobKind, Runtime};
 
 /// Answers the questions that members ask the leader: see
 /// [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
@@ -72,16 +73,16 @@ impl fmt::Debug for Reply {
 }
 
 /// The questions that the owner has not answered yet.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct IncomingQuestions(Mutex<OpenQuestions>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct OpenQuestions {
     /// Their sizes, by member and id. If one of them arrives again, the owner does not get it a second time.
     questions: BTreeMap<(u64, QuestionId), usize>,
     bytes: usize,
-    /// To the thread that calls the owner; `None` if the owner answers no questions, or the node has ended.
-    owner: Option<Sender<Question>>,
+    /// Passes a question to the owner, without waiting; `None` if the owner answers none, or the node has ended.
+    owner: Option<Arc<dyn Fn(Question) + Send + Sync>>,
 }
 
 impl IncomingQuestions {
@@ -90,9 +91,19 @@ impl IncomingQuestions {
         let (sender, questions) = channel();
         let thread = std::thread::Builder::new()
             .name("oarlock-answers".into())
-            .spawn(move || serve(&questions, &answerer))?;
-        self.0.lock().owner = Some(sender);
+            .spawn(move || questions.iter().for_each(|question| ask_owner(&answerer, question)))?;
+        self.0.lock().owner = Some(Arc::new(move |question| drop(sender.send(question))));
         Ok(thread)
+    }
+
+    /// Calls the owner in a job for each question.
+    pub(crate) fn start_hosted(&self, answerer: Answerer, runtime: Arc<dyn Runtime>) {
+        let answerer = Arc::new(answerer);
+        self.0.lock().owner = Some(Arc::new(move |question| {
+            let answerer = Arc::clone(&answerer);
+            let job = Box::new(move || ask_owner(&answerer, question));
+            let _ = runtime.spawn(JobKind::Question, job); // a dropped question is refused
+        }));
     }
 
     fn forget(&self, from: u64, id: QuestionId) {
@@ -108,15 +119,12 @@ impl IncomingQuestions {
     }
 }
 
-fn serve(questions: &Receiver<Question>, answerer: &Answerer) {
-    for question in questions {
-        let from = question.from;
-        if catch_unwind(AssertUnwindSafe(|| answerer(question))).is_err() {
-            log::error!(
-                "the service panicked over a question of member {:x}, which has no answer now",
-                from
-            );
-        }
+fn ask_owner(answerer: &Answerer, question: Question) {
+    let from = question.from;
+    if catch_unwind(AssertUnwindSafe(|| answerer(question))).is_err() {
+        log::error!(
+            "the service panicked over a question of member {from:x}, which has no answer now"
+        );
     }
 }
 
@@ -141,10 +149,9 @@ impl NodeState {
                     questions.insert((from, id), data.len());
                     *bytes += data.len();
                     let reply = Reply { shared: Some(Arc::downgrade(self)), to: from, id };
-                    let sent = owner.send(Question { from, data, reply });
-                    drop(open);
-                    drop(sent); // if the thread has gone, this refuses the question, which takes the lock
-                    return;
+                    let owner = Arc::clone(owner);
+                    drop(open); // a question that is dropped is refused, which takes the lock
+                    return owner(Question { from, data, reply });
                 }
                 Some(_) if data.len() > self.config.max_request_bytes => Unanswered::TooLarge,
                 Some(_) if is_member => Unanswered::Busy,

@@ -13,16 +13,16 @@ const GRACE: Duration = Duration::from_secs(1);
 pub(crate) struct DesiredAttributes(Mutex<(Option<Attributes>, Instant)>);
 
 impl DesiredAttributes {
-    pub(crate) fn new(attributes: Option<Attributes>) -> Self {
+    pub(crate) fn new(attributes: Option<Attributes>, now: Instant) -> Self {
         let grace = if attributes.is_some() { Duration::ZERO } else { GRACE };
-        Self(Mutex::new((attributes, Instant::now() + grace)))
+        Self(Mutex::new((attributes, now + grace)))
     }
 
     pub(crate) fn get(&self) -> (Option<Attributes>, Instant) {
         self.0.lock().clone()
     }
 
-    pub(crate) fn want(&self, attributes: Attributes) {
-        *self.0.lock() = (Some(attributes), Instant::now() + GRACE);
+    pub(crate) fn want(&self, attributes: Attributes, now: Instant) {
+        *self.0.lock() = (Some(attributes), now + GRACE);
     }
 }

@@ -70,8 +70,8 @@ impl Links {
         &self,
         known: impl Iterator<Item = u64>,
         transport: &dyn Transport,
+        now: Instant,
     ) -> Vec<LinkStatus> {
-        let now = Instant::now();
         let millis = |since: Instant| {
             let past = now.saturating_duration_since(since);
             u64::try_from(past.as_millis()).unwrap_or(u64::MAX)
@@ -98,7 +98,7 @@ impl NodeState {
     pub(crate) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
         let active = self.transport.get().and_then(|transport| transport.active_since(peer));
         self.links.with(peer, |link| {
-            let last = Instant::now();
+            let last = self.now();
             // The same refusal again, without a connection in between.
             let same = link.refused.as_ref().filter(|before| {
                 before.by_peer == by_peer

@@ -182,7 +182,7 @@ impl NodeState {
         }
         let (resolver, pending) = pending();
         self.questions.register(data, deadline, self.config.max_waiting_proposals, resolver);
-        self.send_due_questions(Instant::now());
+        self.send_due_questions(self.now());
         pending.by(deadline)
     }
 

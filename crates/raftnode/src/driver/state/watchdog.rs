@@ -45,7 +45,7 @@ impl NodeState {
     /// Runs the restore with which a node starts, and watches it.
     pub(crate) fn watch_first_restore<T>(&self, restore: impl FnOnce() -> T) -> io::Result<T> {
         let timeout = self.config.election_timeout();
-        if timeout.is_zero() {
+        if timeout.is_zero() || self.is_hosted {
             return Ok(restore());
         }
         thread::scope(|scope| {

@@ -1,0 +1,92 @@
+//! The writer of a node without threads: its owner calls it, up to the sync and from there.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+use oarlock_logstore::{LogError, LogStore};
+
+use super::writer::{self, Unsynced, WriteGroup, WriteJob, Writer, WriterHandle};
+use crate::driver::inbox::input::Control;
+use crate::driver::inbox::{TURN_BYTES, Urgency};
+use crate::driver::panicked;
+use crate::driver::runtime::Work;
+use crate::driver::state::NodeState;
+
+pub(crate) struct HostedWriter {
+    /// `None` after a failure.
+    writer: Option<Writer>,
+    shared: Arc<NodeState>,
+    queue: Receiver<WriteJob>,
+    /// What was appended and not reported, with the urgency of its reports.
+    written: Option<(Unsynced, Urgency)>,
+    /// Whether the node is stopping, and all its jobs were taken.
+    is_drained: bool,
+}
+
+impl HostedWriter {
+    pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<NodeState>) -> (Self, WriterHandle) {
+        let (jobs, queue) = channel();
+        let writer = Some(Writer::new(store, Arc::clone(&shared)));
+        (
+            Self { writer, shared, queue, written: None, is_drained: false },
+            WriterHandle::Hosted(jobs),
+        )
+    }
+
+    /// Appends one turn's jobs, and returns their bytes.
+    pub(crate) fn write(&mut self) -> u64 {
+        if self.written.is_some() {
+            self.shared.runtime.wake(Work::Write); // for the jobs that this call leaves
+            return 0;
+        }
+        let mut group = WriteGroup::default();
+        while group.bytes < TURN_BYTES as u64 {
+            match self.queue.try_recv() {
+                Ok(job) => group.add(job),
+                Err(error) => {
+                    self.is_drained = error == TryRecvError::Disconnected;
+                    break;
+                }
+            }
+        }
+        let WriteGroup { jobs, bytes, reports: urgency, .. } = group;
+        if bytes >= TURN_BYTES as u64 {
+            self.shared.runtime.wake(Work::Write);
+        }
+        if !jobs.is_empty() {
+            self.written = self.guarded(|writer| writer.write(jobs)).zip(Some(urgency));
+        }
+        bytes
+    }
+
+    pub(crate) fn needs_sync(&self) -> bool {
+        self.written.as_ref().is_some_and(|(written, _)| written.must_sync)
+    }
+
+    /// Syncs and reports. Returns `false` when the log has failed, or is closed.
+    pub(crate) fn sync(&mut self) -> bool {
+        if let Some((written, urgency)) = self.written.take()
+            && let Some(reports) = self.guarded(|writer| writer.sync(written))
+        {
+            self.shared.inbox.reports(reports, urgency);
+        }
+        if let Some(writer) = self.writer.take_if(|_| self.is_drained) {
+            let _ = catch_unwind(AssertUnwindSafe(|| writer::close(writer))); // the node is stopping anyway
+        }
+        self.writer.is_some()
+    }
+
+    /// Calls `work`. An error or a panic ends the node (O13).
+    fn guarded<T>(&mut self, work: impl FnOnce(&mut Writer) -> Result<T, LogError>) -> Option<T> {
+        let writer = self.writer.as_mut()?;
+        let failure = match catch_unwind(AssertUnwindSafe(|| work(writer))) {
+            Ok(Ok(done)) => return Some(done),
+            Ok(Err(error)) => Control::WriteFailed(error),
+            Err(panic) => Control::Failed(panicked("oarlock-writer", &*panic)),
+        };
+        self.shared.inbox.control(failure);
+        self.writer = None;
+        None
+    }
+}

@@ -1,0 +1,127 @@
+//! [`Hosted`]: the event loop, the writer and the apply loop of a node, for threads of the caller.
+
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use super::disk::hosted::HostedWriter;
+use super::inbox::EventLoop;
+use super::node::HostedLoop;
+use super::runtime::Work;
+use super::state::NodeState;
+
+/// Applies some batches. Returns `false` when the node has ended, or the state machine has failed.
+pub(super) type ApplyTurn = Box<dyn FnMut() -> bool + Send>;
+
+/// The work of a node without threads, from [`NodeBuilder::start_hosted`](crate::NodeBuilder::start_hosted).
+///
+/// Make the calls that [`Runtime::wake`](super::runtime::Runtime::wake) asks for, on any threads, until
+/// [`is_finished`](Self::is_finished). A call without work does nothing. Calls for different [`Work`] may overlap; one
+/// for the same work waits for the other. A panic ends the node, and does not reach the caller.
+///
+/// Dropping it early is like a crash: the log is not closed, and waiting callers learn that the outcome is unknown.
+pub struct Hosted(Arc<Parts>);
+
+struct Parts {
+    shared: Arc<NodeState>,
+    event_loop: Mutex<HostedLoop>,
+    /// This and the next are `None` once they have ended.
+    writer: Mutex<Option<HostedWriter>>,
+    apply: Mutex<Option<ApplyTurn>>,
+}
+
+impl std::fmt::Debug for Hosted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Hosted").field("id", &self.0.shared.id).finish_non_exhaustive()
+    }
+}
+
+impl Hosted {
+    pub(super) fn new(
+        shared: Arc<NodeState>,
+        event_loop: HostedLoop,
+        writer: HostedWriter,
+        apply: ApplyTurn,
+    ) -> Self {
+        let (writer, apply) = (Mutex::new(Some(writer)), Mutex::new(Some(apply)));
+        let parts = Arc::new(Parts { shared, event_loop: Mutex::new(event_loop), writer, apply });
+        let _ = parts.shared.hosted_loop.set(Arc::downgrade(&parts) as Weak<dyn EventLoop>); // set here only
+        parts.shared.runtime.wake(Work::Pass);
+        Self(parts)
+    }
+
+    /// Handles about 256 KiB of messages and requests, and the ticks and deadlines that are due. It waits for no disk,
+    /// peer or state machine. Returns when the next pass is due without a wake; `None` once the node has ended.
+    #[must_use = "without the next pass, no tick or deadline comes"]
+    pub fn pass(&self) -> Option<Instant> {
+        self.0.pass()
+    }
+
+    /// Appends about 256 KiB of the waiting batches to the log, and returns their size in bytes. Nothing is
+    /// acknowledged before [`sync`](Self::sync), and until then further calls append nothing.
+    pub fn write(&self) -> u64 {
+        self.0.writer.lock().as_mut().map_or(0, HostedWriter::write)
+    }
+
+    /// Whether what [`write`](Self::write) has appended needs a sync. A new commit index alone does not.
+    #[must_use]
+    pub fn needs_sync(&self) -> bool {
+        self.0.writer.lock().as_ref().is_some_and(HostedWriter::needs_sync)
+    }
+
+    /// Syncs the log if that is needed, and reports what [`write`](Self::write) has appended. If nodes share a log,
+    /// write for all of them first, so that one sync covers all.
+    pub fn sync(&self) {
+        self.0.run(&self.0.writer, HostedWriter::sync);
+    }
+
+    /// Calls the state machine for some batches of committed entries, or for a snapshot. It blocks as long as that
+    /// does. For a change of the members it also runs a pass.
+    pub fn apply(&self) {
+        self.0.run(&self.0.apply, |turn| turn());
+    }
+
+    /// The size of the node's log in bytes, as of the last [`sync`](Self::sync).
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.0.shared.log_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Whether the node has ended, and has dropped its log and its state machine. One that hangs is dropped later than
+    /// the node ends. While another call is in progress, the answer may be `false`.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        self.0.shared.read(|published| published.end.is_some()) && self.0.is_released()
+    }
+}
+
+impl Parts {
+    fn pass(&self) -> Option<Instant> {
+        self.event_loop.lock().pass(|| self.is_released())
+    }
+
+    /// Calls `work`, and drops the part if that returns `false`.
+    fn run<T>(&self, part: &Mutex<Option<T>>, work: impl FnOnce(&mut T) -> bool) {
+        let mut part = part.lock();
+        if part.as_mut().is_some_and(|part| !work(part)) {
+            // The destructors of the log and of the state machine are the owner's code too.
+            let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(part.take())));
+            drop(part);
+            self.shared.runtime.wake(Work::Pass); // a node that stops waits for this
+        }
+    }
+
+    fn is_released(&self) -> bool {
+        self.writer.try_lock().is_some_and(|writer| writer.is_none())
+            && self.apply.try_lock().is_some_and(|apply| apply.is_none())
+    }
+}
+
+impl EventLoop for Parts {
+    fn run_iteration(&self) -> Option<Instant> {
+        let due = self.pass();
+        self.shared.runtime.wake(Work::Pass); // the owner learns of the next deadline only from its own pass
+        due
+    }
+}

@@ -1,0 +1,92 @@
+//! The event loop of a node without threads: single iterations, and a stop that never waits.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use oarlock_core::NodeEnd;
+
+use super::Node;
+use super::event_loop::{LoopState, guard_stop};
+use crate::driver::requests::waiters::WaiterTable;
+use crate::driver::runtime::{Memory, Work};
+use crate::driver::state::NodeState;
+
+/// The pause between two checks whether the log and the state machine of a stopping node are dropped.
+const STOP_POLL: Duration = Duration::from_millis(50);
+
+pub(crate) struct HostedLoop {
+    state: LoopState,
+    shared: Arc<NodeState>,
+    waiters: Arc<dyn WaiterTable>,
+    /// Until when a stopping node waits for its log and its state machine.
+    stop_deadline: Option<Instant>,
+}
+
+impl HostedLoop {
+    pub(crate) fn new(node: Node) -> Self {
+        let (shared, waiters) = (Arc::clone(&node.shared), Arc::clone(&node.waiters));
+        Self { state: LoopState::new(node), shared, waiters, stop_deadline: None }
+    }
+
+    /// One iteration. Returns when the next is due; `None` once the node has ended.
+    pub(crate) fn pass(&mut self, is_released: impl FnOnce() -> bool) -> Option<Instant> {
+        let due = self.state.guarded(|node, arrivals| {
+            node.iterate(arrivals)?;
+            node.follow_budget();
+            Ok(())
+        });
+        if due.is_some() {
+            return due;
+        }
+        let (node, end) = (self.state.node.as_mut()?, self.state.end.clone()?);
+        let (shared, now) = (&self.shared, self.shared.now());
+        let deadline = *self.stop_deadline.get_or_insert_with(|| {
+            guard_stop(shared, &*self.waiters, || node.release());
+            // As with threads, the end comes before `shutdown` gives up (O46).
+            shared.after(shared.config.stop_timeout / 4 * 3)
+        });
+        let is_released = is_released();
+        if !is_released && now < deadline {
+            return Some(deadline.min(now + STOP_POLL));
+        }
+        if !is_released {
+            let me = shared.own_label();
+            log::warn!("the log or the state machine of member {me} hangs, and is left behind");
+        }
+        let mut node = self.state.node.take()?;
+        guard_stop(shared, &*self.waiters, move || node.announce(end));
+        None
+    }
+}
+
+impl Drop for HostedLoop {
+    /// Without its owner, the node would never answer its callers (O29).
+    fn drop(&mut self) {
+        if let Some(mut node) = self.state.node.take() {
+            guard_stop(&self.shared, &*self.waiters, move || {
+                node.release();
+                node.announce(NodeEnd::Stopped);
+            });
+        }
+    }
+}
+
+impl Node {
+    /// Stops accepting, and lets the writer and the apply loop end.
+    fn release(&mut self) {
+        self.refuse_callers();
+        self.disconnect();
+        self.threads.writer.close(Duration::ZERO);
+        self.shared.runtime.wake(Work::Write);
+        self.shared.runtime.wake(Work::Apply);
+    }
+
+    /// Tells the runtime what the node holds, and takes over the limits that it returns.
+    fn follow_budget(&mut self) {
+        let backlog = self.unsynced + self.unapplied + self.waiters.bytes() as u64;
+        let allowed = self.shared.runtime.budget(Memory::new(self.core.cached_bytes(), backlog));
+        self.core.limit_cache(allowed.cache.min(self.settings.tail_cache_bytes));
+        self.shared.limit_pending_bytes(allowed.backlog);
+        self.backlog_budget = allowed.backlog;
+    }
+}
