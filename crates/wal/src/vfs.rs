@@ -62,6 +62,12 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
         self.remove(path)
     }
 
+    /// Removes an empty directory. It may be back after a crash. The default leaves it.
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        let _ = dir;
+        Ok(())
+    }
+
     /// The names in a directory, in no particular order. Fails with `NotFound` if there is no such directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>>;
 

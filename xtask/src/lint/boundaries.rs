@@ -36,6 +36,7 @@ const LAYERS: &[Layer] = &[
     layer("core", &["wire"]),
     layer("sim", &["core", "linearizability"]),
     layer("raftnode", &["core", "sim"]),
+    layer("host", &["raftnode", "grouplog"]),
     layer("service", &["raftnode"]),
     Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
     Layer { brings: ASYNC, ..layer("grpc", &["transport"]) },

@@ -145,6 +145,10 @@ impl Vfs for PacedVfs {
         RealVfs.remove(path)
     }
 
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        RealVfs.remove_dir(dir)
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
         RealVfs.list(dir)
     }

@@ -1,0 +1,231 @@
+//! [`HostBuilder`]: opens a host's directory, and starts it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::hosted::Memory;
+use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport, Transport, check_peer_urls};
+use oarlock_raftnode::wal::vfs::{RealVfs, Vfs};
+use oarlock_raftnode::{Config, Levels};
+
+use crate::engine::{Engine, Guard};
+use crate::groups::{Groups, Settings, SnapshotDirs};
+use crate::members::token_id;
+use crate::peers::{Links, Router};
+use crate::queue::{Clock, Jobs};
+use crate::record::Record;
+use crate::run::{Budgets, Scheduler};
+use crate::threads::Threads;
+use crate::{Error, Host, Machines, ManualHost};
+
+/// The settings with which a host runs its groups by default. Begin with these, and not with [`Config::new`].
+///
+/// They allow all [levels](Config::max_levels), which added members need. Messages and batches to apply have at most
+/// 256 KiB, and 1 MiB may be in flight to a follower, so that a busy group delays others only briefly.
+pub const fn group_config() -> Config {
+    Config::new()
+        .max_levels(Levels::ALL)
+        .max_size_per_msg(256 << 10)
+        .max_apply_bytes(256 << 10)
+        .max_inflight_bytes(1 << 20)
+        .max_waiting_proposals(4096)
+}
+
+/// Starts a host with its data in a directory, and TCP connections to the other hosts.
+#[derive(Debug)]
+#[must_use]
+pub struct HostBuilder {
+    id: u32,
+    dir: PathBuf,
+    hosts: BTreeMap<u32, String>,
+    listen: Option<String>,
+    token: String,
+    config: Config,
+    transport: TcpOptions,
+    log: oarlock_grouplog::Options,
+    snapshot_vfs: Arc<dyn Vfs>,
+    workers: usize,
+    memory: Memory,
+    log_bytes: u64,
+}
+
+impl HostBuilder {
+    /// The host `id`, from 1, whose data is in `dir`, which is created if necessary. An id belongs to one directory for
+    /// ever: a host that has lost it needs a new id.
+    pub fn new(id: u32, dir: impl Into<PathBuf>) -> Self {
+        Self {
+            id,
+            dir: dir.into(),
+            hosts: BTreeMap::new(),
+            listen: None,
+            token: "oarlock".into(),
+            config: group_config(),
+            transport: TcpOptions::new(),
+            log: oarlock_grouplog::Options::new(),
+            snapshot_vfs: Arc::new(RealVfs),
+            workers: std::thread::available_parallelism().map_or(1, usize::from),
+            memory: Memory::new(256 << 20, 512 << 20),
+            log_bytes: 4 << 30,
+        }
+    }
+
+    /// Adds hosts with their URLs, such as `http://10.0.0.1:7001`. This host must be among them. The list is not
+    /// stored, and may differ at the next start.
+    pub fn hosts(mut self, hosts: impl IntoIterator<Item = (u32, impl Into<String>)>) -> Self {
+        self.hosts.extend(hosts.into_iter().map(|(id, url)| (id, url.into())));
+        self
+    }
+
+    /// The address to listen on, such as `0.0.0.0:7001` in a container. Defaults to that of this host's URL.
+    pub fn listen(mut self, address: impl Into<String>) -> Self {
+        self.listen = Some(address.into());
+        self
+    }
+
+    /// A text that all hosts share, so that those of other installations are refused. It is no secret, and cannot be
+    /// changed later. Defaults to `oarlock`.
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.token = token.into();
+        self
+    }
+
+    /// The settings of every group's node. Defaults to [`group_config`].
+    pub const fn config(mut self, config: Config) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// The settings of the connections, such as certificates for `https` URLs, and the bandwidth of large snapshots.
+    pub fn transport(mut self, options: TcpOptions) -> Self {
+        self.transport = options;
+        self
+    }
+
+    /// The settings of the log.
+    pub fn log(mut self, options: oarlock_grouplog::Options) -> Self {
+        self.log = options;
+        self
+    }
+
+    /// The file system of the snapshots, for tests. That of the log is among [its settings](Self::log).
+    pub fn snapshot_vfs(mut self, vfs: Arc<dyn Vfs>) -> Self {
+        self.snapshot_vfs = vfs;
+        self
+    }
+
+    /// The number of threads that run the nodes, and of those that run the state machines. Defaults to one for each
+    /// core, and is at least 1.
+    pub fn workers(mut self, workers: usize) -> Self {
+        self.workers = workers.max(1);
+        self
+    }
+
+    /// The memory for the caches and the backlogs of all groups. Defaults to 256 MiB and 512 MiB.
+    ///
+    /// A group may hold as much as is still free, so the largest is limited first, and one group alone gets half. Its
+    /// cache shrinks then, or its proposals are refused as `Busy`. Each group may exceed that by one proposal or batch.
+    pub const fn memory(mut self, budgets: Memory) -> Self {
+        self.memory = budgets;
+        self
+    }
+
+    /// The bytes of entries in the log beyond which the groups with the most take a snapshot and compact, whatever
+    /// their settings say. Writes are not refused for it. Defaults to 4 GiB; the files take up to four times as much.
+    pub const fn log_bytes(mut self, bytes: u64) -> Self {
+        self.log_bytes = bytes;
+        self
+    }
+
+    /// Opens the directory, starts the groups that it holds, one after the other, and connects. It blocks for that.
+    /// A group that cannot start is [down](crate::HostStatus::down), and does not fail the call.
+    ///
+    /// # Errors
+    /// [`Error`]. No thread is left running.
+    pub fn start<M: Machines>(self, machines: M) -> Result<Host<M>, Error> {
+        let own = self.hosts.get(&self.id).filter(|_| self.id != 0);
+        let urls = [own.ok_or_else(|| self.missing_id())?.clone()];
+        self.hosts
+            .iter()
+            .try_for_each(|(id, url)| check_peer_urls((*id).into(), std::slice::from_ref(url)))?;
+        let (workers, grain) = (self.workers, self.config.election_timeout() / 100);
+        let (listen, options) = (self.listen.clone(), self.transport.clone());
+        let (groups, transport) = self.open(machines, Arc::new(Instant::now), |identity| {
+            Ok(Arc::new(match listen {
+                Some(address) => TcpTransport::bind(identity.urls(&urls), address, options)?,
+                None => TcpTransport::bind_urls(identity.urls(&urls), &urls, options)?,
+            }))
+        })?;
+        let (threads, grain) =
+            (Threads::default(), grain.clamp(Duration::from_millis(1), Duration::from_millis(10)));
+        let started = threads.start(&groups, workers, grain);
+        let router = Arc::clone(&groups.engine.router);
+        if started.is_err() {
+            groups.clear(); // so that the shutdown waits for no node
+        }
+        let host = Host::new(groups, Some(threads));
+        started.map_err(Error::Thread)?;
+        transport.start(router)?;
+        Ok(host)
+    }
+
+    /// As [`start`](Self::start), without threads, sockets or the system's clock, for deterministic simulations.
+    ///
+    /// `connect` returns the transport for an identity; let it deliver to [`ManualHost::handler`]. The log gets no
+    /// threads. Random numbers come from `fastrand`'s generator of the calling thread, which you can seed.
+    ///
+    /// # Errors
+    /// As for [`start`](Self::start).
+    pub fn start_manual<M: Machines, T: Transport>(
+        mut self,
+        machines: M,
+        clock: impl Fn() -> Instant + Send + Sync + 'static,
+        connect: impl FnOnce(Identity) -> Arc<T>,
+    ) -> Result<ManualHost<M>, Error> {
+        self.log = self.log.threads(false);
+        let (groups, _) = self.open(machines, Arc::new(clock), |identity| Ok(connect(identity)))?;
+        Ok(ManualHost::new(groups))
+    }
+
+    const fn missing_id(&self) -> Error {
+        if self.id == 0 { Error::ZeroId } else { Error::UnknownHost { host: self.id } }
+    }
+
+    /// Opens the log and its groups. Nothing runs yet.
+    fn open<M: Machines, T: Transport>(
+        self,
+        machines: M,
+        clock: Clock,
+        connect: impl FnOnce(Identity) -> Result<Arc<T>, Error>,
+    ) -> Result<(Arc<Groups<M>>, Arc<T>), Error> {
+        let Self { id, dir, hosts, token, config, log, snapshot_vfs, memory, log_bytes, .. } = self;
+        if id == 0 {
+            return Err(Error::ZeroId);
+        }
+        if dir.as_os_str().is_empty() {
+            return Err(Error::NoDirectory);
+        }
+        config.validate()?;
+        let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
+        let guard = Arc::new(Guard::new(id, Record::open(&log, id, token_id)?));
+        let transport =
+            connect(Identity::new(id.into(), token_id).incarnation(guard.record.start_number()))?;
+        let jobs = Arc::<Jobs>::default();
+        let links = Arc::new(Links::new(Arc::clone(&transport) as _, Arc::clone(&jobs)));
+        let router = Arc::new(Router::new(id, Arc::clone(&links), Arc::clone(&guard) as _));
+        let scheduler = Arc::new(Scheduler::new(clock, Budgets::new(memory)));
+        let (passes, syncs) = Default::default();
+        let engine = Engine { guard, log, scheduler, jobs, links, router, passes, syncs };
+        let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: snapshot_vfs };
+        let groups =
+            Groups::new(engine, machines, Settings { config, token_id, snapshots, log_bytes });
+        let mut others = hosts.iter().filter(|(host, _)| **host != id);
+        let added = others.try_for_each(|(host, url)| groups.engine.links.add(*host, url));
+        added
+            .map_err(Error::from)
+            .and_then(|()| groups.reopen())
+            .inspect_err(|_| groups.clear())?;
+        Ok((groups, transport))
+    }
+}

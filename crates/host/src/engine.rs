@@ -1,0 +1,159 @@
+//! What all groups of a host share, and the turns in which they run. Threads and simulations make the same calls.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use oarlock_grouplog::GroupLog;
+use oarlock_raftnode::hosted::{Job, Work};
+use oarlock_raftnode::transport::Refusal;
+use parking_lot::{Condvar, Mutex};
+
+use crate::Error;
+use crate::error::with_causes;
+use crate::peers::{Admission, Links, Router};
+use crate::queue::{Jobs, Queue};
+use crate::record::{NotAdmitted, Record};
+use crate::run::{Replica, Scheduler};
+
+/// The most passes whose messages share bundles. A worker that finds no more sends at once.
+const PASSES_PER_FLUSH: usize = 64;
+/// No further group is added to a round that has written this many bytes.
+const ROUND_BYTES: u64 = 1 << 20;
+
+/// The host's record, and the first error after which the host must not go on.
+pub(crate) struct Guard {
+    pub(crate) host: u32,
+    pub(crate) record: Record,
+    failure: Mutex<Option<Arc<Error>>>,
+    failed: Condvar,
+}
+
+impl Guard {
+    pub(crate) const fn new(host: u32, record: Record) -> Self {
+        Self { host, record, failure: Mutex::new(None), failed: Condvar::new() }
+    }
+
+    pub(crate) fn fail(&self, error: Error) {
+        self.failure.lock().get_or_insert_with(|| {
+            log::error!(
+                "host {} has failed, and stops its groups: {}",
+                self.host,
+                with_causes(&error)
+            );
+            Arc::new(error)
+        });
+        self.failed.notify_all();
+    }
+
+    pub(crate) fn failure(&self) -> Option<Arc<Error>> {
+        self.failure.lock().clone()
+    }
+
+    pub(crate) fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
+        let mut failure = self.failure.lock();
+        self.failed.wait_while_for(&mut failure, |failure| failure.is_none(), timeout);
+        failure.clone()
+    }
+}
+
+impl Admission for Guard {
+    fn hello(&self, peer: u32) -> Bytes {
+        self.record.hello(peer)
+    }
+
+    fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal> {
+        if self.failure().is_some() {
+            return Err(Refusal::Stopping);
+        }
+        self.record.admit(peer, hello).map_err(|not_admitted| match not_admitted {
+            NotAdmitted::Peer(refusal) => refusal,
+            NotAdmitted::Own(error) => {
+                self.fail(error);
+                Refusal::Stopping
+            }
+        })
+    }
+}
+
+pub(crate) struct Engine {
+    pub(crate) guard: Arc<Guard>,
+    pub(crate) log: GroupLog,
+    pub(crate) scheduler: Arc<Scheduler>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) passes: AtomicU64,
+    pub(crate) syncs: AtomicU64,
+}
+
+/// The groups that have written, and wait for the sync.
+#[derive(Default)]
+pub(crate) struct Round {
+    replicas: Vec<Arc<Replica>>,
+    needs_sync: bool,
+}
+
+impl Engine {
+    /// Runs some passes, and sends their messages together. Returns whether there was one.
+    pub(crate) fn pass(&self) -> bool {
+        let _hold = self.links.hold();
+        let replicas = std::iter::from_fn(|| self.scheduler.queue(Work::Pass).pop());
+        let passes = replicas.take(PASSES_PER_FLUSH).map(|replica| replica.pass()).count();
+        self.passes.fetch_add(passes as u64, Relaxed);
+        passes > 0
+    }
+
+    /// Adds the waiting groups to a round, in turn. Returns whether there was one.
+    pub(crate) fn write(&self, round: &mut Round) -> bool {
+        let (before, mut bytes) = (round.replicas.len(), 0);
+        while bytes < ROUND_BYTES
+            && let Some(replica) = self.scheduler.queue(Work::Write).pop()
+        {
+            let (written, needs_sync) = replica.write();
+            bytes += written;
+            round.needs_sync |= needs_sync;
+            round.replicas.push(replica);
+        }
+        round.replicas.len() > before
+    }
+
+    /// Ends a round with one sync. Each node then syncs its own log, which finds nothing left to do: a node never
+    /// acknowledges on the host's word alone (H3). Returns whether the round had a group.
+    pub(crate) fn sync(&self, round: &mut Round) -> bool {
+        if std::mem::take(&mut round.needs_sync) {
+            self.syncs.fetch_add(1, Relaxed);
+            if let Err(error) = self.log.sync() {
+                self.guard.fail(error.into());
+            }
+        }
+        round.replicas.drain(..).map(|replica| replica.sync()).count() > 0
+    }
+
+    /// Gives a turn to the first state machine that `may_run`. Returns whether there was one.
+    pub(crate) fn apply(&self, may_run: impl Fn(u64) -> bool) -> bool {
+        let replica = self.scheduler.queue(Work::Apply).pop_first(|it| may_run(it.group.id));
+        replica.map(|replica| replica.apply()).is_some()
+    }
+
+    /// Ends all work, and frees what waits. The transport stops before the log is closed.
+    pub(crate) fn stop(&self) {
+        self.links.stop();
+        self.scheduler.close();
+        self.jobs.short.close();
+        self.jobs.long.close();
+        let endpoints = std::mem::take(&mut *self.router.endpoints.write());
+        drop(endpoints);
+    }
+}
+
+/// Runs the next job of a queue. Returns whether there was one.
+pub(crate) fn run_job(queue: &Queue<Job>) -> bool {
+    let Some(job) = queue.pop() else { return false };
+    if catch_unwind(AssertUnwindSafe(job)).is_err() {
+        log::error!("a background job of a host has panicked");
+    }
+    true
+}

@@ -1,0 +1,164 @@
+//! What can go wrong, who caused it, and what to do next.
+
+use std::sync::Arc;
+
+use oarlock_raftnode::bootstrap::BootError;
+use oarlock_raftnode::transport::{PeerError, TcpError};
+use oarlock_raftnode::{ApplyError, ConfigError, LogError, StartError};
+
+/// Why a host does not start or has ended, or why a call about a group has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// Hosts and groups are numbered from 1.
+    #[error("0 is not the id of a host or a group: count from 1")]
+    ZeroId,
+    /// The directory is the empty path, as from a variable that is not set.
+    #[error("the host's directory is not named")]
+    NoDirectory,
+    /// The host has no URL here.
+    #[error(
+        "host {host} is not known here: list it in `HostBuilder::hosts`, or call `Host::add_host`"
+    )]
+    UnknownHost {
+        /// The host without a URL.
+        host: u32,
+    },
+    /// A host's URL cannot be dialled.
+    #[error(transparent)]
+    Url(#[from] PeerError),
+    /// The settings of the groups do not fit together.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The host cannot listen at its URL.
+    #[error(transparent)]
+    Listen(#[from] TcpError),
+    /// The log cannot be opened or written. A failed sync ends the host: mend the cause, and start it again.
+    #[error(transparent)]
+    Log(#[from] oarlock_grouplog::Error),
+    /// The host's own record cannot be written to the log.
+    #[error("cannot write the host's record")]
+    Record(#[from] LogError),
+    /// Another program or a newer version wrote the directory. Nothing was changed.
+    #[error(
+        "the log has no record of a host that this version reads: check the directory, or use a newer version"
+    )]
+    Foreign,
+    /// The directory belongs to another host. Nothing was changed.
+    #[error("the directory is that of host {found}: check the id and the directory")]
+    OtherHost {
+        /// The id with which the directory was first used.
+        found: u32,
+    },
+    /// The directory was first used with another token. Nothing was changed.
+    #[error("the directory was first used with another token")]
+    OtherToken,
+    /// Another host knows this one by another directory. Votes and acknowledgements were lost with that one.
+    #[error(
+        "host {by} knows this host by another directory: put the right one back, or start with a new host id and an \
+         empty directory, and replace this host's members"
+    )]
+    Wiped {
+        /// The host that noticed.
+        by: u32,
+    },
+    /// Another host has met a start of this one that the directory does not know. The directory is refused for good.
+    #[error(
+        "host {by} has met a later start of this host, so the directory is an old copy: put the newest one back, or \
+         start with a new host id and an empty directory, and replace this host's members"
+    )]
+    RolledBack {
+        /// The host that noticed.
+        by: u32,
+    },
+    /// The founders do not include this host.
+    #[error(
+        "this host is not among the founders of group {group}: add it to the group with `Host::add_member`"
+    )]
+    NotAFounder {
+        /// The group.
+        group: u64,
+    },
+    /// The group exists with another list of founders.
+    #[error(
+        "group {group} was founded by other hosts: give the same list each time, or look it up with `Host::group`"
+    )]
+    OtherFounders {
+        /// The group.
+        group: u64,
+    },
+    /// The group has no member on this host.
+    #[error("group {group} has no member on this host")]
+    NotFound {
+        /// The group.
+        group: u64,
+    },
+    /// The group's member on this host was removed, and never returns.
+    #[error(
+        "group {group} was removed from this host: use a new group id, or `Host::add_member` on one of its hosts"
+    )]
+    Removed {
+        /// The group.
+        group: u64,
+    },
+    /// The group already has a member on that host.
+    #[error("group {group} has a member on host {host} already")]
+    HasMember {
+        /// The group.
+        group: u64,
+        /// The host.
+        host: u32,
+    },
+    /// The group's node, state machine or background jobs have not ended.
+    #[error(
+        "group {group} is still running: shut its node down, and try again when its state machine has returned"
+    )]
+    Running {
+        /// The group.
+        group: u64,
+    },
+    /// The group's log or snapshot cannot be used. Other groups are not affected.
+    #[error("group {group} cannot boot")]
+    Boot {
+        /// The group.
+        group: u64,
+        /// What is wrong, and what to do.
+        source: Box<BootError>,
+    },
+    /// The group's node cannot start. Other groups are not affected.
+    #[error("group {group} cannot start")]
+    Start {
+        /// The group.
+        group: u64,
+        /// What is wrong, and what to do.
+        source: Box<StartError>,
+    },
+    /// [`Machines::open`](crate::Machines::open) failed, or the state machine panicked during the start.
+    #[error("the state machine of group {group} cannot be opened")]
+    Machine {
+        /// The group.
+        group: u64,
+        /// The state machine's error.
+        source: ApplyError,
+    },
+    /// The group exists, and its last start failed.
+    #[error("group {group} is down: mend the cause, and call `Host::restart`")]
+    Down {
+        /// The group.
+        group: u64,
+        /// Why it did not start.
+        source: Arc<Self>,
+    },
+    /// The host was shut down, or has [failed](crate::Host::wait_failure).
+    #[error("the host has stopped")]
+    Stopped,
+    /// The system refused a thread.
+    #[error("cannot start a thread")]
+    Thread(#[source] std::io::Error),
+}
+
+/// An error with all its causes, for a log line.
+pub(crate) fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}

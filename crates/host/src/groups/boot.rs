@@ -1,0 +1,242 @@
+//! Boots and starts members: those of the log, founders, and invited ones.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use oarlock_grouplog::{Error as LogFault, GroupStore};
+use oarlock_raftnode::bootstrap::{Boot, BootError, Recovered, boot, is_initialised};
+use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::{
+    LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeHandle, SnapshotStore,
+};
+
+use super::table::{Claim, Entry, Groups, State};
+use crate::error::with_causes;
+use crate::machines::Output;
+use crate::members::{founders, name_of};
+use crate::peers::{Endpoint, Invitation};
+use crate::record::RECORD_GROUP;
+use crate::run::Replica;
+use crate::{Error, Group, Machines};
+
+/// A member whose boot is written, and may not be durable.
+struct Booted {
+    store: GroupStore,
+    snapshots: Arc<dyn SnapshotStore>,
+    recovered: Recovered,
+}
+
+/// A log whose syncs wait for [`Claim::start`], so that many boots share one.
+struct DeferredSync(GroupStore);
+
+impl LogStore for DeferredSync {
+    fn state(&self) -> Result<LogState, LogError> {
+        self.0.state()
+    }
+
+    fn reader(&self) -> Arc<dyn LogReader> {
+        self.0.reader()
+    }
+
+    fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
+        self.0.append(batch)
+    }
+
+    fn sync(&mut self) -> Result<(), LogError> {
+        Ok(())
+    }
+
+    fn release(&mut self, before: u64) -> Result<(), LogError> {
+        self.0.release(before)
+    }
+
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    fn close(self: Box<Self>) -> Result<(), LogError> {
+        Box::new(self.0).close()
+    }
+}
+
+impl<M: Machines> Groups<M> {
+    /// Starts the members that the log holds, and resumes removals. A member that cannot start is down.
+    pub(crate) fn reopen(self: &Arc<Self>) -> Result<(), Error> {
+        for group in self.engine.guard.record.removals() {
+            self.set(group.id, Some(Entry { group, state: State::Removing(None) }));
+        }
+        let mut booted = Vec::new();
+        for id in self.engine.log.groups() {
+            if id != RECORD_GROUP && !self.table.read().contains_key(&id) {
+                let (claim, store) = (self.claim(id)?, self.engine.log.open_group(id)?);
+                // Without an owner, its creation was cut short, and comes again.
+                if is_initialised(&store)? {
+                    let group = Group { id, member: store.member() };
+                    booted.push((claim.boot(store, &Boot::Restart), group, claim));
+                }
+            }
+        }
+        self.engine.log.sync()?;
+        for (booted, group, claim) in booted {
+            let _ = claim.start(group, booted); // the table has the error
+        }
+        Ok(())
+    }
+
+    pub(crate) fn create(
+        self: &Arc<Self>,
+        id: u64,
+        hosts: &BTreeSet<u32>,
+    ) -> Result<NodeHandle<Output<M>>, Error> {
+        let own = self.engine.guard.host;
+        if id == RECORD_GROUP || hosts.contains(&0) {
+            return Err(Error::ZeroId);
+        }
+        if !hosts.contains(&own) {
+            return Err(Error::NotAFounder { group: id });
+        }
+        let (claim, cluster) = (self.claim(id)?, founders(self.settings.token_id, id, hosts));
+        match self.node(id) {
+            Ok(node) if node.cluster().id() == cluster.id() => return Ok(node),
+            Ok(_) => return Err(Error::OtherFounders { group: id }),
+            Err(Error::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        if let Some(&host) =
+            hosts.iter().find(|host| **host != own && !self.engine.links.contains(**host))
+        {
+            return Err(Error::UnknownHost { host });
+        }
+        let group = Group { id, member: own.into() };
+        let booted =
+            claim.boot(claim.empty_log(group.member)?, &Boot::New { id: group.member, cluster })?;
+        claim.start(group, Ok(booted))
+    }
+
+    pub(crate) fn restart(self: &Arc<Self>, id: u64) -> Result<NodeHandle<Output<M>>, Error> {
+        let claim = self.claim(id)?;
+        let group = match self.table.read().get(&id) {
+            None => return Err(Error::NotFound { group: id }),
+            Some(Entry { state: State::Removing(_), .. }) => {
+                return Err(Error::Removed { group: id });
+            }
+            Some(Entry { state: State::Started { replica, .. }, .. }) if !replica.is_finished() => {
+                return Err(Error::Running { group: id });
+            }
+            Some(entry) => entry.group,
+        };
+        claim.start(group, claim.boot(self.engine.log.open_group(id)?, &Boot::Restart))
+    }
+}
+
+impl<M: Machines> Claim<M> {
+    /// Starts the member that another host has greeted. Only a member that has never run begins empty (H4).
+    pub(super) fn join(&self, Invitation { member, members }: Invitation) -> Result<(), Error> {
+        let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
+        let group = Group { id: self.id, member };
+        if self.id == RECORD_GROUP
+            || cluster.member(member).is_none()
+            || cluster.birth(member).is_some()
+        {
+            return Ok(());
+        }
+        let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
+        match known {
+            // Its successor's next hello finds the place free.
+            Some(earlier) if cluster.is_removed(earlier) && self.is_of(&cluster) => {
+                self.begin_removal()
+            }
+            None if self.groups.machines.accept(group) => {
+                let booted =
+                    self.boot(self.empty_log(member)?, &Boot::Join { id: member, cluster })?;
+                self.start(group, Ok(booted)).map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the member here is of this cluster. Founders with another list make another one under the same group id.
+    fn is_of(&self, cluster: &Cluster) -> bool {
+        self.groups.node(self.id).is_ok_and(|node| node.cluster().id() == cluster.id())
+    }
+
+    /// The log for a member that this host has never started. The table has no entry for the group.
+    fn empty_log(&self, member: u64) -> Result<GroupStore, Error> {
+        let log = &self.groups.engine.log;
+        match log.create_group(self.id, member) {
+            // A creation that was cut short. If it was of another member, that one is given up.
+            Err(LogFault::Exists { member: earlier, .. }) if earlier < member => {
+                log.remove_group(self.id)?;
+                Ok(log.create_group(self.id, member)?)
+            }
+            Err(LogFault::Exists { member: same, .. }) if same == member => {
+                Ok(log.open_group(self.id)?)
+            }
+            Err(LogFault::Exists { .. } | LogFault::Removed { .. }) => {
+                Err(Error::Removed { group: self.id })
+            }
+            created => Ok(created?),
+        }
+    }
+
+    fn boot(&self, store: GroupStore, how: &Boot) -> Result<Booted, Error> {
+        let group = Group { id: self.id, member: store.member() };
+        let (mut log, snapshots) =
+            (DeferredSync(store), self.groups.settings.snapshots.store(group));
+        let recovered = boot(&mut log, &*snapshots, how)
+            .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
+        Ok(Booted { store: log.0, snapshots, recovered })
+    }
+
+    /// Starts a member, or records why it is down.
+    fn start(
+        &self,
+        group: Group,
+        booted: Result<Booted, Error>,
+    ) -> Result<NodeHandle<Output<M>>, Error> {
+        let started = booted.and_then(|booted| {
+            catch_unwind(AssertUnwindSafe(|| self.start_node(group, booted))).unwrap_or_else(|_| {
+                Err(Error::Machine { group: group.id, source: "it panicked".into() })
+            })
+        });
+        let is_removed = matches!(&started, Err(Error::Boot { source, .. }) if matches!(**source, BootError::Removed { .. }));
+        let state = started.unwrap_or_else(|error| {
+            log::error!("group {} is down: {}", group.id, with_causes(&error));
+            State::Down(Arc::new(error))
+        });
+        self.groups.set(group.id, Some(Entry { group, state }));
+        if is_removed {
+            self.begin_removal()?;
+        }
+        if self.groups.check_running().is_err() {
+            self.groups.set(group.id, None); // the host has stopped meanwhile, without this member
+        }
+        self.groups.node(group.id)
+    }
+
+    fn start_node(&self, group: Group, booted: Booted) -> Result<State<Output<M>>, Error> {
+        let Groups { engine, machines, settings, .. } = &*self.groups;
+        let Booted { mut store, snapshots, recovered } = booted;
+        store.sync()?; // the boot is durable before the node relies on it (H3)
+        let machine =
+            machines.open(group).map_err(|source| Error::Machine { group: group.id, source })?;
+        let endpoint =
+            Endpoint::new(group.id, recovered.identity(), &engine.links, &engine.scheduler.clock);
+        let replica = Replica::new(group, Arc::clone(&endpoint), Arc::clone(&engine.scheduler));
+        let builder =
+            NodeBuilder::new(settings.config.clone(), recovered, Box::new(store), snapshots)
+                .publish(name_of(group.id, engine.guard.host), Vec::new());
+        let connect = |handler| {
+            endpoint.start(handler);
+            Ok(Arc::clone(&endpoint))
+        };
+        let (node, hosted) = (machines.customize(group, builder))
+            .start_hosted(machine, replica.runtime(), connect)
+            .map_err(|source| Error::Start { group: group.id, source: source.into() })?;
+        let earlier = engine.router.endpoints.write().insert(group.id, endpoint);
+        drop(earlier);
+        replica.start(hosted);
+        Ok(State::Started { node, replica })
+    }
+}

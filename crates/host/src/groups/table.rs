@@ -1,0 +1,182 @@
+//! The table of a host's groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::{Config, NodeHandle};
+use parking_lot::{Condvar, Mutex, RwLock};
+
+use super::snapshots::SnapshotDirs;
+use crate::engine::Engine;
+use crate::machines::Output;
+use crate::run::Replica;
+use crate::{Error, Group, GroupStatus, Machines};
+
+/// What all groups of a host have in common.
+pub(crate) struct Settings {
+    pub(crate) config: Config,
+    pub(crate) token_id: u64,
+    pub(crate) snapshots: SnapshotDirs,
+    /// The bytes of live entries beyond which groups are asked to compact.
+    pub(crate) log_bytes: u64,
+}
+
+pub(super) enum State<R> {
+    /// The node may have ended since.
+    Started {
+        node: NodeHandle<R>,
+        replica: Arc<Replica>,
+    },
+    Down(Arc<Error>),
+    /// The removal is decided. It goes on when the replica has finished.
+    Removing(Option<Arc<Replica>>),
+}
+
+pub(super) struct Entry<R> {
+    pub(super) group: Group,
+    pub(super) state: State<R>,
+}
+
+pub(crate) struct Groups<M: Machines> {
+    pub(crate) engine: Engine,
+    pub(crate) machines: M,
+    pub(super) settings: Settings,
+    /// An entry is changed only with its group's claim. The lock is never held while anything is waited for.
+    pub(super) table: RwLock<BTreeMap<u64, Entry<Output<M>>>>,
+    claims: Mutex<BTreeSet<u64>>,
+    claim_ended: Condvar,
+    is_stopping: AtomicBool,
+    /// When all groups are visited next.
+    pub(super) next_visit: Mutex<Instant>,
+}
+
+/// The right to start or remove one group's member.
+pub(super) struct Claim<M: Machines> {
+    pub(super) groups: Arc<Groups<M>>,
+    pub(super) id: u64,
+}
+
+impl<M: Machines> Drop for Claim<M> {
+    fn drop(&mut self) {
+        self.groups.claims.lock().remove(&self.id);
+        self.groups.claim_ended.notify_all();
+    }
+}
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn new(engine: Engine, machines: M, settings: Settings) -> Arc<Self> {
+        let (table, claims, claim_ended, is_stopping) = Default::default();
+        let next_visit = Mutex::new((engine.scheduler.clock)());
+        Arc::new(Self {
+            engine,
+            machines,
+            settings,
+            table,
+            claims,
+            claim_ended,
+            is_stopping,
+            next_visit,
+        })
+    }
+
+    pub(super) fn check_running(&self) -> Result<(), Error> {
+        let has_stopped = self.is_stopping.load(SeqCst) || self.engine.guard.failure().is_some();
+        if has_stopped { Err(Error::Stopped) } else { Ok(()) }
+    }
+
+    /// Waits for another caller's claim on the group, which ends with that call.
+    pub(super) fn claim(self: &Arc<Self>, id: u64) -> Result<Claim<M>, Error> {
+        let mut claims = self.claims.lock();
+        while self.check_running().map(|()| !claims.insert(id))? {
+            self.claim_ended.wait(&mut claims);
+        }
+        Ok(Claim { groups: Arc::clone(self), id })
+    }
+
+    /// Runs `work` in a job with the group's claim, unless it is claimed.
+    pub(super) fn in_job(self: &Arc<Self>, id: u64, work: impl FnOnce(&Claim<M>) + Send + 'static) {
+        if self.claims.lock().insert(id) {
+            let claim = Claim { groups: Arc::clone(self), id };
+            self.engine.jobs.short.push(Box::new(move || work(&claim)));
+        }
+    }
+
+    /// Replaces or removes the entry of a claimed group.
+    pub(super) fn set(&self, id: u64, entry: Option<Entry<Output<M>>>) {
+        let mut table = self.table.write();
+        let before = match entry {
+            Some(entry) => table.insert(id, entry),
+            None => table.remove(&id),
+        };
+        drop(table);
+        drop(before); // may drop a state machine
+    }
+
+    pub(crate) fn node(&self, group: u64) -> Result<NodeHandle<Output<M>>, Error> {
+        self.check_running()?;
+        match self.table.read().get(&group).map(|entry| &entry.state) {
+            Some(State::Started { node, .. }) => Ok(node.clone()),
+            Some(State::Down(error)) => Err(Error::Down { group, source: Arc::clone(error) }),
+            Some(State::Removing(_)) => Err(Error::Removed { group }),
+            None => Err(Error::NotFound { group }),
+        }
+    }
+
+    pub(crate) fn ids(&self) -> Vec<u64> {
+        let table = self.table.read();
+        let kept = table.values().filter(|entry| !matches!(entry.state, State::Removing(_)));
+        kept.map(|entry| entry.group.id).collect()
+    }
+
+    pub(crate) fn removals(&self) -> usize {
+        self.table.read().values().filter(|entry| matches!(entry.state, State::Removing(_))).count()
+    }
+
+    pub(crate) fn status(&self, group: u64) -> Result<GroupStatus, Error> {
+        let table = self.table.read();
+        let entry = table.get(&group).ok_or(Error::NotFound { group })?;
+        match &entry.state {
+            State::Started { node, replica } => Ok(GroupStatus {
+                group: entry.group,
+                vitals: node.vitals(),
+                stats: node.stats(),
+                memory: replica.memory(),
+                log_bytes: replica.log_bytes(),
+                end: node.end(),
+            }),
+            State::Down(error) => Err(Error::Down { group, source: Arc::clone(error) }),
+            State::Removing(_) => Err(Error::Removed { group }),
+        }
+    }
+
+    /// The groups that were started.
+    pub(super) fn started(&self) -> Vec<(NodeHandle<Output<M>>, Arc<Replica>)> {
+        let started = |entry: &Entry<Output<M>>| match &entry.state {
+            State::Started { node, replica } => Some((node.clone(), Arc::clone(replica))),
+            State::Down(_) | State::Removing(_) => None,
+        };
+        self.table.read().values().filter_map(started).collect()
+    }
+
+    /// Refuses further changes, and asks all nodes to stop. With `wait`, waits for that, within their stop timeout.
+    pub(crate) fn stop_nodes(&self, wait: bool) {
+        if self.is_stopping.swap(true, SeqCst) && !wait {
+            return;
+        }
+        drop(self.claims.lock()); // a caller of `claim` has seen the flag, or waits
+        self.claim_ended.notify_all();
+        let stop = |(node, _): (NodeHandle<_>, _)| node.request_shutdown(Duration::ZERO);
+        let stopping: Vec<_> = self.started().into_iter().map(stop).collect();
+        stopping.into_iter().filter(|_| wait).for_each(|stopping| _ = stopping.wait());
+    }
+
+    /// Ends all work, and drops all nodes, as they are.
+    pub(crate) fn clear(&self) {
+        self.is_stopping.store(true, SeqCst);
+        self.engine.stop();
+        let table = std::mem::take(&mut *self.table.write());
+        drop(table);
+    }
+}

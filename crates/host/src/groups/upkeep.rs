@@ -1,0 +1,98 @@
+//! The host's timed work. It never waits: what may block becomes a job.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use oarlock_raftnode::NodeEnd;
+
+use super::table::{Entry, Groups, State};
+use crate::error::with_causes;
+use crate::{Error, Machines};
+
+/// The pause between two visits of all groups.
+const VISIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The most groups that one visit asks to compact.
+const MAX_COMPACTIONS: usize = 256;
+
+impl<M: Machines> Groups<M> {
+    /// Wakes the nodes whose deadline has come, and begins the host's own work that is due.
+    pub(crate) fn tick(self: &Arc<Self>) {
+        let now = (self.engine.scheduler.clock)();
+        self.engine.scheduler.fire_timers(now);
+        if self.check_running().is_err() {
+            return self.stop_nodes(false);
+        }
+        let invitations = std::mem::take(&mut *self.engine.router.invitations.lock());
+        for (id, invitation) in invitations {
+            self.in_job(id, move |claim| match claim.join(invitation) {
+                Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
+                Err(error) => log::warn!("cannot join group {id}: {}", with_causes(&error)),
+            });
+        }
+        let mut next_visit = self.next_visit.lock();
+        if now >= *next_visit {
+            *next_visit = now + VISIT_INTERVAL;
+            self.follow_removals();
+            self.limit_log();
+        }
+    }
+
+    /// Removes the members that their groups have removed, and completes removals.
+    fn follow_removals(self: &Arc<Self>) {
+        let is_due = |entry: &&Entry<_>| match &entry.state {
+            State::Started { node, replica } => match node.end() {
+                Some(end) => matches!(end, NodeEnd::Removed),
+                // A node believes only members that it knows, and one that is far behind may know none of them.
+                None => replica
+                    .endpoint
+                    .removed_by()
+                    .is_some_and(|by| node.cluster().member(by).is_none()),
+            },
+            State::Removing(replica) => replica.as_ref().is_none_or(|it| it.is_finished()),
+            State::Down(_) => false,
+        };
+        let due = |entry: &Entry<_>| (entry.group, matches!(entry.state, State::Removing(_)));
+        let due: Vec<_> = self.table.read().values().filter(is_due).map(due).collect();
+        for (group, is_decided) in due {
+            self.in_job(group.id, move |claim| {
+                let is_same =
+                    claim.groups.table.read().get(&group.id).is_some_and(|it| it.group == group);
+                let done = match is_decided {
+                    _ if !is_same => return,
+                    true => claim.destroy(group),
+                    false => claim.begin_removal().map_err(Into::into),
+                };
+                if let Err(error) = done {
+                    log::warn!(
+                        "cannot remove group {}, and will try again: {}",
+                        group.id,
+                        with_causes(&*error)
+                    );
+                }
+            });
+        }
+    }
+
+    /// Asks the groups with the longest logs to compact, while all logs together exceed their budget (H5).
+    fn limit_log(&self) {
+        let mut groups: Vec<_> =
+            self.started().into_iter().map(|(node, it)| (it.log_bytes(), node)).collect();
+        let total: u64 = groups.iter().map(|(bytes, _)| bytes).sum();
+        let mut excess = total.saturating_sub(self.settings.log_bytes);
+        if excess == 0 {
+            return;
+        }
+        groups.retain(|(_, node)| node.end().is_none());
+        groups.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        for (bytes, node) in groups.into_iter().take(MAX_COMPACTIONS) {
+            let vitals = node.vitals();
+            drop(node.compact_log(vitals.applied, VISIT_INTERVAL)); // it goes on without a caller
+            // A group whose state machine lags may free nothing.
+            excess = excess.saturating_sub(if vitals.applied < vitals.commit { 0 } else { bytes });
+            if excess == 0 {
+                return;
+            }
+        }
+    }
+}

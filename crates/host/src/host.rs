@@ -1,0 +1,238 @@
+//! [`Host`]: the interface of a running host.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::{ChangeMembersError, NodeHandle, Pending, Role};
+use parking_lot::Mutex;
+
+use crate::groups::Groups;
+use crate::machines::Output;
+use crate::members::{host_of, next_member};
+use crate::threads::{Threads, run_within};
+use crate::{Error, GroupStatus, HostStatus, Machines};
+
+/// How long a shutdown waits for the log to close. A disk that hangs keeps it open beyond that.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A running host. Clones refer to the same host; dropping the last one [shuts it down](Self::shutdown). The handles
+/// of its groups do not keep it running.
+///
+/// [`create`](Self::create), [`restart`](Self::restart), [`remove`](Self::remove), [`shutdown`](Self::shutdown) and
+/// [`wait_failure`](Self::wait_failure) block, and so have no place on an executor.
+pub struct Host<M: Machines>(Arc<Running<M>>);
+
+struct Running<M: Machines> {
+    groups: Arc<Groups<M>>,
+    /// `None` for a host without threads.
+    threads: Option<Threads>,
+    /// Locked during the shutdown.
+    is_stopped: Mutex<bool>,
+}
+
+impl<M: Machines> Clone for Host<M> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<M: Machines> fmt::Debug for Host<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
+impl<M: Machines> Host<M> {
+    pub(crate) fn new(groups: Arc<Groups<M>>, threads: Option<Threads>) -> Self {
+        Self(Arc::new(Running { groups, threads, is_stopped: Mutex::new(false) }))
+    }
+
+    /// This host's id.
+    #[must_use]
+    pub fn id(&self) -> u32 {
+        self.0.groups.engine.guard.host
+    }
+
+    /// The value with which the host was started.
+    #[must_use]
+    pub fn machines(&self) -> &M {
+        &self.0.groups.machines
+    }
+
+    /// Founds a group with one member on each of the `founders`, and returns this host's node. The member is durable
+    /// then, and starts with the host from now on.
+    ///
+    /// Call it on every founder, with the same hosts in any order; the group serves once a majority has. If the group
+    /// exists here, this returns its node, so a program can make the same calls at every start. Calls on several
+    /// threads share their syncs.
+    ///
+    /// # Errors
+    /// [`Error::ZeroId`], [`Error::NotAFounder`], [`Error::UnknownHost`] and [`Error::OtherFounders`] change nothing.
+    /// [`Error::Removed`]: a founder never returns. [`Error::Down`]: the group exists, and did not start.
+    pub fn create(
+        &self,
+        group: u64,
+        founders: impl IntoIterator<Item = u32>,
+    ) -> Result<NodeHandle<Output<M>>, Error> {
+        self.0.groups.create(group, &founders.into_iter().collect())
+    }
+
+    /// This host's node of a group. It may have [ended](NodeHandle::end), for example by a panic of its state machine.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::Removed`] while its data is being destroyed, [`Error::Down`], [`Error::Stopped`].
+    pub fn group(&self, group: u64) -> Result<NodeHandle<Output<M>>, Error> {
+        self.0.groups.node(group)
+    }
+
+    /// The ids of the groups with a member here, ascending, also of those that are down.
+    #[must_use]
+    pub fn groups(&self) -> Vec<u64> {
+        self.0.groups.ids()
+    }
+
+    /// Starts a group again whose node has ended, or did not start, with a new state machine.
+    ///
+    /// # Errors
+    /// [`Error::Running`]; as for [`group`](Self::group).
+    pub fn restart(&self, group: u64) -> Result<NodeHandle<Output<M>>, Error> {
+        self.0.groups.restart(group)
+    }
+
+    /// Removes this host's member of a group for good. The decision is durable when this returns. The node stops, and
+    /// its log, snapshots and [data](Machines::destroy) are destroyed in the background, also across restarts.
+    ///
+    /// To delete a group, call it on all its hosts. The other members are not told, and count this one as failed. To
+    /// shrink a group, use [`NodeHandle::change_members`] instead: a member that its group removes is removed here too.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], also once a removal is complete; [`Error::Record`], after which it may be decided.
+    pub fn remove(&self, group: u64) -> Result<(), Error> {
+        self.0.groups.remove(group)
+    }
+
+    /// Adds a member on `host` to a group that has one here, as [`NodeHandle::add_voter`] does. That host starts it by
+    /// itself, if it [accepts](Machines::accept) it, and the member votes once it has caught up. The resulting cluster
+    /// has its id, for [`NodeHandle::until_voter`]; see [`host_of`].
+    ///
+    /// # Errors
+    /// [`Error::UnknownHost`], [`Error::HasMember`]; as for [`group`](Self::group).
+    pub fn add_member(
+        &self,
+        group: u64,
+        host: u32,
+    ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
+        let node = self.group(group)?;
+        let cluster = node.cluster();
+        if host == self.id() || cluster.members().any(|member| host_of(member.id) == host) {
+            return Err(Error::HasMember { group, host });
+        }
+        if !self.0.groups.engine.links.contains(host) {
+            return Err(Error::UnknownHost { host });
+        }
+        Ok(node.add_voter(next_member(&cluster, host)))
+    }
+
+    /// Adds another host, or replaces its URL, until this one stops. Hosts hear only hosts that they know.
+    ///
+    /// # Errors
+    /// [`Error::Url`], also for 0 and for this host's own id.
+    pub fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
+        Ok(self.0.groups.engine.links.add(host, url)?)
+    }
+
+    /// Stops dialling and hearing another host. Its members count as failed.
+    pub fn remove_host(&self, host: u32) {
+        self.0.groups.engine.links.remove(host);
+    }
+
+    /// The state and the counters of one group. Never waits for its node.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::Removed`], [`Error::Down`].
+    pub fn group_status(&self, group: u64) -> Result<GroupStatus, Error> {
+        self.0.groups.status(group)
+    }
+
+    /// The state and the counters of the host. This visits every group, and waits for none.
+    #[must_use]
+    pub fn status(&self) -> HostStatus {
+        let Running { groups, threads, .. } = &*self.0;
+        let (engine, ids) = (&groups.engine, groups.ids());
+        let mut status = HostStatus {
+            groups: ids.len(),
+            leading: 0,
+            leaderless: 0,
+            down: Vec::new(),
+            removals: groups.removals(),
+            memory: engine.scheduler.budgets.held(),
+            stuck_threads: threads.as_ref().map_or(0, Threads::stuck),
+            passes: engine.passes.load(Relaxed),
+            syncs: engine.syncs.load(Relaxed),
+            rows_sent: engine.links.rows_sent.load(Relaxed),
+            bundles_sent: engine.links.bundles_sent.load(Relaxed),
+            log: engine.log.stats(),
+            transport: engine.links.transport.stats(),
+        };
+        for id in ids {
+            match groups.status(id) {
+                Ok(GroupStatus { end: None, vitals, .. }) => {
+                    status.leading += usize::from(vitals.role == Role::Leader);
+                    status.leaderless += usize::from(vitals.leader == 0);
+                }
+                Ok(_) | Err(Error::Down { .. }) => status.down.push(id),
+                Err(_) => {} // removed meanwhile
+            }
+        }
+        status
+    }
+
+    /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, or its
+    /// directory was [wiped](Error::Wiped) or [rolled back](Error::RolledBack). A failed host stops all its groups.
+    #[must_use]
+    pub fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
+        self.0.groups.engine.guard.wait_failure(timeout)
+    }
+
+    /// Stops all groups, the connections and the threads, and closes the log. A state machine or a disk
+    /// that hangs is left behind after [`Config::stop_timeout`](crate::Config::stop_timeout) and a few seconds.
+    pub fn shutdown(&self) {
+        self.0.shutdown();
+    }
+}
+
+impl<M: Machines> Running<M> {
+    fn shutdown(&self) {
+        let mut is_stopped = self.is_stopped.lock();
+        if std::mem::replace(&mut *is_stopped, true) {
+            return;
+        }
+        let (groups, host) = (&self.groups, self.groups.engine.guard.host);
+        groups.stop_nodes(self.threads.is_some());
+        groups.clear();
+        if !self.threads.as_ref().is_none_or(Threads::join) {
+            log::warn!("host {host} leaves threads behind that have not ended");
+        }
+        let log = groups.engine.log.clone();
+        let close = move || {
+            if let Err(error) = log.close() {
+                log::warn!(
+                    "the log of host {host} was not closed, and the next start recovers it: {error:?}"
+                );
+            }
+        };
+        match &self.threads {
+            Some(_) => run_within(CLOSE_TIMEOUT, close),
+            None => close(),
+        }
+    }
+}
+
+impl<M: Machines> Drop for Running<M> {
+    fn drop(&mut self) {
+        self.shutdown();
+    }
+}

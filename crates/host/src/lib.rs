@@ -1,0 +1,40 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+
+/// The log of all groups, for its options and statistics.
+pub use oarlock_grouplog as grouplog;
+/// A group's node, its state machine and its settings.
+pub use oarlock_raftnode::{self as raftnode, Config, NodeHandle, StateMachine};
+
+mod builder;
+pub use builder::{HostBuilder, group_config};
+
+mod engine;
+
+mod error;
+pub use error::Error;
+
+mod groups;
+
+mod host;
+pub use host::Host;
+
+mod machines;
+pub use machines::{Group, Machines};
+
+mod manual;
+pub use manual::ManualHost;
+
+mod members;
+pub use members::host_of;
+
+mod peers;
+mod queue;
+mod record;
+mod run;
+
+mod status;
+pub use status::{GroupStatus, HostStatus};
+
+mod threads;

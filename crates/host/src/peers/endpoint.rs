@@ -1,0 +1,300 @@
+//! One member's [`Transport`]: its messages as rows, and its handshake with each other member (H1).
+//!
+//! The handshake is that of a node with a transport of its own, so births, rollbacks and levels are checked for each
+//! group. A row counts only if it names the runs of both members that have admitted each other.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+use bytes::Bytes;
+use oarlock_raftnode::transport::{
+    Envelope, FrameFault, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, Shed,
+    SnapshotDone, SnapshotEnvelope, SnapshotSendError, Stats, Transport,
+};
+use parking_lot::{Mutex, RwLock};
+
+use super::links::{Links, ROW_OVERHEAD};
+use super::row::{Body, Greeting, Row};
+use super::session::Session;
+use crate::members::{generation_of, host_of, url_of};
+use crate::queue::{Clock, MemberJobs};
+
+/// The most sessions with members that the node has not added as peers.
+const MAX_SESSIONS: usize = 256;
+
+pub(crate) struct Endpoint {
+    group: u64,
+    identity: Identity,
+    /// A random number for this start of the member.
+    run: u64,
+    pub(super) links: Arc<Links>,
+    pub(super) clock: Clock,
+    pub(crate) jobs: MemberJobs,
+    /// `None` before the node has started, and once it has stopped. Never called with a lock held.
+    handler: RwLock<Option<Arc<dyn Handler>>>,
+    pub(super) sessions: Mutex<BTreeMap<u64, Session>>,
+    is_paused: AtomicBool,
+    /// The last member that has refused this one as removed; 0 for none.
+    removed_by: AtomicU64,
+    /// The number of snapshots that were sent in rows.
+    pub(super) snapshots_sent: AtomicU64,
+    /// Whether a job stores a snapshot that came in a row.
+    pub(super) is_storing: AtomicBool,
+    pub(super) this: std::sync::Weak<Self>,
+}
+
+impl Endpoint {
+    pub(crate) fn new(
+        group: u64,
+        identity: Identity,
+        links: &Arc<Links>,
+        clock: &Clock,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            group,
+            identity,
+            run: fastrand::u64(..),
+            links: Arc::clone(links),
+            clock: Arc::clone(clock),
+            jobs: MemberJobs::new(&links.jobs),
+            handler: RwLock::default(),
+            sessions: Mutex::default(),
+            is_paused: AtomicBool::new(false),
+            removed_by: AtomicU64::new(0),
+            snapshots_sent: AtomicU64::new(0),
+            is_storing: AtomicBool::new(false),
+            this: this.clone(),
+        })
+    }
+
+    pub(crate) fn start(&self, handler: Arc<dyn Handler>) {
+        *self.handler.write() = Some(handler);
+    }
+
+    pub(super) const fn member(&self) -> u64 {
+        self.identity.id
+    }
+
+    /// The member that has last said that this one was removed.
+    pub(crate) fn removed_by(&self) -> Option<u64> {
+        Some(self.removed_by.load(Relaxed)).filter(|member| *member != 0)
+    }
+
+    /// The node's handler, unless nothing may reach it.
+    pub(super) fn handler(&self) -> Option<Arc<dyn Handler>> {
+        self.handler.read().clone().filter(|_| !self.is_paused.load(Relaxed))
+    }
+
+    pub(super) fn row(&self, to: u64, session: u64, body: Body) -> Row {
+        let (from, to) = (generation_of(self.member()), generation_of(to));
+        Row { group: self.group, from, to, session, payloads: 0, body: Some(body) }
+    }
+
+    /// Sends a row that is no message of the node.
+    pub(super) fn send_row(&self, to: u64, session: u64, body: Body) {
+        self.links.push(
+            host_of(to),
+            (Lane::Message, Shed::Normal),
+            &self.row(to, session, body),
+            Vec::new(),
+        );
+        self.links.flush_unless_held();
+    }
+
+    /// Calls `change` with the session with `member`, unless there are too many.
+    fn with_session<T>(&self, member: u64, change: impl FnOnce(&mut Session) -> T) -> Option<T> {
+        let mut sessions = self.sessions.lock();
+        let has_room = sessions.len() < MAX_SESSIONS || sessions.contains_key(&member);
+        has_room.then(|| change(sessions.entry(member).or_default()))
+    }
+
+    /// The session for a row to `member`. Without one, the row counts as lost.
+    pub(super) fn session_to(&self, member: u64) -> Option<u64> {
+        let link = self.links.get(host_of(member));
+        self.with_session(member, |session| {
+            let admitted = link.and_then(|link| session.admitted(&link));
+            session.needs_hello |= admitted.is_none();
+            session.has_dropped |= admitted.is_none();
+            Some(admitted?.session)
+        })?
+    }
+
+    /// Whether a row from `member` belongs to the present session. If not, the next pass begins a handshake.
+    pub(super) fn is_admitted(&self, member: u64, row_session: u64) -> bool {
+        let Some(link) = self.links.get(host_of(member)) else { return false };
+        let check = |session: &mut Session| {
+            let is_admitted = session.admitted(&link).is_some_and(|it| it.session == row_session);
+            session.needs_hello |= !is_admitted;
+            is_admitted
+        };
+        self.with_session(member, check) == Some(true)
+    }
+
+    /// Sends the hellos that are due, and reports losses. Call it after each pass.
+    pub(crate) fn maintain(&self, now: Instant) {
+        let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
+        for (&member, session) in self.sessions.lock().iter_mut() {
+            let link = self.links.get(host_of(member));
+            greeted
+                .extend(link.as_ref().filter(|link| session.take_hello(link, now)).map(|_| member));
+            lost.extend(session.take_loss(link.as_deref()).then_some(member));
+            overdue.extend(session.snapshot.take_if(|sent| sent.deadline <= now));
+        }
+        overdue.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
+        if greeted.is_empty() && lost.is_empty() {
+            return;
+        }
+        let Some(handler) = self.handler() else { return };
+        for member in greeted {
+            let mut greeting = self.greeting(&*handler, member);
+            if generation_of(member) > 0 {
+                greeting.members = handler.members().unwrap_or_default();
+            }
+            self.send_row(member, self.run, Body::Hello(greeting));
+        }
+        lost.into_iter().for_each(|member| handler.unreachable(member));
+    }
+
+    fn greeting(&self, handler: &dyn Handler, to: u64) -> Greeting {
+        let Identity { cluster, incarnation, .. } = self.identity;
+        let (hello, max_frame) = (handler.hello(to), self.max_frame() as u64);
+        Greeting { run: self.run, cluster, incarnation, hello, members: Bytes::new(), max_frame }
+    }
+
+    /// Lets the node decide about a member, and tells the member if it is refused. Returns the session.
+    fn admit(&self, handler: &dyn Handler, from: u64, greeting: Greeting) -> Option<u64> {
+        let link = self.links.get(host_of(from))?;
+        let mut peer = PeerInfo::new(from, greeting.cluster);
+        (peer.incarnation, peer.hello) = (greeting.incarnation, greeting.hello);
+        peer.max_frame = usize::try_from(greeting.max_frame).unwrap_or(usize::MAX);
+        let checked = self.identity.check_dialler(peer.cluster, from, self.member());
+        if let Err(refusal) = checked.and_then(|()| handler.admit(&peer)) {
+            self.sessions.lock().get_mut(&from).map(Session::refuse);
+            self.send_row(from, greeting.run, Body::Refused((&refusal).into()));
+            return None;
+        }
+        let (id, now) = (self.run ^ greeting.run, (self.clock)());
+        self.with_session(from, |session| session.admit(id, &link, now)).map(|()| id)
+    }
+
+    /// Takes a row from the member `from`.
+    pub(super) fn receive(
+        &self,
+        from: u64,
+        lane: Lane,
+        row: Row,
+        payloads: Vec<Bytes>,
+    ) -> Result<(), FrameFault> {
+        let (Some(handler), Some(body)) = (self.handler(), row.body) else { return Ok(()) };
+        match body {
+            Body::Hello(greeting) => {
+                if let Some(session) = self.admit(&*handler, from, greeting) {
+                    self.send_row(from, session, Body::Welcome(self.greeting(&*handler, from)));
+                }
+            }
+            Body::Welcome(greeting) if row.session == self.run ^ greeting.run => {
+                self.admit(&*handler, from, greeting);
+            }
+            Body::Refused(refused) if row.session == self.run => {
+                self.sessions.lock().get_mut(&from).map(Session::refuse);
+                let refusal = Refusal::from(refused);
+                if refusal == Refusal::Removed {
+                    self.removed_by.store(from, Relaxed);
+                }
+                handler.refused(from, &refusal);
+            }
+            Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
+            _ if !self.is_admitted(from, row.session) => {}
+            Body::Message(head) => return handler.receive(from, lane, head, payloads),
+            Body::Snapshot(snapshot) => self.store_from_row(from, row.session, snapshot, payloads),
+            Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),
+        }
+        Ok(())
+    }
+}
+
+impl Transport for Endpoint {
+    fn send(&self, envelopes: Vec<Envelope>) {
+        if self.is_paused.load(Relaxed) {
+            return;
+        }
+        for Envelope { to, lane, shed, head, payloads, .. } in envelopes {
+            let Some(session) = self.session_to(to) else { continue };
+            let row = Row {
+                payloads: payloads.len() as u32,
+                ..self.row(to, session, Body::Message(head))
+            };
+            self.links.push(host_of(to), (lane, shed), &row, payloads);
+        }
+        self.links.flush_unless_held();
+    }
+
+    fn send_snapshot(
+        &self,
+        envelope: SnapshotEnvelope,
+        content: Box<dyn Read + Send>,
+        done: SnapshotDone,
+    ) {
+        if self.is_paused.load(Relaxed) {
+            return done(Err(SnapshotSendError::Paused));
+        }
+        self.begin_snapshot(envelope, content, done);
+    }
+
+    fn add_peer(&self, id: u64, _: &[String]) -> Result<(), PeerError> {
+        self.sessions.lock().entry(id).or_default().is_peer = true;
+        Ok(())
+    }
+
+    /// Refuses members that no host would start.
+    fn check_urls(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
+        if generation_of(id) > 0 && urls == [url_of(host_of(id))] {
+            return Ok(());
+        }
+        let reason = "members of a host's group are added by `Host::add_member`, and have no URLs of their own";
+        Err(PeerError::BadUrl { url: urls.join(","), reason })
+    }
+
+    fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
+        self.add_peer(id, urls)
+    }
+
+    fn remove_peer(&self, id: u64) {
+        let sent = self.sessions.lock().remove(&id).and_then(|session| session.snapshot);
+        sent.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::PeerRemoved)));
+    }
+
+    fn max_frame(&self) -> usize {
+        self.links.transport.max_frame().saturating_sub(ROW_OVERHEAD)
+    }
+
+    fn active_since(&self, id: u64) -> Option<Instant> {
+        let link = self.links.get(host_of(id))?;
+        let since = self.sessions.lock().get(&id)?.admitted(&link)?.since;
+        Some(self.links.transport.active_since(host_of(id).into())?.max(since))
+    }
+
+    fn pause(&self) {
+        self.is_paused.store(true, Relaxed);
+    }
+
+    fn resume(&self) {
+        self.is_paused.store(false, Relaxed);
+    }
+
+    fn stop(&self) {
+        let handler = self.handler.write().take();
+        let sessions = std::mem::take(&mut *self.sessions.lock());
+        let sent = sessions.into_values().filter_map(|session| session.snapshot);
+        sent.for_each(|sent| (sent.done)(Err(SnapshotSendError::Stopped)));
+        drop(handler);
+    }
+
+    /// The counters are the host's.
+    fn stats(&self) -> Stats {
+        Stats::default()
+    }
+}

@@ -1,0 +1,198 @@
+//! The other hosts, and the bundles that wait for them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
+
+use bytes::Bytes;
+use oarlock_raftnode::transport::{
+    Envelope, Lane, PeerError, Shed, SnapshotDone, SnapshotEnvelope, Transport,
+};
+use parking_lot::{Mutex, RwLock};
+use prost::Message;
+
+use super::row::Row;
+use crate::queue::Jobs;
+
+/// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
+const BUNDLE_BYTES: usize = 256 << 10;
+const BUNDLE_PAYLOADS: usize = 4096;
+/// More than a row adds to a message.
+pub(super) const ROW_OVERHEAD: usize = 64;
+
+pub(crate) struct Links {
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(super) jobs: Arc<Jobs>,
+    hosts: RwLock<BTreeMap<u32, Arc<Link>>>,
+    /// The number of threads that will flush soon.
+    holds: AtomicUsize,
+    pub(crate) rows_sent: AtomicU64,
+    pub(crate) bundles_sent: AtomicU64,
+}
+
+/// Another host.
+#[derive(Default)]
+pub(super) struct Link {
+    /// The number of its newest start that was admitted.
+    pub(super) start: AtomicU64,
+    /// How often the transport has reported lost messages to it.
+    pub(super) losses: AtomicU64,
+    lanes: [Mutex<Bundles>; 2],
+    /// The snapshots that wait for the one being sent; `None` while none is being sent.
+    snapshots: Mutex<Option<VecDeque<OutgoingSnapshot>>>,
+}
+
+pub(super) type OutgoingSnapshot = (SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone);
+
+/// The rows for one host and lane since the last flush.
+#[derive(Default)]
+struct Bundles {
+    closed: Vec<Envelope>,
+    head: Vec<u8>,
+    payloads: Vec<Bytes>,
+    bytes: usize,
+    /// The highest of the open bundle's rows; `None` if it has none.
+    shed: Option<Shed>,
+    rows: u64,
+}
+
+impl Bundles {
+    fn close(&mut self, host: u32, lane: Lane) {
+        if let Some(shed) = self.shed.take() {
+            let envelope = Envelope::new(host.into(), lane, std::mem::take(&mut self.head));
+            self.closed
+                .push(envelope.with_shed(shed).with_payloads(std::mem::take(&mut self.payloads)));
+            self.bytes = 0;
+        }
+    }
+}
+
+/// Lets rows gather until it is dropped, or until another thread flushes.
+pub(crate) struct Hold<'a>(&'a Links);
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        self.0.holds.fetch_sub(1, SeqCst);
+        self.0.flush();
+    }
+}
+
+impl Links {
+    pub(crate) fn new(transport: Arc<dyn Transport>, jobs: Arc<Jobs>) -> Self {
+        let (hosts, holds, rows_sent, bundles_sent) = Default::default();
+        Self { transport, jobs, hosts, holds, rows_sent, bundles_sent }
+    }
+
+    /// Adds a host, or replaces its URL.
+    pub(crate) fn add(&self, host: u32, url: &str) -> Result<(), PeerError> {
+        let urls = [url.to_owned()];
+        let is_new = !self.contains(host);
+        self.hosts.write().entry(host).or_default(); // before its first handshake
+        self.transport.add_peer(host.into(), &urls).inspect_err(|_| {
+            self.hosts.write().retain(|known, _| !is_new || *known != host);
+        })
+    }
+
+    pub(crate) fn remove(&self, host: u32) {
+        self.hosts.write().remove(&host);
+        self.transport.remove_peer(host.into());
+    }
+
+    pub(crate) fn contains(&self, host: u32) -> bool {
+        self.hosts.read().contains_key(&host)
+    }
+
+    pub(super) fn get(&self, host: u32) -> Option<Arc<Link>> {
+        self.hosts.read().get(&host).cloned()
+    }
+
+    pub(crate) fn hold(&self) -> Hold<'_> {
+        self.holds.fetch_add(1, SeqCst);
+        Hold(self)
+    }
+
+    /// Adds a row to the open bundle. Call [`flush_unless_held`](Self::flush_unless_held) after the last one.
+    pub(super) fn push(
+        &self,
+        host: u32,
+        (lane, shed): (Lane, Shed),
+        row: &Row,
+        payloads: Vec<Bytes>,
+    ) {
+        let hosts = self.hosts.read();
+        let Some(link) = hosts.get(&host) else { return };
+        let bytes = row.encoded_len() + payloads.iter().map(|it| it.len() + 4).sum::<usize>();
+        let mut bundles = link.lanes[lane as usize].lock();
+        if bundles.bytes + bytes > BUNDLE_BYTES.min(self.transport.max_frame() / 2)
+            || bundles.payloads.len() + payloads.len() > BUNDLE_PAYLOADS
+        {
+            bundles.close(host, lane);
+        }
+        let _ = row.encode_length_delimited(&mut bundles.head); // a vector grows as needed
+        bundles.payloads.extend(payloads);
+        bundles.shed = bundles.shed.max(Some(shed));
+        bundles.bytes += bytes;
+        bundles.rows += 1;
+    }
+
+    pub(super) fn flush_unless_held(&self) {
+        if self.holds.load(SeqCst) == 0 {
+            self.flush();
+        }
+    }
+
+    fn flush(&self) {
+        for (host, link) in self.hosts.read().iter() {
+            for lane in Lane::ALL {
+                let mut bundles = link.lanes[lane as usize].lock();
+                bundles.close(*host, lane);
+                if !bundles.closed.is_empty() {
+                    self.rows_sent.fetch_add(std::mem::take(&mut bundles.rows), Relaxed);
+                    self.bundles_sent.fetch_add(bundles.closed.len() as u64, Relaxed);
+                    self.transport.send(std::mem::take(&mut bundles.closed)); // under the lock, which keeps the order
+                }
+            }
+        }
+    }
+
+    /// Sends a snapshot when those before it have ended, because a transport sends one to a peer at a time.
+    pub(super) fn queue_snapshot(self: &Arc<Self>, link: Arc<Link>, snapshot: OutgoingSnapshot) {
+        let mut queue = link.snapshots.lock();
+        if let Some(waiting) = &mut *queue {
+            return waiting.push_back(snapshot);
+        }
+        *queue = Some(VecDeque::new());
+        drop(queue);
+        self.send_snapshot(link, snapshot);
+    }
+
+    fn send_snapshot(
+        self: &Arc<Self>,
+        link: Arc<Link>,
+        (envelope, content, done): OutgoingSnapshot,
+    ) {
+        let links = Arc::clone(self);
+        let done = move |outcome| {
+            done(outcome);
+            // In a job, because a transport may fail each of a thousand snapshots before its call returns.
+            Arc::clone(&links.jobs).short.push(Box::new(move || {
+                let mut queue = link.snapshots.lock();
+                let Some(next) = queue.as_mut().and_then(VecDeque::pop_front) else {
+                    return *queue = None;
+                };
+                drop(queue);
+                links.send_snapshot(link, next);
+            }));
+        };
+        self.transport.send_snapshot(envelope, content, Box::new(done));
+    }
+
+    /// Stops the transport, and drops all that waits.
+    pub(crate) fn stop(&self) {
+        self.flush();
+        self.transport.stop();
+        let hosts = std::mem::take(&mut *self.hosts.write());
+        drop(hosts);
+    }
+}

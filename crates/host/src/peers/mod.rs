@@ -1,0 +1,17 @@
+//! Carries the messages of all groups over one transport. It knows neither the log nor the threads.
+//!
+//! A node sends through its [`Endpoint`], which makes a `row` of each message. The [`Links`] put rows into bundles, and
+//! the [`Router`] of the other host passes them to the endpoint there.
+
+mod endpoint;
+pub(crate) use endpoint::Endpoint;
+
+mod links;
+pub(crate) use links::Links;
+
+mod router;
+pub(crate) use router::{Admission, Invitation, Router};
+
+mod row;
+mod session;
+mod snapshots;

@@ -1,0 +1,187 @@
+//! The rows of a bundle: version 1 of the protocol between hosts. `docs/host-format.md` describes it.
+
+use bytes::{Bytes, BytesMut};
+use oarlock_raftnode::transport::{FrameFault, Refusal};
+use prost::{Message, Oneof};
+
+/// The longest reason of a refusal, in characters.
+const MAX_REASON: usize = 512;
+
+/// Something from one member of a group to another. The bundle names their hosts.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Row {
+    #[prost(uint64, tag = "1")]
+    pub(super) group: u64,
+    /// The generations of the two members.
+    #[prost(uint32, tag = "2")]
+    pub(super) from: u32,
+    #[prost(uint32, tag = "3")]
+    pub(super) to: u32,
+    /// The runs of both members, combined by XOR; in a hello, only the sender's.
+    #[prost(fixed64, tag = "4")]
+    pub(super) session: u64,
+    /// How many of the bundle's payloads belong to this row.
+    #[prost(uint32, tag = "5")]
+    pub(super) payloads: u32,
+    /// `None` for a kind of a later version, which is skipped.
+    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11")]
+    pub(super) body: Option<Body>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(super) enum Body {
+    /// The head of a node's message.
+    #[prost(bytes = "bytes", tag = "6")]
+    Message(Bytes),
+    #[prost(message, tag = "7")]
+    Hello(Greeting),
+    /// The answer to a hello that was admitted.
+    #[prost(message, tag = "8")]
+    Welcome(Greeting),
+    /// The answer to a hello or a welcome that was not. The row's session is the run of the refused member.
+    #[prost(message, tag = "9")]
+    Refused(Refused),
+    /// The content is the row's payload, or follows on a connection of its own.
+    #[prost(message, tag = "10")]
+    Snapshot(Snapshot),
+    #[prost(message, tag = "11")]
+    SnapshotOutcome(SnapshotOutcome),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Greeting {
+    /// A random number for each start of the sender.
+    #[prost(fixed64, tag = "1")]
+    pub(super) run: u64,
+    #[prost(fixed64, tag = "2")]
+    pub(super) cluster: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) incarnation: u64,
+    /// The node's own hello.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) hello: Bytes,
+    /// In a hello to a member that is no founder: the group's members, with which its host can start it.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(super) members: Bytes,
+    #[prost(uint64, tag = "6")]
+    pub(super) max_frame: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Refused {
+    #[prost(bool, tag = "1")]
+    is_removed: bool,
+    #[prost(string, tag = "2")]
+    reason: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Snapshot {
+    /// Counts the sender's snapshots in rows, so that it can tell their outcomes apart.
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) head: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SnapshotOutcome {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(message, optional, tag = "2")]
+    pub(super) refused: Option<Refused>,
+}
+
+impl From<&Refusal> for Refused {
+    fn from(refusal: &Refusal) -> Self {
+        let reason = refusal.to_string().chars().take(MAX_REASON).collect();
+        Self { is_removed: *refusal == Refusal::Removed, reason }
+    }
+}
+
+impl From<Refused> for Refusal {
+    fn from(Refused { is_removed, reason }: Refused) -> Self {
+        // The reason goes into log lines.
+        let reason =
+            reason.chars().take(MAX_REASON).map(|it| if it.is_control() { ' ' } else { it });
+        if is_removed { Self::Removed } else { Self::rejected(reason.collect::<String>()) }
+    }
+}
+
+/// Calls `take` with each row of a bundle and its payloads.
+///
+/// The payloads of a bundle share one buffer. So each row gets a copy of its own, unless it is alone: otherwise one
+/// small entry in a quiet group's cache would keep a whole bundle in memory, and no budget would count that.
+pub(super) fn unbundle(
+    mut head: Bytes,
+    mut payloads: Vec<Bytes>,
+    mut take: impl FnMut(Row, Vec<Bytes>),
+) -> Result<(), FrameFault> {
+    let mut taken = 0_usize;
+    while !head.is_empty() {
+        let row = Row::decode_length_delimited(&mut head)
+            .map_err(|error| FrameFault::Undecodable { reason: error.to_string() })?;
+        let Some(own) = payloads.get(taken..taken.saturating_add(row.payloads as usize)) else {
+            return Err(FrameFault::Impossible { reason: "a row lacks payloads".into() });
+        };
+        taken += own.len();
+        let is_alone = head.is_empty() && own.len() == payloads.len();
+        take(row, if is_alone { std::mem::take(&mut payloads) } else { copy(own) });
+    }
+    Ok(())
+}
+
+fn copy(payloads: &[Bytes]) -> Vec<Bytes> {
+    let mut buffer = BytesMut::with_capacity(payloads.iter().map(Bytes::len).sum());
+    let copy = |payload: &Bytes| {
+        buffer.extend_from_slice(payload);
+        buffer.split().freeze()
+    };
+    payloads.iter().map(copy).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rows(head: &[u8], payloads: &[&'static str]) -> Result<Vec<(Row, Vec<Bytes>)>, FrameFault> {
+        let (mut rows, payloads) =
+            (Vec::new(), payloads.iter().map(|it| Bytes::from(*it)).collect());
+        unbundle(Bytes::copy_from_slice(head), payloads, |row, own| rows.push((row, own)))?;
+        Ok(rows)
+    }
+
+    /// A row of each kind, byte for byte, as `docs/host-format.md` gives the fields.
+    const BUNDLE: &[u8] = b"\x14\x08\x07\x10\x01\x18\x02\x21session!\x28\x02\x32\x01m\
+        \x1f\x3a\x1d\x09run.....\x11cluster.\x18\x03\x22\x01h\x2a\x02ms\x30\x09\
+        \x02\x42\x00\
+        \x07\x4a\x05\x08\x01\x12\x01r\
+        \x09\x28\x01\x52\x05\x08\x04\x12\x01s\
+        \x06\x5a\x04\x08\x04\x12\x00";
+
+    #[test]
+    fn version_1_of_the_rows_is_read_and_written_unchanged() {
+        let read = rows(BUNDLE, &["a", "b", "c"]).expect("a bundle");
+        let session = u64::from_le_bytes(*b"session!");
+        let body = Some(Body::Message("m".into()));
+        let first = Row { group: 7, from: 1, to: 2, session, payloads: 2, body };
+        assert_eq!(read[0], (first, vec!["a".into(), "b".into()]));
+        assert_eq!(read[4].1, ["c"]);
+        let written = read.iter().flat_map(|(row, _)| row.encode_length_delimited_to_vec());
+        assert_eq!(written.collect::<Vec<_>>(), BUNDLE);
+    }
+
+    #[test]
+    fn a_damaged_bundle_is_a_fault_and_never_a_panic() {
+        assert!(matches!(rows(BUNDLE, &["a", "b"]), Err(FrameFault::Impossible { .. })));
+        assert!(matches!(rows(&BUNDLE[..9], &[]), Err(FrameFault::Undecodable { .. })));
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..5000 {
+            let mut bundle = BUNDLE.to_vec();
+            bundle[random.usize(..BUNDLE.len())] = random.u8(..);
+            for (row, payloads) in rows(&bundle, &["a", "b", "c"]).unwrap_or_default() {
+                assert_eq!(row.payloads as usize, payloads.len());
+            }
+        }
+    }
+}

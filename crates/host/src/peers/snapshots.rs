@@ -1,0 +1,125 @@
+//! A member's snapshots. Large ones take turns on the transport's connection for snapshots. Small ones travel in rows,
+//! so that they wait neither for a large one nor for a connection.
+
+use std::io::{self, Read};
+use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
+use std::time::Duration;
+
+use bytes::Bytes;
+use oarlock_raftnode::hosted::JobKind;
+use oarlock_raftnode::transport::{
+    Lane, Refusal, Shed, SnapshotDone, SnapshotEnvelope, SnapshotSendError, Transport,
+};
+use prost::Message;
+
+use super::endpoint::Endpoint;
+use super::row::{Body, Row, Snapshot, SnapshotOutcome};
+use super::session::SentSnapshot;
+use crate::members::host_of;
+
+/// The most bytes of a snapshot in a row, with its head.
+const MAX_IN_ROW: u64 = 64 << 10;
+/// How long the outcome of such a snapshot is awaited. The row or its answer may be lost.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Endpoint {
+    pub(super) fn begin_snapshot(
+        &self,
+        envelope: SnapshotEnvelope,
+        content: Box<dyn Read + Send>,
+        done: SnapshotDone,
+    ) {
+        let SnapshotEnvelope { to, head, len } = envelope;
+        let (Some(session), Some(link)) = (self.session_to(to), self.links.get(host_of(to))) else {
+            let source = io::ErrorKind::NotConnected.into();
+            return done(Err(SnapshotSendError::Unreachable { id: to, source }));
+        };
+        let bytes = len.saturating_add(head.len() as u64);
+        let number = self.snapshots_sent.fetch_add(1, Relaxed);
+        let row = self.row(to, session, Body::Snapshot(Snapshot { number, head }));
+        if bytes > MAX_IN_ROW.min(self.max_frame() as u64 / 2) {
+            let envelope = SnapshotEnvelope::new(host_of(to).into(), row.encode_to_vec(), len);
+            return self.links.queue_snapshot(link, (envelope, content, done));
+        }
+        let sent = SentSnapshot { number, deadline: (self.clock)() + OUTCOME_TIMEOUT, done };
+        let earlier = self.sessions.lock().entry(to).or_default().snapshot.replace(sent);
+        earlier.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
+        let Some(this) = self.this.upgrade() else { return };
+        self.jobs.spawn(JobKind::Read, move || {
+            let mut read = Vec::with_capacity(len as usize);
+            // One byte more than declared, so that the end of the content is verified, and a longer one refused.
+            if let Err(error) = content.take(len + 1).read_to_end(&mut read) {
+                return this.finish_snapshot(to, number, Err(SnapshotSendError::Content(error)));
+            }
+            let row = Row { payloads: 1, ..row };
+            this.links.push(host_of(to), (Lane::Append, Shed::Normal), &row, vec![read.into()]);
+            this.links.flush_unless_held();
+        });
+    }
+
+    pub(super) fn snapshot_ended(
+        &self,
+        from: u64,
+        SnapshotOutcome { number, refused }: SnapshotOutcome,
+    ) {
+        let outcome = refused.map_or(Ok(()), |it| Err(SnapshotSendError::Refused(it.into())));
+        self.finish_snapshot(from, number, outcome);
+    }
+
+    fn finish_snapshot(&self, to: u64, number: u64, outcome: Result<(), SnapshotSendError>) {
+        let mut sessions = self.sessions.lock();
+        let sent =
+            sessions.get_mut(&to).and_then(|it| it.snapshot.take_if(|sent| sent.number == number));
+        drop(sessions);
+        if let Some(sent) = sent {
+            (sent.done)(outcome);
+        }
+    }
+
+    /// Stores a snapshot that came in a row, in a job, and answers with the outcome.
+    pub(super) fn store_from_row(
+        &self,
+        from: u64,
+        session: u64,
+        snapshot: Snapshot,
+        payloads: Vec<Bytes>,
+    ) {
+        let Snapshot { number, head } = snapshot;
+        let answer = move |this: &Self, outcome: Result<(), Refusal>| {
+            let refused = outcome.err().map(|refusal| (&refusal).into());
+            this.send_row(
+                from,
+                session,
+                Body::SnapshotOutcome(SnapshotOutcome { number, refused }),
+            );
+        };
+        let (Some(this), Some(content)) = (self.this.upgrade(), payloads.into_iter().next()) else {
+            return;
+        };
+        if self.is_storing.swap(true, AcqRel) {
+            return answer(self, Err(Refusal::Busy));
+        }
+        self.jobs.spawn(JobKind::Read, move || {
+            let outcome = this.store(from, session, head, content.len() as u64, &mut &content[..]);
+            this.is_storing.store(false, Release);
+            answer(&this, outcome);
+        });
+    }
+
+    /// Lets the node store a snapshot, and waits for that.
+    pub(super) fn store(
+        &self,
+        from: u64,
+        session: u64,
+        head: Bytes,
+        len: u64,
+        content: &mut dyn Read,
+    ) -> Result<(), Refusal> {
+        let _job = self.jobs.enter(); // first, so that a member that has stopped and has no job gets none
+        let handler = self.handler().ok_or(Refusal::Stopping)?;
+        if !self.is_admitted(from, session) {
+            return Err(Refusal::UnknownMember);
+        }
+        handler.receive_snapshot(from, head, len, content)
+    }
+}

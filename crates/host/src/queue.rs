@@ -1,0 +1,106 @@
+//! The queues that the host's threads serve, and the clock that they read.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use oarlock_raftnode::hosted::{Job, JobKind};
+use parking_lot::{Condvar, Mutex};
+
+pub(crate) type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
+
+/// First in, first out. Its users bound its length.
+pub(crate) struct Queue<T> {
+    /// `None` once it is closed.
+    items: Mutex<Option<VecDeque<T>>>,
+    arrived: Condvar,
+}
+
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Self { items: Mutex::new(Some(VecDeque::new())), arrived: Condvar::new() }
+    }
+}
+
+impl<T> Queue<T> {
+    /// Returns `false`, and drops the item, if the queue is closed.
+    pub(crate) fn push(&self, item: T) -> bool {
+        let mut items = self.items.lock();
+        let Some(open) = &mut *items else {
+            drop(items); // before the item, whose destructor may push
+            return false;
+        };
+        open.push_back(item);
+        drop(items);
+        self.arrived.notify_one();
+        true
+    }
+
+    pub(crate) fn pop(&self) -> Option<T> {
+        self.items.lock().as_mut()?.pop_front()
+    }
+
+    /// Takes the first item that `is_wanted`.
+    pub(crate) fn pop_first(&self, is_wanted: impl Fn(&T) -> bool) -> Option<T> {
+        let mut items = self.items.lock();
+        let items = items.as_mut()?;
+        items.remove(items.iter().position(is_wanted)?)
+    }
+
+    /// Waits for an item, which another thread may take. Returns `false` once the queue is closed.
+    pub(crate) fn wait(&self) -> bool {
+        let mut items = self.items.lock();
+        while items.as_ref().is_some_and(VecDeque::is_empty) {
+            self.arrived.wait(&mut items);
+        }
+        items.is_some()
+    }
+
+    /// Drops all items, now and from now on.
+    pub(crate) fn close(&self) {
+        let items = self.items.lock().take();
+        self.arrived.notify_all();
+        drop(items);
+    }
+}
+
+/// Work that may block.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    pub(crate) short: Queue<Job>,
+    /// Jobs that process a whole state.
+    pub(crate) long: Queue<Job>,
+}
+
+/// Submits and counts the jobs of one member. Its files and data may be reused only when it has none.
+pub(crate) struct MemberJobs {
+    jobs: Arc<Jobs>,
+    /// Each job holds a clone.
+    count: Arc<()>,
+}
+
+impl MemberJobs {
+    pub(crate) fn new(jobs: &Arc<Jobs>) -> Self {
+        Self { jobs: Arc::clone(jobs), count: Arc::default() }
+    }
+
+    /// Returns `false`, and drops the job, if the host has stopped.
+    pub(crate) fn spawn(&self, kind: JobKind, job: impl FnOnce() + Send + 'static) -> bool {
+        let is_long = matches!(kind, JobKind::Snapshot | JobKind::Fingerprint);
+        let (queue, counted) =
+            (if is_long { &self.jobs.long } else { &self.jobs.short }, self.enter());
+        queue.push(Box::new(move || {
+            job();
+            drop(counted);
+        }))
+    }
+
+    /// Counts work on the calling thread as a job, until the result is dropped.
+    pub(crate) fn enter(&self) -> Arc<()> {
+        Arc::clone(&self.count)
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.count) == 1
+    }
+}

@@ -1,0 +1,190 @@
+//! The host's own record, which is the metadata of group 0 in the log, and the guard against lost directories (H2).
+//!
+//! Each host records the newest start of every host that it has met, before it hears that one. A host whose directory
+//! was wiped or rolled back no longer continues that start.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogStore};
+use oarlock_raftnode::transport::Refusal;
+use parking_lot::Mutex;
+use prost::Message;
+
+use crate::{Error, Group};
+
+const RECORD_VERSION: u32 = 1;
+const PROTOCOL_VERSION: u32 = 1;
+/// The group that holds the record, and its member.
+pub(crate) const RECORD_GROUP: u64 = 0;
+const RECORD_MEMBER: u64 = 1;
+
+/// One start of a host.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+struct Start {
+    /// Drawn when the directory was created.
+    #[prost(fixed64, tag = "1")]
+    birth: u64,
+    /// From 1.
+    #[prost(uint64, tag = "2")]
+    number: u64,
+    /// Drawn for this start. It tells the starts of two copies of a directory apart.
+    #[prost(fixed64, tag = "3")]
+    nonce: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Stored {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(uint32, tag = "2")]
+    host: u32,
+    #[prost(fixed64, tag = "3")]
+    token_id: u64,
+    #[prost(message, required, tag = "4")]
+    start: Start,
+    #[prost(btree_map = "uint32, message", tag = "5")]
+    peers: BTreeMap<u32, Start>,
+    /// The members whose removal is decided and not complete, by group.
+    #[prost(btree_map = "uint64, uint64", tag = "6")]
+    removals: BTreeMap<u64, u64>,
+    /// The host that has found this directory to be an old copy. Further starts would catch up with its count.
+    #[prost(uint32, tag = "7")]
+    outdated_by: u32,
+}
+
+/// A host's part of the handshake.
+#[derive(Clone, PartialEq, Message)]
+struct Hello {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(message, required, tag = "2")]
+    start: Start,
+    /// The newest start of the receiver that the sender has met.
+    #[prost(message, optional, tag = "3")]
+    yours: Option<Start>,
+}
+
+/// Why a start cannot follow one that is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Break {
+    Wiped,
+    RolledBack,
+}
+
+impl Start {
+    fn follows(self, known: Self) -> Result<(), Break> {
+        if self.birth != known.birth {
+            return Err(Break::Wiped);
+        }
+        if self == known || self.number > known.number { Ok(()) } else { Err(Break::RolledBack) }
+    }
+}
+
+/// Why a peer is not admitted.
+pub(crate) enum NotAdmitted {
+    Peer(Refusal),
+    /// This host must end.
+    Own(Error),
+}
+
+pub(crate) struct Record(Mutex<(GroupStore, Stored)>);
+
+impl Record {
+    /// Reads or creates the record, and makes this start durable.
+    pub(crate) fn open(log: &GroupLog, host: u32, token_id: u64) -> Result<Self, Error> {
+        let groups = log.groups();
+        let store = match groups.first() {
+            None => log.create_group(RECORD_GROUP, RECORD_MEMBER)?,
+            Some(&RECORD_GROUP) => log.open_group(RECORD_GROUP)?,
+            Some(_) => return Err(Error::Foreign),
+        };
+        let metadata = store.state()?.metadata;
+        let stored = if metadata.is_empty() && groups.len() <= 1 {
+            let start = Start { birth: fastrand::u64(..), ..Start::default() };
+            Stored { version: RECORD_VERSION, host, token_id, start, ..Stored::default() }
+        } else {
+            Stored::decode(metadata).map_err(|_| Error::Foreign)?
+        };
+        match stored {
+            Stored { version, .. } if version != RECORD_VERSION => return Err(Error::Foreign),
+            Stored { host: found, .. } if found != host => return Err(Error::OtherHost { found }),
+            Stored { token_id: found, .. } if found != token_id => return Err(Error::OtherToken),
+            Stored { outdated_by: by @ 1.., .. } => return Err(Error::RolledBack { by }),
+            _ => {}
+        }
+        let record = Self(Mutex::new((store, stored)));
+        record.update(|Stored { start, .. }| {
+            (start.number, start.nonce) = (start.number.saturating_add(1), fastrand::u64(..));
+        })?;
+        Ok(record)
+    }
+
+    /// Returns when the change is durable. After an error, it may be.
+    fn update<T>(&self, change: impl FnOnce(&mut Stored) -> T) -> Result<T, Error> {
+        let (store, stored) = &mut *self.0.lock();
+        let mut next = stored.clone();
+        let result = change(&mut next);
+        if next != *stored {
+            let metadata = Some(next.encode_to_vec().into());
+            store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+            store.sync()?;
+            *stored = next;
+        }
+        Ok(result)
+    }
+
+    /// The number of this start.
+    pub(crate) fn start_number(&self) -> u64 {
+        self.0.lock().1.start.number
+    }
+
+    pub(crate) fn hello(&self, peer: u32) -> Bytes {
+        let Stored { start, peers, .. } = &self.0.lock().1;
+        let hello =
+            Hello { version: PROTOCOL_VERSION, start: *start, yours: peers.get(&peer).copied() };
+        hello.encode_to_vec().into()
+    }
+
+    /// Checks both hosts against what the other knows, and records the peer's start. Returns its number.
+    pub(crate) fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, NotAdmitted> {
+        let hello = Hello::decode(hello).ok().filter(|hello| hello.version == PROTOCOL_VERSION);
+        let Some(Hello { start: theirs, yours, .. }) = hello else {
+            let reason = format!("only hosts of protocol {PROTOCOL_VERSION} are heard here");
+            return Err(NotAdmitted::Peer(Refusal::Protocol { reason }));
+        };
+        let checked = self.update(|stored| {
+            match yours.map_or(Ok(()), |known| stored.start.follows(known)) {
+                Ok(()) => {}
+                Err(Break::Wiped) => return Err(NotAdmitted::Own(Error::Wiped { by: peer })),
+                Err(Break::RolledBack) => {
+                    stored.outdated_by = peer;
+                    return Err(NotAdmitted::Own(Error::RolledBack { by: peer }));
+                }
+            }
+            let known = stored.peers.entry(peer).or_insert(theirs);
+            theirs.follows(*known).map_err(|found| {
+                let how = if found == Break::Wiped { "not the one it had" } else { "an old copy" };
+                NotAdmitted::Peer(Refusal::rejected(format!(
+                    "the directory of host {peer} is {how}: put the right one back, or use a new host id"
+                )))
+            })?;
+            *known = theirs;
+            Ok(theirs.number)
+        });
+        checked.map_err(NotAdmitted::Own)?
+    }
+
+    /// Decides the removal of a member durably (H4).
+    pub(crate) fn begin_removal(&self, group: Group) -> Result<(), Error> {
+        self.update(|stored| _ = stored.removals.insert(group.id, group.member))
+    }
+
+    pub(crate) fn end_removal(&self, group: Group) -> Result<(), Error> {
+        self.update(|stored| _ = stored.removals.remove(&group.id))
+    }
+
+    pub(crate) fn removals(&self) -> Vec<Group> {
+        self.0.lock().1.removals.iter().map(|(&id, &member)| Group { id, member }).collect()
+    }
+}

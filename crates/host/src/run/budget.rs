@@ -1,0 +1,40 @@
+//! The host's memory for caches and backlogs (H5).
+//!
+//! A group may hold as much as is free: the dynamic threshold of Choudhury and Hahne (*Dynamic queue length thresholds
+//! for shared-memory packet switches*, 1998). So the largest consumer is refused first. One greedy group gets half of a
+//! budget, `n` of them a share of `1 / (n + 1)` each, and a share always stays free for modest ones.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use oarlock_raftnode::hosted::Memory;
+
+#[derive(Debug)]
+pub(crate) struct Budgets {
+    limit: Memory,
+    cache: AtomicU64,
+    backlog: AtomicU64,
+}
+
+impl Budgets {
+    pub(crate) const fn new(limit: Memory) -> Self {
+        Self { limit, cache: AtomicU64::new(0), backlog: AtomicU64::new(0) }
+    }
+
+    /// A group that held `before` now holds `now`. Returns what it may hold.
+    pub(super) fn update(&self, before: Memory, now: Memory) -> Memory {
+        let free = |total: &AtomicU64, limit: u64, change: u64| {
+            let held =
+                if change == 0 { total.load(Relaxed) } else { total.fetch_add(change, Relaxed) };
+            limit.saturating_sub(held.wrapping_add(change))
+        };
+        Memory::new(
+            free(&self.cache, self.limit.cache, now.cache.wrapping_sub(before.cache)),
+            free(&self.backlog, self.limit.backlog, now.backlog.wrapping_sub(before.backlog)),
+        )
+    }
+
+    /// What all groups hold.
+    pub(crate) fn held(&self) -> Memory {
+        Memory::new(self.cache.load(Relaxed), self.backlog.load(Relaxed))
+    }
+}

@@ -1,0 +1,9 @@
+//! Decides which group runs next, and how much memory it may hold. It knows neither the log nor the threads.
+
+mod budget;
+pub(crate) use budget::Budgets;
+
+mod replica;
+pub(crate) use replica::{Replica, Scheduler};
+
+mod turn;

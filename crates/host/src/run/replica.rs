@@ -1,0 +1,196 @@
+//! A running member, and the queues in which its work waits.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
+
+use oarlock_raftnode::hosted::{Hosted, Job, JobKind, Memory, Runtime, Work};
+use parking_lot::Mutex;
+
+use super::budget::Budgets;
+use super::turn::Turn;
+use crate::Group;
+use crate::peers::Endpoint;
+use crate::queue::{Clock, Queue};
+
+const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
+
+/// The groups that have work, in the order in which they got it. A group that has more after its turn queues again.
+pub(crate) struct Scheduler {
+    pub(crate) clock: Clock,
+    pub(crate) budgets: Budgets,
+    queues: [Queue<Arc<Replica>>; 3],
+    /// By deadline and group.
+    timers: Mutex<BTreeMap<(Instant, u64), Weak<Replica>>>,
+}
+
+impl Scheduler {
+    pub(crate) fn new(clock: Clock, budgets: Budgets) -> Self {
+        Self { clock, budgets, queues: Default::default(), timers: Mutex::default() }
+    }
+
+    pub(crate) const fn queue(&self, work: Work) -> &Queue<Arc<Replica>> {
+        &self.queues[work as usize]
+    }
+
+    /// Wakes the groups whose next pass is due.
+    pub(crate) fn fire_timers(&self, now: Instant) {
+        let mut timers = self.timers.lock();
+        let later = timers.split_off(&(now, u64::MAX));
+        let due = std::mem::replace(&mut *timers, later);
+        drop(timers);
+        for ((deadline, _), replica) in due {
+            if let Some(replica) = replica.upgrade() {
+                replica.timer.lock().take_if(|timer| *timer == deadline);
+                replica.wake(Work::Pass);
+            }
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        self.queues.iter().for_each(Queue::close);
+    }
+}
+
+/// A group's node on this host.
+pub(crate) struct Replica {
+    pub(crate) group: Group,
+    pub(crate) endpoint: Arc<Endpoint>,
+    scheduler: Arc<Scheduler>,
+    /// Set before any work is queued.
+    node: OnceLock<Hosted>,
+    turns: [Turn; 3],
+    /// The deadline that the scheduler has for the next pass.
+    timer: Mutex<Option<Instant>>,
+    /// What the budgets count for this group.
+    memory: Mutex<Memory>,
+}
+
+impl Replica {
+    pub(crate) fn new(
+        group: Group,
+        endpoint: Arc<Endpoint>,
+        scheduler: Arc<Scheduler>,
+    ) -> Arc<Self> {
+        let (node, timer, memory) = Default::default();
+        let turns = WORKS.map(|_| Turn::running());
+        Arc::new(Self { group, endpoint, scheduler, node, turns, timer, memory })
+    }
+
+    pub(crate) fn runtime(self: &Arc<Self>) -> Arc<dyn Runtime> {
+        Arc::new(NodeRuntime {
+            replica: Arc::downgrade(self),
+            clock: Arc::clone(&self.scheduler.clock),
+        })
+    }
+
+    /// Queues the work that the node has had since it was built.
+    pub(crate) fn start(self: &Arc<Self>, node: Hosted) {
+        let _ = self.node.set(node); // set here only
+        WORKS.into_iter().for_each(|work| self.end(work));
+    }
+
+    fn wake(self: &Arc<Self>, work: Work) {
+        if self.turns[work as usize].wake() {
+            self.scheduler.queue(work).push(Arc::clone(self));
+        }
+    }
+
+    /// Begins the work for which this replica was taken from its queue.
+    fn begin(&self, work: Work) -> Option<&Hosted> {
+        self.turns[work as usize].begin();
+        self.node.get()
+    }
+
+    fn end(self: &Arc<Self>, work: Work) {
+        if self.turns[work as usize].end() {
+            self.scheduler.queue(work).push(Arc::clone(self));
+        }
+    }
+
+    pub(crate) fn pass(self: &Arc<Self>) {
+        match self.begin(Work::Pass).and_then(Hosted::pass) {
+            Some(due) => {
+                self.endpoint.maintain((self.scheduler.clock)());
+                let mut timer = self.timer.lock();
+                if timer.is_none_or(|timer| due < timer) {
+                    *timer = Some(due);
+                    self.scheduler.timers.lock().insert((due, self.group.id), Arc::downgrade(self));
+                }
+            }
+            None => _ = self.hold(Memory::default()),
+        }
+        self.end(Work::Pass);
+    }
+
+    /// Appends to the log. Returns the bytes, and whether they need a sync. [`sync`](Self::sync) must follow.
+    pub(crate) fn write(&self) -> (u64, bool) {
+        self.begin(Work::Write).map_or((0, false), |node| (node.write(), node.needs_sync()))
+    }
+
+    pub(crate) fn sync(self: &Arc<Self>) {
+        self.node.get().map(Hosted::sync);
+        self.end(Work::Write);
+    }
+
+    pub(crate) fn apply(self: &Arc<Self>) {
+        self.begin(Work::Apply).map(Hosted::apply);
+        self.end(Work::Apply);
+    }
+
+    fn hold(&self, held: Memory) -> Memory {
+        let mut memory = self.memory.lock();
+        self.scheduler.budgets.update(std::mem::replace(&mut *memory, held), held)
+    }
+
+    pub(crate) fn memory(&self) -> Memory {
+        *self.memory.lock()
+    }
+
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.node.get().map_or(0, Hosted::log_bytes)
+    }
+
+    /// Whether nothing uses the member's log, snapshots and state machine any more.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.node.get().is_none_or(Hosted::is_finished) && self.endpoint.jobs.is_idle()
+    }
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        self.hold(Memory::default());
+    }
+}
+
+/// Weak, because the replica owns the node, and the node its runtime.
+struct NodeRuntime {
+    replica: Weak<Replica>,
+    clock: Clock,
+}
+
+impl Runtime for NodeRuntime {
+    fn now(&self) -> Instant {
+        (self.clock)()
+    }
+
+    fn random(&self) -> u64 {
+        fastrand::u64(..)
+    }
+
+    fn wake(&self, work: Work) {
+        if let Some(replica) = self.replica.upgrade() {
+            replica.wake(work);
+        }
+    }
+
+    fn spawn(&self, kind: JobKind, job: Job) -> io::Result<()> {
+        let is_queued = self.replica.upgrade().is_some_and(|it| it.endpoint.jobs.spawn(kind, job));
+        if is_queued { Ok(()) } else { Err(io::Error::other("the host has stopped")) }
+    }
+
+    fn budget(&self, held: Memory) -> Memory {
+        self.replica.upgrade().map_or(Memory::UNLIMITED, |replica| replica.hold(held))
+    }
+}

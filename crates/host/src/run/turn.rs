@@ -1,0 +1,32 @@
+//! Keeps one kind of a group's work in its queue at most once, and on at most one thread.
+
+use std::sync::atomic::{AtomicU8, Ordering::AcqRel};
+
+const WOKEN: u8 = 1;
+const RUNNING: u8 = 2;
+
+/// It is in its queue exactly while it is woken and not running.
+#[derive(Debug)]
+pub(super) struct Turn(AtomicU8);
+
+impl Turn {
+    /// Not queued until the first [`end`](Self::end).
+    pub(super) const fn running() -> Self {
+        Self(AtomicU8::new(RUNNING))
+    }
+
+    /// Returns whether the caller has to queue it.
+    pub(super) fn wake(&self) -> bool {
+        self.0.fetch_or(WOKEN, AcqRel) == 0
+    }
+
+    /// It was taken from its queue.
+    pub(super) fn begin(&self) {
+        self.0.swap(RUNNING, AcqRel);
+    }
+
+    /// Returns whether it was woken meanwhile, so that the caller has to queue it again.
+    pub(super) fn end(&self) -> bool {
+        self.0.fetch_and(!RUNNING, AcqRel) & WOKEN != 0
+    }
+}

@@ -1,0 +1,56 @@
+//! What a host and its groups hold, and what they have done.
+
+use oarlock_raftnode::hosted::Memory;
+use oarlock_raftnode::{NodeEnd, Stats, Vitals, transport};
+
+use crate::Group;
+
+/// The state of a host, and its counters since its start.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct HostStatus {
+    /// The groups with a member here.
+    pub groups: usize,
+    /// Those of them that this host leads.
+    pub leading: usize,
+    /// Those that run and know no leader.
+    pub leaderless: usize,
+    /// The ids of those whose node has ended, or did not start.
+    pub down: Vec<u64>,
+    /// Removed groups whose data is not destroyed yet.
+    pub removals: usize,
+    /// The memory that the [budgets](crate::HostBuilder::memory) count.
+    pub memory: Memory,
+    /// The threads that a state machine or a job has held for so long that a spare one was started.
+    pub stuck_threads: usize,
+    /// Passes of all nodes.
+    pub passes: u64,
+    /// Syncs of the log, each for a round of groups.
+    pub syncs: u64,
+    /// Messages to other hosts.
+    pub rows_sent: u64,
+    /// The envelopes that carried them.
+    pub bundles_sent: u64,
+    /// The log of all groups. It counts one group more, which holds the host's own record.
+    pub log: oarlock_grouplog::Stats,
+    /// The connections, by host.
+    pub transport: transport::Stats,
+}
+
+/// The state of a group on this host. [`NodeHandle::status`](crate::NodeHandle::status) has more, and waits for the node.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// The group, and its member here.
+    pub group: Group,
+    /// Term, role, leader, commit index and applied index.
+    pub vitals: Vitals,
+    /// The node's counters since its start.
+    pub stats: Stats,
+    /// Its part of the host's [budgets](crate::HostBuilder::memory).
+    pub memory: Memory,
+    /// The bytes of its entries in the log.
+    pub log_bytes: u64,
+    /// How the node ended; `None` while it runs.
+    pub end: Option<NodeEnd>,
+}

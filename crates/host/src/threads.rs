@@ -1,0 +1,208 @@
+//! The threads of a host. Each takes turns from one queue of the [`Engine`](crate::engine::Engine).
+//!
+//! | thread, after `oarlock-` | number | may block |
+//! |---|---|---|
+//! | `worker` | [`HostBuilder::workers`](crate::HostBuilder::workers) | never |
+//! | `writer` | 1 | on the disk |
+//! | `apply` | as many as workers, and spares | as a state machine does |
+//! | `job`, `snapshot` | 2 each, and spares | on the disk, and as a state machine does |
+//! | `timer` | 1 | never |
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::hosted::Work;
+use parking_lot::Mutex;
+
+use crate::Machines;
+use crate::engine::{Engine, Round, run_job};
+use crate::groups::Groups;
+
+/// A thread that one turn holds for this long gets a spare (H6).
+const PATIENCE: Duration = Duration::from_millis(100);
+/// The same for snapshots and fingerprints, which take long by nature, and share a disk.
+const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(1);
+const MAX_SPARES: usize = 64;
+const MAX_SNAPSHOT_SPARES: usize = 8;
+/// How long a host that stops waits for its threads. Those that hang are left behind.
+const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Waits for a turn, and takes it. It marks the turn's begin by the closure, and returns `false` when the queue is closed.
+type Serve = Arc<dyn Fn(&dyn Fn()) -> bool + Send + Sync>;
+
+/// Threads that serve one queue.
+struct Pool {
+    name: &'static str,
+    serve: Serve,
+    patience: Duration,
+    spares: usize,
+    threads: Vec<PoolThread>,
+}
+
+struct PoolThread {
+    handle: JoinHandle<()>,
+    activity: Arc<Activity>,
+    /// The turn in which the thread was last seen, and since when.
+    seen: (u64, Instant),
+}
+
+#[derive(Default)]
+struct Activity {
+    /// Counts begins and ends of turns, so it is odd during one.
+    turns: AtomicU64,
+    /// Whether a spare has taken this thread's place, so that it ends after its turn.
+    is_replaced: AtomicBool,
+}
+
+impl Pool {
+    fn spawn(&mut self) -> io::Result<()> {
+        let (serve, activity) = (Arc::clone(&self.serve), Arc::<Activity>::default());
+        let own = Arc::clone(&activity);
+        let handle = thread::Builder::new().name(self.name.into()).spawn(move || {
+            let count = || _ = own.turns.fetch_add(1, Relaxed);
+            while !own.is_replaced.load(Relaxed) && serve(&count) {
+                count();
+            }
+        })?;
+        self.threads.push(PoolThread { handle, activity, seen: (0, Instant::now()) });
+        Ok(())
+    }
+
+    fn stuck(&self) -> usize {
+        self.threads.iter().filter(|thread| thread.activity.is_replaced.load(Relaxed)).count()
+    }
+
+    /// Replaces the threads that are stuck in a turn.
+    fn supervise(&mut self, now: Instant) {
+        self.threads.retain(|thread| !thread.handle.is_finished());
+        for position in 0..self.threads.len() {
+            let PoolThread { activity, seen, .. } = &mut self.threads[position];
+            let turn = activity.turns.load(Relaxed);
+            if turn != seen.0 || turn % 2 == 0 {
+                *seen = (turn, now);
+            } else if now - seen.1 >= self.patience && !activity.is_replaced.load(Relaxed) {
+                let activity = Arc::clone(activity);
+                // If no thread can be started, the next tick tries again.
+                activity
+                    .is_replaced
+                    .store(self.stuck() < self.spares && self.spawn().is_ok(), Relaxed);
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Threads {
+    pools: Arc<Mutex<Vec<Pool>>>,
+    /// Dropping the sender ends the timer thread.
+    timer: Mutex<Option<(Sender<()>, JoinHandle<()>)>>,
+}
+
+impl Threads {
+    /// Starts all threads. The timer thread wakes every `grain`, so deadlines within one share their bundles.
+    pub(crate) fn start<M: Machines>(
+        &self,
+        groups: &Arc<Groups<M>>,
+        workers: usize,
+        grain: Duration,
+    ) -> io::Result<()> {
+        let pool = |name,
+                    size,
+                    (patience, spares),
+                    wait: fn(&Engine) -> bool,
+                    turn: fn(&Engine) -> bool| {
+            let groups = Arc::clone(groups);
+            let serve = Arc::new(move |begin: &dyn Fn()| {
+                let is_open = wait(&groups.engine);
+                if is_open {
+                    begin();
+                    turn(&groups.engine);
+                }
+                is_open
+            });
+            let mut pools = self.pools.lock();
+            let mut pool = Pool { name, serve, patience, spares, threads: Vec::new() };
+            let spawned = (0..size).try_for_each(|_| pool.spawn());
+            pools.push(pool);
+            spawned
+        };
+        let (fixed, elastic) = ((Duration::MAX, 0), (PATIENCE, MAX_SPARES));
+        pool(
+            "oarlock-worker",
+            workers,
+            fixed,
+            |it| it.scheduler.queue(Work::Pass).wait(),
+            Engine::pass,
+        )?;
+        pool(
+            "oarlock-writer",
+            1,
+            fixed,
+            |it| it.scheduler.queue(Work::Write).wait(),
+            |engine| {
+                let mut round = Round::default();
+                engine.write(&mut round) && engine.sync(&mut round)
+            },
+        )?;
+        pool(
+            "oarlock-apply",
+            workers,
+            elastic,
+            |it| it.scheduler.queue(Work::Apply).wait(),
+            |it| it.apply(|_| true),
+        )?;
+        pool("oarlock-job", 2, elastic, |it| it.jobs.short.wait(), |it| run_job(&it.jobs.short))?;
+        let snapshots = (SNAPSHOT_PATIENCE, MAX_SNAPSHOT_SPARES);
+        pool(
+            "oarlock-snapshot",
+            2,
+            snapshots,
+            |it| it.jobs.long.wait(),
+            |it| run_job(&it.jobs.long),
+        )?;
+
+        let (groups, pools, (stop, stopping)) =
+            (Arc::clone(groups), Arc::clone(&self.pools), channel());
+        let timer = thread::Builder::new().name("oarlock-timer".into()).spawn(move || {
+            while stopping.recv_timeout(grain) == Err(RecvTimeoutError::Timeout) {
+                groups.tick();
+                pools.lock().iter_mut().for_each(|pool| pool.supervise(Instant::now()));
+            }
+        })?;
+        *self.timer.lock() = Some((stop, timer));
+        Ok(())
+    }
+
+    pub(crate) fn stuck(&self) -> usize {
+        self.pools.lock().iter().map(Pool::stuck).sum()
+    }
+
+    /// Waits for the threads, whose queues are closed. Returns whether all have ended; this may be one of them.
+    pub(crate) fn join(&self) -> bool {
+        let timer = self.timer.lock().take().map(|(_, timer)| timer);
+        let pools = std::mem::take(&mut *self.pools.lock());
+        let threads = pools.into_iter().flat_map(|pool| pool.threads).map(|thread| thread.handle);
+        let (me, deadline) = (thread::current().id(), Instant::now() + JOIN_TIMEOUT);
+        let join = |thread: JoinHandle<()>| {
+            while thread.thread().id() != me && !thread.is_finished() && Instant::now() < deadline {
+                thread::sleep(Duration::from_millis(1));
+            }
+            thread.is_finished() && thread.join().is_ok()
+        };
+        threads.chain(timer).map(join).fold(true, |all, ended| all & ended)
+    }
+}
+
+/// Runs `work` on a new thread, and waits for at most `timeout`. If no thread can be started, it is dropped.
+pub(crate) fn run_within(timeout: Duration, work: impl FnOnce() + Send + 'static) {
+    let (finished, done) = channel::<()>();
+    let _ = thread::Builder::new().name("oarlock-close".into()).spawn(move || {
+        work();
+        drop(finished);
+    });
+    let _ = done.recv_timeout(timeout);
+}
