@@ -4,7 +4,10 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
 };
 
@@ -33,6 +36,8 @@ pub(crate) struct Journal {
     staged: Mutex<Staged>,
     /// Held while rounds are written, so that they keep their order. Taken before `staged`, and never with a group.
     writing: Mutex<Vec<Entry>>,
+    /// The records before this number are known to be durable.
+    durable: AtomicU64,
     /// The first failure after which the disk's contents are unknown.
     poison: OnceLock<Arc<Error>>,
     is_closed: AtomicBool,
@@ -93,6 +98,7 @@ impl Journal {
             unit_limit,
             round_bytes: ROUND_BYTES.min(unit_limit / 4),
             record_bytes: RECORD_BYTES.min(unit_limit / 8) as usize,
+            durable: staged.next.into(), // opening has synced what it found
             staged: Mutex::new(staged),
             writing: Mutex::default(),
             poison: OnceLock::new(),
@@ -198,8 +204,9 @@ impl Journal {
         self.staged.lock().totals[origin as usize]
     }
 
-    /// Writes what is staged now: in one write, or in several if that is more than four rounds.
-    fn write(&self) -> Result<(), Error> {
+    /// Writes what is staged now: in one write, or in several if that is more than four rounds. Returns the number
+    /// after the last record.
+    fn write(&self) -> Result<u64, Error> {
         let mut round = self.writing.lock();
         self.check()?;
         let end = self.staged.lock().next;
@@ -220,7 +227,7 @@ impl Journal {
             drop(staged);
             let (count, bytes) = whole;
             if count == 0 {
-                return Ok(());
+                return Ok(end);
             }
             let written = self.noted(self.wal.append(&Batch::of(&round[..count])));
             round.clear();
@@ -234,8 +241,15 @@ impl Journal {
 
     /// Makes what is staged now durable.
     pub(crate) fn sync(&self) -> Result<(), Error> {
-        self.write()?;
-        self.noted(self.wal.sync())
+        let end = self.write()?;
+        self.noted(self.wal.sync())?;
+        self.durable.fetch_max(end, Release);
+        Ok(())
+    }
+
+    /// Makes the records before `end` durable. If they are, it leaves later ones to the next round.
+    pub(crate) fn sync_before(&self, end: u64) -> Result<(), Error> {
+        if end <= self.durable.load(Acquire) { self.check() } else { self.sync() }
     }
 
     /// The record `number`, staged or written.

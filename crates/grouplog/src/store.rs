@@ -17,20 +17,24 @@ use crate::{
 
 /// The log of one group, for its only writer. It keeps the shared log open.
 ///
-/// [`append`](LogStore::append) stages a batch in memory. [`sync`](LogStore::sync) is [`GroupLog::sync`], and so makes
-/// the batches of all groups durable. After the group's removal, it can neither write, sync nor read.
+/// [`append`](LogStore::append) stages a batch in memory. [`sync`](LogStore::sync) returns at once if this group's
+/// batches are durable, and is [`GroupLog::sync`] otherwise. After the group's removal, it can neither write, sync nor
+/// read.
 #[derive(Debug)]
 pub struct GroupStore {
     log: GroupLog,
     slot: Arc<Slot>,
+    /// The number after the last record that a sync must cover: this store's own, and all from before it was opened.
+    end: u64,
 }
 
 impl GroupStore {
     pub(crate) fn new(log: GroupLog, slot: Arc<Slot>) -> Result<Self, Error> {
-        match std::mem::replace(&mut *slot.is_open.lock(), true) {
-            true => Err(Error::InUse { group: slot.owner.group }),
-            false => Ok(Self { log, slot: Arc::clone(&slot) }),
+        if std::mem::replace(&mut *slot.is_open.lock(), true) {
+            return Err(Error::InUse { group: slot.owner.group });
         }
+        let end = log.shared().journal.next();
+        Ok(Self { log, slot, end })
     }
 
     /// The group's id.
@@ -47,7 +51,7 @@ impl GroupStore {
 
     /// Stages `records` as one unit, and applies them. The caller has checked that they fit the group's state, which
     /// only this store changes.
-    fn write(&self, records: Vec<(Change, Bytes)>) -> Result<(), LogError> {
+    fn write(&mut self, records: Vec<(Change, Bytes)>) -> Result<(), LogError> {
         let shared = self.log.shared();
         let bytes = records.iter().map(|(_, data)| cost(data)).sum();
         if bytes > shared.journal.unit_limit {
@@ -71,6 +75,7 @@ impl GroupStore {
         let staged = records.iter().map(|(_, data)| (Kind::Batch, data.clone()));
         for (record, (change, data)) in (shared.journal.stage(staged, Origin::Group)..).zip(records)
         {
+            self.end = record + 1;
             let applied = group.apply(change, record, cost(&data) as u32);
             applied.map_err(|malformed| Error::Corrupt { record, what: malformed.0 })?;
         }
@@ -149,7 +154,7 @@ impl LogStore for GroupStore {
     }
 
     fn sync(&mut self) -> Result<(), LogError> {
-        self.log.sync()?;
+        self.log.shared().journal.sync_before(self.end)?;
         self.slot.read(|_| Ok(()))
     }
 
@@ -176,7 +181,7 @@ impl LogStore for GroupStore {
 
     /// The shared log stays open while it has other handles.
     fn close(self: Box<Self>) -> Result<(), LogError> {
-        Ok(self.log.sync()?)
+        Ok(self.log.shared().journal.sync_before(self.end)?)
     }
 }
 

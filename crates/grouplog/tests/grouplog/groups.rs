@@ -3,7 +3,7 @@
 use oarlock_grouplog::{
     Error, LogBatch, LogError, LogStore,
     logstore::{convert, testing::hard_state},
-    wal::testing::{Op, SimDisk, Unsynced},
+    wal::testing::{Fault, Op, SimDisk, Unsynced},
 };
 
 use crate::{DIR, all, compact, create, entry, options, push, sweep};
@@ -21,6 +21,50 @@ fn a_round_of_all_groups_is_one_write_and_one_sync() {
     stores.iter_mut().for_each(|store| push(store, 0).expect("no fault"));
     stores.iter_mut().for_each(|store| store.sync().expect("no fault"));
     assert_eq!(count(), (writes + 1, syncs + 1));
+}
+
+#[test]
+fn a_store_whose_batches_are_durable_syncs_and_closes_without_the_disk() {
+    let disk = SimDisk::new();
+    let log = create(&disk);
+    let [mut quiet, mut closing, mut removed, mut busy] =
+        [1, 2, 3, 4].map(|group| log.create_group(group, 1).expect("new"));
+    push(&mut quiet, 0).and_then(|()| push(&mut closing, 0)).expect("no fault");
+    log.remove_group(3).expect("no fault"); // which syncs
+    let count = || (disk.count(Op::Write), disk.count(Op::Sync));
+    let before = count();
+    push(&mut busy, 0).expect("no fault");
+    quiet.sync().and_then(|()| Box::new(closing).close()).expect("no fault");
+    removed.sync().expect_err("removed");
+    assert_eq!(count(), before, "the batch of another group was synced");
+
+    disk.fail_nth(Op::Sync, 1, Fault::Io);
+    for store in [&mut busy, &mut quiet] {
+        store.sync().expect_err("G1: a failed sync poisons the log for all groups");
+    }
+}
+
+#[test]
+fn a_stores_sync_covers_its_creation_its_batches_and_those_of_an_earlier_store() {
+    let disk = SimDisk::new();
+    let log = create(&disk);
+    let after_power_cut = || {
+        let log = options(&disk.after(Unsynced::Lost)).open(DIR).expect("it opens");
+        let reader = log.open_group(1).expect("G1: it was synced").reader();
+        (reader.first_index(), reader.last_index())
+    };
+    let mut store = log.create_group(1, 1).expect("new");
+    store.sync().expect("no fault");
+    assert_eq!(after_power_cut(), (1, 0));
+    push(&mut store, 0).and_then(|()| store.sync()).expect("no fault");
+    assert_eq!(after_power_cut(), (1, 1), "G1");
+    push(&mut store, 0).expect("no fault");
+    drop(store);
+    let mut store = log.open_group(1).expect("there");
+    store.sync().expect("no fault");
+    assert_eq!(after_power_cut(), (1, 2), "G1");
+    compact(&mut store).and_then(|()| Box::new(store).close()).expect("no fault");
+    assert_eq!(after_power_cut(), (3, 2), "G1");
 }
 
 #[test]
@@ -82,6 +126,7 @@ fn after_a_close_stores_fail_and_the_directory_is_free() {
     push(&mut store, 0).expect("no fault");
     log.close().expect("no fault");
     assert!(matches!(push(&mut store, 0), Err(LogError::Poisoned { .. })));
+    assert!(matches!(store.sync(), Err(LogError::Poisoned { .. })));
     let log = options(&disk).open(DIR).expect("unlocked");
     assert_eq!(all(&log.open_group(1).expect("there")).expect("readable").len(), 1);
 }
