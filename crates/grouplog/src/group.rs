@@ -154,6 +154,20 @@ impl Group {
         self.live = self.live - u64::from(old.bytes) + u64::from(copy.bytes);
     }
 
+    /// Replays the copy of `span` in the record `record` of `bytes`.
+    pub(crate) fn adopt(&mut self, span: Span, record: u64, bytes: u32) -> Result<(), Malformed> {
+        let Span { first, end, term } = span;
+        if self.first <= first && end <= self.end {
+            let (from, to) = (self.extent_at(first), self.extent_at(end - 1));
+            let (head, tail) = (self.place(from).1, self.place(to).1);
+            if (head.first, tail.end, head.term, tail.term) == (first, end, term, term) {
+                self.relocate(from..to + 1, Extent { first, record, bytes });
+                return Ok(());
+            }
+        }
+        Err(Malformed("it copies entries that its group lacks"))
+    }
+
     /// The position of the extent with the entry `index`, which the group holds.
     pub(crate) fn extent_at(&self, index: u64) -> usize {
         self.extents.partition_point(|extent| extent.first <= index) - 1

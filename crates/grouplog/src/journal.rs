@@ -41,8 +41,9 @@ pub(crate) struct Journal {
     /// The first failure after which the disk's contents are unknown.
     poison: OnceLock<Arc<Error>>,
     is_closed: AtomicBool,
-    is_full: AtomicBool,
-    max_reserve: AtomicU64,
+    /// Cleared only when segments could be prepared: one that was freed is not enough to end a full disk.
+    may_be_full: AtomicBool,
+    reserve: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -80,8 +81,13 @@ impl Drop for Admitted<'_> {
     }
 }
 
-fn max_reserve(wal: &Wal) -> u64 {
+fn reserve(wal: &Wal) -> u64 {
     wal.size().min(3 * wal.batch_limit()) / 2
+}
+
+/// The record at which replay begins.
+pub(crate) fn replay_start(wal: &Wal) -> u64 {
+    wal.snapshot().map_or(1, |mark| mark.index + 1)
 }
 
 /// The space that a record takes.
@@ -103,8 +109,8 @@ impl Journal {
             writing: Mutex::default(),
             poison: OnceLock::new(),
             is_closed: AtomicBool::new(false),
-            is_full: AtomicBool::new(false),
-            max_reserve: max_reserve(&wal).into(),
+            may_be_full: AtomicBool::new(true),
+            reserve: reserve(&wal).into(),
             wal,
         }
     }
@@ -122,7 +128,7 @@ impl Journal {
     fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         match &result {
             Ok(_) => {}
-            Err(Error::NoSpace { .. }) => self.is_full.store(true, Relaxed),
+            Err(Error::NoSpace { .. }) => self.may_be_full.store(true, Relaxed),
             Err(_) => {
                 if let Err(Error::Poisoned { cause }) = self.wal.append(&Batch::default()) {
                     self.poison.get_or_init(|| cause);
@@ -135,9 +141,7 @@ impl Journal {
     /// Sets space aside for `bytes` of records. On a full disk, it refuses them unless `floor` bytes stay free.
     pub(crate) fn admit(&self, bytes: u64, floor: u64) -> Result<Admitted<'_>, Error> {
         self.check()?;
-        if self.staged.lock().bytes >= self.round_bytes {
-            self.write()?;
-        }
+        self.write_from(self.round_bytes)?;
         let take = |is_certain: bool| {
             let mut staged = self.staged.lock();
             // The end of a segment stays empty if the next round does not fit there.
@@ -150,28 +154,36 @@ impl Journal {
         if let Some(admitted) = take(false) {
             return Ok(admitted);
         }
-        let prepared = self.noted(self.wal.prepare());
-        let writing = self.writing.lock();
-        self.measure();
-        drop(writing);
-        match prepared {
-            Ok(_) => self.is_full.store(false, Relaxed),
-            Err(_) => self.check()?,
-        }
+        let prepared = self.prepare();
+        self.check()?;
         take(prepared.is_ok()).ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
     }
 
-    /// Half of what the log below keeps prepared, so that appends do not wait for its maintainer.
-    pub(crate) fn max_reserve(&self) -> u64 {
-        self.max_reserve.load(Relaxed)
+    /// Prepares segments, unless they are ready. Only this shows whether the disk is full.
+    pub(crate) fn prepare(&self) -> Result<(), Error> {
+        let prepared = self.noted(self.wal.prepare());
+        let _writing = self.writing.lock();
+        self.measure();
+        prepared.map(|_| self.may_be_full.store(false, Relaxed))
+    }
+
+    /// The prepared space that no record has yet.
+    pub(crate) fn free(&self) -> u64 {
+        let staged = self.staged.lock();
+        staged.space.saturating_sub(staged.bytes + staged.admitted)
+    }
+
+    /// The space that entries leave on a full disk: a segment and a half, to copy one and to write tables. With more,
+    /// appends would wait for the maintainer of the log below, which keeps two prepared.
+    pub(crate) fn reserve(&self) -> u64 {
+        self.reserve.load(Relaxed)
     }
 
     /// Reads the free space anew. The caller holds `writing`.
     fn measure(&self) {
         let space = self.wal.space_left();
         if space > std::mem::replace(&mut self.staged.lock().space, space) {
-            self.is_full.store(false, Relaxed);
-            self.max_reserve.store(max_reserve(&self.wal), Relaxed);
+            self.reserve.store(reserve(&self.wal), Relaxed);
         }
     }
 
@@ -239,6 +251,14 @@ impl Journal {
         }
     }
 
+    /// Writes what is staged, if that is `bytes` or more.
+    pub(crate) fn write_from(&self, bytes: u64) -> Result<(), Error> {
+        if self.staged.lock().bytes >= bytes {
+            self.write()?;
+        }
+        Ok(())
+    }
+
     /// Makes what is staged now durable.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         let end = self.write()?;
@@ -269,15 +289,11 @@ impl Journal {
         self.write()?; // the tables come first
         let _ticket =
             self.noted(self.wal.append(&Batch::compact(SnapshotMark::new(start - 1, TERM, ""))))?;
-        if self.noted(self.wal.release(keep))?.segments > 0 {
-            self.is_full.store(false, Relaxed);
-        }
-        Ok(())
+        self.noted(self.wal.release(keep)).map(drop)
     }
 
-    /// Whether the disk was found full, and no segment was prepared or freed since.
-    pub(crate) fn is_full(&self) -> bool {
-        self.is_full.load(Relaxed)
+    pub(crate) fn may_be_full(&self) -> bool {
+        self.may_be_full.load(Relaxed)
     }
 
     /// The bytes of the files that hold records.

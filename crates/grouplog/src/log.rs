@@ -161,7 +161,8 @@ impl GroupLog {
     /// [threads](Options::threads) needs this: call it between rounds, or until it returns `false`.
     ///
     /// A slice writes 256 KiB more than the groups have appended since the last one. A group's table is not divided: it
-    /// takes about 5 bytes for each batch that the group holds, and the group waits while it is encoded.
+    /// takes about 5 bytes for each batch that the group holds, and the group waits while it is encoded. Before a
+    /// sweep, after a start and on a full disk, this prepares segments, to learn whether the disk is full.
     ///
     /// # Errors
     /// As for [`sync`](Self::sync). The next call goes on where this one stopped.

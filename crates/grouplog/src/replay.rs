@@ -1,7 +1,7 @@
 //! Rebuilds the groups from the records since the start of the last finished sweep.
 //!
-//! A group begins with its first table, creation or tombstone. Later tables are those of unfinished sweeps: they differ
-//! only in naming copies, whose originals are still there, and so they are skipped (G3).
+//! A group begins with its first table, creation or tombstone. Later tables are those of unfinished sweeps: they repeat
+//! what the records before them say, and so they are skipped (G3).
 
 use std::{collections::HashMap, ops::ControlFlow};
 
@@ -11,7 +11,7 @@ use crate::{
     Error,
     format::{Change, Input, Kind, Malformed, Owner},
     group::Group,
-    journal::cost,
+    journal::{cost, replay_start},
     table::decode_table,
 };
 
@@ -32,7 +32,7 @@ pub(crate) struct Replayed {
 }
 
 pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
-    let (start, end) = (wal.snapshot().map_or(1, |mark| mark.index + 1), wal.last_index() + 1);
+    let (start, end) = (replay_start(wal), wal.last_index() + 1);
     let (mut groups, mut bytes) = (HashMap::new(), 0);
     let flow = wal.visit(start..end, |record| {
         bytes += cost(record.data);
@@ -64,6 +64,10 @@ fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), M
         (Kind::Batch, Known::Live(own, state)) if *own == member => {
             state.apply(Change::decode(&mut input)?, record.index, cost(record.data) as u32)?;
         }
+        (Kind::Copy, Known::Live(own, state)) if *own == member => {
+            let span = Change::decode(&mut input)?.entries.ok_or(Malformed("it copies nothing"))?;
+            state.adopt(span, record.index, cost(record.data) as u32)?;
+        }
         (Kind::Create, Known::Awaited(..)) => *known = Known::Live(member, Box::default()),
         (Kind::Create, Known::Removed(last)) if *last < member => {
             *known = Known::Live(member, Box::default());
@@ -83,7 +87,7 @@ fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), M
             }
         }
         (Kind::Batch | Kind::Copy, Known::Awaited(..)) => {}
-        (Kind::Copy | Kind::TablePart | Kind::Table, Known::Live(own, _)) if *own == member => {}
+        (Kind::TablePart | Kind::Table, Known::Live(own, _)) if *own == member => {}
         _ => return Err(Malformed("it is not of its group's member")),
     }
     Ok(())

@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     Remove = 2,
     /// A [`Change`], and the bodies of its entries.
     Batch = 3,
-    /// Old entries in the form of a batch. They count only where a table names them.
+    /// Old entries in the form of a batch. They take the place of their originals.
     Copy = 4,
     /// A piece of a table that the next record continues.
     TablePart = 5,

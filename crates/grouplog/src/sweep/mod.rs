@@ -2,7 +2,7 @@
 //!
 //! A sweep writes a table for each group, moves the start of replay to its own start, and frees the segments that no
 //! table needs. If much of the files is unused, it first copies the entries of the oldest segments to the end of
-//! the log.
+//! the log. On a full disk, sweeps without tables do that for one segment at a time.
 
 mod schedule;
 mod thread;
@@ -14,13 +14,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use oarlock_wal::Error::{Corrupt, NoSpace, OutOfRange};
 
-use self::schedule::Schedule;
+use self::schedule::{Plan, Schedule};
 use crate::{
     Error,
     format::{Change, Kind, Span, record},
     group::{Extent, LOST},
-    journal::{Origin, cost},
+    journal::{Origin, cost, replay_start},
     reader,
     shared::{Shared, Slot, Usage},
     space::Purpose,
@@ -40,14 +41,14 @@ pub(crate) struct Sweeps {
 
 #[derive(Debug)]
 struct Sweep {
-    /// The number of its first record.
+    plan: Plan,
+    /// Where replay begins afterwards: at its first record, unless it writes no tables.
     start: u64,
-    /// The lowest record that a table names, or `start`.
+    /// The lowest record that a group needs, or `start`.
     keep: u64,
-    /// The entries in records before this one are copied, while `copies` is set.
-    horizon: u64,
+    /// Cleared when the disk has no space for more.
     copies: bool,
-    /// The last group that has its table.
+    /// The last group that is finished.
     done: Option<u64>,
     /// The first index of the next group that may need a copy.
     next_index: u64,
@@ -67,13 +68,14 @@ impl Sweeps {
         journal.check()?;
         let appended = journal.total(Origin::Group);
         if self.running.is_none() {
-            self.running = self.schedule.begin(shared).map(|horizon| {
-                let start = journal.next();
+            self.running = self.schedule.begin(shared).map(|plan| {
+                let start =
+                    if plan.is_rotation { replay_start(&journal.wal) } else { journal.next() };
                 Sweep {
+                    plan,
                     start,
                     keep: start,
-                    horizon,
-                    copies: horizon > 0,
+                    copies: plan.horizon > 0,
                     done: None,
                     next_index: 0,
                     table_bytes: 0,
@@ -93,13 +95,13 @@ impl Sweeps {
             let Some(slot) = next else {
                 journal.restart_at(sweep.start, sweep.keep)?;
                 shared.counters.sweeps.fetch_add(1, Relaxed);
-                self.schedule.finish(sweep.table_bytes, journal.wal.first_index() < sweep.horizon);
+                self.schedule.finish(sweep.plan, sweep.table_bytes, journal.wal.first_index());
                 self.running = None;
                 return Ok(true);
             };
             bytes += match sweep.copy(shared, &slot)? {
                 Some(work) => work,
-                None => sweep.write_table(shared, slot.owner.group)?,
+                None => sweep.finish_group(shared, slot.owner.group)?,
             };
         }
         // Otherwise the next round would wait for all slices since the last one.
@@ -123,16 +125,16 @@ impl Sweep {
         let from = group.extent_at(self.next_index.max(group.first));
         for position in (from..group.extents.len()).take(STEP_EXTENTS) {
             let (record, span) = group.place(position);
-            let is_old = (LOST + 1..self.horizon).contains(&record);
-            let size = group.extents[position].bytes as usize;
-            let fits = bytes + size <= shared.journal.record_bytes;
+            let is_old = (LOST + 1..self.plan.horizon).contains(&record);
+            let size = group.extents[position].bytes;
+            let fits = bytes + u64::from(size) <= self.plan.copy_bytes;
             if run.first().is_some_and(|(_, first)| !is_old || !fits || first.term != span.term) {
                 break;
             }
             self.next_index = span.end;
             if is_old {
                 run.push((record, span));
-                bytes += size;
+                bytes += u64::from(size);
             }
         }
         drop(state);
@@ -146,47 +148,60 @@ impl Sweep {
             });
             match read {
                 Ok(_) => {}
-                // The record would keep all later segments for ever. Its entries stay unreadable (G4).
+                // The record would keep all later segments for ever. Its entries stay unreadable (G4). It is out
+                // of range if a rotation found that before the last start.
                 Err(
                     error
-                    @ (Error::Corrupt { .. } | Error::Wal(oarlock_wal::Error::Corrupt { .. })),
+                    @ (Error::Corrupt { .. } | Error::Wal(Corrupt { .. } | OutOfRange { .. })),
                 ) => {
                     let (group, first, last) = (slot.owner.group, span.first, span.end - 1);
                     log::error!("entries {first} to {last} of group {group} are lost: {error}");
                     relocate(shared, slot, &run[at..=at], None);
                     self.next_index = run[0].1.first;
-                    return Ok(Some(bytes as u64));
+                    return Ok(Some(bytes));
                 }
                 Err(error) => return Err(error),
             }
         }
         let (_, data) = record(slot.owner, Change::default(), &entries);
         if cost(&data) > shared.journal.unit_limit {
-            return Ok(Some(bytes as u64)); // written with larger segments: it stays until it is released
+            return Ok(Some(bytes)); // written with larger segments: it stays until it is released
         }
-        match shared.admit(cost(&data), Purpose::Copy) {
+        let purpose = if self.plan.is_rotation {
+            // Small rounds, since the end of a segment stays empty if the next round does not fit there.
+            shared.journal.write_from(self.plan.copy_bytes.saturating_sub(cost(&data)))?;
+            Purpose::Sweep
+        } else {
+            Purpose::Copy
+        };
+        match shared.admit(cost(&data), purpose) {
             Ok(_space) if relocate(shared, slot, &run, Some(data)) => {}
             // The group has released or replaced some of them. Those that are left get another try.
             Ok(_) => self.next_index = first.first,
-            Err(Error::Wal(oarlock_wal::Error::NoSpace { .. })) => self.copies = false,
+            Err(Error::Wal(NoSpace { .. })) => self.copies = false,
             Err(error) => return Err(error),
         }
-        Ok(Some(bytes as u64))
+        Ok(Some(bytes))
     }
 
-    /// Stages the table or the tombstone of a group. Returns its size.
-    fn write_table(&mut self, shared: &Shared, group: u64) -> Result<u64, Error> {
-        drop(shared.admit(0, Purpose::Table)?);
+    /// Notes which records a group needs and, except in a rotation, stages its table or its tombstone. Returns the size
+    /// of that.
+    fn finish_group(&mut self, shared: &Shared, group: u64) -> Result<u64, Error> {
+        drop(shared.admit(0, Purpose::Sweep)?);
         // A later member must not be created meanwhile. Beside a tombstone, only the lock of the map prevents that.
         let groups = shared.groups.read();
         let slot = Arc::clone(&groups[&group]);
         let state = slot.state.read();
         let _groups = state.is_none().then_some(groups);
+        let numbers = state.iter().flat_map(|it| &it.extents).map(|extent| extent.record);
+        self.keep = numbers.filter(|record| *record != LOST).fold(self.keep, u64::min);
+        (self.done, self.next_index) = (Some(group), 0);
+        if self.plan.is_rotation {
+            return Ok(0);
+        }
         let piece = |bytes: &[u8]| Bytes::from([&slot.owner.begin(0)[..], bytes].concat());
         let mut records = vec![(Kind::Remove, piece(&[]))];
         if let Some(state) = &*state {
-            let numbers = state.extents.iter().map(|extent| extent.record);
-            self.keep = numbers.filter(|record| *record != LOST).fold(self.keep, u64::min);
             let table = encode_table(state);
             records = table
                 .chunks(shared.journal.record_bytes)
@@ -196,7 +211,7 @@ impl Sweep {
         }
         let bytes = records.iter().map(|(_, data)| cost(data)).sum();
         shared.journal.stage(records, Origin::Sweep);
-        (self.done, self.next_index, self.table_bytes) = (Some(group), 0, self.table_bytes + bytes);
+        self.table_bytes += bytes;
         Ok(bytes)
     }
 }

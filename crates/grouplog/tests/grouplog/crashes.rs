@@ -3,9 +3,11 @@
 use oarlock_grouplog::wal::testing::{Fault, Op, SimDisk, Unsynced};
 
 use crate::{
-    DIR, create,
+    DIR, SEGMENT, create,
     model::{Model, Workload, contents, seeds},
-    options, sweep,
+    options,
+    space::full_behind_live,
+    sweep,
 };
 
 /// Each state must open to a prefix that has all acknowledged changes, and be able to go on.
@@ -51,6 +53,23 @@ fn every_crash_state_opens_to_what_was_acknowledged_also_within_sweeps() {
             }
         }
         assert!(states > 1000, "seed {seed}: only {states} states");
+    }
+}
+
+#[test]
+fn every_crash_state_of_freeing_a_full_disk_opens_whole() {
+    let disk = SimDisk::new();
+    let log = full_behind_live(&disk, SEGMENT, 3, 700);
+    let (before, used) = (contents(&log).expect("readable"), log.stats().used_bytes);
+    disk.record();
+    sweep(&log);
+    assert!(log.stats().used_bytes < used);
+    for point in disk.crash_points() {
+        for outcome in point.disk.outcomes(0) {
+            let context = format!("G3: after {} changes, {outcome:?}", point.changes);
+            let log = options(&point.disk.after(outcome)).open(DIR).expect(&context);
+            assert!(contents(&log).expect(&context) == before, "{context}");
+        }
     }
 }
 

@@ -13,7 +13,9 @@ use oarlock_grouplog::{
 use crate::{
     DIR, SEGMENT, all, compact, create,
     model::{Model, Workload, contents, seeds},
-    options, push, sweep,
+    options, push,
+    space::full_behind_live,
+    sweep,
 };
 
 /// Flips a bit of `text` in the segment that has it.
@@ -89,6 +91,28 @@ fn older_damage_fails_only_its_own_entries_and_keeps_no_segment() {
         .and_then(|()| push(&mut repaired, 0))
         .expect("a snapshot covers the loss");
     assert_eq!(all(&repaired).expect("intact").len(), 1);
+}
+
+#[test]
+fn damage_that_is_freed_on_a_full_disk_stays_refused_and_keeps_no_segment() {
+    let disk = SimDisk::new();
+    let log = full_behind_live(&disk, SEGMENT, 3, 700);
+    while log.stats().sweeps == 0 {
+        log.sweep().expect("no fault");
+    }
+    log.close().expect("no fault");
+    spoil(&disk, "<1/2@1>");
+    let log = options(&disk).sweep_bytes(u64::MAX).open(DIR).expect("the record is not replayed");
+    while log.wal().first_index() == 1 {
+        assert!(log.sweep().expect("no fault"), "G5: the full disk was not noticed");
+    }
+    log.close().expect("no fault");
+    let log = options(&disk).open(DIR).expect("it opens");
+    let (reader, last) = (log.open_group(1).expect("there").reader(), log.wal().last_index());
+    assert!(matches!(reader.entries(2, 3, 0), Err(LogError::Corrupt { .. })), "G4");
+    while log.sweep().expect("G4: a lost record stops no sweep") {}
+    assert!(log.wal().first_index() > last / 4, "G4: {:?}", log.stats());
+    assert!(matches!(reader.entries(2, 3, 0), Err(LogError::Corrupt { .. })), "G4");
 }
 
 #[test]

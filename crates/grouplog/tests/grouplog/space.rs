@@ -1,7 +1,9 @@
 //! What sweeps bound, and a full disk.
 
+use std::sync::Arc;
+
 use oarlock_grouplog::{
-    GroupStore, LogBatch, LogStore,
+    GroupLog, GroupStore, LogBatch, LogStore, Options,
     logstore::testing::hard_state,
     wal::{
         self,
@@ -153,11 +155,75 @@ fn a_full_disk_is_freed_although_many_groups_keep_entries_in_every_segment() {
     assert!(taken > 200, "G5: only {taken} rounds fit after the release");
 }
 
+/// Sweeps after every four segments.
+fn sized(disk: &SimDisk, segment: u64) -> Options {
+    let wal = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(segment);
+    options(disk).wal(wal).sweep_bytes(4 * segment)
+}
+
+/// Fills a disk of five times `live` segments. Groups 1 to 4 fill the first `live` with entries of `len` bytes, which
+/// stay. Group 5 fills the rest, and releases all.
+pub(crate) fn full_behind_live(disk: &SimDisk, segment: u64, live: u64, len: usize) -> GroupLog {
+    let log = sized(disk, segment).create(DIR).expect("an empty disk");
+    disk.set_capacity(Some((5 * live * segment) as usize));
+    let mut stores = [1, 2, 3, 4].map(|group| log.create_group(group, 1).expect("new"));
+    while log.stats().used_bytes < live * log.wal().batch_limit() {
+        stores.iter_mut().for_each(|store| push(store, len).expect("no fault"));
+        log.sync().expect("no fault");
+    }
+    if len < 100 {
+        sweep(&log); // tables of this many batches would not fit into the reserve
+    }
+    let mut busy = log.create_group(5, 1).expect("new");
+    while push(&mut busy, segment as usize / 32).and_then(|()| busy.sync()).is_ok() {}
+    compact(&mut busy).and_then(|()| busy.sync()).expect("G5: a release has space");
+    log
+}
+
+#[test]
+fn a_full_disk_is_freed_although_its_oldest_segments_are_all_live() {
+    let sizes = [(SEGMENT, 40), (SEGMENT, 700), (2 * SEGMENT, 3000), (8 * SEGMENT, 10_000)];
+    for (segment, len) in sizes {
+        for case in ["full", "reopened", "nearly full"] {
+            let disk = SimDisk::new();
+            let mut log = full_behind_live(&disk, segment, 20, len);
+            let (before, used) = (contents(&log).expect("readable"), log.stats().used_bytes);
+            if case == "reopened" {
+                log.close().expect("G5: closing needs no space");
+                log = sized(&disk, segment).open(DIR).expect("it opens");
+            } else if case == "nearly full" {
+                disk.set_capacity(Some(101 * segment as usize)); // an ordinary sweep begins, and fills it
+            }
+            sweep(&log);
+            let context = format!("{case}, segments of {segment}, entries of {len}");
+            let again = sized(&disk.after(Unsynced::Lost), segment).open(DIR).expect(&context);
+            assert!(contents(&again).expect(&context) == before, "G3: {context}");
+            assert!(log.stats().used_bytes < used / 2, "G5: {context}: {:?}", log.stats());
+            push(&mut log.open_group(5).expect("there"), 1000).expect(&context);
+        }
+    }
+}
+
+#[test]
+fn sweeps_on_a_full_disk_end_although_their_own_tables_fill_segments() {
+    let disk = SimDisk::new();
+    let log = create(&disk);
+    let batch = LogBatch { metadata: Some(vec![0; 1000].into()), ..LogBatch::default() };
+    for group in 1..=20 {
+        log.create_group(group, 1).expect("new").append(&batch).expect("no fault");
+    }
+    log.sync().and_then(|()| Ok(log.wal().prepare()?)).expect("no fault");
+    disk.set_capacity(Some(disk.used()));
+    let mut store = log.open_group(1).expect("there");
+    while store.append(&batch).is_ok() {}
+    let slices = (0..200).take_while(|_| log.sweep().expect("no fault")).count();
+    assert!((1..200).contains(&slices), "G5: {slices} slices");
+}
+
 #[test]
 fn an_entry_from_larger_segments_stays_where_it_is() {
     let disk = SimDisk::new();
-    let large =
-        wal::Options::new().vfs(std::sync::Arc::new(disk.clone())).segment_size(4 * SEGMENT);
+    let large = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(4 * SEGMENT);
     let log = options(&disk).wal(large).create(DIR).expect("an empty disk");
     push(&mut log.create_group(1, 1).expect("new"), SEGMENT as usize).expect("it fits");
     log.close().expect("no fault");
