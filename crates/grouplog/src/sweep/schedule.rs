@@ -125,8 +125,10 @@ fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
         }
     }
     let is_worthwhile = used > live + live / 2 + journal.unit_limit;
+    let needs_tables = horizon > replay_start(&journal.wal);
+    let tables = if needs_tables { shared.counters.tables.load(Relaxed) } else { 0 };
     // One copy may not fit at the end of a segment, and admitting the last one asks for as much again.
-    let fits = bytes + 2 * largest <= journal.free();
+    let fits = tables + bytes + 2 * largest <= journal.free();
     (bytes == 0 || (is_worthwhile && fits))
         .then_some((Plan { horizon, is_rotation: true, copy_bytes }, bytes))
 }

@@ -59,7 +59,7 @@ fn every_crash_state_opens_to_what_was_acknowledged_also_within_sweeps() {
 #[test]
 fn every_crash_state_of_freeing_a_full_disk_opens_whole() {
     let disk = SimDisk::new();
-    let log = full_behind_live(&disk, SEGMENT, 3, 700);
+    let log = full_behind_live(&disk, SEGMENT, 3, 700, false);
     let (before, used) = (contents(&log).expect("readable"), log.stats().used_bytes);
     disk.record();
     sweep(&log);

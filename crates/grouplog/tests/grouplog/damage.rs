@@ -96,7 +96,7 @@ fn older_damage_fails_only_its_own_entries_and_keeps_no_segment() {
 #[test]
 fn damage_that_is_freed_on_a_full_disk_stays_refused_and_keeps_no_segment() {
     let disk = SimDisk::new();
-    let log = full_behind_live(&disk, SEGMENT, 3, 700);
+    let log = full_behind_live(&disk, SEGMENT, 3, 700, false);
     while log.stats().sweeps == 0 {
         log.sweep().expect("no fault");
     }

@@ -162,8 +162,14 @@ fn sized(disk: &SimDisk, segment: u64) -> Options {
 }
 
 /// Fills a disk of five times `live` segments. Groups 1 to 4 fill the first `live` with entries of `len` bytes, which
-/// stay. Group 5 fills the rest, and releases all.
-pub(crate) fn full_behind_live(disk: &SimDisk, segment: u64, live: u64, len: usize) -> GroupLog {
+/// stay. Then it `sweeps` or not. Group 5 fills the rest, and releases all.
+pub(crate) fn full_behind_live(
+    disk: &SimDisk,
+    segment: u64,
+    live: u64,
+    len: usize,
+    sweeps: bool,
+) -> GroupLog {
     let log = sized(disk, segment).create(DIR).expect("an empty disk");
     disk.set_capacity(Some((5 * live * segment) as usize));
     let mut stores = [1, 2, 3, 4].map(|group| log.create_group(group, 1).expect("new"));
@@ -171,8 +177,8 @@ pub(crate) fn full_behind_live(disk: &SimDisk, segment: u64, live: u64, len: usi
         stores.iter_mut().for_each(|store| push(store, len).expect("no fault"));
         log.sync().expect("no fault");
     }
-    if len < 100 {
-        sweep(&log); // tables of this many batches would not fit into the reserve
+    if sweeps {
+        sweep(&log);
     }
     let mut busy = log.create_group(5, 1).expect("new");
     while push(&mut busy, segment as usize / 32).and_then(|()| busy.sync()).is_ok() {}
@@ -186,7 +192,8 @@ fn a_full_disk_is_freed_although_its_oldest_segments_are_all_live() {
     for (segment, len) in sizes {
         for case in ["full", "reopened", "nearly full"] {
             let disk = SimDisk::new();
-            let mut log = full_behind_live(&disk, segment, 20, len);
+            // Tables of so many small batches do not fit into the reserve.
+            let mut log = full_behind_live(&disk, segment, 20, len, len < 100);
             let (before, used) = (contents(&log).expect("readable"), log.stats().used_bytes);
             if case == "reopened" {
                 log.close().expect("G5: closing needs no space");
@@ -205,17 +212,28 @@ fn a_full_disk_is_freed_although_its_oldest_segments_are_all_live() {
 }
 
 #[test]
+fn tables_that_leave_no_space_for_the_copies_wait_for_a_release() {
+    let log = full_behind_live(&SimDisk::new(), SEGMENT, 20, 40, false);
+    assert!(!log.sweep().expect("no fault"), "G5: a sweep that frees nothing");
+    for group in 1..=4 {
+        compact(&mut log.open_group(group).expect("there")).expect("G5: a release has space");
+    }
+    sweep(&log);
+    assert!(log.stats().used_bytes < 4 * SEGMENT, "G5: {:?}", log.stats());
+}
+
+#[test]
 fn sweeps_on_a_full_disk_end_although_their_own_tables_fill_segments() {
     let disk = SimDisk::new();
     let log = create(&disk);
+    disk.set_capacity(Some(disk.used() + 2 * SEGMENT as usize));
     let batch = LogBatch { metadata: Some(vec![0; 1000].into()), ..LogBatch::default() };
-    for group in 1..=20 {
-        log.create_group(group, 1).expect("new").append(&batch).expect("no fault");
+    for group in 1..=19 {
+        let mut store = log.create_group(group, 1).expect("new");
+        store.append(&batch).and_then(|()| store.sync()).expect("there is space");
     }
-    log.sync().and_then(|()| Ok(log.wal().prepare()?)).expect("no fault");
-    disk.set_capacity(Some(disk.used()));
     let mut store = log.open_group(1).expect("there");
-    while store.append(&batch).is_ok() {}
+    while store.append(&batch).and_then(|()| store.sync()).is_ok() {}
     let slices = (0..200).take_while(|_| log.sweep().expect("no fault")).count();
     assert!((1..200).contains(&slices), "G5: {slices} slices");
 }
