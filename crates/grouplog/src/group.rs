@@ -67,6 +67,7 @@ impl Group {
     }
 
     /// Applies the record `record` of `bytes`. After an error, which appending rules out, the state is unusable.
+    #[inline(always)]
     pub(crate) fn apply(
         &mut self,
         change: Change,

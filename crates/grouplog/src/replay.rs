@@ -50,7 +50,10 @@ pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
         Known::Awaited(..) => {
             Err(Error::Corrupt { record: start, what: "its sweep lacks a table" })
         }
-        Known::Live(member, state) => Ok((Owner { group, member }, Some(*state))),
+        Known::Live(member, mut state) => {
+            state.extents.shrink_to_fit();
+            Ok((Owner { group, member }, Some(*state)))
+        }
         Known::Removed(member) => Ok((Owner { group, member }, None)),
     };
     Ok(Replayed { groups: groups.into_iter().map(finish).collect::<Result<_, _>>()?, bytes })
@@ -62,6 +65,7 @@ fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), M
     let known = groups.entry(group).or_insert_with(|| Known::Awaited(Vec::new(), 0));
     match (kind, &mut *known) {
         (Kind::Batch, Known::Live(own, state)) if *own == member => {
+            state.extents.reserve(1); // by doubling, which copies less; the rest is given back at the end
             state.apply(Change::decode(&mut input)?, record.index, cost(record.data) as u32)?;
         }
         (Kind::Copy, Known::Live(own, state)) if *own == member => {

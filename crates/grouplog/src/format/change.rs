@@ -53,6 +53,7 @@ impl Change {
         release.iter().for_each(|before| put(out, *before));
     }
 
+    #[inline(always)]
     pub(crate) fn decode(input: &mut Input<'_>) -> Result<Self, Malformed> {
         let flags = input.byte()?;
         if flags >> 6 != 0 {

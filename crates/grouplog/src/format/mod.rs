@@ -56,6 +56,7 @@ impl Owner {
         out
     }
 
+    #[inline(always)]
     pub(crate) fn decode(input: &mut Input<'_>) -> Result<Self, Malformed> {
         Ok(Self { group: input.number()?, member: input.number()? })
     }

@@ -28,7 +28,21 @@ impl<'a> Input<'a> {
         self.0.split_off_first().copied().ok_or(CUT_OFF)
     }
 
+    #[inline(always)] // a mere hint is ignored
     pub(crate) fn number(&mut self) -> Result<u64, Malformed> {
+        // Replay reads several numbers for each record, and most have one or two bytes.
+        let (number, rest) = match self.0 {
+            [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
+            [low, high @ ..0x80, rest @ ..] => {
+                (u64::from(low & 0x7f) | u64::from(*high) << 7, rest)
+            }
+            _ => return self.long_number(),
+        };
+        self.0 = rest;
+        Ok(number)
+    }
+
+    fn long_number(&mut self) -> Result<u64, Malformed> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -41,6 +55,7 @@ impl<'a> Input<'a> {
     }
 
     /// The length of a list, which cannot have more items than there are bytes left.
+    #[inline(always)]
     pub(crate) fn count(&mut self) -> Result<usize, Malformed> {
         let count = usize::try_from(self.number()?).ok();
         count.filter(|count| *count <= self.0.len()).ok_or(CUT_OFF)
