@@ -74,13 +74,13 @@ impl<M: Machines> ManualHost<M> {
         self.groups.engine.apply(may_run)
     }
 
-    /// Runs a background job other than those of [`snapshot`](Self::snapshot).
+    /// Runs a background job that is short, such as a read of old entries.
     pub fn job(&self) -> bool {
         run_job(&self.groups.engine.jobs.short)
     }
 
-    /// Writes a snapshot, or computes a fingerprint.
-    pub fn snapshot(&self) -> bool {
+    /// Runs a job that may take long: a snapshot, a fingerprint, the start of an added member, or a removal.
+    pub fn long_job(&self) -> bool {
         run_job(&self.groups.engine.jobs.long)
     }
 }

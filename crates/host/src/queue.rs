@@ -68,7 +68,7 @@ impl<T> Queue<T> {
 #[derive(Default)]
 pub(crate) struct Jobs {
     pub(crate) short: Queue<Job>,
-    /// Jobs that process a whole state.
+    /// Jobs that process, open or destroy a whole state.
     pub(crate) long: Queue<Job>,
 }
 

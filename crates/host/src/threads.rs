@@ -5,7 +5,7 @@
 //! | `worker` | [`HostBuilder::workers`](crate::HostBuilder::workers) | never |
 //! | `writer` | 1 | on the disk |
 //! | `apply` | as many as workers, and spares | as a state machine does |
-//! | `job`, `snapshot` | 2 each, and spares | on the disk, and as a state machine does |
+//! | `job`, `long-job` | 2 each, and spares | on the disk, and as a state machine does |
 //! | `timer` | 1 | never |
 
 use std::io;
@@ -24,10 +24,10 @@ use crate::groups::Groups;
 
 /// A thread that one turn holds for this long gets a spare (H6).
 const PATIENCE: Duration = Duration::from_millis(100);
-/// The same for snapshots and fingerprints, which take long by nature, and share a disk.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(1);
+/// The same for jobs such as snapshots, which take long by nature, and share a disk.
+const LONG_JOB_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_SPARES: usize = 64;
-const MAX_SNAPSHOT_SPARES: usize = 8;
+const MAX_LONG_JOB_SPARES: usize = 8;
 /// How long a host that stops waits for its threads. Those that hang are left behind.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -156,14 +156,8 @@ impl Threads {
             |it| it.apply(|_| true),
         )?;
         pool("oarlock-job", 2, elastic, |it| it.jobs.short.wait(), |it| run_job(&it.jobs.short))?;
-        let snapshots = (SNAPSHOT_PATIENCE, MAX_SNAPSHOT_SPARES);
-        pool(
-            "oarlock-snapshot",
-            2,
-            snapshots,
-            |it| it.jobs.long.wait(),
-            |it| run_job(&it.jobs.long),
-        )?;
+        let slow = (LONG_JOB_PATIENCE, MAX_LONG_JOB_SPARES);
+        pool("oarlock-long-job", 2, slow, |it| it.jobs.long.wait(), |it| run_job(&it.jobs.long))?;
 
         let (groups, pools, (stop, stopping)) =
             (Arc::clone(groups), Arc::clone(&self.pools), channel());

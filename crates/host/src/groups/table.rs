@@ -47,6 +47,8 @@ pub(crate) struct Groups<M: Machines> {
     pub(super) table: RwLock<BTreeMap<u64, Entry<Output<M>>>>,
     claims: Mutex<BTreeSet<u64>>,
     claim_ended: Condvar,
+    /// The groups for which a job is queued.
+    with_job: Mutex<BTreeSet<u64>>,
     is_stopping: AtomicBool,
     /// When all groups are visited next.
     pub(super) next_visit: Mutex<Instant>,
@@ -67,7 +69,7 @@ impl<M: Machines> Drop for Claim<M> {
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn new(engine: Engine, machines: M, settings: Settings) -> Arc<Self> {
-        let (table, claims, claim_ended, is_stopping) = Default::default();
+        let (table, claims, claim_ended, with_job, is_stopping) = Default::default();
         let next_visit = Mutex::new((engine.scheduler.clock)());
         Arc::new(Self {
             engine,
@@ -76,6 +78,7 @@ impl<M: Machines> Groups<M> {
             table,
             claims,
             claim_ended,
+            with_job,
             is_stopping,
             next_visit,
         })
@@ -95,11 +98,16 @@ impl<M: Machines> Groups<M> {
         Ok(Claim { groups: Arc::clone(self), id })
     }
 
-    /// Runs `work` in a job with the group's claim, unless it is claimed.
+    /// Runs `work` in a job with the group's claim. It is dropped if the group has such a job, or is claimed by then.
     pub(super) fn in_job(self: &Arc<Self>, id: u64, work: impl FnOnce(&Claim<M>) + Send + 'static) {
-        if self.claims.lock().insert(id) {
-            let claim = Claim { groups: Arc::clone(self), id };
-            self.engine.jobs.short.push(Box::new(move || work(&claim)));
+        if self.with_job.lock().insert(id) {
+            let groups = Arc::clone(self);
+            self.engine.jobs.long.push(Box::new(move || {
+                groups.with_job.lock().remove(&id);
+                if groups.check_running().is_ok() && groups.claims.lock().insert(id) {
+                    work(&Claim { groups, id });
+                }
+            }));
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_raftnode::transport::{
@@ -25,6 +25,10 @@ use crate::queue::{Clock, MemberJobs};
 /// The most sessions with members that the node has not added as peers.
 const MAX_SESSIONS: usize = 256;
 
+/// A member that hears nobody for this long greets its peers again. A learner sends nothing else unasked, and so would
+/// never learn of its removal.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
+
 pub(crate) struct Endpoint {
     group: u64,
     identity: Identity,
@@ -37,6 +41,9 @@ pub(crate) struct Endpoint {
     handler: RwLock<Option<Arc<dyn Handler>>>,
     pub(super) sessions: Mutex<BTreeMap<u64, Session>>,
     is_paused: AtomicBool,
+    /// Whether a message has arrived since the last pass, and when the silence before would be too long.
+    has_heard: AtomicBool,
+    silence_ends: Mutex<Instant>,
     /// The last member that has refused this one as removed; 0 for none.
     removed_by: AtomicU64,
     /// The number of snapshots that were sent in rows.
@@ -63,6 +70,8 @@ impl Endpoint {
             handler: RwLock::default(),
             sessions: Mutex::default(),
             is_paused: AtomicBool::new(false),
+            has_heard: AtomicBool::new(false),
+            silence_ends: Mutex::new(clock() + MAX_SILENCE),
             removed_by: AtomicU64::new(0),
             snapshots_sent: AtomicU64::new(0),
             is_storing: AtomicBool::new(false),
@@ -135,8 +144,10 @@ impl Endpoint {
 
     /// Sends the hellos that are due, and reports losses. Call it after each pass.
     pub(crate) fn maintain(&self, now: Instant) {
+        let is_lonely = self.take_silence(now);
         let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
         for (&member, session) in self.sessions.lock().iter_mut() {
+            session.needs_hello |= is_lonely && session.is_peer;
             let link = self.links.get(host_of(member));
             greeted
                 .extend(link.as_ref().filter(|link| session.take_hello(link, now)).map(|_| member));
@@ -156,6 +167,16 @@ impl Endpoint {
             self.send_row(member, self.run, Body::Hello(greeting));
         }
         lost.into_iter().for_each(|member| handler.unreachable(member));
+    }
+
+    /// Whether another [`MAX_SILENCE`] has passed without a message.
+    fn take_silence(&self, now: Instant) -> bool {
+        let (has_heard, mut ends) = (self.has_heard.swap(false, Relaxed), self.silence_ends.lock());
+        let is_over = !has_heard && *ends <= now;
+        if has_heard || is_over {
+            *ends = now + MAX_SILENCE;
+        }
+        is_over
     }
 
     fn greeting(&self, handler: &dyn Handler, to: u64) -> Greeting {
@@ -208,7 +229,10 @@ impl Endpoint {
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
             _ if !self.is_admitted(from, row.session) => {}
-            Body::Message(head) => return handler.receive(from, lane, head, payloads),
+            Body::Message(head) => {
+                self.has_heard.store(true, Relaxed);
+                return handler.receive(from, lane, head, payloads);
+            }
             Body::Snapshot(snapshot) => self.store_from_row(from, row.session, snapshot, payloads),
             Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),
         }

@@ -1,0 +1,94 @@
+//! Callers that append and read, and note what they are told.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use oarlock_host::raftnode::{Applied, Pending, ProposeError, ReadError};
+
+use crate::history::ListCall;
+use crate::machine::Place;
+use crate::world::World;
+
+enum Answer {
+    Append(Pending<Applied<u64>, ProposeError>),
+    /// With the member that was asked, and the start of its host.
+    Read(Pending<u64, ReadError>, u64),
+}
+
+#[derive(Default)]
+pub(crate) struct Clients {
+    next: u64,
+    waiting: Vec<(Place, ListCall, Answer)>,
+    pub(crate) histories: BTreeMap<u64, Vec<ListCall>>,
+}
+
+impl Clients {
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+impl World {
+    /// Some calls at any members.
+    pub(crate) fn call(&mut self) {
+        let (place, is_burst) = (self.any_place(), self.random.u8(..100) == 0);
+        for _ in 0..if is_burst { 12 } else { 1 } {
+            let is_append = is_burst || self.random.u8(..3) > 0;
+            self.call_at(place, is_append);
+        }
+    }
+
+    pub(crate) fn call_at(&mut self, place @ (host, group): Place, is_append: bool) {
+        let Some(node) = self.node(host, group) else { return };
+        self.clients.next += 1;
+        let (id, len) = (self.clients.next, self.random.usize(8..600));
+        let answer = if is_append {
+            Answer::Append(
+                node.propose(id.to_le_bytes().into_iter().cycle().take(len).collect::<Vec<_>>()),
+            )
+        } else {
+            Answer::Read(node.read_index(), self.sites[&host].start)
+        };
+        let call = ListCall {
+            client: id,
+            operation: is_append.then_some(id),
+            called: self.now,
+            answered: None,
+        };
+        self.clients.waiting.push((place, call, answer));
+    }
+
+    pub(crate) fn collect_answers(&mut self) {
+        let is_ready = |(.., answer): &mut (_, _, Answer)| match answer {
+            Answer::Append(pending) => pending.is_ready(),
+            Answer::Read(pending, _) => pending.is_ready(),
+        };
+        let answered: Vec<_> = self.clients.waiting.extract_if(.., is_ready).collect();
+        for (place @ (host, group), mut call, answer) in answered {
+            let (what, len) = match answer {
+                Answer::Append(pending) => match pending.wait() {
+                    Ok(applied) => ("acknowledged writes", Some(applied.output)),
+                    Err(error) if error.is_definite() => {
+                        self.count(
+                            "refused as busy",
+                            matches!(error, ProposeError::Busy(_)).into(),
+                        );
+                        continue;
+                    }
+                    Err(_) => ("unknown outcomes", None),
+                },
+                Answer::Read(pending, start) => {
+                    let is_current = pending.wait().is_ok() && self.sites[&host].start == start;
+                    let len =
+                        self.lists.0.lock().states.get(&place).map(|it| it.commands.len() as u64);
+                    let Some(len) = len.filter(|_| is_current) else { continue };
+                    ("answered reads", Some(len))
+                }
+            };
+            // Before the calls of the next step.
+            call.answered = len.map(|len| (self.now - Duration::from_nanos(1), len));
+            self.count(what, 1);
+            self.clients.histories.entry(group).or_default().push(call);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The faults, and the operator who creates, changes and restarts groups.
+
+use std::time::Duration;
+
+use oarlock_host::Error;
+use oarlock_host::raftnode::membership::Change;
+use oarlock_host::raftnode::wal::testing::{Fault, Op, SimDisk, Unsynced};
+
+use crate::world::{HOSTS, World};
+
+impl World {
+    pub(crate) fn any_place(&mut self) -> (u32, u64) {
+        (self.random.u32(1..=HOSTS), self.random.u64(1..=self.groups.len() as u64))
+    }
+
+    /// One fault.
+    pub(crate) fn strike(&mut self) {
+        let ((host, group), other) = (self.any_place(), self.random.u32(1..=HOSTS));
+        let (until, few) =
+            (self.now + Duration::from_millis(self.random.u64(..900)), self.random.u64(1..12));
+        let pair = (u64::from(host), u64::from(other));
+        match self.random.u8(..22) {
+            0 | 1 => self.crash(host, until),
+            2 => (1..=HOSTS).for_each(|host| self.crash(host, self.now)),
+            3 | 4 => self.site(host).disk.cut_power_after(few),
+            5 => self.site(host).disk.fail_nth(Op::Sync, few, Fault::Io),
+            6 => {
+                let disk = &self.site(host).disk;
+                disk.set_capacity(Some(disk.used()));
+            }
+            7 => self.site(host).idle_until = until,
+            8 => self.site(host).stalled_until = until,
+            9 => self.site(host).hung = (group, until),
+            10 => _ = self.lists.0.lock().doomed.insert((host, group)),
+            11 => _ = self.network.0.lock().cuts.insert(pair),
+            12 => self
+                .network
+                .0
+                .lock()
+                .cuts
+                .extend((1..=HOSTS.into()).flat_map(|it| [(pair.0, it), (it, pair.0)])),
+            13 => self.network.break_connections(|it| it == pair),
+            14 => {
+                let network = &mut *self.network.0.lock();
+                (network.loss_percent, network.max_delay_ms) =
+                    (self.random.u32(..20), self.random.u64(..60));
+            }
+            15 => {
+                let site = self.site(host);
+                if site.set_aside.is_none() && site.process.is_some() {
+                    site.backup = Some((site.disk.after(Unsynced::Kept), site.start));
+                    self.crash(host, self.now);
+                }
+            }
+            16 | 17 => self.swap_disk(host),
+            18 => self.lists.0.lock().fails_to_destroy ^= true,
+            _ => self.mend_network(),
+        }
+    }
+
+    fn mend_network(&self) {
+        let network = &mut *self.network.0.lock();
+        network.cuts.clear();
+        (network.loss_percent, network.max_delay_ms) = (0, 2);
+    }
+
+    /// Cuts the power, or kills the process. The host starts again at `until`, on its own disk.
+    pub(crate) fn crash(&mut self, host: u32, until: Duration) {
+        let (seed, how, site) = (self.random.u64(..), self.random.u8(..3), self.site(host));
+        let next = match how {
+            0 => site.disk.reboot(Unsynced::Kept),
+            1 => site.disk.reboot(Unsynced::Lost),
+            _ => site.disk.reboot(Unsynced::Random(seed)),
+        };
+        let own = site.set_aside.take();
+        let is_own = own.is_none();
+        (site.disk, site.idle_until) = (own.unwrap_or(next), until);
+        if is_own && site.process.is_some() {
+            self.check_disk(host);
+            self.count("crashes", 1);
+        }
+        self.stop(host);
+    }
+
+    /// Starts a host on an empty disk, or on a copy from an earlier start, if all others have met a later one.
+    fn swap_disk(&mut self, host: u32) {
+        let backup = self.site(host).backup.take();
+        let (wrong, start) = backup.unwrap_or_else(|| (SimDisk::new(), 0));
+        let has_met =
+            |other: u32| self.network.0.lock().met.get(&(other.into(), host.into())) > Some(&start);
+        if (1..=HOSTS).all(|other| other == host || has_met(other)) {
+            self.crash(host, self.now);
+            let site = self.site(host);
+            site.set_aside = Some(std::mem::replace(&mut site.disk, wrong));
+            self.start(host).expect("no disk is faulty");
+            let process = self.sites[&host].process.as_ref().expect("it has started");
+            for (group, founders) in &self.groups {
+                let _ = process.host().create(*group, founders.iter().copied()); // as a program does at every start
+            }
+        }
+    }
+
+    /// Starts a host that is down, and restarts one that has failed.
+    pub(crate) fn supervise(&mut self, host: u32) {
+        let site = &self.sites[&host];
+        let Some(process) = &site.process else {
+            match self.start(host) {
+                Ok(()) => {}
+                Err(Error::Log(_) | Error::Record(_))
+                    if self.sites[&host].disk.count(Op::Open) > 0 =>
+                {
+                    self.crash(host, self.now);
+                    self.start(host).expect("a host starts on its own disk, once that works");
+                }
+                Err(error) => panic!("host {host} does not start: {error:?}"),
+            }
+            return;
+        };
+        let (is_off, is_wrong) = (site.disk.is_off(), site.set_aside.is_some());
+        assert!(
+            !is_wrong || !self.network.is_connected(host.into()),
+            "host {host} is heard with a wrong disk (H2)"
+        );
+        let what = match process.host().wait_failure(Duration::ZERO).as_deref() {
+            Some(Error::Wiped { .. }) if is_wrong => "wiped hosts that ended",
+            Some(Error::RolledBack { .. }) if is_wrong => "rolled-back hosts that ended",
+            Some(Error::Log(_) | Error::Record(_)) => "failed hosts",
+            Some(error) => panic!("host {host} has failed: {error:?}"),
+            None if is_off => "power cuts within a write",
+            None => return,
+        };
+        // A failed host may run on for a while.
+        if is_off || self.random.u8(..16) == 0 {
+            self.count(what, 1);
+            self.crash(host, self.now);
+        }
+    }
+
+    /// One call of the operator, now and then.
+    pub(crate) fn operate(&mut self) {
+        let ((host, group), other, what) =
+            (self.any_place(), self.random.u32(1..=HOSTS), self.random.u8(..160));
+        // The members of the last group stay, so that it can be deleted by its founders.
+        let is_last = group == self.groups.len() as u64;
+        match (what, self.node(host, group)) {
+            (_, None) => self.ensure(host, group),
+            (0 | 1, Some(_)) if !is_last => {
+                _ = self.host(host).map(|it| it.add_member(group, other))
+            }
+            (2, Some(node)) if !is_last && node.cluster().members().len() > 2 => {
+                let members: Vec<_> = node.cluster().members().map(|member| member.id).collect();
+                drop(
+                    node.change_members(Change::Remove(
+                        members[self.random.usize(..members.len())],
+                    )),
+                );
+            }
+            (3, Some(node)) => drop(node.transfer_leader(other.into())),
+            (4, Some(node)) => drop(node.request_shutdown(Duration::ZERO)),
+            (5, Some(_)) if is_last && other == 1 => self.deleted = Some(group),
+            (_, Some(_)) if self.deleted == Some(group) => self.ensure(host, group),
+            _ => {}
+        }
+    }
+
+    /// Creates, restarts or removes a group on a host, as is due. A call may fail, by a fault or because it is early.
+    pub(crate) fn ensure(&mut self, id: u32, group: u64) {
+        let Some(host) = self.host(id) else { return };
+        if self.deleted == Some(group) {
+            let _ = host.remove(group);
+        } else if !host.groups().contains(&group) {
+            let _ = host.create(group, self.groups[&group].iter().copied());
+        } else if host.restart(group).is_ok() {
+            self.count("restarted groups", 1);
+        }
+    }
+
+    pub(crate) fn heal(&mut self) {
+        self.mend_network();
+        self.lists.0.lock().doomed.clear();
+        self.lists.0.lock().fails_to_destroy = false;
+        for host in 1..=HOSTS {
+            let (now, site) = (self.now, self.site(host));
+            site.disk.heal();
+            site.disk.set_capacity(None);
+            site.disk.cut_power_after(u64::MAX);
+            if site.set_aside.is_some() {
+                self.crash(host, now);
+            }
+        }
+    }
+}

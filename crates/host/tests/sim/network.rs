@@ -1,0 +1,238 @@
+//! A transport in one thread: handshakes, and lanes that keep their order, delay, lose and break.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use oarlock_host::raftnode::transport::{
+    Envelope, Handler, Identity, Lane, PeerError, PeerInfo, SnapshotDone, SnapshotEnvelope,
+    SnapshotSendError, Stats, Transport,
+};
+use parking_lot::Mutex;
+
+/// A sender and a receiver.
+pub(crate) type Pair = (u64, u64);
+
+const REDIAL: Duration = Duration::from_millis(30);
+
+/// One start of a host.
+struct Process {
+    identity: Identity,
+    handler: Arc<dyn Handler>,
+    /// The host's time, for `active_since`.
+    clock: Arc<dyn Fn() -> Instant + Send + Sync>,
+}
+
+#[derive(Default)]
+struct Connection {
+    since: Option<Instant>,
+    redial_at: Duration,
+    lanes: [VecDeque<(Duration, Envelope)>; 2],
+    snapshot: Option<(Duration, SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone)>,
+    has_lost: bool,
+}
+
+pub(crate) struct State {
+    random: Rng,
+    now: Duration,
+    processes: BTreeMap<u64, Process>,
+    connections: BTreeMap<Pair, Connection>,
+    /// Directions in which everything is lost without a word.
+    pub(crate) cuts: BTreeSet<Pair>,
+    pub(crate) loss_percent: u32,
+    pub(crate) max_delay_ms: u64,
+    /// The start of the second host that the first has admitted last.
+    pub(crate) met: BTreeMap<Pair, u64>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Network(pub(crate) Arc<Mutex<State>>);
+
+impl Network {
+    pub(crate) fn new(random: Rng) -> Self {
+        let (now, processes, connections, cuts, met) = Default::default();
+        let state = State {
+            random,
+            now,
+            processes,
+            connections,
+            cuts,
+            loss_percent: 0,
+            max_delay_ms: 2,
+            met,
+        };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    pub(crate) fn transport(&self, host: u64) -> Arc<SimTransport> {
+        Arc::new(SimTransport { network: self.clone(), host })
+    }
+
+    pub(crate) fn attach(
+        &self,
+        identity: Identity,
+        handler: Arc<dyn Handler>,
+        clock: Arc<dyn Fn() -> Instant + Send + Sync>,
+    ) {
+        self.0.lock().processes.insert(identity.id, Process { identity, handler, clock });
+    }
+
+    pub(crate) fn detach(&self, host: u64) {
+        let process = self.0.lock().processes.remove(&host);
+        self.break_connections(|(from, to)| from == host || to == host);
+        drop(process);
+    }
+
+    pub(crate) fn break_connections(&self, which: impl Fn(Pair) -> bool) {
+        let broken = |(_, it): (_, &mut Connection)| {
+            std::mem::replace(it, Connection { has_lost: true, ..Connection::default() })
+        };
+        let broken: Vec<_> = self
+            .0
+            .lock()
+            .connections
+            .iter_mut()
+            .filter(|(pair, _)| which(**pair))
+            .map(broken)
+            .collect();
+        for (.., done) in broken.into_iter().filter_map(|connection| connection.snapshot) {
+            done(Err(SnapshotSendError::Lost(io::ErrorKind::ConnectionReset.into())));
+        }
+    }
+
+    pub(crate) fn is_connected(&self, host: u64) -> bool {
+        let connections = &self.0.lock().connections;
+        connections
+            .iter()
+            .any(|((from, to), it)| it.since.is_some() && [*from, *to].contains(&host))
+    }
+
+    /// Dials, and delivers what is due to the hosts that `is_running`.
+    pub(crate) fn step(&self, now: Duration, is_running: impl Fn(u64) -> bool) {
+        self.0.lock().now = now;
+        let pairs: Vec<Pair> = self.0.lock().connections.keys().copied().collect();
+        for pair @ (from, to) in pairs {
+            let mut state = self.0.lock();
+            let handler = |host| {
+                state
+                    .processes
+                    .get(&host)
+                    .filter(|_| is_running(host))
+                    .map(|it| Arc::clone(&it.handler))
+            };
+            let (sender, receiver) = (handler(from), handler(to));
+            let is_cut = state.cuts.contains(&pair) || state.cuts.contains(&(to, from));
+            let connection = state.connections.get_mut(&pair).expect("none is removed");
+            let has_lost = sender.is_some() && std::mem::take(&mut connection.has_lost);
+            let dials = connection.since.is_none() && connection.redial_at <= now && !is_cut;
+            let mut due = Vec::new();
+            for lane in connection.lanes.iter_mut().filter(|_| receiver.is_some()) {
+                let count = lane.iter().take_while(|(at, _)| *at <= now).count();
+                due.extend(lane.drain(..count));
+            }
+            let snapshot = connection.snapshot.take_if(|it| it.0 <= now && receiver.is_some());
+            drop(state);
+            sender.as_ref().filter(|_| has_lost).inspect(|sender| sender.unreachable(to));
+            let Some(receiver) = receiver else { continue };
+            for (_, Envelope { lane, head, payloads, .. }) in due {
+                receiver.receive(from, lane, head, payloads).expect("hosts send no faulty bundle");
+            }
+            if let Some((_, envelope, mut content, done)) = snapshot {
+                let stored =
+                    receiver.receive_snapshot(from, envelope.head, envelope.len, &mut content);
+                done(stored.map_err(SnapshotSendError::Refused));
+            }
+            if let Some(sender) = sender.filter(|_| dials) {
+                let is_admitted = self.greet(pair, &*sender, &*receiver)
+                    && self.greet((to, from), &*receiver, &*sender);
+                let state = &mut *self.0.lock();
+                let connection = state.connections.get_mut(&pair).expect("none is removed");
+                connection.since = is_admitted.then(&*state.processes[&from].clock);
+                connection.redial_at = now + REDIAL;
+            }
+        }
+    }
+
+    fn greet(&self, (from, to): Pair, sender: &dyn Handler, receiver: &dyn Handler) -> bool {
+        let identity = self.0.lock().processes[&from].identity.clone();
+        let is_admitted =
+            receiver.admit(&PeerInfo::from_identity(&identity, sender.hello(to))).is_ok();
+        if is_admitted {
+            self.0.lock().met.insert((to, from), identity.incarnation);
+        }
+        is_admitted
+    }
+}
+
+pub(crate) struct SimTransport {
+    network: Network,
+    host: u64,
+}
+
+impl Transport for SimTransport {
+    fn send(&self, envelopes: Vec<Envelope>) {
+        let state = &mut *self.network.0.lock();
+        for envelope in envelopes {
+            let pair = (self.host, envelope.to);
+            let connection = state.connections.get_mut(&pair).expect("a known host");
+            if connection.since.is_none() {
+                connection.has_lost = true;
+            } else if !state.cuts.contains(&pair) && state.random.u32(..100) >= state.loss_percent {
+                let due =
+                    state.now + Duration::from_millis(state.random.u64(..=state.max_delay_ms));
+                connection.lanes[usize::from(envelope.lane == Lane::Append)]
+                    .push_back((due, envelope));
+            }
+        }
+    }
+
+    fn send_snapshot(
+        &self,
+        envelope: SnapshotEnvelope,
+        content: Box<dyn Read + Send>,
+        done: SnapshotDone,
+    ) {
+        let mut state = self.network.0.lock();
+        let pair = (self.host, envelope.to);
+        let (due, is_cut) = (
+            state.now + Duration::from_millis(state.random.u64(..100)),
+            state.cuts.contains(&pair),
+        );
+        let connection = state.connections.get_mut(&pair).expect("a known host");
+        assert!(connection.snapshot.is_none(), "a second snapshot to one host would be refused");
+        if connection.since.is_none() || is_cut {
+            drop(state);
+            return done(Err(SnapshotSendError::NoAnswer));
+        }
+        connection.snapshot = Some((due, envelope, content, done));
+    }
+
+    fn add_peer(&self, id: u64, _: &[String]) -> Result<(), PeerError> {
+        self.network.0.lock().connections.entry((self.host, id)).or_default();
+        Ok(())
+    }
+
+    fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
+        self.add_peer(id, urls)
+    }
+
+    fn remove_peer(&self, _: u64) {}
+
+    fn active_since(&self, id: u64) -> Option<Instant> {
+        self.network.0.lock().connections.get(&(self.host, id))?.since
+    }
+
+    fn pause(&self) {}
+
+    fn resume(&self) {}
+
+    fn stop(&self) {
+        self.network.detach(self.host);
+    }
+
+    fn stats(&self) -> Stats {
+        Stats::default()
+    }
+}

@@ -1,0 +1,254 @@
+//! The hosts of one run, and the scheduler of their turns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use oarlock_host::grouplog::Options;
+use oarlock_host::raftnode::hosted::Memory;
+use oarlock_host::raftnode::wal::{self, testing::SimDisk};
+use oarlock_host::{Error, Host, HostBuilder, ManualHost, NodeHandle, group_config};
+
+use crate::clients::Clients;
+use crate::machine::Lists;
+use crate::network::Network;
+
+pub(crate) const HOSTS: u32 = 4;
+pub(crate) const STEP: Duration = Duration::from_millis(4);
+const HEARTBEAT: Duration = Duration::from_millis(20);
+const FAULTS: Duration = Duration::from_secs(5);
+
+pub(crate) struct Site {
+    pub(crate) disk: SimDisk,
+    pub(crate) process: Option<ManualHost<Lists>>,
+    /// The number of its last start.
+    pub(crate) start: u64,
+    /// The microseconds of its own clock, and how many of them a step takes.
+    micros: Arc<AtomicU64>,
+    speed: u64,
+    /// Until when it is down or paused, its disk stalls, and a group's state machine hangs.
+    pub(crate) idle_until: Duration,
+    pub(crate) stalled_until: Duration,
+    pub(crate) hung: (u64, Duration),
+    /// A copy of the disk, with the number of the start that it was taken in.
+    pub(crate) backup: Option<(SimDisk, u64)>,
+    /// The right disk, while the host runs on a wiped or an old one.
+    pub(crate) set_aside: Option<SimDisk>,
+}
+
+pub(crate) struct World {
+    pub(crate) random: Rng,
+    pub(crate) now: Duration,
+    epoch: Instant,
+    pub(crate) sites: BTreeMap<u32, Site>,
+    pub(crate) network: Network,
+    pub(crate) lists: Lists,
+    /// The founders of each group.
+    pub(crate) groups: BTreeMap<u64, BTreeSet<u32>>,
+    /// The group that is being removed from all hosts, if one is.
+    pub(crate) deleted: Option<u64>,
+    pub(crate) clients: Clients,
+    pub(crate) leaders: BTreeMap<(u64, u64), u64>,
+    pub(crate) seen: BTreeMap<&'static str, u64>,
+    settings: Settings,
+}
+
+#[derive(Clone, Copy)]
+struct Settings {
+    snapshot_count: u64,
+    memory: Memory,
+    log_bytes: u64,
+    /// The most turns of a host in a step.
+    turns: usize,
+}
+
+pub(crate) fn log_options(disk: &SimDisk) -> Options {
+    let wal = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(32 << 10).log_id(7);
+    Options::new().wal(wal).sweep_bytes(0).threads(false)
+}
+
+impl World {
+    /// Returns how often each thing was seen.
+    pub(crate) fn run(seed: u64) -> BTreeMap<&'static str, u64> {
+        fastrand::seed(seed);
+        let mut world = Self::new(Rng::with_seed(!seed));
+        let calm = world.random.u32(20..120);
+        while world.now < FAULTS {
+            if world.random.u32(..calm) == 0 {
+                world.strike();
+            }
+            world.operate();
+            world.call();
+            world.step();
+        }
+        world.heal();
+        world.check_end();
+        world.network.0.lock().cuts.clear();
+        (1..=HOSTS).for_each(|host| world.stop(host));
+        world.seen
+    }
+
+    fn new(mut random: Rng) -> Self {
+        let mut site = |host| {
+            let (disk, process, start, micros, idle_until, stalled_until, hung, backup, set_aside) =
+                Default::default();
+            let speed = STEP.as_micros() as u64 * random.u64(80..=120) / 100;
+            (
+                host,
+                Site {
+                    disk,
+                    process,
+                    start,
+                    micros,
+                    speed,
+                    idle_until,
+                    stalled_until,
+                    hung,
+                    backup,
+                    set_aside,
+                },
+            )
+        };
+        let sites = (1..=HOSTS).map(&mut site).collect();
+        let count = random.u64(3..=6);
+        let founders = |group| {
+            let count = [1, 2, 3, 3, 3, 3, 4][random.usize(..7)];
+            (group, random.choose_multiple(1..=HOSTS, count).into_iter().collect())
+        };
+        let groups = (1..=count).map(founders).collect();
+        let tight = Memory::new(random.u64(..4 << 10), random.u64(..8 << 10));
+        let settings = Settings {
+            snapshot_count: random.u64(10..200),
+            memory: if random.bool() { tight } else { Memory::UNLIMITED },
+            log_bytes: if random.bool() { 8 << 10 } else { u64::MAX },
+            turns: random.usize(8..60),
+        };
+        let (now, lists, deleted, clients, leaders, seen) = Default::default();
+        let (network, epoch) = (Network::new(random.fork()), Instant::now());
+        Self {
+            random,
+            now,
+            epoch,
+            sites,
+            network,
+            lists,
+            groups,
+            deleted,
+            clients,
+            leaders,
+            seen,
+            settings,
+        }
+    }
+
+    pub(crate) fn count(&mut self, what: &'static str, count: u64) {
+        *self.seen.entry(what).or_default() += count;
+    }
+
+    pub(crate) fn site(&mut self, host: u32) -> &mut Site {
+        self.sites.get_mut(&host).expect("a host")
+    }
+
+    /// The host, if it runs on its own disk and is not paused.
+    pub(crate) fn host(&self, host: u32) -> Option<&Host<Lists>> {
+        let site = Some(&self.sites[&host])
+            .filter(|it| it.set_aside.is_none() && it.idle_until <= self.now)?;
+        Some(site.process.as_ref()?.host())
+    }
+
+    /// The group's node on a host, if it runs.
+    pub(crate) fn node(&self, host: u32, group: u64) -> Option<NodeHandle<u64>> {
+        self.host(host)?.group(group).ok().filter(|node| node.end().is_none())
+    }
+
+    pub(crate) fn start(&mut self, host: u32) -> Result<(), Error> {
+        let Settings { snapshot_count, memory, log_bytes, .. } = self.settings;
+        let config = (group_config().heartbeat_interval(HEARTBEAT).request_timeout(40 * HEARTBEAT))
+            .stop_timeout(20 * HEARTBEAT)
+            .max_request_bytes(2 << 10)
+            .max_size_per_msg(2 << 10)
+            .snapshot_count(snapshot_count)
+            .snapshot_catchup_entries(snapshot_count / 4);
+        let (epoch, network) = (self.epoch, self.network.clone());
+        // The checks do not see the members of a wrong disk, which nobody may hear.
+        let lists = if self.sites[&host].set_aside.is_some() {
+            Lists::default()
+        } else {
+            self.lists.clone()
+        };
+        let site = self.site(host);
+        let micros = Arc::clone(&site.micros);
+        let clock = move || epoch + Duration::from_micros(micros.load(Relaxed));
+        let mut identity = None;
+        let process = (HostBuilder::new(host, "/data").hosts((1..=HOSTS).map(|host| (host, ""))))
+            .config(config)
+            .memory(memory)
+            .log_bytes(log_bytes)
+            .log(log_options(&site.disk))
+            .snapshot_vfs(Arc::new(site.disk.clone()))
+            .start_manual(lists, clock.clone(), |own| network.transport(identity.insert(own).id))?;
+        let identity = identity.expect("it has connected");
+        if site.set_aside.is_none() {
+            site.start = identity.incarnation;
+        }
+        network.attach(identity, process.handler(), Arc::new(clock));
+        site.process = Some(process);
+        Ok(())
+    }
+
+    /// Drops a host's process, whose disk has been replaced.
+    pub(crate) fn stop(&mut self, host: u32) {
+        self.network.detach(host.into());
+        if let Some(process) = self.site(host).process.take() {
+            self.count("sweeps", process.log().stats().sweeps);
+        }
+    }
+
+    /// Lets one step of time pass.
+    pub(crate) fn step(&mut self) {
+        self.now += STEP;
+        for host in 1..=HOSTS {
+            let (now, site) = (self.now, self.site(host));
+            site.micros.fetch_add(site.speed, Relaxed);
+            if site.idle_until <= now {
+                self.supervise(host);
+                self.take_turns(host);
+            }
+        }
+        self.network.step(self.now, |host| self.sites[&(host as u32)].idle_until <= self.now);
+        self.collect_answers();
+        self.check_step();
+    }
+
+    /// Runs the host's threads in a random order, until none has work or the step is over.
+    fn take_turns(&mut self, host: u32) {
+        let Self { sites, random, now, settings, .. } = self;
+        let site = sites.get_mut(&host).expect("a host");
+        let Some(process) = &mut site.process else { return };
+        let (has_disk, (hung, hung_until)) = (site.stalled_until <= *now, site.hung);
+        process.tick();
+        if has_disk && random.u8(..8) == 0 {
+            // Errors show in the next append or sync.
+            let log = process.log();
+            let _ =
+                (log.sweep(), log.wal().finish_segment(), log.wal().idle(), log.wal().prepare());
+        }
+        let mut idle = 0_u8;
+        for _ in 0..settings.turns {
+            let busy = (0..6).filter(|thread| idle & 1 << thread == 0);
+            let Some(thread) = busy.clone().nth(random.usize(..busy.count().max(1))) else { break };
+            let has_worked = match thread {
+                0 => process.pass(),
+                1 => process.apply(|group| group != hung || hung_until <= *now),
+                _ if !has_disk => false,
+                2 => process.write(),
+                3 => random.u8(..4) > 0 && process.sync(),
+                4 => process.job(),
+                _ => random.u8(..8) == 0 && process.long_job(),
+            };
+            idle = if has_worked { 0 } else { idle | 1 << thread };
+        }
+    }
+}
