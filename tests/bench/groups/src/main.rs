@@ -1,25 +1,59 @@
-//! `cargo xtask bench groups`: the log of many groups.
+//! `cargo xtask bench groups`: the log of many groups, and their host.
 
+mod callers;
+mod footprint;
+mod hosts;
+mod isolation;
+mod looped;
 mod open;
 mod sweeps;
+mod writes;
 
 use std::process::ExitCode;
 
 use oarlock_bench_harness::{Bench, data::Noise};
 use raft::eraftpb::Entry;
+use raft_engine::MessageExt;
 
 const GROUPS: Bench = Bench {
     name: "groups",
-    title: "The log of many groups",
-    about: "Entries have 128 B, and each is a batch of its own.",
-    works: &[open::OPEN, sweeps::SWEEPS],
+    title: "Many groups in one process",
+    about: "Entries have 128 B unless stated. `open` and `sweeps` measure the log alone, where each entry is a batch \
+            of its own. The others run three hosts with TCP on the loopback, and sync to one disk.",
+    works: &[
+        open::OPEN,
+        sweeps::SWEEPS,
+        footprint::FOOTPRINT,
+        writes::ALONE,
+        writes::LOOPED,
+        writes::SATURATED,
+        isolation::ISOLATION,
+    ],
     real_time: false,
     peer_version: |_| None,
-    child: open::child,
+    child: |args| match args.child.as_deref().and_then(|task| task.strip_prefix(footprint::CHILD)) {
+        Some(task) => footprint::child(task, args),
+        None => open::child(args),
+    },
 };
 
+/// Bytes of a write.
+const LEN: usize = 128;
+
+/// raft-rs's entries in raft-engine.
+#[derive(Clone)]
+struct Entries;
+
+impl MessageExt for Entries {
+    type Entry = Entry;
+
+    fn index(entry: &Entry) -> u64 {
+        entry.index
+    }
+}
+
 fn entry(noise: &Noise, index: u64) -> Entry {
-    Entry { index, term: 1, data: noise.payload(index, 128), ..Entry::default() }
+    Entry { index, term: 1, data: noise.payload(index, LEN), ..Entry::default() }
 }
 
 fn main() -> ExitCode {

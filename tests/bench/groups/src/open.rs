@@ -13,9 +13,9 @@ use oarlock_bench_harness::{
 };
 use oarlock_grouplog::{LogBatch, LogStore, Options};
 use raft::eraftpb::Entry;
-use raft_engine::{Config, Engine, MessageExt};
+use raft_engine::{Config, Engine};
 
-use crate::entry;
+use crate::{Entries, entry};
 
 const GROUPS: u64 = 1000;
 const NAMES: [&str; 2] = ["raft-engine", "oarlock-grouplog"];
@@ -54,17 +54,6 @@ pub(crate) const OPEN: Work = Work {
         Ok(())
     },
 };
-
-#[derive(Clone)]
-struct Entries;
-
-impl MessageExt for Entries {
-    type Entry = Entry;
-
-    fn index(entry: &Entry) -> u64 {
-        entry.index
-    }
-}
 
 fn engine(dir: &Path) -> Result<Engine> {
     Ok(Engine::open(Config { dir: dir.display().to_string(), ..Config::default() })?)

@@ -83,7 +83,7 @@ pub fn describe(dir: &Path, priority: &Priority) -> String {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name"));
     let cpu = cpu.map_or("unknown processor", |model| model.trim_start_matches([' ', '\t', ':']));
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = cores();
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = load.split(' ').next().unwrap_or_default();
@@ -103,8 +103,28 @@ fn said(program: &str, args: &[&str]) -> String {
 
 /// Anonymous memory of this process, in bytes: what is on its heaps and stacks.
 pub fn anonymous() -> Result<u64> {
-    let status = fs::read_to_string("/proc/self/status")?;
+    anonymous_of(std::process::id())
+}
+
+/// As [`anonymous`], of any process.
+pub fn anonymous_of(process: u32) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")).ok_or("no RssAnon")?;
     Ok(kib.trim().parse::<u64>()? << 10)
+}
+
+/// The cores that this process may use.
+pub fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The processor time of a process so far, in nanoseconds: `utime` and `stime` in `proc_pid_stat(5)`.
+pub fn processor_time(process: u32) -> Result<f64> {
+    /// The fields between the program's name and `utime`.
+    const SKIPPED: usize = 11;
+    let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
+    let (_, fields) = stat.rsplit_once(')').ok_or("a process without a name")?;
+    let ticks = fields.split_whitespace().skip(SKIPPED).take(2).map(str::parse::<f64>);
+    Ok(ticks.sum::<Result<f64, _>>()? * 1e9 / rustix::param::clock_ticks_per_second() as f64)
 }

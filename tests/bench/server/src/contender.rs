@@ -215,7 +215,7 @@ impl Member {
 
     /// The processor time since the start, in nanoseconds.
     pub(crate) fn processor_time(&self) -> Result<f64> {
-        crate::measure::processor_time(self.process.id())
+        oarlock_bench_harness::machine::processor_time(self.process.id())
     }
 
     /// Resident memory in bytes: `VmRSS` in `proc(5)`.

@@ -3,7 +3,6 @@
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use oarlock_bench_harness::Result;
 use oarlock_bench_harness::report::{Bound, Row};
 use oarlock_bench_harness::turns::summary;
 
@@ -54,14 +53,4 @@ pub(crate) fn ratio(rounds: &Rounds<'_>, (one, other): (&str, &str)) -> Option<f
     let find = |name| rounds.iter().find(|(found, _)| *found == name).map(|(_, samples)| *samples);
     let pairs = find(one)?.iter().zip(find(other)?);
     Some(summary(&pairs.map(|(one, other)| one / other).collect::<Vec<_>>()).p50)
-}
-
-/// The processor time of a process so far, in nanoseconds: `utime` and `stime` in `proc_pid_stat(5)`.
-pub(crate) fn processor_time(process: u32) -> Result<f64> {
-    /// The fields between the program's name and `utime`.
-    const SKIPPED: usize = 11;
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-    let (_, fields) = stat.rsplit_once(')').ok_or("a process without a name")?;
-    let ticks = fields.split_whitespace().skip(SKIPPED).take(2).map(str::parse::<f64>);
-    Ok(ticks.sum::<Result<f64, _>>()? * 1e9 / rustix::param::clock_ticks_per_second() as f64)
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::Result;
+use oarlock_bench_harness::machine::processor_time;
 use oarlock_bench_harness::report::{Bound, Report, Row, Unit, digits};
 use oarlock_bench_harness::turns::summary;
 use oarlock_bench_harness::work::{Setting, Work};
@@ -11,7 +12,7 @@ use super::{TINY, by_turns};
 use crate::client::{Call, Data, block_on, fill};
 use crate::contender::{Contender, ETCD, Member, OURS};
 use crate::load::{Generator, Load};
-use crate::measure::{Rounds, cells, check, p99, processor_time, ratio};
+use crate::measure::{Rounds, cells, check, p99, ratio};
 
 /// How long a cluster is called before the next one's turn.
 const TURN: Duration = Duration::from_millis(500);

@@ -1,0 +1,178 @@
+//! Our contenders: three hosts, and three nodes without a host.
+
+use std::{
+    io,
+    net::TcpListener,
+    path::Path,
+    sync::{Arc, RwLock},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use oarlock_bench_harness::Result;
+use oarlock_host::{Group, HostBuilder, grouplog::Options};
+use oarlock_raftnode::{
+    ApplyError, Committed, NodeHandle, NodeSetup, ProposeError, RestoreError, Role, SnapshotId,
+    SnapshotView, StateMachine,
+};
+
+use crate::callers::{
+    Cluster, HOSTS, Leader, PATIENCE, Tallies, home, in_parallel, tallies, wait_for,
+};
+
+/// The command that a state machine does not finish while [`GATE`] is locked.
+pub(crate) const HANG: &[u8] = b"hang";
+pub(crate) static GATE: RwLock<()> = RwLock::new(());
+
+pub(crate) type Node = NodeHandle<u64>;
+
+impl Leader for Node {
+    async fn write(&self, data: Bytes) -> Result<bool> {
+        match self.propose(data).await {
+            Ok(_) => Ok(true),
+            Err(ProposeError::Busy(_)) => Ok(false),
+            Err(error) => Err(format!("{error}, at {:?}", self.vitals()).into()),
+        }
+    }
+
+    fn term(&self) -> u64 {
+        self.vitals().term
+    }
+}
+
+/// A state machine whose state is its group's tally.
+struct Machine {
+    tallies: Tallies,
+    at: usize,
+}
+
+impl StateMachine for Machine {
+    type Output = u64;
+
+    fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
+        let output = self.tallies[self.at].add(entry.data);
+        if entry.data == HANG {
+            drop(GATE.read());
+        }
+        Ok(output)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Ok(Box::new(View(self.tallies[self.at].get())))
+    }
+
+    fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
+        let text = io::read_to_string(content)?;
+        let (count, sum) = text.split_once(' ').unwrap_or_default();
+        self.tallies[self.at].set((count.parse()?, sum.parse()?));
+        Ok(())
+    }
+}
+
+struct View((u64, u64));
+
+impl SnapshotView for View {
+    fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
+        write!(to, "{} {}", self.0.0, self.0.1)
+    }
+}
+
+/// A URL on the loopback for each host, at a port that was free a moment ago.
+pub(crate) fn urls() -> Result<Vec<String>> {
+    let listeners = HOSTS.map(|_| TcpListener::bind("127.0.0.1:0"));
+    let url = |listener: &io::Result<TcpListener>| {
+        Ok(format!("http://{}", listener.as_ref().map_err(ToString::to_string)?.local_addr()?))
+    };
+    listeners.iter().map(url).collect()
+}
+
+/// One group of three nodes, each with its own threads, log and connections.
+pub(crate) fn start_nodes(dir: &Path) -> Result<Cluster<Node>> {
+    let (urls, applied) = (urls()?, HOSTS.map(|_| tallies(1)));
+    let mut nodes = Vec::new();
+    for ((id, url), tallies) in HOSTS.iter().zip(&urls).zip(&applied) {
+        let machine = Machine { tallies: Arc::clone(tallies), at: 0 };
+        nodes.push(NodeSetup::new(dir.join(id.to_string()), url).found(&urls, machine)?);
+    }
+    let leader = nodes[0].wait_leader(PATIENCE);
+    let leader = nodes.iter().find(|node| Some(node.id()) == leader).ok_or("no leader")?;
+    Ok(Cluster::new(vec![leader.clone()], applied.into(), nodes))
+}
+
+/// A host with its members of groups 1 and up.
+pub(crate) struct Host {
+    id: u64,
+    pub(crate) host: oarlock_host::Host<u64>,
+    nodes: Vec<Node>,
+    pub(crate) applied: Tallies,
+}
+
+impl Host {
+    /// Returns when each group is led at its [`home`], so the other hosts have to start meanwhile.
+    pub(crate) fn start(
+        id: u64,
+        dir: &Path,
+        urls: &[String],
+        groups: u64,
+        log: Options,
+    ) -> Result<Self> {
+        let applied = tallies(groups);
+        let tallies = Arc::clone(&applied);
+        let host = HostBuilder::new(id, dir.join(id.to_string()))
+            .hosts(HOSTS.into_iter().zip(urls.iter().map(String::as_str)))
+            .log(log)
+            .start(move |group: Group| Machine {
+                tallies: Arc::clone(&tallies),
+                at: group.id() as usize - 1,
+            })?;
+        let nodes = (1..=groups).map(|group| host.create(group, HOSTS));
+        let nodes = nodes.collect::<Result<_, _>>()?;
+        let host = Self { id, host, nodes, applied };
+        host.take_lead()?;
+        Ok(host)
+    }
+
+    pub(crate) fn node(&self, group: u64) -> &Node {
+        &self.nodes[group as usize - 1]
+    }
+
+    fn take_lead(&self) -> Result<()> {
+        let mut next_attempt = Instant::now();
+        wait_for("leaders at their homes", || {
+            let astray =
+                self.nodes.iter().zip(1..).filter(|(it, group)| it.leader() != home(*group));
+            let astray: Vec<_> = astray.collect();
+            if Instant::now() >= next_attempt {
+                for &(node, group) in &astray {
+                    if node.vitals().role == Role::Leader {
+                        drop(node.transfer_leader(home(group))); // the next attempt sees the outcome
+                    } else if home(group) == self.id && node.leader() == 0 {
+                        node.campaign();
+                    }
+                }
+                next_attempt = Instant::now() + Duration::from_millis(300);
+            }
+            Ok(astray.is_empty())
+        })
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.host.shutdown();
+    }
+}
+
+/// Three hosts in this process.
+pub(crate) fn start_hosts(dir: &Path, groups: u64, log: &Options) -> Result<Vec<Host>> {
+    let urls = urls()?;
+    in_parallel(HOSTS, |id| Host::start(id, dir, &urls, groups, log.clone()))
+}
+
+/// Three hosts at their defaults, with callers for all groups.
+pub(crate) fn start(dir: &Path, groups: u64) -> Result<Cluster<Node>> {
+    let hosts = start_hosts(dir, groups, &Options::new())?;
+    let leaders = (1..=groups).map(|group| hosts[home(group) as usize - 1].node(group).clone());
+    let applied = hosts.iter().map(|host| Arc::clone(&host.applied)).collect();
+    Ok(Cluster::new(leaders.collect(), applied, hosts))
+}
