@@ -4,7 +4,10 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
 };
 
@@ -33,11 +36,14 @@ pub(crate) struct Journal {
     staged: Mutex<Staged>,
     /// Held while rounds are written, so that they keep their order. Taken before `staged`, and never with a group.
     writing: Mutex<Vec<Entry>>,
+    /// The records before this number are known to be durable.
+    durable: AtomicU64,
     /// The first failure after which the disk's contents are unknown.
     poison: OnceLock<Arc<Error>>,
     is_closed: AtomicBool,
-    is_full: AtomicBool,
-    max_reserve: AtomicU64,
+    /// Cleared only when segments could be prepared: one that was freed is not enough to end a full disk.
+    may_be_full: AtomicBool,
+    reserve: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -75,8 +81,13 @@ impl Drop for Admitted<'_> {
     }
 }
 
-fn max_reserve(wal: &Wal) -> u64 {
+fn reserve(wal: &Wal) -> u64 {
     wal.size().min(3 * wal.batch_limit()) / 2
+}
+
+/// The record at which replay begins.
+pub(crate) fn replay_start(wal: &Wal) -> u64 {
+    wal.snapshot().map_or(1, |mark| mark.index + 1)
 }
 
 /// The space that a record takes.
@@ -93,12 +104,13 @@ impl Journal {
             unit_limit,
             round_bytes: ROUND_BYTES.min(unit_limit / 4),
             record_bytes: RECORD_BYTES.min(unit_limit / 8) as usize,
+            durable: staged.next.into(), // opening has synced what it found
             staged: Mutex::new(staged),
             writing: Mutex::default(),
             poison: OnceLock::new(),
             is_closed: AtomicBool::new(false),
-            is_full: AtomicBool::new(false),
-            max_reserve: max_reserve(&wal).into(),
+            may_be_full: AtomicBool::new(true),
+            reserve: reserve(&wal).into(),
             wal,
         }
     }
@@ -116,7 +128,7 @@ impl Journal {
     fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         match &result {
             Ok(_) => {}
-            Err(Error::NoSpace { .. }) => self.is_full.store(true, Relaxed),
+            Err(Error::NoSpace { .. }) => self.may_be_full.store(true, Relaxed),
             Err(_) => {
                 if let Err(Error::Poisoned { cause }) = self.wal.append(&Batch::default()) {
                     self.poison.get_or_init(|| cause);
@@ -129,9 +141,7 @@ impl Journal {
     /// Sets space aside for `bytes` of records. On a full disk, it refuses them unless `floor` bytes stay free.
     pub(crate) fn admit(&self, bytes: u64, floor: u64) -> Result<Admitted<'_>, Error> {
         self.check()?;
-        if self.staged.lock().bytes >= self.round_bytes {
-            self.write()?;
-        }
+        self.write_from(self.round_bytes)?;
         let take = |is_certain: bool| {
             let mut staged = self.staged.lock();
             // The end of a segment stays empty if the next round does not fit there.
@@ -144,28 +154,36 @@ impl Journal {
         if let Some(admitted) = take(false) {
             return Ok(admitted);
         }
-        let prepared = self.noted(self.wal.prepare());
-        let writing = self.writing.lock();
-        self.measure();
-        drop(writing);
-        match prepared {
-            Ok(_) => self.is_full.store(false, Relaxed),
-            Err(_) => self.check()?,
-        }
+        let prepared = self.prepare();
+        self.check()?;
         take(prepared.is_ok()).ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
     }
 
-    /// Half of what the log below keeps prepared, so that appends do not wait for its maintainer.
-    pub(crate) fn max_reserve(&self) -> u64 {
-        self.max_reserve.load(Relaxed)
+    /// Prepares segments, unless they are ready. Only this shows whether the disk is full.
+    pub(crate) fn prepare(&self) -> Result<(), Error> {
+        let prepared = self.noted(self.wal.prepare());
+        let _writing = self.writing.lock();
+        self.measure();
+        prepared.map(|_| self.may_be_full.store(false, Relaxed))
+    }
+
+    /// The prepared space that no record has yet.
+    pub(crate) fn free(&self) -> u64 {
+        let staged = self.staged.lock();
+        staged.space.saturating_sub(staged.bytes + staged.admitted)
+    }
+
+    /// The space that entries leave on a full disk: a segment and a half, to copy one and to write tables. With more,
+    /// appends would wait for the maintainer of the log below, which keeps two prepared.
+    pub(crate) fn reserve(&self) -> u64 {
+        self.reserve.load(Relaxed)
     }
 
     /// Reads the free space anew. The caller holds `writing`.
     fn measure(&self) {
         let space = self.wal.space_left();
         if space > std::mem::replace(&mut self.staged.lock().space, space) {
-            self.is_full.store(false, Relaxed);
-            self.max_reserve.store(max_reserve(&self.wal), Relaxed);
+            self.reserve.store(reserve(&self.wal), Relaxed);
         }
     }
 
@@ -198,8 +216,9 @@ impl Journal {
         self.staged.lock().totals[origin as usize]
     }
 
-    /// Writes what is staged now: in one write, or in several if that is more than four rounds.
-    fn write(&self) -> Result<(), Error> {
+    /// Writes what is staged now: in one write, or in several if that is more than four rounds. Returns the number
+    /// after the last record.
+    fn write(&self) -> Result<u64, Error> {
         let mut round = self.writing.lock();
         self.check()?;
         let end = self.staged.lock().next;
@@ -220,7 +239,7 @@ impl Journal {
             drop(staged);
             let (count, bytes) = whole;
             if count == 0 {
-                return Ok(());
+                return Ok(end);
             }
             let written = self.noted(self.wal.append(&Batch::of(&round[..count])));
             round.clear();
@@ -232,10 +251,25 @@ impl Journal {
         }
     }
 
+    /// Writes what is staged, if that is `bytes` or more.
+    pub(crate) fn write_from(&self, bytes: u64) -> Result<(), Error> {
+        if self.staged.lock().bytes >= bytes {
+            self.write()?;
+        }
+        Ok(())
+    }
+
     /// Makes what is staged now durable.
     pub(crate) fn sync(&self) -> Result<(), Error> {
-        self.write()?;
-        self.noted(self.wal.sync())
+        let end = self.write()?;
+        self.noted(self.wal.sync())?;
+        self.durable.fetch_max(end, Release);
+        Ok(())
+    }
+
+    /// Makes the records before `end` durable. If they are, it leaves later ones to the next round.
+    pub(crate) fn sync_before(&self, end: u64) -> Result<(), Error> {
+        if end <= self.durable.load(Acquire) { self.check() } else { self.sync() }
     }
 
     /// The record `number`, staged or written.
@@ -255,15 +289,11 @@ impl Journal {
         self.write()?; // the tables come first
         let _ticket =
             self.noted(self.wal.append(&Batch::compact(SnapshotMark::new(start - 1, TERM, ""))))?;
-        if self.noted(self.wal.release(keep))?.segments > 0 {
-            self.is_full.store(false, Relaxed);
-        }
-        Ok(())
+        self.noted(self.wal.release(keep)).map(drop)
     }
 
-    /// Whether the disk was found full, and no segment was prepared or freed since.
-    pub(crate) fn is_full(&self) -> bool {
-        self.is_full.load(Relaxed)
+    pub(crate) fn may_be_full(&self) -> bool {
+        self.may_be_full.load(Relaxed)
     }
 
     /// The bytes of the files that hold records.
