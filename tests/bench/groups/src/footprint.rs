@@ -16,7 +16,6 @@ use oarlock_bench_harness::{
     turns::summary,
     work::Work,
 };
-use oarlock_host::grouplog::Options;
 use tokio::runtime::Builder;
 
 use crate::{
@@ -107,7 +106,7 @@ pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
     let next_step = || stdin().lines().next().ok_or("the bench has ended");
 
     next_step()??;
-    let host = Host::start(id, &args.dir, urls, groups, Options::new())?;
+    let host = Host::start(id, &args.dir, urls, groups, |defaults| defaults)?;
     println!("ready");
 
     next_step()??;

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_host::{Group, HostBuilder, grouplog::Options};
+use oarlock_host::{Group, HostBuilder, Machines};
 use oarlock_raftnode::{
     ApplyError, Committed, NodeHandle, NodeSetup, ProposeError, RestoreError, Role, SnapshotId,
     SnapshotView, StateMachine,
@@ -41,7 +41,7 @@ impl Leader for Node {
 }
 
 /// A state machine whose state is its group's tally.
-struct Machine {
+pub(crate) struct Machine {
     tallies: Tallies,
     at: usize,
 }
@@ -66,6 +66,16 @@ impl StateMachine for Machine {
         let (count, sum) = text.split_once(' ').unwrap_or_default();
         self.tallies[self.at].set((count.parse()?, sum.parse()?));
         Ok(())
+    }
+}
+
+pub(crate) struct Counters(Tallies);
+
+impl Machines for Counters {
+    type Machine = Machine;
+
+    fn open(&self, group: Group) -> Result<Machine, ApplyError> {
+        Ok(Machine { tallies: Arc::clone(&self.0), at: group.id as usize - 1 })
     }
 }
 
@@ -102,7 +112,7 @@ pub(crate) fn start_nodes(dir: &Path) -> Result<Cluster<Node>> {
 /// A host with its members of groups 1 and up.
 pub(crate) struct Host {
     id: u64,
-    pub(crate) host: oarlock_host::Host<u64>,
+    pub(crate) host: oarlock_host::Host<Counters>,
     nodes: Vec<Node>,
     pub(crate) applied: Tallies,
 }
@@ -114,18 +124,14 @@ impl Host {
         dir: &Path,
         urls: &[String],
         groups: u64,
-        log: Options,
+        configure: impl Fn(HostBuilder) -> HostBuilder,
     ) -> Result<Self> {
         let applied = tallies(groups);
-        let tallies = Arc::clone(&applied);
-        let host = HostBuilder::new(id, dir.join(id.to_string()))
-            .hosts(HOSTS.into_iter().zip(urls.iter().map(String::as_str)))
-            .log(log)
-            .start(move |group: Group| Machine {
-                tallies: Arc::clone(&tallies),
-                at: group.id() as usize - 1,
-            })?;
-        let nodes = (1..=groups).map(|group| host.create(group, HOSTS));
+        let founders = HOSTS.map(|id| id as u32);
+        let host = configure(HostBuilder::new(id as u32, dir.join(id.to_string())))
+            .hosts(founders.into_iter().zip(urls))
+            .start(Counters(Arc::clone(&applied)))?;
+        let nodes = (1..=groups).map(|group| host.create(group, founders));
         let nodes = nodes.collect::<Result<_, _>>()?;
         let host = Self { id, host, nodes, applied };
         host.take_lead()?;
@@ -164,14 +170,18 @@ impl Drop for Host {
 }
 
 /// Three hosts in this process.
-pub(crate) fn start_hosts(dir: &Path, groups: u64, log: &Options) -> Result<Vec<Host>> {
+pub(crate) fn start_hosts(
+    dir: &Path,
+    groups: u64,
+    configure: impl Fn(HostBuilder) -> HostBuilder + Sync,
+) -> Result<Vec<Host>> {
     let urls = urls()?;
-    in_parallel(HOSTS, |id| Host::start(id, dir, &urls, groups, log.clone()))
+    in_parallel(HOSTS, |id| Host::start(id, dir, &urls, groups, &configure))
 }
 
 /// Three hosts at their defaults, with callers for all groups.
 pub(crate) fn start(dir: &Path, groups: u64) -> Result<Cluster<Node>> {
-    let hosts = start_hosts(dir, groups, &Options::new())?;
+    let hosts = start_hosts(dir, groups, |defaults| defaults)?;
     let leaders = (1..=groups).map(|group| hosts[home(group) as usize - 1].node(group).clone());
     let applied = hosts.iter().map(|host| Arc::clone(&host.applied)).collect();
     Ok(Cluster::new(leaders.collect(), applied, hosts))

@@ -9,7 +9,7 @@ use oarlock_bench_harness::{
     turns::{Turn, summary, take_turns, timed},
     work::Work,
 };
-use oarlock_host::grouplog::Options;
+use oarlock_host::{group_config, grouplog::Options};
 use oarlock_raftnode::{Pending, WaitError};
 
 use crate::{
@@ -43,7 +43,10 @@ pub(crate) const ISOLATION: Work = Work {
     run: |setting, report| {
         let swept = setting.args.scaled(32 << 20) as u64;
         let wal = oarlock_wal::Options::new().segment_size(swept / 2);
-        let hosts = start_hosts(setting.dir, GROUPS, &Options::new().wal(wal).sweep_bytes(swept))?;
+        let log = Options::new().wal(wal).sweep_bytes(swept);
+        let config = group_config().max_request_bytes(2 * BALLAST); // the default needs larger segments
+        let hosts =
+            start_hosts(setting.dir, GROUPS, |host| host.log(log.clone()).config(config.clone()))?;
         let scene = Scene { hosts, noise: Noise::new(), time: turn_time(setting.args) / 2, swept };
         for node in scene.members(HOARDER).chain(scene.members(WASTER)) {
             node.reconfigure(node.config().snapshot_count(u64::MAX).snapshot_bytes(u64::MAX))?;

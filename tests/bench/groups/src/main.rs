@@ -56,11 +56,33 @@ fn entry(noise: &Noise, index: u64) -> Entry {
     Entry { index, term: 1, data: noise.payload(index, LEN), ..Entry::default() }
 }
 
+/// Prints the libraries' warnings, since a figure measured beside a stall or a failure is suspect.
+struct Warnings;
+
+impl log::Log for Warnings {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        !metadata.target().starts_with("oarlock_transport") // it warns whenever hosts start or stop in turn
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        if self.enabled(record.metadata()) {
+            eprintln!("{} {}: {}", record.level(), record.target(), record.args());
+        }
+    }
+
+    fn flush(&self) {}
+}
+
 fn main() -> ExitCode {
+    if log::set_logger(&Warnings).is_ok() {
+        log::set_max_level(log::LevelFilter::Warn);
+    }
     match GROUPS.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
+            std::iter::successors(error.source(), |cause| cause.source())
+                .for_each(|cause| eprintln!("  because: {cause}"));
             ExitCode::FAILURE
         }
     }
