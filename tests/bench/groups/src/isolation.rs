@@ -146,7 +146,8 @@ impl Scene {
         self.calls(samples)?;
         wait_for("hang on every host", || Ok(applied().min() > before))?;
         drop(gate);
-        Ok(hung.wait().map(drop)?)
+        hung.wait()?;
+        self.catch_up(HUNG) // or the next turn could lock the gate before a follower has passed it
     }
 
     /// Only the calls from the sweep's first write to its last count.

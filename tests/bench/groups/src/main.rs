@@ -9,7 +9,10 @@ mod open;
 mod sweeps;
 mod writes;
 
-use std::process::ExitCode;
+use std::{
+    process::ExitCode,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use oarlock_bench_harness::{Bench, data::Noise};
 use raft::eraftpb::Entry;
@@ -57,7 +60,9 @@ fn entry(noise: &Noise, index: u64) -> Entry {
 }
 
 /// Prints the libraries' warnings, since a figure measured beside a stall or a failure is suspect.
-struct Warnings;
+struct Warnings(AtomicUsize);
+
+static WARNINGS: Warnings = Warnings(AtomicUsize::new(0));
 
 impl log::Log for Warnings {
     fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
@@ -65,8 +70,13 @@ impl log::Log for Warnings {
     }
 
     fn log(&self, record: &log::Record<'_>) {
-        if self.enabled(record.metadata()) {
-            eprintln!("{} {}: {}", record.level(), record.target(), record.args());
+        if !self.enabled(record.metadata()) {
+            return;
+        }
+        // A thousand groups may all say the same, so warnings thin out.
+        let number = self.0.fetch_add(1, Relaxed) + 1;
+        if number < 8 || number.is_power_of_two() || record.level() == log::Level::Error {
+            eprintln!("{} {number}, {}: {}", record.level(), record.target(), record.args());
         }
     }
 
@@ -74,7 +84,7 @@ impl log::Log for Warnings {
 }
 
 fn main() -> ExitCode {
-    if log::set_logger(&Warnings).is_ok() {
+    if log::set_logger(&WARNINGS).is_ok() {
         log::set_max_level(log::LevelFilter::Warn);
     }
     match GROUPS.run() {
