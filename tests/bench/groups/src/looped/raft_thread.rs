@@ -165,7 +165,7 @@ impl RaftThread {
                         }
                     }
                     Event::Unreachable(peer) => {
-                        self.touch_all(|it| it.raw.report_unreachable(peer))
+                        self.touch_all(|it| it.raw.report_unreachable(peer));
                     }
                     Event::TakeLead(reply) => {
                         let (host, mut is_done) = (self.host, true);
