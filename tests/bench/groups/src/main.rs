@@ -1,32 +1,98 @@
-//! `cargo xtask bench groups`: the log of many groups.
+//! `cargo xtask bench groups`: the log of many groups, and their host.
 
+mod callers;
+mod footprint;
+mod hosts;
+mod isolation;
+mod looped;
 mod open;
 mod sweeps;
+mod writes;
 
-use std::process::ExitCode;
+use std::{
+    process::ExitCode,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use oarlock_bench_harness::{Bench, data::Noise};
 use raft::eraftpb::Entry;
+use raft_engine::MessageExt;
 
 const GROUPS: Bench = Bench {
     name: "groups",
-    title: "The log of many groups",
-    about: "Entries have 128 B, and each is a batch of its own.",
-    works: &[open::OPEN, sweeps::SWEEPS],
+    title: "Many groups in one process",
+    about: "Entries have 128 B unless stated. `open` and `sweeps` measure the log alone, where each entry is a batch \
+            of its own. The others run three hosts with TCP on the loopback, and sync to one disk.",
+    works: &[
+        open::OPEN,
+        sweeps::SWEEPS,
+        footprint::FOOTPRINT,
+        writes::ALONE,
+        writes::LOOPED,
+        writes::SATURATED,
+        isolation::ISOLATION,
+    ],
     real_time: false,
     peer_version: |_| None,
-    child: open::child,
+    child: |args| match args.child.as_deref().and_then(|task| task.strip_prefix(footprint::CHILD)) {
+        Some(task) => footprint::child(task, args),
+        None => open::child(args),
+    },
 };
 
+/// Bytes of a write.
+const LEN: usize = 128;
+
+/// raft-rs's entries in raft-engine.
+#[derive(Clone)]
+struct Entries;
+
+impl MessageExt for Entries {
+    type Entry = Entry;
+
+    fn index(entry: &Entry) -> u64 {
+        entry.index
+    }
+}
+
 fn entry(noise: &Noise, index: u64) -> Entry {
-    Entry { index, term: 1, data: noise.payload(index, 128), ..Entry::default() }
+    Entry { index, term: 1, data: noise.payload(index, LEN), ..Entry::default() }
+}
+
+/// Prints the libraries' warnings, since a figure measured beside a stall or a failure is suspect.
+struct Warnings(AtomicUsize);
+
+static WARNINGS: Warnings = Warnings(AtomicUsize::new(0));
+
+impl log::Log for Warnings {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        !metadata.target().starts_with("oarlock_transport") // it warns whenever hosts start or stop in turn
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        if !self.enabled(record.metadata()) {
+            return;
+        }
+        // A thousand groups may all say the same, so warnings thin out.
+        let number = self.0.fetch_add(1, Relaxed) + 1;
+        if number < 8 || number.is_power_of_two() || record.level() == log::Level::Error {
+            eprintln!("{} {number}, {}: {}", record.level(), record.target(), record.args());
+        }
+    }
+
+    fn flush(&self) {}
 }
 
 fn main() -> ExitCode {
+    if log::set_logger(&WARNINGS).is_ok() {
+        log::set_max_level(log::LevelFilter::Warn);
+    }
     match GROUPS.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
+            std::iter::successors(error.source(), |cause| cause.source())
+                .for_each(|cause| eprintln!("  because: {cause}"));
             ExitCode::FAILURE
         }
     }
