@@ -1,0 +1,53 @@
+//! Version 1 of the host's record and of its hello, byte for byte, as `docs/host-format.md` gives the fields.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use oarlock_host::Error;
+use oarlock_host::grouplog::{LogBatch, LogStore};
+use oarlock_host::raftnode::transport::{MemNetwork, PeerInfo};
+
+use crate::support::{Sites, log_options};
+
+/// Host 1 after its third start. It has met the fifth of host 2, and is removing member 1 of group 9.
+const RECORD: &[u8] = include_bytes!("../golden/record-1.bin");
+/// The sixth start of host 2, which has met the third of host 1.
+const HELLO: &[u8] = include_bytes!("../golden/hello-1.bin");
+
+fn plant(sites: &Sites, record: Vec<u8>) {
+    let mut store = log_options()
+        .create(sites.path(1).join("log"))
+        .expect("empty")
+        .create_group(0, 1)
+        .expect("new");
+    store
+        .append(&LogBatch { metadata: Some(record.into()), ..LogBatch::default() })
+        .expect("no fault");
+}
+
+#[test]
+fn version_1_of_record_hello_and_cluster_ids_is_understood() {
+    let sites = Sites::new(2);
+    plant(&sites, RECORD.to_vec());
+    let connect = |identity| Arc::new(MemNetwork::new(1).endpoint(identity));
+    let process =
+        sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
+    assert!(matches!(process.host().group(9), Err(Error::Removed { group: 9 })));
+    let own = process.handler().hello(2);
+    assert_eq!(own[..15], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
+    assert_eq!(own[24..], *b"\x1a\x14\x09birth-02\x10\x05\x19nonce-05");
+    let mut peer = PeerInfo::new(2, 0);
+    peer.hello = HELLO.into();
+    process.handler().admit(&peer).expect("it continues the start that is known");
+    assert_eq!(
+        process.host().create(7, [1, 2]).expect("it is founded").cluster().id(),
+        0x8a19_fa0f_7c70_0461
+    );
+}
+
+#[test]
+fn a_record_of_a_later_version_is_refused() {
+    let sites = Sites::new(1);
+    plant(&sites, [b"\x08\x02", &RECORD[2..]].concat());
+    assert!(matches!(sites.builder(1).start(sites.lists(1)), Err(Error::Foreign)));
+}

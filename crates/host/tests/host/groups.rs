@@ -1,0 +1,203 @@
+//! Creating, finding, changing and removing groups.
+
+use std::time::Duration;
+
+use oarlock_host::raftnode::membership::{Change, Member};
+use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
+use oarlock_host::{Error, HostBuilder, host_of};
+
+use crate::support::{PATIENCE, Quirk, Sites, append, leader, wait_for, wait_until};
+
+#[test]
+fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
+    let sites = Sites::new(3);
+    let hosts = sites.found(1..=40, |it| it);
+    (1..=40).for_each(|group| _ = append(&hosts[group as usize % 3], group, group));
+    let before = hosts[0].status();
+    let propose = |group: u64| hosts[0].group(group).expect("it runs").propose(vec![0; 8]);
+    let proposals: Vec<_> = (0..10).flat_map(|_| 1..=40).map(propose).collect();
+    proposals.into_iter().for_each(|proposal| _ = proposal.wait());
+    let status = hosts[0].status();
+    assert_eq!((status.groups, status.down.len()), (40, 0));
+    assert!(
+        status.rows_sent - before.rows_sent > status.bundles_sent - before.bundles_sent,
+        "{status:?}"
+    );
+    let syncs_of_groups: u64 =
+        (1..=40).map(|it| hosts[0].group_status(it).expect("it runs").stats.syncs).sum();
+    assert!(syncs_of_groups > status.syncs, "{syncs_of_groups}, {status:?}");
+    hosts[0].group(7).expect("it runs").snapshot_now(PATIENCE).wait().expect("it is written");
+
+    let node = hosts[0].group(1).expect("it runs");
+    drop(hosts);
+    assert_eq!(node.propose(vec![0; 8]).wait(), Err(ProposeError::Stopped));
+    let hosts = [1, 2, 3].map(|host| sites.start(host));
+    assert_eq!(hosts[0].groups(), Vec::from_iter(1..=40));
+    for group in 1..=40 {
+        hosts[0].group(group).expect("it runs").read_index().wait().expect("a majority runs");
+        assert_eq!(sites.lists(1).commands(group).first(), Some(&group));
+    }
+}
+
+#[test]
+fn a_creation_may_be_repeated_and_a_wrong_one_is_refused_by_name() {
+    let sites = Sites::new(2);
+    let host = sites.start(1);
+    assert!(matches!(host.create(0, [1]), Err(Error::ZeroId)));
+    assert!(matches!(host.create(1, [0, 1]), Err(Error::ZeroId)));
+    assert!(matches!(host.create(1, [2]), Err(Error::NotAFounder { group: 1 })));
+    assert!(matches!(host.create(1, [1, 3]), Err(Error::UnknownHost { host: 3 })));
+    assert!(matches!(host.group(1), Err(Error::NotFound { group: 1 })));
+    std::thread::scope(|scope| {
+        (0..4).for_each(|_| _ = scope.spawn(|| host.create(1, [1]).expect("one wins")))
+    });
+    assert_eq!(append(&host, 1, 5), 1);
+    assert_eq!(host.create(1, [1, 1]).expect("it exists").vitals().leader, 1);
+    assert!(matches!(host.create(1, [1, 2]), Err(Error::OtherFounders { group: 1 })));
+    assert!(matches!(host.add_member(1, 1), Err(Error::HasMember { .. })));
+    assert!(matches!(host.add_member(1, 3), Err(Error::UnknownHost { host: 3 })));
+    let by_hand = host.group(1).expect("it runs").add_voter(Member::new(2, [&sites.urls[1].1]));
+    assert!(
+        matches!(by_hand.wait(), Err(ChangeMembersError::PeerUrls(_))),
+        "no host would start it"
+    );
+    host.shutdown();
+    assert!(matches!(host.create(2, [1]), Err(Error::Stopped)));
+    let start = |builder: HostBuilder| builder.start(sites.lists(1)).map(drop);
+    assert!(matches!(
+        start(HostBuilder::new(1, sites.path(1))),
+        Err(Error::UnknownHost { host: 1 })
+    ));
+    assert!(matches!(
+        start(HostBuilder::new(1, "").hosts(sites.urls.clone())),
+        Err(Error::NoDirectory)
+    ));
+    assert!(matches!(start(sites.builder(1).hosts([(2, "10.0.0.2")])), Err(Error::Url(_))));
+    start(sites.builder(1)).expect("the shutdown has freed directory and port");
+}
+
+#[test]
+fn founders_with_different_lists_refuse_each_other() {
+    let sites = Sites::new(3);
+    let hosts = [1, 2].map(|host| sites.start(host));
+    let node = hosts[0].create(1, [1, 2]).expect("it is founded");
+    hosts[1].create(1, [1, 2, 3]).expect("it is founded");
+    let refusal =
+        wait_for("it is refused", || node.status().links.into_iter().find_map(|link| link.refused));
+    assert!(refusal.reason.contains("cluster"), "{refusal:?}");
+    assert_eq!(node.leader(), 0);
+}
+
+#[test]
+fn a_removal_destroys_the_data_also_after_a_restart_and_the_member_never_returns() {
+    let sites = Sites::new(1);
+    let (host, lists) = (sites.start(1), sites.lists(1));
+    let node = host.create(1, [1]).expect("it is founded");
+    append(&host, 1, 5);
+    node.snapshot_now(PATIENCE).wait().expect("it is written");
+    lists.set(1, Quirk::FailsToDestroy, true);
+    host.remove(1).expect("it exists");
+    assert!(
+        host.groups().is_empty() && matches!(host.create(1, [1]), Err(Error::Removed { group: 1 }))
+    );
+    wait_until("it tries to destroy", || lists.has_shown(1, Quirk::FailsToDestroy));
+    drop(host);
+
+    lists.set(1, Quirk::FailsToDestroy, false);
+    let host = sites.start(1);
+    wait_until("it is destroyed (H4)", || lists.has_destroyed(1) && host.status().removals == 0);
+    assert_eq!(std::fs::read_dir(sites.path(1).join("snapshots")).expect("a directory").count(), 0);
+    assert!(matches!(host.create(1, [1]), Err(Error::Removed { group: 1 })));
+    assert!(matches!(host.remove(1), Err(Error::NotFound { group: 1 })));
+}
+
+#[test]
+fn a_member_moves_to_another_host_and_back_as_a_new_one() {
+    let sites = Sites::new(4);
+    let mut hosts = sites.found(1..=1, |it| it);
+    append(&hosts[0], 1, 5);
+    sites.lists(4).set(1, Quirk::RefusesInvitation, true);
+    hosts.push(sites.start(4));
+    for (from, to) in [(3, 4), (4, 3)] {
+        let node = hosts[0].group(1).expect("it runs");
+        let on = |host| node.cluster().members().map(|it| it.id).find(|id| host_of(*id) == host);
+        let add = || hosts[0].add_member(1, to).map(|adding| adding.wait());
+        let added = wait_for("the member is added", || on(to).or_else(|| add().ok().and(None)));
+        if to == 4 {
+            wait_until("host 4 is asked", || sites.lists(4).has_shown(1, Quirk::RefusesInvitation));
+            assert!(hosts[3].groups().is_empty());
+            sites.lists(4).set(1, Quirk::RefusesInvitation, false);
+        }
+        node.until_voter(added, PATIENCE).wait().expect("it catches up");
+        let (removed, leaving) =
+            (on(from).expect("a member"), hosts[from as usize - 1].group(1).expect("it runs"));
+        wait_until("it is removed", || {
+            on(from).is_none() || node.change_members(Change::Remove(removed)).wait().is_ok()
+        });
+        wait_until("its data is destroyed", || sites.lists(from).has_destroyed(1));
+        assert!(matches!(leaving.end(), Some(NodeEnd::Removed)));
+        append(&hosts[to as usize - 1], 1, 6);
+        assert_eq!(sites.lists(to).commands(1)[0], 5);
+    }
+    assert!(hosts[2].group_status(1).expect("it runs").group.member > 3);
+}
+
+#[test]
+fn a_group_that_cannot_start_is_down_and_can_be_restarted() {
+    let sites = Sites::new(1);
+    let host = sites.start(1);
+    (1..=2).for_each(|group| {
+        _ = host.create(group, [1]).map(|_| append(&host, group, 5)).expect("founded")
+    });
+    assert!(matches!(host.restart(1), Err(Error::Running { group: 1 })));
+    drop(host);
+    sites.lists(1).set(1, Quirk::FailsToOpen, true);
+    let host = sites.start(1);
+    assert_eq!((host.status().down, append(&host, 2, 6)), (vec![1], 2));
+    let Err(Error::Down { source, .. }) = host.group(1) else { panic!("it is down") };
+    assert!(matches!(*source, Error::Machine { group: 1, .. }));
+    sites.lists(1).set(1, Quirk::FailsToOpen, false);
+    host.restart(1).expect("it opens now");
+    assert_eq!(append(&host, 1, 6), 2);
+    assert!(host.wait_failure(Duration::ZERO).is_none());
+}
+
+#[test]
+fn hosts_speak_tls_and_do_not_hear_one_of_another_authority() {
+    use oarlock_host::raftnode::transport::TcpOptions;
+    use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
+
+    let mut sites = Sites::new(3);
+    sites.urls.iter_mut().for_each(|(_, url)| *url = url.replace("http", "https"));
+    let [ours, theirs] = ["ours", "theirs"].map(|name| Authority::new(name).expect("a CA"));
+    let start = |host: u32, issuer: &Authority| {
+        let [ca, cert, key] =
+            ["ca", "pem", "key"].map(|it| sites.dir.path().join(format!("{host}.{it}")));
+        ours.write_ca(&ca).expect("a file");
+        issuer
+            .issue(&Request::new(["127.0.0.1"]))
+            .expect("a certificate")
+            .write(&cert, &key)
+            .expect("files");
+        let tls = Tls::load(TlsOptions::new(cert, key).trusted_ca(ca)).expect("it loads");
+        let started =
+            sites.builder(host).transport(TcpOptions::new().tls(tls)).start(sites.lists(host));
+        started.inspect(|it| drop(it.create(1, 1..=3).expect("founded"))).expect("it starts")
+    };
+    let hosts = [start(1, &ours), start(2, &ours), start(3, &theirs)];
+    append(&hosts[0], 1, 5);
+    wait_until("host 3 is refused", || hosts[0].status().transport.peers[&3].connect_failures > 1);
+    assert!(sites.lists(3).commands(1).is_empty() && leader(&hosts, 1).id() != 3);
+}
+
+#[test]
+fn the_leader_of_a_group_is_replaced_when_its_host_stops() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=5, |it| it);
+    (1..=5).for_each(|group| _ = append(&hosts[0], group, 5));
+    drop(hosts.remove(host_of(leader(&hosts, 1).id()) as usize - 1));
+    (1..=5).for_each(|group| assert!(append(&hosts[0], group, 6) >= 2));
+    wait_until("all are led", || {
+        hosts.iter().map(|host| host.status().leading).sum::<usize>() == 5
+    });
+}

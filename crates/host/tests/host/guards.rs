@@ -1,0 +1,120 @@
+//! Directories that are wiped, old, or another host's.
+
+use std::fs;
+use std::path::Path;
+
+use oarlock_host::grouplog::LogStore;
+use oarlock_host::{Error, HostBuilder};
+
+use crate::support::{PATIENCE, Sites, append, leader, log_options, wait_for, wait_until};
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory").flatten() {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() { copy(&from, &to) } else { _ = fs::copy(from, to) } // a spare segment may have been renamed
+    }
+}
+
+fn replace(dir: &Path, by: &Path) {
+    fs::remove_dir_all(dir).expect("it exists");
+    copy(by, dir);
+}
+
+#[test]
+fn a_wiped_host_is_refused_and_ends_and_the_right_directory_is_welcome_again() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=1, |it| it);
+    append(&hosts[2], 1, 5);
+    drop(hosts.pop());
+    let aside = sites.dir.path().join("aside");
+    fs::rename(sites.path(3), &aside).expect("it exists");
+    let wiped = sites.start(3);
+    let founded = wiped.create(1, 1..=3);
+    let failure = wait_for("it ends (H2)", || wiped.wait_failure(PATIENCE / 100));
+    assert!(matches!(*failure, Error::Wiped { .. }), "{failure}");
+    founded.iter().for_each(|node| _ = node.wait_end());
+    assert!(matches!(wiped.group(1), Err(Error::Stopped)));
+    drop(wiped);
+    replace(&sites.path(3), &aside);
+    assert!(append(&sites.start(3), 1, 6) >= 2);
+}
+
+#[test]
+fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=1, |it| it);
+    drop(hosts.pop());
+    let old = sites.dir.path().join("old");
+    copy(&sites.path(3), &old);
+    append(&sites.start(3), 1, 5);
+    replace(&sites.path(3), &old);
+    let rolled_back = sites.start(3);
+    let failure = wait_for("it ends (H2)", || rolled_back.wait_failure(PATIENCE / 100));
+    assert!(matches!(*failure, Error::RolledBack { .. }), "{failure}");
+    drop(rolled_back);
+    let again = sites.builder(3).start(sites.lists(3));
+    assert!(
+        matches!(again, Err(Error::RolledBack { .. })),
+        "a further start catches up with the count (H2)"
+    );
+}
+
+/// The host's own record is as it should be, so only the handshake between the members can notice.
+#[test]
+fn a_member_that_has_lost_acknowledged_entries_is_refused_by_its_leader() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=2, |it| it.config(crate::support::config().election_ticks(60)));
+    wait_until("host 1 leads", || {
+        hosts[0].group(1).expect("it runs").campaign();
+        hosts.iter().all(|host| host.group(1).expect("it runs").leader() != 0)
+    });
+    let node = leader(&hosts, 1);
+    let victim = if node.id() == 3 { 2 } else { 3 };
+    let last = (0..5)
+        .map(|_| node.propose(vec![0; 8]).wait().expect("it leads").index)
+        .max()
+        .expect("five");
+    let has_all = || node.status().peers.iter().all(|peer| peer.matched >= last);
+    wait_until("all have acknowledged", has_all);
+    let beats = hosts[0].status().passes;
+    wait_until("some ticks have passed", || hosts[0].status().passes > beats + 20);
+    drop(hosts.remove(victim as usize - 1));
+
+    let log = log_options().open(sites.path(victim).join("log")).expect("it opens");
+    let mut store = log.open_group(1).expect("it exists");
+    let mut hard_state = store.state().expect("it reads").hard_state;
+    hard_state.commit = last - 3;
+    let entries = store.reader().entries(last - 3, last - 2, u64::MAX).expect("it reads");
+    let batch = oarlock_host::grouplog::LogBatch {
+        entries: &entries,
+        hard_state: Some(hard_state),
+        ..Default::default()
+    };
+    store.append(&batch).expect("it cuts the log off");
+    drop((store, log));
+
+    let host = sites.start(victim);
+    let refused = || node.status().links.into_iter().find_map(|link| link.refused);
+    let refusal = wait_for("the leader refuses it (H1)", refused);
+    assert!(refusal.reason.contains("it had acknowledged"), "{refusal:?}");
+    append(&host, 2, 5);
+}
+
+#[test]
+fn a_directory_is_refused_with_another_id_or_token_and_while_it_is_in_use() {
+    let sites = Sites::new(2);
+    let start = |builder: HostBuilder| builder.start(sites.lists(1));
+    let host = sites.start(1);
+    assert!(matches!(start(sites.builder(1)), Err(Error::Log(_))));
+    drop(host);
+    assert!(matches!(start(sites.builder(1).token("other")), Err(Error::OtherToken)));
+    let as_other = HostBuilder::new(2, sites.path(1)).hosts(sites.urls.clone()).log(log_options());
+    assert!(matches!(start(as_other), Err(Error::OtherHost { found: 1 })));
+    log_options()
+        .create(sites.path(2).join("log"))
+        .expect("empty")
+        .create_group(5, 1)
+        .expect("new");
+    assert!(matches!(start(sites.builder(2)), Err(Error::Foreign)));
+}

@@ -1,0 +1,152 @@
+//! One group's trouble does not hold up the others. `cargo xtask bench groups` measures how little.
+
+use std::num::NonZeroU64;
+
+use oarlock_host::Error;
+use oarlock_host::raftnode::hosted::Memory;
+use oarlock_host::raftnode::transport::TcpOptions;
+use oarlock_host::raftnode::{NodeError, ProposeError};
+
+use crate::support::{PATIENCE, Quirk, Sites, append, config, leader, wait_for, wait_until};
+
+#[test]
+fn more_hung_state_machines_than_threads_hold_up_no_other_group_and_no_shutdown() {
+    let sites = Sites::new(1);
+    let (builder, lists) =
+        (sites.builder(1).config(config().stop_timeout(PATIENCE / 60)), sites.lists(1));
+    let host = builder.start(lists.clone()).expect("it starts");
+    for group in 1..=6 {
+        lists.set(group, Quirk::HangsInApply, true);
+        drop(host.create(group, [1]).expect("it is founded").propose(vec![0; 8]));
+    }
+    wait_until("all hang, on spare threads (H6)", || {
+        (1..=6).all(|it| lists.has_shown(it, Quirk::HangsInApply))
+    });
+    host.create(7, [1]).expect("it is founded");
+    assert_eq!(append(&host, 7, 5), 1);
+    wait_until("they are counted", || host.status().stuck_threads >= 6);
+
+    host.group(1).expect("it runs").shutdown();
+    assert!(
+        matches!(host.restart(1), Err(Error::Running { group: 1 })),
+        "a second machine beside the hung one (H4)"
+    );
+    (1..=5).for_each(|group| lists.set(group, Quirk::HangsInApply, false));
+    wait_until("their threads end", || host.status().stuck_threads == 1);
+    wait_for("it restarts", || host.restart(1).ok());
+    drop(host);
+    lists.set(6, Quirk::HangsInApply, false);
+    assert_eq!(append(&sites.start(1), 7, 6), 2);
+}
+
+#[test]
+fn a_panic_ends_only_its_group() {
+    let sites = Sites::new(3);
+    let hosts = sites.found(1..=2, |it| it);
+    sites.lists(1).set(1, Quirk::PanicsInApply, true);
+    append(&hosts[1], 1, 5);
+    let end = hosts[0].group(1).expect("it is listed").wait_end();
+    assert!(matches!(end.error(), Some(NodeError::Panicked { .. })), "{end:?}");
+    append(&hosts[0], 2, 5);
+    assert_eq!(hosts[0].status().down, [1]);
+    sites.lists(1).set(1, Quirk::PanicsInApply, false);
+    wait_for("it restarts", || hosts[0].restart(1).ok());
+    assert!(append(&hosts[0], 1, 6) >= 2);
+}
+
+#[test]
+fn a_flood_is_refused_within_the_hosts_budget_while_a_modest_group_is_served() {
+    const BUDGET: u64 = 1 << 20;
+    let sites = Sites::new(2);
+    let host = sites
+        .builder(1)
+        .memory(Memory::new(BUDGET, BUDGET))
+        .start(sites.lists(1))
+        .expect("it starts");
+    // Without host 2, these groups commit nothing.
+    let stuck: Vec<_> =
+        (1..=3).map(|group| host.create(group, [1, 2]).expect("it is founded")).collect();
+    host.create(4, [1]).expect("it is founded");
+    let mut waiting = Vec::new();
+    for node in &stuck {
+        wait_until("the flood is refused (H5)", || {
+            node.request_status().wait().expect("it runs"); // a pass, in which it learns its share
+            let proposal = node.propose(vec![0; 16 << 10]);
+            match proposal.is_ready() {
+                true => matches!(proposal.wait(), Err(ProposeError::Busy(_))),
+                false => (waiting.push(proposal), false).1,
+            }
+        });
+    }
+    let backlogs = [1, 2, 3].map(|group| host.group_status(group).expect("it runs").memory.backlog);
+    assert!(host.status().memory.backlog < BUDGET && backlogs[0] > BUDGET / 4, "{backlogs:?} (H5)");
+    (1..=20).for_each(|count| assert_eq!(append(&host, 4, count), count));
+}
+
+#[test]
+fn caches_and_logs_stay_within_the_hosts_budgets() {
+    const BUDGET: u64 = 256 << 10;
+    let sites = Sites::new(3);
+    let hosts = sites.found(1..=4, |it| it.memory(Memory::new(BUDGET, u64::MAX)).log_bytes(BUDGET));
+    append(&hosts[0], 4, 5);
+    for (_, group) in (0..30).flat_map(|round| [1, 2, 3].map(|group| (round, group))) {
+        wait_for("it takes a write", || {
+            leader(&hosts, group).propose(vec![0; 16 << 10]).wait().ok()
+        });
+    }
+    for host in &hosts {
+        wait_until("the caches shrink (H5)", || host.status().memory.cache <= BUDGET);
+        wait_until("the longest logs are compacted (H5)", || {
+            host.status().log.live_bytes <= BUDGET
+        });
+        assert_eq!(
+            host.group_status(4).expect("it runs").stats.snapshots_taken,
+            0,
+            "it is the shortest"
+        );
+    }
+}
+
+#[test]
+fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
+    let sites = Sites::new(3);
+    let slow = TcpOptions::new().snapshot_bandwidth(NonZeroU64::new(10_000));
+    let mut hosts = sites.found(1..=6, |it| it.transport(slow.clone()));
+    drop(hosts.pop());
+    for (host, group) in hosts.iter().flat_map(|host| (1..=6).map(move |group| (host, group))) {
+        let quirk =
+            [Quirk::HangsInSnapshot, Quirk::HangsInSnapshot, Quirk::IsLarge, Quirk::IsLarge]
+                .get(group as usize - 1);
+        quirk.inspect(|quirk| sites.lists(host.id()).set(group, **quirk, true));
+        append(host, group, group);
+    }
+    let compact = |group: u64| {
+        let nodes = hosts.iter().map(|host| host.group(group).expect("it runs"));
+        nodes
+            .map(|node| {
+                node.compact_log(node.read_index().wait().expect("a majority runs"), PATIENCE)
+            })
+            .collect::<Vec<_>>()
+    };
+    let _hung = [1, 2].map(compact);
+    (3..=6)
+        .flat_map(compact)
+        .for_each(|compacted| _ = compacted.wait().expect("spare threads write it (H6)"));
+
+    let late = sites.start(3);
+    wait_until("the small snapshots arrive (H6)", || {
+        (5..=6).all(|it| sites.lists(3).commands(it).first() == Some(&it))
+    });
+    assert!(sites.lists(3).commands(3).is_empty(), "it takes minutes");
+    assert_eq!(late.group_status(5).expect("it runs").stats.snapshots_installed, 1);
+    for host in [1, 2] {
+        [1, 2]
+            .into_iter()
+            .for_each(|group| sites.lists(host).set(group, Quirk::HangsInSnapshot, false));
+    }
+    drop(hosts);
+    let _hosts = [1, 2].map(|host| sites.start(host));
+    wait_until("the large ones follow each other", || {
+        (3..=4).all(|it| sites.lists(3).commands(it).first() == Some(&it))
+    });
+}

@@ -1,0 +1,9 @@
+//! Hosts with their threads, on real files and TCP.
+
+mod golden;
+mod groups;
+mod guards;
+mod history;
+mod isolation;
+mod kill;
+mod support;

@@ -1,0 +1,234 @@
+//! A state machine that lists its commands and misbehaves on request, and hosts that run it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use oarlock_host::grouplog::{Options, wal};
+use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, Role, SnapshotId, SnapshotView};
+use oarlock_host::{
+    Config, Group, Host, HostBuilder, Machines, NodeHandle, StateMachine, group_config,
+};
+use parking_lot::Mutex;
+use tempfile::TempDir;
+
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What a machine does with a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Quirk {
+    HangsInApply,
+    HangsInSnapshot,
+    PanicsInApply,
+    FailsToOpen,
+    FailsToDestroy,
+    RefusesInvitation,
+    /// Its snapshots have 4 MiB.
+    IsLarge,
+}
+
+/// The machines of one host.
+#[derive(Clone, Default)]
+pub(crate) struct Lists(Arc<Shared>);
+
+#[derive(Default)]
+pub(crate) struct Shared {
+    commands: Mutex<BTreeMap<u64, Vec<u64>>>,
+    quirks: Mutex<BTreeSet<(u64, Quirk)>>,
+    /// The quirks that have taken effect.
+    shown: Mutex<BTreeSet<(u64, Quirk)>>,
+    destroyed: Mutex<BTreeSet<u64>>,
+}
+
+impl Lists {
+    pub(crate) fn commands(&self, group: u64) -> Vec<u64> {
+        self.0.commands.lock().get(&group).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set(&self, group: u64, quirk: Quirk, on: bool) {
+        let mut quirks = self.0.quirks.lock();
+        _ = if on { quirks.insert((group, quirk)) } else { quirks.remove(&(group, quirk)) };
+    }
+
+    pub(crate) fn has_shown(&self, group: u64, quirk: Quirk) -> bool {
+        self.0.shown.lock().contains(&(group, quirk))
+    }
+
+    pub(crate) fn has_destroyed(&self, group: u64) -> bool {
+        self.0.destroyed.lock().contains(&group)
+    }
+
+    fn has(&self, group: u64, quirk: Quirk) -> bool {
+        let has = self.0.quirks.lock().contains(&(group, quirk));
+        self.0.shown.lock().extend(has.then_some((group, quirk)));
+        has
+    }
+
+    fn hang(&self, group: u64, quirk: Quirk) {
+        while self.has(group, quirk) {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+impl Machines for Lists {
+    type Machine = List;
+
+    fn open(&self, group: Group) -> Result<List, ApplyError> {
+        if self.has(group.id, Quirk::FailsToOpen) {
+            return Err("its file is missing".into());
+        }
+        self.0.commands.lock().insert(group.id, Vec::new());
+        Ok(List(self.clone(), group.id))
+    }
+
+    fn destroy(&self, group: Group) -> Result<(), ApplyError> {
+        if self.has(group.id, Quirk::FailsToDestroy) {
+            return Err("not now".into());
+        }
+        self.0.destroyed.lock().insert(group.id);
+        Ok(())
+    }
+
+    fn accept(&self, group: Group) -> bool {
+        !self.has(group.id, Quirk::RefusesInvitation)
+    }
+}
+
+pub(crate) struct List(Lists, u64);
+
+impl StateMachine for List {
+    type Output = u64;
+
+    fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
+        let Self(lists, group) = self;
+        lists.hang(*group, Quirk::HangsInApply);
+        assert!(!lists.has(*group, Quirk::PanicsInApply), "as the test asks");
+        let mut all = lists.0.commands.lock();
+        let commands = all.entry(*group).or_default();
+        commands.push(u64::from_le_bytes(entry.data[..8].try_into()?));
+        Ok(commands.len() as u64)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Ok(Box::new(View(self.0.clone(), self.1, self.0.commands(self.1))))
+    }
+
+    fn restore(&mut self, _: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
+        let commands = io::read_to_string(content)?
+            .split_whitespace()
+            .map(str::parse)
+            .collect::<Result<_, _>>()?;
+        self.0.0.commands.lock().insert(self.1, commands);
+        Ok(())
+    }
+}
+
+struct View(Lists, u64, Vec<u64>);
+
+impl SnapshotView for View {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        let Self(lists, group, commands) = self;
+        lists.hang(*group, Quirk::HangsInSnapshot);
+        commands.iter().try_for_each(|command| write!(to, "{command} "))?;
+        to.write_all(&vec![b' '; usize::from(lists.has(*group, Quirk::IsLarge)) << 22])
+    }
+}
+
+pub(crate) fn config() -> Config {
+    group_config()
+        .heartbeat_interval(Duration::from_millis(50))
+        .max_request_bytes(64 << 10)
+        .request_timeout(PATIENCE)
+}
+
+pub(crate) fn log_options() -> Options {
+    Options::new().wal(wal::Options::new().segment_size(1 << 20)).sweep_bytes(0)
+}
+
+/// The directories, URLs and machines of some hosts.
+pub(crate) struct Sites {
+    pub(crate) dir: TempDir,
+    pub(crate) urls: Vec<(u32, String)>,
+    lists: Vec<Lists>,
+}
+
+impl Sites {
+    pub(crate) fn new(count: u32) -> Self {
+        let url = |host| {
+            (host, format!("http://127.0.0.1:{}", oarlock_tests::free_port().expect("a port")))
+        };
+        let (urls, lists) = (1..=count).map(|host| (url(host), Lists::default())).unzip();
+        Self { dir: tempfile::tempdir().expect("a directory"), urls, lists }
+    }
+
+    pub(crate) fn path(&self, host: u32) -> PathBuf {
+        self.dir.path().join(host.to_string())
+    }
+
+    pub(crate) fn lists(&self, host: u32) -> Lists {
+        self.lists[host as usize - 1].clone()
+    }
+
+    pub(crate) fn builder(&self, host: u32) -> HostBuilder {
+        HostBuilder::new(host, self.path(host))
+            .hosts(self.urls.clone())
+            .config(config())
+            .log(log_options())
+            .workers(2)
+    }
+
+    pub(crate) fn start(&self, host: u32) -> Host<Lists> {
+        self.builder(host).start(self.lists(host)).expect("it starts")
+    }
+
+    /// Starts the hosts 1 to 3, with these groups.
+    pub(crate) fn found(
+        &self,
+        groups: impl Iterator<Item = u64> + Clone,
+        change: impl Fn(HostBuilder) -> HostBuilder,
+    ) -> Vec<Host<Lists>> {
+        let start = |id| {
+            let host = change(self.builder(id)).start(self.lists(id)).expect("it starts");
+            groups
+                .clone()
+                .for_each(|group| drop(host.create(group, 1..=3).expect("it is founded")));
+            host
+        };
+        (1..=3).map(start).collect()
+    }
+}
+
+#[track_caller]
+pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now()
+        + if option_env!("OARLOCK_PLANTED").is_some() { PATIENCE / 6 } else { PATIENCE };
+    loop {
+        if let Some(found) = found() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "waited in vain until {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    wait_for(what, || holds().then_some(()));
+}
+
+pub(crate) fn leader(hosts: &[Host<Lists>], group: u64) -> NodeHandle<u64> {
+    let nodes = || hosts.iter().filter_map(|host| host.group(group).ok());
+    wait_for("the group has a leader", || nodes().find(|node| node.vitals().role == Role::Leader))
+}
+
+/// Appends a command, and returns the length of the list. A change of leaders may repeat it.
+#[track_caller]
+pub(crate) fn append(host: &Host<Lists>, group: u64, command: u64) -> u64 {
+    let node = host.group(group).expect("it runs");
+    let propose =
+        || node.propose_by(command.to_le_bytes().to_vec(), Instant::now() + PATIENCE / 12).wait();
+    wait_for(&format!("group {group} takes a write"), || propose().ok()).output
+}
