@@ -81,6 +81,7 @@ impl Config {
             restore_log_bytes: 1 << 30,
             time_proposals: false,
             shared_passes: false,
+            defer_commit_notices: false,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -250,6 +251,15 @@ impl Config {
     #[doc(alias = "caller_runs")]
     pub const fn shared_passes(mut self, shared: bool) -> Self {
         self.0.shared_passes = shared;
+        self
+    }
+
+    /// Whether a leader tells of the commit of its own callers' proposals only with its next append or heartbeat.
+    /// Followers then apply them up to a tick later, and a lone write takes a third fewer messages. Forwarded proposals,
+    /// followers' reads and changes of the members never wait for it. Defaults to `false`.
+    #[doc(alias = "skip_bcast_commit")]
+    pub const fn defer_commit_notices(mut self, on: bool) -> Self {
+        self.0.defer_commit_notices = on;
         self
     }
 

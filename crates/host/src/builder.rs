@@ -16,7 +16,7 @@ use crate::members::token_id;
 use crate::peers::{Links, Router};
 use crate::queue::{Clock, Jobs};
 use crate::record::Record;
-use crate::run::{Budgets, Scheduler};
+use crate::run::{Budgets, Scheduler, batch_wakes};
 use crate::threads::Threads;
 use crate::{Error, Host, Machines, ManualHost};
 
@@ -24,6 +24,7 @@ use crate::{Error, Host, Machines, ManualHost};
 ///
 /// They allow all [levels](Config::max_levels), which added members need. Messages and batches to apply have at most
 /// 256 KiB, and 1 MiB may be in flight to a follower, so that a busy group delays others only briefly.
+/// [Commit notices are deferred](Config::defer_commit_notices).
 pub const fn group_config() -> Config {
     Config::new()
         .max_levels(Levels::ALL)
@@ -31,6 +32,7 @@ pub const fn group_config() -> Config {
         .max_apply_bytes(256 << 10)
         .max_inflight_bytes(1 << 20)
         .max_waiting_proposals(4096)
+        .defer_commit_notices(true)
 }
 
 /// Starts a host with its data in a directory, and TCP connections to the other hosts.
@@ -213,7 +215,8 @@ impl HostBuilder {
             connect(Identity::new(id.into(), token_id).incarnation(guard.record.start_number()))?;
         let jobs = Arc::<Jobs>::default();
         let links = Arc::new(Links::new(Arc::clone(&transport) as _, Arc::clone(&jobs)));
-        let router = Arc::new(Router::new(id, Arc::clone(&links), Arc::clone(&guard) as _));
+        let router =
+            Arc::new(Router::new(id, Arc::clone(&links), Arc::clone(&guard) as _, batch_wakes));
         let scheduler = Arc::new(Scheduler::new(clock, Budgets::new(memory)));
         let (passes, syncs) = Default::default();
         let engine = Engine { guard, log, scheduler, jobs, links, router, passes, syncs };

@@ -16,10 +16,10 @@ use crate::error::with_causes;
 use crate::peers::{Admission, Links, Router};
 use crate::queue::{Jobs, Queue};
 use crate::record::{NotAdmitted, Record};
-use crate::run::{Replica, Scheduler};
+use crate::run::{Replica, Scheduler, batch_wakes};
 
 /// The most passes whose messages share bundles. A worker that finds no more sends at once.
-const PASSES_PER_FLUSH: usize = 64;
+pub(crate) const PASSES_PER_TURN: usize = 64;
 /// No further group is added to a round that has written this many bytes.
 const ROUND_BYTES: u64 = 1 << 20;
 
@@ -99,9 +99,12 @@ pub(crate) struct Round {
 impl Engine {
     /// Runs some passes, and sends their messages together. Returns whether there was one.
     pub(crate) fn pass(&self) -> bool {
+        let mut passes = 0;
         let _hold = self.links.hold();
-        let replicas = std::iter::from_fn(|| self.scheduler.queue(Work::Pass).pop());
-        let passes = replicas.take(PASSES_PER_FLUSH).map(|replica| replica.pass()).count();
+        batch_wakes(&mut || {
+            let replicas = std::iter::from_fn(|| self.scheduler.queue(Work::Pass).pop());
+            passes = replicas.take(PASSES_PER_TURN).map(|replica| replica.pass()).count();
+        });
         self.passes.fetch_add(passes as u64, Relaxed);
         passes > 0
     }
@@ -129,7 +132,9 @@ impl Engine {
                 self.guard.fail(error.into());
             }
         }
-        round.replicas.drain(..).map(|replica| replica.sync()).count() > 0
+        let has_any = !round.replicas.is_empty();
+        batch_wakes(&mut || round.replicas.drain(..).for_each(|replica| replica.sync()));
+        has_any
     }
 
     /// Gives a turn to the first state machine that `may_run`. Returns whether there was one.

@@ -36,6 +36,15 @@ impl<T> Queue<T> {
         true
     }
 
+    /// Wakes one thread, which [wakes another](Self::wait) if it finds much to do.
+    pub(crate) fn push_all(&self, all: &[T])
+    where
+        T: Clone,
+    {
+        self.items.lock().iter_mut().for_each(|items| items.extend(all.iter().cloned()));
+        self.arrived.notify_one();
+    }
+
     pub(crate) fn pop(&self) -> Option<T> {
         self.items.lock().as_mut()?.pop_front()
     }
@@ -47,11 +56,15 @@ impl<T> Queue<T> {
         items.remove(items.iter().position(is_wanted)?)
     }
 
-    /// Waits for an item, which another thread may take. Returns `false` once the queue is closed.
-    pub(crate) fn wait(&self) -> bool {
+    /// Waits for an item, which another thread may take. Returns `false` once the queue is closed. The caller means to
+    /// take `share` items; for more, another thread is woken.
+    pub(crate) fn wait(&self, share: usize) -> bool {
         let mut items = self.items.lock();
         while items.as_ref().is_some_and(VecDeque::is_empty) {
             self.arrived.wait(&mut items);
+        }
+        if items.as_ref().is_some_and(|items| items.len() > share) {
+            self.arrived.notify_one();
         }
         items.is_some()
     }

@@ -19,7 +19,7 @@ use oarlock_raftnode::hosted::Work;
 use parking_lot::Mutex;
 
 use crate::Machines;
-use crate::engine::{Engine, Round, run_job};
+use crate::engine::{Engine, PASSES_PER_TURN, Round, run_job};
 use crate::groups::Groups;
 
 /// A thread that one turn holds for this long gets a spare (H6).
@@ -135,14 +135,14 @@ impl Threads {
             "oarlock-worker",
             workers,
             fixed,
-            |it| it.scheduler.queue(Work::Pass).wait(),
+            |it| it.scheduler.queue(Work::Pass).wait(PASSES_PER_TURN),
             Engine::pass,
         )?;
         pool(
             "oarlock-writer",
             1,
             fixed,
-            |it| it.scheduler.queue(Work::Write).wait(),
+            |it| it.scheduler.queue(Work::Write).wait(1),
             |engine| {
                 let mut round = Round::default();
                 engine.write(&mut round) && engine.sync(&mut round)
@@ -152,12 +152,12 @@ impl Threads {
             "oarlock-apply",
             workers,
             elastic,
-            |it| it.scheduler.queue(Work::Apply).wait(),
+            |it| it.scheduler.queue(Work::Apply).wait(1),
             |it| it.apply(|_| true),
         )?;
-        pool("oarlock-job", 2, elastic, |it| it.jobs.short.wait(), |it| run_job(&it.jobs.short))?;
+        pool("oarlock-job", 2, elastic, |it| it.jobs.short.wait(1), |it| run_job(&it.jobs.short))?;
         let slow = (LONG_JOB_PATIENCE, MAX_LONG_JOB_SPARES);
-        pool("oarlock-long-job", 2, slow, |it| it.jobs.long.wait(), |it| run_job(&it.jobs.long))?;
+        pool("oarlock-long-job", 2, slow, |it| it.jobs.long.wait(1), |it| run_job(&it.jobs.long))?;
 
         let (groups, pools, (stop, stopping)) =
             (Arc::clone(groups), Arc::clone(&self.pools), channel());

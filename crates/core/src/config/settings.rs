@@ -35,6 +35,7 @@ pub struct Settings {
     pub restore_log_bytes: u64,
     pub time_proposals: bool,
     pub shared_passes: bool,
+    pub defer_commit_notices: bool,
     pub request_timeout: Option<Duration>,
     pub stop_timeout: Duration,
     pub write_mode: WriteMode,

@@ -40,6 +40,10 @@ impl Core {
     /// would send a message to each as soon as it commits.
     pub(super) fn tell_commit(&mut self) {
         let committed = self.commit_limit().unwrap_or(self.raw.raft.raft_log.committed);
+        let untold = self.told_commit + 1..committed + 1;
+        if self.awaited_commit < untold.start && self.raw.store().last_change(untold).is_none() {
+            return; // the next append or heartbeat has it
+        }
         let is_new = committed > std::mem::replace(&mut self.told_commit, committed);
         if !is_new || self.raw.raft.state != StateRole::Leader {
             return;

@@ -167,6 +167,8 @@ pub struct Core {
     applied: u64,
     /// The commit index that the followers were told last, if this node leads.
     told_commit: u64,
+    /// The last index whose commit a follower waits for; `u64::MAX` unless commit notices are deferred.
+    awaited_commit: u64,
     /// Term, role and leader as last published by an effect.
     last_role: (u64, Role, u64),
     backpressure: Option<Busy>,
@@ -260,6 +262,7 @@ impl Core {
             rises: recovered.rises.clone(),
             applied,
             told_commit: 0,
+            awaited_commit: if config.defer_commit_notices { 0 } else { u64::MAX },
             last_role: (recovered.hard_state.term, Role::Follower, 0),
             backpressure: None,
             events: VecDeque::new(),

@@ -378,6 +378,7 @@ impl Core {
                 self.proposals.positions.insert(ProposalPosition { index, term, bound, forward });
             } else {
                 let reply = ForwardReply::Accepted { id: forward.id, index, term };
+                self.awaited_commit = self.awaited_commit.max(index);
                 self.proposals.remember(&forward, Some(reply.clone()));
                 self.events.push_back(Event::ForwardReply { to: from, reply });
             }

@@ -33,18 +33,34 @@ pub(crate) struct Invitation {
     pub(crate) members: Bytes,
 }
 
+type Batch = fn(&mut dyn FnMut());
+
 pub(crate) struct Router {
     host: u32,
     links: Arc<Links>,
     admission: Arc<dyn Admission>,
+    /// Runs the delivery of a bundle, so that its groups are woken together.
+    batch: Batch,
     /// By group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
 }
 
 impl Router {
-    pub(crate) fn new(host: u32, links: Arc<Links>, admission: Arc<dyn Admission>) -> Self {
-        Self { host, links, admission, endpoints: RwLock::default(), invitations: Mutex::default() }
+    pub(crate) fn new(
+        host: u32,
+        links: Arc<Links>,
+        admission: Arc<dyn Admission>,
+        batch: Batch,
+    ) -> Self {
+        Self {
+            host,
+            links,
+            admission,
+            batch,
+            endpoints: RwLock::default(),
+            invitations: Mutex::default(),
+        }
     }
 
     fn endpoint(&self, row: &Row) -> Option<Arc<Endpoint>> {
@@ -104,6 +120,20 @@ impl Handler for Router {
             None => self.note_invitation(row),
         })?;
         result
+    }
+
+    fn receive_many(
+        &self,
+        from: u64,
+        lane: Lane,
+        mut bundles: Vec<(Bytes, Vec<Bytes>)>,
+    ) -> Vec<FrameFault> {
+        let mut faults = Vec::new();
+        (self.batch)(&mut || {
+            let receive = |(head, payloads)| self.receive(from, lane, head, payloads).err();
+            faults.extend(bundles.drain(..).filter_map(receive));
+        });
+        faults
     }
 
     fn receive_snapshot(

@@ -4,6 +4,6 @@ mod budget;
 pub(crate) use budget::Budgets;
 
 mod replica;
-pub(crate) use replica::{Replica, Scheduler};
+pub(crate) use replica::{Replica, Scheduler, batch_wakes};
 
 mod turn;

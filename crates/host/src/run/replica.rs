@@ -1,5 +1,6 @@
 //! A running member, and the queues in which its work waits.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,6 +16,38 @@ use crate::peers::Endpoint;
 use crate::queue::{Clock, Queue};
 
 const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
+
+/// Replicas that are woken, and not yet queued, for each work.
+type Woken = [Vec<Arc<Replica>>; 3];
+
+thread_local! {
+    static BATCH: RefCell<Option<Woken>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, which must not block, and queues what it wakes only afterwards. Queued one by one, each group would
+/// wake a thread, and get a sync or a bundle of its own.
+pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
+    /// Queues also after a panic, since a replica that is woken and not queued would never run again.
+    struct Batch(Option<Woken>);
+
+    impl Drop for Batch {
+        fn drop(&mut self) {
+            for (work, woken) in
+                WORKS.into_iter().zip(BATCH.replace(self.0.take()).unwrap_or_default())
+            {
+                // A caller's waker may have woken the groups of another host.
+                for same in
+                    woken.chunk_by(|one, other| Arc::ptr_eq(&one.scheduler, &other.scheduler))
+                {
+                    same[0].scheduler.queue(work).push_all(same);
+                }
+            }
+        }
+    }
+
+    let _batch = Batch(BATCH.replace(Some(Woken::default())));
+    work();
+}
 
 /// The groups that have work, in the order in which they got it. A group that has more after its turn queues again.
 pub(crate) struct Scheduler {
@@ -40,12 +73,14 @@ impl Scheduler {
         let later = timers.split_off(&(now, u64::MAX));
         let due = std::mem::replace(&mut *timers, later);
         drop(timers);
-        for ((deadline, _), replica) in due {
-            if let Some(replica) = replica.upgrade() {
-                replica.timer.lock().take_if(|timer| *timer == deadline);
-                replica.wake(Work::Pass);
+        batch_wakes(&mut || {
+            for ((deadline, _), replica) in &due {
+                if let Some(replica) = replica.upgrade() {
+                    replica.timer.lock().take_if(|timer| timer == deadline);
+                    replica.wake(Work::Pass);
+                }
             }
-        }
+        });
     }
 
     pub(crate) fn close(&self) {
@@ -93,6 +128,15 @@ impl Replica {
 
     fn wake(self: &Arc<Self>, work: Work) {
         if self.turns[work as usize].wake() {
+            self.enqueue(work);
+        }
+    }
+
+    fn enqueue(self: &Arc<Self>, work: Work) {
+        let add = |batch: &RefCell<Option<Woken>>| {
+            Some(batch.borrow_mut().as_mut()?[work as usize].push(Arc::clone(self)))
+        };
+        if BATCH.try_with(add).ok().flatten().is_none() {
             self.scheduler.queue(work).push(Arc::clone(self));
         }
     }
@@ -105,7 +149,7 @@ impl Replica {
 
     fn end(self: &Arc<Self>, work: Work) {
         if self.turns[work as usize].end() {
-            self.scheduler.queue(work).push(Arc::clone(self));
+            self.enqueue(work);
         }
     }
 

@@ -24,6 +24,7 @@ use oarlock_wire::levels::Rises;
 use super::apply::handoff::ApplyJob;
 use super::disk::reader::Reader;
 use super::disk::writer::{WriteJob, WriterHandle};
+use super::inbox::Urgency;
 use super::peers::outbox::Outbox;
 use super::requests::backup::BackupRequest;
 use super::requests::conditions::ConditionWaiters;
@@ -205,6 +206,9 @@ impl Node {
 
     /// The work that follows one or more ticks.
     pub(super) fn after_ticks(&mut self) {
+        if !self.writes.is_empty() {
+            self.shared.runtime.wake(Work::Write);
+        }
         self.publish_counters();
         self.raise_levels();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
@@ -221,10 +225,14 @@ impl Node {
     }
 
     fn submit(&mut self, job: WriteJob) -> Result<(), NodeError> {
+        // On a host, a commit index alone waits for the next write, and shares its record, or for the next tick (O35).
+        let is_routine = matches!(job, WriteJob::Write { urgency: Urgency::Routine, .. });
         for report in self.threads.writer.submit(job)? {
             self.on_control(report)?;
         }
-        self.shared.runtime.wake(Work::Write);
+        if !is_routine || self.ticker.is_inert() {
+            self.shared.runtime.wake(Work::Write);
+        }
         Ok(())
     }
 
