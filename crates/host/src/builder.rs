@@ -152,7 +152,8 @@ impl HostBuilder {
             .iter()
             .try_for_each(|(id, url)| check_peer_urls((*id).into(), std::slice::from_ref(url)))?;
         let (workers, grain) = (self.workers, self.config.election_timeout() / 100);
-        let (listen, options) = (self.listen.clone(), self.transport.clone());
+        let (listen, options) =
+            (self.listen.clone(), self.transport.clone().concurrent_snapshots(true));
         let (groups, transport) = self.open(machines, Arc::new(Instant::now), |identity| {
             Ok(Arc::new(match listen {
                 Some(address) => TcpTransport::bind(identity.urls(&urls), address, options)?,

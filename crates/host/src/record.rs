@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogStore};
+use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogError, LogStore};
 use oarlock_raftnode::transport::Refusal;
 use parking_lot::Mutex;
 use prost::Message;
@@ -18,6 +18,8 @@ const PROTOCOL_VERSION: u32 = 1;
 /// The group that holds the record, and its member.
 pub(crate) const RECORD_GROUP: u64 = 0;
 const RECORD_MEMBER: u64 = 1;
+/// How many earlier starts a host remembers. Their nonces take half of what a hello may hold.
+const LINEAGE: usize = 256;
 
 /// One start of a host.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -48,9 +50,12 @@ struct Stored {
     /// The members whose removal is decided and not complete, by group.
     #[prost(btree_map = "uint64, uint64", tag = "6")]
     removals: BTreeMap<u64, u64>,
-    /// The host that has found this directory to be an old copy. Further starts would catch up with its count.
+    /// The host that has found this directory to be an old copy. Enough further starts would hide that.
     #[prost(uint32, tag = "7")]
     outdated_by: u32,
+    /// The nonces of the starts before this one, newest first.
+    #[prost(fixed64, repeated, tag = "8")]
+    lineage: Vec<u64>,
 }
 
 /// A host's part of the handshake.
@@ -63,6 +68,8 @@ struct Hello {
     /// The newest start of the receiver that the sender has met.
     #[prost(message, optional, tag = "3")]
     yours: Option<Start>,
+    #[prost(fixed64, repeated, tag = "4")]
+    lineage: Vec<u64>,
 }
 
 /// Why a start cannot follow one that is known.
@@ -73,11 +80,18 @@ enum Break {
 }
 
 impl Start {
-    fn follows(self, known: Self) -> Result<(), Break> {
+    /// Whether this start, with its `lineage`, descends from `known`. One that is too far back to tell counts.
+    fn follows(self, lineage: &[u64], known: Self) -> Result<(), Break> {
         if self.birth != known.birth {
             return Err(Break::Wiped);
         }
-        if self == known || self.number > known.number { Ok(()) } else { Err(Break::RolledBack) }
+        let back = self.number.checked_sub(known.number).ok_or(Break::RolledBack)?;
+        let nonce = [self.nonce]
+            .iter()
+            .chain(lineage)
+            .nth(usize::try_from(back).unwrap_or(usize::MAX))
+            .copied();
+        if nonce.is_none_or(|nonce| nonce == known.nonce) { Ok(()) } else { Err(Break::RolledBack) }
     }
 }
 
@@ -114,7 +128,9 @@ impl Record {
             _ => {}
         }
         let record = Self(Mutex::new((store, stored)));
-        record.update(|Stored { start, .. }| {
+        record.update(|Stored { start, lineage, .. }| {
+            lineage.truncate(LINEAGE - 1);
+            lineage.insert(0, start.nonce);
             (start.number, start.nonce) = (start.number.saturating_add(1), fastrand::u64(..));
         })?;
         Ok(record)
@@ -140,30 +156,38 @@ impl Record {
     }
 
     pub(crate) fn hello(&self, peer: u32) -> Bytes {
-        let Stored { start, peers, .. } = &self.0.lock().1;
-        let hello =
-            Hello { version: PROTOCOL_VERSION, start: *start, yours: peers.get(&peer).copied() };
+        let Stored { start, peers, lineage, .. } = &self.0.lock().1;
+        let hello = Hello {
+            version: PROTOCOL_VERSION,
+            start: *start,
+            yours: peers.get(&peer).copied(),
+            lineage: lineage.clone(),
+        };
         hello.encode_to_vec().into()
     }
 
     /// Checks both hosts against what the other knows, and records the peer's start. Returns its number.
     pub(crate) fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, NotAdmitted> {
         let hello = Hello::decode(hello).ok().filter(|hello| hello.version == PROTOCOL_VERSION);
-        let Some(Hello { start: theirs, yours, .. }) = hello else {
+        let Some(Hello { start: theirs, yours, lineage, .. }) = hello else {
             let reason = format!("only hosts of protocol {PROTOCOL_VERSION} are heard here");
             return Err(NotAdmitted::Peer(Refusal::Protocol { reason }));
         };
-        let checked = self.update(|stored| {
-            match yours.map_or(Ok(()), |known| stored.start.follows(known)) {
-                Ok(()) => {}
-                Err(Break::Wiped) => return Err(NotAdmitted::Own(Error::Wiped { by: peer })),
-                Err(Break::RolledBack) => {
-                    stored.outdated_by = peer;
-                    return Err(NotAdmitted::Own(Error::RolledBack { by: peer }));
-                }
+        let own = yours.map_or(Ok(()), |known| {
+            let Stored { start, lineage, .. } = &self.0.lock().1;
+            start.follows(lineage, known)
+        });
+        match own {
+            Ok(()) => {}
+            Err(Break::Wiped) => return Err(NotAdmitted::Own(Error::Wiped { by: peer })),
+            Err(Break::RolledBack) => {
+                let _ = self.update(|stored| stored.outdated_by = peer); // or the next start notices again
+                return Err(NotAdmitted::Own(Error::RolledBack { by: peer }));
             }
+        }
+        let checked = self.update(|stored| {
             let known = stored.peers.entry(peer).or_insert(theirs);
-            theirs.follows(*known).map_err(|found| {
+            theirs.follows(&lineage, *known).map_err(|found| {
                 let how = if found == Break::Wiped { "not the one it had" } else { "an old copy" };
                 NotAdmitted::Peer(Refusal::rejected(format!(
                     "the directory of host {peer} is {how}: put the right one back, or use a new host id"
@@ -172,7 +196,10 @@ impl Record {
             *known = theirs;
             Ok(theirs.number)
         });
-        checked.map_err(NotAdmitted::Own)?
+        match checked {
+            Err(Error::Record(LogError::NoSpace { .. })) => Err(NotAdmitted::Peer(Refusal::Busy)),
+            checked => checked.map_err(NotAdmitted::Own)?,
+        }
     }
 
     /// Decides the removal of a member durably (H4).

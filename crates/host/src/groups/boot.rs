@@ -8,7 +8,8 @@ use oarlock_grouplog::{Error as LogFault, GroupStore};
 use oarlock_raftnode::bootstrap::{Boot, BootError, Recovered, boot, is_initialised};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{
-    LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeHandle, SnapshotStore,
+    LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeEnd, NodeHandle,
+    SnapshotStore,
 };
 
 use super::table::{Claim, Entry, Groups, State};
@@ -123,6 +124,11 @@ impl<M: Machines> Groups<M> {
             }
             Some(Entry { state: State::Started { replica, .. }, .. }) if !replica.is_finished() => {
                 return Err(Error::Running { group: id });
+            }
+            Some(Entry { state: State::Started { node, .. }, .. })
+                if matches!(node.end(), Some(NodeEnd::Removed)) =>
+            {
+                return Err(Error::Removed { group: id });
             }
             Some(entry) => entry.group,
         };

@@ -87,6 +87,10 @@ impl Endpoint {
         self.identity.id
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.handler.read().is_some()
+    }
+
     /// The member that has last said that this one was removed.
     pub(crate) fn removed_by(&self) -> Option<u64> {
         Some(self.removed_by.load(Relaxed)).filter(|member| *member != 0)
@@ -229,6 +233,7 @@ impl Endpoint {
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
             _ if !self.is_admitted(from, row.session) => {}
+            Body::Absent(()) => _ = self.sessions.lock().get_mut(&from).map(Session::refuse),
             Body::Message(head) => {
                 self.has_heard.store(true, Relaxed);
                 return handler.receive(from, lane, head, payloads);

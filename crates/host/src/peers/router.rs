@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use oarlock_raftnode::transport::{FrameFault, Handler, Lane, PeerInfo, Refusal};
+use oarlock_raftnode::transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Shed};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 
@@ -65,10 +65,19 @@ impl Router {
 
     fn endpoint(&self, row: &Row) -> Option<Arc<Endpoint>> {
         let endpoints = self.endpoints.read();
-        endpoints.get(&row.group).filter(|it| it.member() == member_id(self.host, row.to)).cloned()
+        let endpoint = endpoints.get(&row.group)?;
+        (endpoint.member() == member_id(self.host, row.to) && endpoint.is_running())
+            .then(|| Arc::clone(endpoint))
     }
 
-    fn note_invitation(&self, row: Row) {
+    /// Takes a row from the host `from` for a member that does not run here.
+    fn receive_unrouted(&self, from: u32, row: Row) {
+        if let Some(Body::Message(_)) = row.body {
+            let body = Some(Body::Absent(()));
+            let answer = Row { from: row.to, to: row.from, payloads: 0, body, ..row };
+            self.links.push(from, (Lane::Message, Shed::First), &answer, Vec::new());
+            return self.links.flush_unless_held();
+        }
         let Some(Body::Hello(greeting)) = row.body else { return };
         let mut invitations = self.invitations.lock();
         if row.to > 0
@@ -117,7 +126,7 @@ impl Handler for Router {
                     result = Err(fault);
                 }
             }
-            None => self.note_invitation(row),
+            None => self.receive_unrouted(host(from), row),
         })?;
         result
     }
@@ -128,7 +137,7 @@ impl Handler for Router {
         lane: Lane,
         mut bundles: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
-        let mut faults = Vec::new();
+        let (mut faults, _hold) = (Vec::new(), self.links.hold()); // answers share bundles too
         (self.batch)(&mut || {
             let receive = |(head, payloads)| self.receive(from, lane, head, payloads).err();
             faults.extend(bundles.drain(..).filter_map(receive));

@@ -24,7 +24,7 @@ pub(super) struct Row {
     #[prost(uint32, tag = "5")]
     pub(super) payloads: u32,
     /// `None` for a kind of a later version, which is skipped.
-    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12")]
     pub(super) body: Option<Body>,
 }
 
@@ -46,6 +46,9 @@ pub(super) enum Body {
     Snapshot(Snapshot),
     #[prost(message, tag = "11")]
     SnapshotOutcome(SnapshotOutcome),
+    /// The answer to a message for a member that does not run. The session has ended.
+    #[prost(message, tag = "12")]
+    Absent(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -157,7 +160,8 @@ mod tests {
         \x02\x42\x00\
         \x07\x4a\x05\x08\x01\x12\x01r\
         \x09\x28\x01\x52\x05\x08\x04\x12\x01s\
-        \x06\x5a\x04\x08\x04\x12\x00";
+        \x06\x5a\x04\x08\x04\x12\x00\
+        \x02\x62\x00";
 
     #[test]
     fn version_1_of_the_rows_is_read_and_written_unchanged() {

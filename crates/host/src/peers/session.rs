@@ -56,7 +56,7 @@ impl Session {
         self.next_hello = Some((now + HELLO_PAUSES.0, HELLO_PAUSES.0));
     }
 
-    /// One side has refused the other.
+    /// One side has refused the other, or the other member has stopped.
     pub(super) fn refuse(&mut self) {
         self.admitted = None;
     }

@@ -6,7 +6,7 @@ use oarlock_host::raftnode::membership::{Change, Member};
 use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
 use oarlock_host::{Error, HostBuilder, host_of};
 
-use crate::support::{PATIENCE, Quirk, Sites, append, leader, wait_for, wait_until};
+use crate::support::{PATIENCE, Quirk, Sites, append, config, leader, wait_for, wait_until};
 
 #[test]
 fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
@@ -200,4 +200,27 @@ fn the_leader_of_a_group_is_replaced_when_its_host_stops() {
     wait_until("all are led", || {
         hosts.iter().map(|host| host.status().leading).sum::<usize>() == 5
     });
+}
+
+/// With a tick of an hour, anything that waited for the next heartbeat would time out.
+#[test]
+fn followers_learn_of_commits_at_once_only_if_their_callers_wait() {
+    let sites = Sites::new(3);
+    let hosts =
+        sites.found(1..=1, |it| it.config(config().heartbeat_interval(Duration::from_secs(3600))));
+    let nodes: Vec<_> = hosts.iter().map(|host| host.group(1).expect("it runs")).collect();
+    wait_until("all are connected", || {
+        nodes[0].status().links.iter().all(|link| link.connected_ms.is_some())
+    });
+    wait_until("host 1 leads", || {
+        nodes[0].campaign();
+        nodes[0].wait_leader(PATIENCE / 60).is_some()
+    });
+    assert_eq!(append(&hosts[1], 1, 5), 1, "a forwarded proposal");
+    wait_until("a commit notice is deferred", || {
+        let index = nodes[0].propose(vec![0; 8]).wait().expect("it leads").index;
+        !nodes[2].wait_applied(index, PATIENCE / 300)
+    });
+    nodes[2].read_index().wait().expect("a read does not wait for a heartbeat");
+    assert_eq!(sites.lists(3).commands(1), sites.lists(1).commands(1));
 }

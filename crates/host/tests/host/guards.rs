@@ -49,15 +49,15 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
     copy(&sites.path(3), &old);
     append(&sites.start(3), 1, 5);
     replace(&sites.path(3), &old);
+    let alone =
+        HostBuilder::new(3, sites.path(3)).hosts([sites.urls[2].clone()]).log(log_options());
+    drop(alone.start(sites.lists(3)).expect("it meets nobody, and has counted as many starts"));
     let rolled_back = sites.start(3);
     let failure = wait_for("it ends (H2)", || rolled_back.wait_failure(PATIENCE / 100));
     assert!(matches!(*failure, Error::RolledBack { .. }), "{failure}");
     drop(rolled_back);
     let again = sites.builder(3).start(sites.lists(3));
-    assert!(
-        matches!(again, Err(Error::RolledBack { .. })),
-        "a further start catches up with the count (H2)"
-    );
+    assert!(matches!(again, Err(Error::RolledBack { .. })), "it has forgotten the refusal (H2)");
 }
 
 /// The host's own record is as it should be, so only the handshake between the members can notice.

@@ -49,6 +49,10 @@ fn a_panic_ends_only_its_group() {
     assert!(matches!(end.error(), Some(NodeError::Panicked { .. })), "{end:?}");
     append(&hosts[0], 2, 5);
     assert_eq!(hosts[0].status().down, [1]);
+    let links = || leader(&hosts[1..], 1).status().links;
+    wait_until("it counts as gone", || {
+        links().iter().any(|link| link.id == 1 && link.connected_ms.is_none())
+    });
     sites.lists(1).set(1, Quirk::PanicsInApply, false);
     wait_for("it restarts", || hosts[0].restart(1).ok());
     assert!(append(&hosts[0], 1, 6) >= 2);
@@ -149,4 +153,22 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
     wait_until("the large ones follow each other", || {
         (3..=4).all(|it| sites.lists(3).commands(it).first() == Some(&it))
     });
+}
+
+#[test]
+fn a_handler_of_questions_that_hangs_holds_one_thread() {
+    let sites = Sites::new(1);
+    let (host, lists) = (sites.start(1), sites.lists(1));
+    let node = host.create(1, [1]).expect("it is founded");
+    append(&host, 1, 5);
+    lists.set(1, Quirk::HangsInAnswer, true);
+    let questions: Vec<_> = (0..100_u8).map(|number| node.ask_leader(vec![number])).collect();
+    wait_until("it hangs", || host.status().stuck_threads > 0);
+    let passes = host.status().passes;
+    wait_until("some ticks have passed", || host.status().passes > passes + 10);
+    assert!(host.status().stuck_threads < 3, "each question takes a thread (H6)");
+    lists.set(1, Quirk::HangsInAnswer, false);
+    for (number, question) in (0..).zip(questions) {
+        assert_eq!(question.wait().expect("it is answered"), vec![number]);
+    }
 }

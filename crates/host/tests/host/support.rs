@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use oarlock_host::grouplog::{Options, wal};
-use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, Role, SnapshotId, SnapshotView};
+use oarlock_host::raftnode::{
+    ApplyError, Committed, NodeBuilder, RestoreError, Role, SnapshotId, SnapshotView,
+};
 use oarlock_host::{
     Config, Group, Host, HostBuilder, Machines, NodeHandle, StateMachine, group_config,
 };
@@ -21,6 +23,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) enum Quirk {
     HangsInApply,
     HangsInSnapshot,
+    HangsInAnswer,
     PanicsInApply,
     FailsToOpen,
     FailsToDestroy,
@@ -90,6 +93,14 @@ impl Machines for Lists {
         }
         self.0.destroyed.lock().insert(group.id);
         Ok(())
+    }
+
+    fn customize(&self, group: Group, builder: NodeBuilder) -> NodeBuilder {
+        let lists = self.clone();
+        builder.answer_questions(move |question| {
+            lists.hang(group.id, Quirk::HangsInAnswer);
+            question.reply.answer(question.data);
+        })
     }
 
     fn accept(&self, group: Group) -> bool {

@@ -92,7 +92,10 @@ impl World {
             self.crash(host, self.now);
             let site = self.site(host);
             site.set_aside = Some(std::mem::replace(&mut site.disk, wrong));
-            self.start(host).expect("no disk is faulty");
+            for _ in 0..self.random.u8(1..4) {
+                self.stop(host); // before it has met another host
+                self.start(host).expect("no disk is faulty");
+            }
             let process = self.sites[&host].process.as_ref().expect("it has started");
             for (group, founders) in &self.groups {
                 let _ = process.host().create(*group, founders.iter().copied()); // as a program does at every start
@@ -106,9 +109,7 @@ impl World {
         let Some(process) = &site.process else {
             match self.start(host) {
                 Ok(()) => {}
-                Err(Error::Log(_) | Error::Record(_))
-                    if self.sites[&host].disk.count(Op::Open) > 0 =>
-                {
+                Err(Error::Log(_) | Error::Record(_)) => {
                     self.crash(host, self.now);
                     self.start(host).expect("a host starts on its own disk, once that works");
                 }

@@ -242,7 +242,7 @@ impl NodeBuilder {
     /// Called on a thread of its own, with one question after the other, while this node takes itself for the leader.
     /// Another member may lead already: if the answer depends on who leads, first call
     /// [`confirm_leadership`](crate::NodeHandle::confirm_leadership), and answer when it resolves. A question may come
-    /// more than once. On a node without threads, each question is a job, so calls may overlap.
+    /// more than once.
     #[must_use]
     pub fn answer_questions(mut self, answer: impl Fn(Question) + Send + Sync + 'static) -> Self {
         self.answerer = Some(Box::new(answer));

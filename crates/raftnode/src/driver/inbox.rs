@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::inbox::input::{Control, Data};
 use super::runtime::{OwnThreads, Runtime, Work};
@@ -174,15 +174,20 @@ impl Inbox {
         let mut queues = self.queues.lock();
         if !queues.is_discarding {
             queues.control.extend(reports);
-            if urgency == Urgency::Prompt || !self.defers_routine.load(Ordering::Relaxed) {
-                self.arrived(&queues);
-            }
+            let wakes = urgency == Urgency::Prompt || !self.defers_routine.load(Ordering::Relaxed);
+            self.arrived_if(wakes, queues);
         }
     }
 
     /// Says whether the node thread may sleep through routine reports.
     pub(crate) fn defer_routine(&self, defers: bool) {
+        let has_deferred = self.defers_routine.load(Ordering::Relaxed);
         self.defers_routine.store(defers, Ordering::Relaxed);
+        // A node thread checks the queue before it sleeps. Without one, nothing else finds a report that was deferred.
+        if self.takes_turns && has_deferred && !defers {
+            let queues = self.queues.lock();
+            self.arrived_if(!queues.control.is_empty(), queues);
+        }
     }
 
     /// Adds something from a peer or a caller, if there is room.
@@ -200,7 +205,7 @@ impl Inbox {
         } else {
             queues.message(data)?;
         }
-        self.arrived(&queues);
+        self.arrived_if(true, queues);
         Ok(())
     }
 
@@ -210,9 +215,7 @@ impl Inbox {
         let mut queues = self.queues.lock();
         let before = queues.data.len();
         let refused = messages.into_iter().filter_map(|data| queues.message(data).err()).count();
-        if queues.data.len() > before {
-            self.arrived(&queues);
-        }
+        self.arrived_if(queues.data.len() > before, queues);
         refused as u64
     }
 
@@ -228,20 +231,22 @@ impl Inbox {
         queues.data.extend(requests.by_ref().take(free_slots));
         let taken = queues.data.len() - before;
         queues.requests += taken;
-        if taken > 0 {
-            self.arrived(&queues);
-        }
         let reason = if queues.closed { InboxError::Closed } else { InboxError::Full };
-        drop(queues);
+        self.arrived_if(taken > 0, queues);
         (requests.collect(), reason)
     }
 
-    /// Updates the count, with the lock held, and wakes the node thread unless a caller runs the event loop.
-    fn arrived(&self, queues: &Queues) {
+    /// Releases the lock. If something `has_arrived`, updates the count, and wakes the node unless a caller runs the
+    /// event loop.
+    fn arrived_if(&self, has_arrived: bool, queues: MutexGuard<'_, Queues>) {
+        if !has_arrived {
+            return;
+        }
         self.queued.store(queues.control.len() + queues.data.len(), Ordering::Relaxed);
         if !queues.is_caller_running {
             self.arrived.notify_one();
         }
+        drop(queues); // a runtime that is stopping may drop the node, which closes this inbox
         self.runtime.wake(Work::Pass);
     }
 
@@ -262,10 +267,7 @@ impl Inbox {
         self.queued.store(0, Ordering::Relaxed);
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
-        if self.takes_turns && queues.keep_beyond_turn(data) {
-            self.arrived(&queues);
-        }
-        drop(queues);
+        self.arrived_if(self.takes_turns && queues.keep_beyond_turn(data), queues);
         bursts.taken(data.iter().map(Data::callers).sum());
         self.runtime.now()
     }
@@ -340,6 +342,7 @@ mod tests {
 
     use super::*;
     use crate::driver::inbox::input::ReadKind;
+    use crate::driver::runtime::{Job, JobKind};
     use crate::waiter::pending;
 
     fn read() -> Data {
@@ -405,6 +408,42 @@ mod tests {
         assert_eq!(inbox.data(read()), Err(InboxError::Full), "the request that was left counts");
         assert_eq!(empty(&inbox), (0, 2));
         assert_eq!(inbox.data(read()), Ok(()));
+    }
+
+    /// Counts wakes, in each of which it uses the inbox, as a node that is dropped does.
+    #[derive(Default)]
+    struct Reentrant(OnceLock<Weak<Inbox>>, AtomicUsize);
+
+    impl Runtime for Reentrant {
+        fn now(&self) -> Instant {
+            Instant::now()
+        }
+
+        fn random(&self) -> u64 {
+            1
+        }
+
+        fn wake(&self, _: Work) {
+            let inbox = self.0.get().and_then(Weak::upgrade).expect("it is set");
+            assert!(!inbox.queues.is_locked(), "a wake under the lock");
+            self.1.fetch_add(1, Ordering::Relaxed);
+        }
+
+        fn spawn(&self, _: JobKind, _: Job) -> std::io::Result<()> {
+            Err(std::io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    #[test]
+    fn a_deferred_report_wakes_a_node_without_threads_when_it_begins_to_wait() {
+        let runtime = Arc::<Reentrant>::default();
+        let inbox = Arc::new(Inbox::hosted(1, Arc::clone(&runtime) as _));
+        runtime.0.set(Arc::downgrade(&inbox)).expect("it is new");
+        inbox.defer_routine(true);
+        inbox.reports([Control::Applied { index: 1, bytes: 0 }], Urgency::Routine);
+        assert_eq!(runtime.1.load(Ordering::Relaxed), 0);
+        inbox.defer_routine(false);
+        assert_eq!(runtime.1.load(Ordering::Relaxed), 1, "a read would wait for the next tick");
     }
 
     #[test]

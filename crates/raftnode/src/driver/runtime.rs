@@ -58,7 +58,7 @@ pub enum JobKind {
     Purge,
     /// Computes the fingerprint of the state, which may take as long as a snapshot.
     Fingerprint,
-    /// Passes another member's question to the service.
+    /// Passes other members' questions to the service.
     Question,
 }
 

@@ -14,6 +14,7 @@ pub struct TcpOptions {
     pub(super) write_timeout: Duration,
     pub(super) snapshot_timeout: Duration,
     pub(super) snapshot_grace: Duration,
+    pub(super) concurrent_snapshots: bool,
     pub(super) snapshot_bandwidth: Option<NonZeroU64>,
     pub(super) backoff: (Duration, Duration),
     pub(super) max_frame: usize,
@@ -36,6 +37,7 @@ impl Default for TcpOptions {
             write_timeout: Duration::from_secs(5),
             snapshot_timeout: Duration::from_secs(120),
             snapshot_grace: Duration::from_secs(10),
+            concurrent_snapshots: false,
             snapshot_bandwidth: None,
             backoff: (Duration::from_millis(100), Duration::from_secs(1)),
             max_frame: 16 << 20,
@@ -112,6 +114,14 @@ impl TcpOptions {
     #[must_use]
     pub fn snapshot_grace(mut self, time: Duration) -> Self {
         self.snapshot_grace = time.min(Duration::from_secs(3600));
+        self
+    }
+
+    /// Whether the handler receives the snapshots of different peers side by side, as that of many groups does. Each of
+    /// them can then be resumed. Defaults to `false`: a new snapshot ends the [wait](Self::snapshot_grace) for any other.
+    #[must_use]
+    pub const fn concurrent_snapshots(mut self, on: bool) -> Self {
+        self.concurrent_snapshots = on;
         self
     }
 

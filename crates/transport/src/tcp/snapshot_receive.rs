@@ -84,7 +84,7 @@ fn begin(
         return None;
     }
     let transfer = Arc::new(Transfer::new(connection.id, start));
-    let earlier = shared.incoming_snapshots.begin(&transfer, shared.options.max_admitted)?;
+    let earlier = shared.incoming_snapshots.begin(&transfer, &shared.options)?;
     let call = HandlerCall { transfer: Arc::clone(&transfer), answer: None };
     // Checked after the registration: if the peer is removed later, the transfer is cancelled.
     if !connection.guard.is_current() {

@@ -193,6 +193,19 @@ fn a_new_snapshot_ends_the_wait_for_the_former_leader() {
 }
 
 #[test]
+fn a_concurrent_snapshot_of_another_peer_leaves_one_resumable() {
+    let pair = Pair::new(&options().concurrent_snapshots(true));
+    let running = pair.begin_slowly();
+    let (other, _) = tcp_member(3, options());
+    other.add_peer(2, &[url(&pair.receiver)]).expect("a good url");
+    begin_random(&other, MIB).get().expect("accepted");
+    pair.proxy.cut();
+    eventually("a resumption", || pair.resumptions() == 1);
+    pair.sender.set_snapshot_bandwidth(None);
+    running.get().expect("the snapshot is resumed");
+}
+
+#[test]
 fn a_dead_or_restarted_receiver_is_reported_without_the_grace_time() {
     for restarts in [false, true] {
         let pair = Pair::new(&options());

@@ -1,6 +1,6 @@
 //! Questions of other members' owners to the owner of this node, which leads (O33).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::channel;
@@ -96,13 +96,28 @@ impl IncomingQuestions {
         Ok(thread)
     }
 
-    /// Calls the owner in a job for each question.
+    /// Calls the owner in one job at a time, so that an owner that blocks holds one thread.
     pub(crate) fn start_hosted(&self, answerer: Answerer, runtime: Arc<dyn Runtime>) {
-        let answerer = Arc::new(answerer);
+        // The questions that the job has yet to take; `None` while there is no job.
+        let service = Arc::new((answerer, Mutex::new(None::<VecDeque<Question>>)));
         self.0.lock().owner = Some(Arc::new(move |question| {
-            let answerer = Arc::clone(&answerer);
-            let job = Box::new(move || ask_owner(&answerer, question));
-            let _ = runtime.spawn(JobKind::Question, job); // a dropped question is refused
+            let mut waiting = service.1.lock();
+            let has_job = waiting.is_some();
+            waiting.get_or_insert_default().push_back(question);
+            drop(waiting);
+            let own = Arc::clone(&service);
+            let job = move || {
+                let next = || {
+                    let mut waiting = own.1.lock();
+                    waiting.take_if(|waiting| waiting.is_empty());
+                    waiting.as_mut()?.pop_front()
+                };
+                std::iter::from_fn(next).for_each(|question| ask_owner(&own.0, question));
+            };
+            if !has_job && runtime.spawn(JobKind::Question, Box::new(job)).is_err() {
+                let refused = service.1.lock().take();
+                drop(refused);
+            }
         }));
     }
 

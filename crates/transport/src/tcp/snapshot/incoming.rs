@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::transfer::{Abort, Transfer};
+use crate::tcp::TcpOptions;
 
 /// The transfers whose handler runs, and the newest one, whose sender may still ask for a lost answer.
 #[derive(Default)]
@@ -12,18 +13,19 @@ pub(in crate::tcp) struct IncomingSnapshots(Mutex<Vec<Arc<Transfer>>>);
 
 impl IncomingSnapshots {
     /// Adds a transfer, and ends the grace time of all others: a handler that stores one snapshot at a time must not
-    /// keep a new leader waiting for the former one (C5).
+    /// keep a new leader waiting for the former one (C5). With concurrent snapshots, that concerns only the same sender's.
     ///
-    /// Returns the unfinished transfers of the same sender, or `None` if `limit` handlers are running.
+    /// Returns the unfinished transfers of the same sender, or `None` if too many handlers are running.
     pub(in crate::tcp) fn begin(
         &self,
         new: &Arc<Transfer>,
-        limit: usize,
+        options: &TcpOptions,
     ) -> Option<Vec<Arc<Transfer>>> {
         let mut transfers = self.0.lock();
-        transfers.retain(|transfer| !transfer.is_finished());
-        transfers.iter().for_each(|transfer| transfer.supersede());
-        if transfers.len() >= limit {
+        let is_rival = |old: &Transfer| !options.concurrent_snapshots || old.from == new.from;
+        transfers.retain(|transfer| !(is_rival(transfer) && transfer.is_finished()));
+        transfers.iter().filter(|old| is_rival(old)).for_each(|transfer| transfer.supersede());
+        if transfers.len() >= options.max_admitted {
             return None;
         }
         let earlier = transfers.iter().filter(|old| old.from == new.from).cloned().collect();
@@ -33,8 +35,8 @@ impl IncomingSnapshots {
 
     /// The transfer that an admitted peer continues on a new connection.
     pub(in crate::tcp) fn resume(&self, from: u64, transfer_id: u64) -> Option<Arc<Transfer>> {
-        let newest = self.0.lock().last().cloned()?;
-        let is_same = newest.from == from && newest.start.transfer_id == Some(transfer_id);
+        let newest = self.0.lock().iter().rfind(|newest| newest.from == from).cloned()?;
+        let is_same = newest.start.transfer_id == Some(transfer_id);
         (is_same && newest.resume()).then_some(newest)
     }
 
