@@ -3,7 +3,7 @@
 use std::{
     sync::{Arc, mpsc},
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -13,6 +13,10 @@ use crate::{Error, shared::Shared};
 
 /// How often the thread checks whether a sweep is due.
 const PERIOD: Duration = Duration::from_millis(100);
+
+/// The pause after a slice, as a multiple of its duration, so that most rounds have the disk to themselves. A sweep keeps
+/// up all the same, since a slice grows by what was appended before it.
+const PAUSE_FACTOR: u32 = 3;
 
 /// Dropping it stops the thread after its present slice, and waits for it.
 #[derive(Debug)]
@@ -27,6 +31,7 @@ impl Sweeper {
         let run = move || {
             let (mut pause, mut has_failed) = (Duration::ZERO, false);
             while stopping.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let began = Instant::now();
                 let swept = sweeps.lock().slice(&shared);
                 if let Some(error) = swept.as_ref().err().filter(|_| !has_failed) {
                     log::warn!(
@@ -34,7 +39,11 @@ impl Sweeper {
                     );
                 }
                 has_failed = swept.is_err();
-                pause = if swept.unwrap_or(false) { Duration::ZERO } else { PERIOD };
+                pause = if swept.unwrap_or(false) {
+                    PERIOD.min(began.elapsed() * PAUSE_FACTOR)
+                } else {
+                    PERIOD
+                };
             }
         };
         let thread = thread::Builder::new().name("oarlock-sweep".into()).spawn(run);
