@@ -44,7 +44,7 @@ usage: cargo xtask <task>
   lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, sizes, cargo-deny, tidiness
   test [NAME]        every behaviour: unit, doc, integration, examples, clusters, short forms of what `prove` does;
                      or the tests of one crate or example project, such as `wal` or `sql`
-  prove [part ...]   what takes longer: planted features long schedules states crashes upgrade programs requests
+  prove [part ...]   what takes longer: planted features long schedules hosts states crashes upgrade programs requests
                      etcd backups patroni kubernetes prometheus
   crash [options]    kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S

@@ -15,6 +15,7 @@ const PARTS: &[Part] = &[
     ("features", other_features),
     ("long", long_forms),
     ("schedules", long_schedules),
+    ("hosts", many_groups),
     ("states", crash_states),
     ("crashes", crash_rounds),
     ("upgrade", upgrade_from_each_release),
@@ -29,6 +30,9 @@ const PARTS: &[Part] = &[
 
 /// Random schedules of several cores; the tests try 40.
 const SCHEDULES: &str = "2000";
+
+/// Seeds of the simulated hosts; the tests try 30.
+const HOST_SEEDS: &str = "5000";
 
 /// Random requests that three members have to accept and survive; the tests try 600.
 const REQUESTS: &str = "10000";
@@ -98,6 +102,13 @@ fn long_schedules(root: &Path, steps: &mut Steps) {
     command.args(["test", "-p", "oarlock-tests", "--profile", "checked", "--test", "scenarios"]);
     command.args(["--", "random_schedules_keep_every_promise", "--nocapture"]);
     steps.run("long schedules", command.env("OARLOCK_SEEDS", SCHEDULES));
+}
+
+/// The simulation, and `kill -9` with 1,000 groups.
+fn many_groups(root: &Path, steps: &mut Steps) {
+    let mut command = sh::cargo(root);
+    command.args(["test", "-p", "oarlock-host", "--profile", "checked", "--tests"]);
+    steps.run("many groups", command.env("OARLOCK_SEEDS", HOST_SEEDS).env("OARLOCK_LONG", "1"));
 }
 
 fn random_requests(root: &Path, steps: &mut Steps) {

@@ -12,7 +12,6 @@ use oarlock_raftnode::transport::Refusal;
 use parking_lot::{Condvar, Mutex};
 
 use crate::Error;
-use crate::error::with_causes;
 use crate::peers::{Admission, Links, Router};
 use crate::queue::{Jobs, Queue};
 use crate::record::{NotAdmitted, Record};
@@ -38,11 +37,7 @@ impl Guard {
 
     pub(crate) fn fail(&self, error: Error) {
         self.failure.lock().get_or_insert_with(|| {
-            log::error!(
-                "host {} has failed, and stops its groups: {}",
-                self.host,
-                with_causes(&error)
-            );
+            log::error!("host {} has failed, and stops its groups: {error:?}", self.host,);
             Arc::new(error)
         });
         self.failed.notify_all();

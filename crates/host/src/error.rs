@@ -7,7 +7,7 @@ use oarlock_raftnode::transport::{PeerError, TcpError};
 use oarlock_raftnode::{ApplyError, ConfigError, LogError, StartError};
 
 /// Why a host does not start or has ended, or why a call about a group has failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// Hosts and groups are numbered from 1.
@@ -157,8 +157,4 @@ pub enum Error {
     Thread(#[source] std::io::Error),
 }
 
-/// An error with all its causes, for a log line.
-pub(crate) fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
+oarlock_grouplog::logstore::debug_as_message!(Error);

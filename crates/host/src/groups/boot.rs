@@ -13,7 +13,6 @@ use oarlock_raftnode::{
 };
 
 use super::table::{Claim, Entry, Groups, State};
-use crate::error::with_causes;
 use crate::machines::Output;
 use crate::members::{founders, name_of};
 use crate::peers::{Endpoint, Invitation};
@@ -208,7 +207,7 @@ impl<M: Machines> Claim<M> {
         });
         let is_removed = matches!(&started, Err(Error::Boot { source, .. }) if matches!(**source, BootError::Removed { .. }));
         let state = started.unwrap_or_else(|error| {
-            log::error!("group {} is down: {}", group.id, with_causes(&error));
+            log::error!("group {} is down: {error:?}", group.id,);
             State::Down(Arc::new(error))
         });
         self.groups.set(group.id, Some(Entry { group, state }));

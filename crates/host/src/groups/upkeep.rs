@@ -7,7 +7,6 @@ use std::time::Duration;
 use oarlock_raftnode::NodeEnd;
 
 use super::table::{Entry, Groups, State};
-use crate::error::with_causes;
 use crate::{Error, Machines};
 
 /// The pause between two visits of all groups.
@@ -27,7 +26,7 @@ impl<M: Machines> Groups<M> {
         for (id, invitation) in invitations {
             self.in_job(id, move |claim| match claim.join(invitation) {
                 Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
-                Err(error) => log::warn!("cannot join group {id}: {}", with_causes(&error)),
+                Err(error) => log::warn!("cannot join group {id}: {error:?}",),
             });
         }
         let mut next_visit = self.next_visit.lock();
@@ -64,11 +63,7 @@ impl<M: Machines> Groups<M> {
                     false => claim.begin_removal().map_err(Into::into),
                 };
                 if let Err(error) = done {
-                    log::warn!(
-                        "cannot remove group {}, and will try again: {}",
-                        group.id,
-                        with_causes(&*error)
-                    );
+                    log::warn!("cannot remove group {}, and will try again: {error:?}", group.id,);
                 }
             });
         }

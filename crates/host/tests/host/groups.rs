@@ -224,3 +224,23 @@ fn followers_learn_of_commits_at_once_only_if_their_callers_wait() {
     nodes[2].read_index().wait().expect("a read does not wait for a heartbeat");
     assert_eq!(sites.lists(3).commands(1), sites.lists(1).commands(1));
 }
+
+#[test]
+fn a_removed_learner_that_missed_its_removal_is_destroyed() {
+    let sites = Sites::new(2);
+    let hosts = [1, 2].map(|host| sites.start(host));
+    let leader = hosts[0].create(1, [1]).expect("it is founded");
+    append(&hosts[0], 1, 5);
+    let cluster = hosts[0].add_member(1, 2).expect("it runs").wait().expect("it is added");
+    let id = cluster.members().map(|member| member.id).max().expect("two members");
+    leader.until_voter(id, PATIENCE).wait().expect("it catches up");
+    wait_until("it is demoted", || leader.demote(id).wait().is_ok());
+    let learner = hosts[1].group(1).expect("it runs");
+    wait_until("it knows", || learner.cluster().learners().count() == 1);
+    learner.pause();
+    wait_until("it is removed", || leader.change_members(Change::Remove(id)).wait().is_ok());
+    let passes = hosts[1].status().passes;
+    wait_until("the last messages are lost", || hosts[1].status().passes > passes + 5);
+    learner.resume();
+    wait_until("it is destroyed (H1)", || sites.lists(2).has_destroyed(1));
+}

@@ -45,14 +45,7 @@ impl World {
                 (network.loss_percent, network.max_delay_ms) =
                     (self.random.u32(..20), self.random.u64(..60));
             }
-            15 => {
-                let site = self.site(host);
-                if site.set_aside.is_none() && site.process.is_some() {
-                    site.backup = Some((site.disk.after(Unsynced::Kept), site.start));
-                    self.crash(host, self.now);
-                }
-            }
-            16 | 17 => self.swap_disk(host),
+            15..=17 => self.swap_disk(host),
             18 => self.lists.0.lock().fails_to_destroy ^= true,
             _ => self.mend_network(),
         }
@@ -76,6 +69,7 @@ impl World {
         let is_own = own.is_none();
         (site.disk, site.idle_until) = (own.unwrap_or(next), until);
         if is_own && site.process.is_some() {
+            site.backup.get_or_insert_with(|| (site.disk.fork(), site.start));
             self.check_disk(host);
             self.count("crashes", 1);
         }
@@ -84,7 +78,8 @@ impl World {
 
     /// Starts a host on an empty disk, or on a copy from an earlier start, if all others have met a later one.
     fn swap_disk(&mut self, host: u32) {
-        let backup = self.site(host).backup.take();
+        let is_wiped = self.random.bool();
+        let backup = self.site(host).backup.take_if(|_| !is_wiped);
         let (wrong, start) = backup.unwrap_or_else(|| (SimDisk::new(), 0));
         let has_met =
             |other: u32| self.network.0.lock().met.get(&(other.into(), host.into())) > Some(&start);

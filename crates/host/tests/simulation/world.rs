@@ -18,7 +18,7 @@ use crate::network::Network;
 pub(crate) const HOSTS: u32 = 4;
 pub(crate) const STEP: Duration = Duration::from_millis(4);
 const HEARTBEAT: Duration = Duration::from_millis(20);
-const FAULTS: Duration = Duration::from_secs(5);
+const FAULTS: Duration = Duration::from_secs(3);
 
 pub(crate) struct Site {
     pub(crate) disk: SimDisk,
@@ -74,7 +74,7 @@ impl World {
     pub(crate) fn run(seed: u64) -> BTreeMap<&'static str, u64> {
         fastrand::seed(seed);
         let mut world = Self::new(Rng::with_seed(!seed));
-        let calm = world.random.u32(20..120);
+        let calm = world.random.u32(10..80);
         while world.now < FAULTS {
             if world.random.u32(..calm) == 0 {
                 world.strike();
