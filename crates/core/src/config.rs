@@ -255,8 +255,8 @@ impl Config {
     }
 
     /// Whether a leader tells of the commit of its own callers' proposals only with its next append or heartbeat.
-    /// Followers then apply them up to a tick later, and a lone write takes a third fewer messages. Forwarded proposals,
-    /// followers' reads and changes of the members never wait for it. Defaults to `false`.
+    /// Followers then apply them up to a tick later, and a lone write takes a third fewer messages. Forwarded
+    /// proposals, followers' reads and changes of the members never wait for it. Defaults to `false`.
     #[doc(alias = "skip_bcast_commit")]
     pub const fn defer_commit_notices(mut self, on: bool) -> Self {
         self.0.defer_commit_notices = on;

@@ -37,7 +37,7 @@ impl Guard {
 
     pub(crate) fn fail(&self, error: Error) {
         self.failure.lock().get_or_insert_with(|| {
-            log::error!("host {} has failed, and stops its groups: {error:?}", self.host,);
+            log::error!("host {} has failed, and stops its groups: {error:?}", self.host);
             Arc::new(error)
         });
         self.failed.notify_all();

@@ -37,7 +37,8 @@ pub struct HostStatus {
     pub transport: transport::Stats,
 }
 
-/// The state of a group on this host. [`NodeHandle::status`](crate::NodeHandle::status) has more, and waits for the node.
+/// The state of a group on this host. [`NodeHandle::status`](crate::NodeHandle::status) has more, and waits for the
+/// node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupStatus {

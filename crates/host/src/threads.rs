@@ -31,7 +31,8 @@ const MAX_LONG_JOB_SPARES: usize = 8;
 /// How long a host that stops waits for its threads. Those that hang are left behind.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waits for a turn, and takes it. It marks the turn's begin by the closure, and returns `false` when the queue is closed.
+/// Waits for a turn, and takes it. It marks the turn's begin by the closure, and returns `false` when the queue is
+/// closed.
 type Serve = Arc<dyn Fn(&dyn Fn()) -> bool + Send + Sync>;
 
 /// Threads that serve one queue.

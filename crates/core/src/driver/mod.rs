@@ -5,6 +5,8 @@
 
 pub mod admission;
 pub mod apply;
+pub mod group_commit;
+pub mod heartbeats;
 pub mod hello_extension;
 pub mod peer_discovery;
 pub mod publish;

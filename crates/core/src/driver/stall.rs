@@ -1,9 +1,58 @@
-//! When a disk counts as stalled.
+//! When a disk or an apply loop counts as stalled.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Whether a disk keeps its node waiting for too long: `waits` is how long the oldest write has taken so far, and the
 /// read without which nothing more is applied.
 pub fn has_stalled(waits: [Option<Duration>; 2], election_timeout: Duration) -> bool {
     waits.into_iter().flatten().any(|wait| wait > election_timeout)
+}
+
+/// The node thread's last observation of the apply loop.
+#[derive(Debug)]
+pub struct ApplyWatch {
+    steps: u64,
+    since: Instant,
+    stalled: bool,
+}
+
+impl ApplyWatch {
+    /// A loop that has made no step yet.
+    pub const fn new(now: Instant) -> Self {
+        Self { steps: 0, since: now, stalled: false }
+    }
+
+    /// Whether a stall was reported, and no step has followed.
+    pub const fn is_stalled(&self) -> bool {
+        self.stalled
+    }
+
+    /// Whether the loop has made no step for `timeout` although it has work, and this was not reported.
+    pub fn stalls(&mut self, now: Instant, busy: bool, steps: u64, timeout: Duration) -> bool {
+        if !busy || steps != self.steps {
+            *self = Self { steps, ..Self::new(now) };
+        }
+        let late = now.saturating_duration_since(self.since) > timeout;
+        late && !std::mem::replace(&mut self.stalled, true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(100);
+
+    #[test]
+    fn an_apply_loop_that_makes_no_step_is_reported_once() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut watch = ApplyWatch::new(start);
+        assert!(!watch.stalls(at(500), false, 0, TIMEOUT), "it has nothing to do");
+        assert!(!watch.stalls(at(590), true, 0, TIMEOUT), "it has just been given something");
+        assert!(watch.stalls(at(601), true, 0, TIMEOUT));
+        assert!(!watch.stalls(at(900), true, 0, TIMEOUT), "this is known");
+        assert!(!watch.stalls(at(901), true, 1, TIMEOUT), "it goes on");
+        assert!(watch.stalls(at(1002), true, 1, TIMEOUT), "and stops again");
+    }
 }

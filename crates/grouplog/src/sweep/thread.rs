@@ -14,8 +14,8 @@ use crate::{Error, shared::Shared};
 /// How often the thread checks whether a sweep is due.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// The pause after a slice, as a multiple of its duration, so that most rounds have the disk to themselves. A sweep keeps
-/// up all the same, since a slice grows by what was appended before it.
+/// The pause after a slice, as a multiple of its duration, so that most rounds have the disk to themselves. A sweep
+/// keeps up all the same, since a slice grows by what was appended before it.
 const PAUSE_FACTOR: u32 = 3;
 
 /// Dropping it stops the thread after its present slice, and waits for it.

@@ -205,9 +205,12 @@ impl<M: Machines> Claim<M> {
                 Err(Error::Machine { group: group.id, source: "it panicked".into() })
             })
         });
-        let is_removed = matches!(&started, Err(Error::Boot { source, .. }) if matches!(**source, BootError::Removed { .. }));
+        let is_removed = match &started {
+            Err(Error::Boot { source, .. }) => matches!(**source, BootError::Removed { .. }),
+            _ => false,
+        };
         let state = started.unwrap_or_else(|error| {
-            log::error!("group {} is down: {error:?}", group.id,);
+            log::error!("group {} is down: {error:?}", group.id);
             State::Down(Arc::new(error))
         });
         self.groups.set(group.id, Some(Entry { group, state }));

@@ -63,7 +63,7 @@ impl<M: Machines> Groups<M> {
                     false => claim.begin_removal().map_err(Into::into),
                 };
                 if let Err(error) = done {
-                    log::warn!("cannot remove group {}, and will try again: {error:?}", group.id,);
+                    log::warn!("cannot remove group {}, and will try again: {error:?}", group.id);
                 }
             });
         }

@@ -23,8 +23,8 @@ fn groups() -> u64 {
     if env::var_os("OARLOCK_LONG").is_some() { 1000 } else { 50 }
 }
 
-/// Answers the lines `append CALL GROUP`, `read CALL GROUP` and `list CALL GROUP` with `= CALL` and the result, `refused` or
-/// `unknown`. Ends with its input.
+/// Answers the lines `append CALL GROUP`, `read CALL GROUP` and `list CALL GROUP` with `= CALL` and the result,
+/// `refused` or `unknown`. Ends with its input.
 fn serve(settings: &str) {
     let settings: Vec<&str> = settings.lines().collect();
     let heartbeat = Duration::from_millis(groups() / 3).max(Duration::from_millis(50));

@@ -23,8 +23,8 @@
 //! while the node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of
 //! this iteration.
 //!
-//! A [node without threads](crate::hosted) runs the same code. Its owner runs the parts of `oarlock-node`, `-writer` and
-//! `-apply`; the next five are jobs; and it has none of the last three.
+//! A [node without threads](crate::hosted) runs the same code. Its owner runs the parts of `oarlock-node`, `-writer`
+//! and `-apply`; the next five are jobs; and it has none of the last three.
 //!
 //! Each folder imports only from earlier ones:
 //!

@@ -12,6 +12,7 @@ use std::time::Instant;
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_core::driver::ready_loop::Driver;
 use oarlock_core::driver::snapshot::Compactor;
+use oarlock_core::driver::stall::ApplyWatch;
 use oarlock_core::driver::ticker::Ticker;
 use oarlock_core::{
     Busy, Config, Core, Held, NodeEnd, NodeError, ProposeError, Role, Status, Vitals,
@@ -34,7 +35,6 @@ use super::requests::waiters::WaiterTable;
 use super::runtime::Work;
 use super::snapshots::SnapshotRequests;
 use super::state::NodeState;
-use super::state::stalls::ApplyWatch;
 use super::state::watchdog::Watcher;
 
 mod compaction;

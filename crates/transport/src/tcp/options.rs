@@ -118,7 +118,8 @@ impl TcpOptions {
     }
 
     /// Whether the handler receives the snapshots of different peers side by side, as that of many groups does. Each of
-    /// them can then be resumed. Defaults to `false`: a new snapshot ends the [wait](Self::snapshot_grace) for any other.
+    /// them can then be resumed. Defaults to `false`: a new snapshot ends the [wait](Self::snapshot_grace) for any
+    /// other.
     #[must_use]
     pub const fn concurrent_snapshots(mut self, on: bool) -> Self {
         self.concurrent_snapshots = on;

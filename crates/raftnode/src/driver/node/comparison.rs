@@ -27,7 +27,7 @@ impl Node {
         if interval.is_zero() || now < self.next_comparison {
             return;
         }
-        self.next_comparison = self.shared.after(interval); // also on followers, so that a change of leaders delays nothing
+        self.next_comparison = self.shared.after(interval); // on followers too, which may lead by then
         let is_alone = self.core.cluster().members().count() < 2;
         if self.core.vitals().role != Role::Leader
             || is_alone

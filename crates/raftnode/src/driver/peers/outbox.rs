@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oarlock_core::driver::heartbeats::Heartbeats;
 use oarlock_core::prune_messages;
 use oarlock_core::util::hex::Hex;
 use oarlock_transport::{Envelope, Lane, Transport};
@@ -10,7 +11,6 @@ use oarlock_wire::{self as wire, Forward, ForwardReply, WireError};
 use raft::eraftpb::{Message, MessageType};
 
 use super::handler::TransportPeers;
-use super::heartbeats::Heartbeats;
 use crate::driver::snapshots::OutgoingSnapshots;
 use crate::driver::state::NodeState;
 
@@ -116,7 +116,7 @@ impl Outbox {
     }
 
     /// Reports a heartbeat that is sent later than twice its interval, because the node thread is overloaded or was
-    /// blocked (O11). Each one counts; the log has one line for each member in [`Heartbeats::LOG_INTERVAL`].
+    /// blocked (O11). Each one counts; the log has one line for each member in ten seconds.
     fn observe_heartbeat(&mut self, to: u64) {
         let interval = self.shared.config.heartbeat_interval;
         if interval.is_zero() {

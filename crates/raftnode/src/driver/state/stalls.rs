@@ -80,39 +80,6 @@ impl InlineWrite {
     }
 }
 
-/// The node thread's last observation of the apply loop.
-#[derive(Debug)]
-pub(crate) struct ApplyWatch {
-    steps: u64,
-    since: Instant,
-    stalled: bool,
-}
-
-impl ApplyWatch {
-    pub(crate) const fn new(now: Instant) -> Self {
-        Self { steps: 0, since: now, stalled: false }
-    }
-
-    pub(crate) const fn is_stalled(&self) -> bool {
-        self.stalled
-    }
-
-    /// Whether the loop has made no step for `timeout` although it has work, and this was not reported.
-    pub(crate) fn stalls(
-        &mut self,
-        now: Instant,
-        busy: bool,
-        steps: u64,
-        timeout: Duration,
-    ) -> bool {
-        if !busy || steps != self.steps {
-            *self = Self { steps, ..Self::new(now) };
-        }
-        let late = now.saturating_duration_since(self.since) > timeout;
-        late && !std::mem::replace(&mut self.stalled, true)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -121,19 +88,6 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_millis(100);
-
-    #[test]
-    fn an_apply_loop_that_makes_no_step_is_reported_once() {
-        let start = Instant::now();
-        let at = |millis| start + Duration::from_millis(millis);
-        let mut watch = ApplyWatch::new(start);
-        assert!(!watch.stalls(at(500), false, 0, TIMEOUT), "it has nothing to do");
-        assert!(!watch.stalls(at(590), true, 0, TIMEOUT), "it has just been given something");
-        assert!(watch.stalls(at(601), true, 0, TIMEOUT));
-        assert!(!watch.stalls(at(900), true, 0, TIMEOUT), "this is known");
-        assert!(!watch.stalls(at(901), true, 1, TIMEOUT), "it goes on");
-        assert!(watch.stalls(at(1002), true, 1, TIMEOUT), "and stops again");
-    }
 
     #[test]
     fn a_write_on_the_node_thread_is_reported_once_and_forgotten_when_it_ends() {

@@ -13,7 +13,8 @@ pub(in crate::tcp) struct IncomingSnapshots(Mutex<Vec<Arc<Transfer>>>);
 
 impl IncomingSnapshots {
     /// Adds a transfer, and ends the grace time of all others: a handler that stores one snapshot at a time must not
-    /// keep a new leader waiting for the former one (C5). With concurrent snapshots, that concerns only the same sender's.
+    /// keep a new leader waiting for the former one (C5). With concurrent snapshots, that concerns only the same
+    /// sender's.
     ///
     /// Returns the unfinished transfers of the same sender, or `None` if too many handlers are running.
     pub(in crate::tcp) fn begin(

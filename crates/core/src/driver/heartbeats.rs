@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// Detects heartbeats that are sent late (O11); etcd's `contention.TimeoutDetector`.
 #[derive(Debug, Default)]
-pub(crate) struct Heartbeats {
+pub struct Heartbeats {
     last: BTreeMap<u64, Instant>,
     /// When late heartbeats to each peer were last logged.
     logged_at: BTreeMap<u64, Instant>,
@@ -16,7 +16,7 @@ impl Heartbeats {
     const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
     /// Whether to log a late heartbeat to this peer now.
-    pub(crate) fn should_log(&mut self, to: u64, now: Instant) -> bool {
+    pub fn should_log(&mut self, to: u64, now: Instant) -> bool {
         let is_due =
             self.logged_at.get(&to).is_none_or(|logged_at| now - *logged_at > Self::LOG_INTERVAL);
         if is_due {
@@ -26,17 +26,12 @@ impl Heartbeats {
     }
 
     /// Starts over, after a change of role.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.last.clear();
     }
 
     /// A heartbeat to a peer is sent now. Returns the delay, if more than `expected` has passed since the last one.
-    pub(crate) fn observe(
-        &mut self,
-        to: u64,
-        now: Instant,
-        expected: Duration,
-    ) -> Option<Duration> {
+    pub fn observe(&mut self, to: u64, now: Instant, expected: Duration) -> Option<Duration> {
         let last = self.last.insert(to, now)?;
         (now - last).checked_sub(expected).filter(|late| !late.is_zero())
     }
