@@ -157,6 +157,14 @@ impl GroupLog {
         Ok(self.shared().journal.sync()?)
     }
 
+    /// Checks, without waiting for the disk, that no write or sync of any group or sweep has failed.
+    ///
+    /// # Errors
+    /// The log is poisoned or closed: open it again.
+    pub fn check(&self) -> Result<(), Error> {
+        Ok(self.shared().journal.check()?)
+    }
+
     /// Does a slice of a sweep, if one is running or due, and returns whether it did. Only a log without
     /// [threads](Options::threads) needs this: call it between rounds, or until it returns `false`.
     ///

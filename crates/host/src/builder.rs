@@ -22,9 +22,9 @@ use crate::{Error, Host, Machines, ManualHost};
 
 /// The settings with which a host runs its groups by default. Begin with these, and not with [`Config::new`].
 ///
-/// They allow all [levels](Config::max_levels), which added members need. Messages and batches to apply have at most
-/// 256 KiB, and 1 MiB may be in flight to a follower, so that a busy group delays others only briefly.
-/// [Commit notices are deferred](Config::defer_commit_notices).
+/// They allow all [levels](Config::max_levels), which an added member needs if it restarts early. Messages and batches
+/// to apply have at most 256 KiB, and 1 MiB may be in flight to a follower, so that a busy group delays others only
+/// briefly. [Commit notices are deferred](Config::defer_commit_notices).
 pub const fn group_config() -> Config {
     Config::new()
         .max_levels(Levels::ALL)
@@ -54,8 +54,8 @@ pub struct HostBuilder {
 }
 
 impl HostBuilder {
-    /// The host `id`, from 1, whose data is in `dir`, which is created if necessary. An id belongs to one directory for
-    /// ever: a host that has lost it needs a new id.
+    /// The host `id`, from 1, whose data is in `log` and `snapshots` below `dir`, which is created if necessary. An id
+    /// belongs to one directory for ever: a host that has lost it needs a new id.
     pub fn new(id: u32, dir: impl Into<PathBuf>) -> Self {
         Self {
             id,
@@ -74,7 +74,7 @@ impl HostBuilder {
     }
 
     /// Adds hosts with their URLs, such as `http://10.0.0.1:7001`. This host must be among them. The list is not
-    /// stored, and may differ at the next start.
+    /// stored, and may differ at the next start. A later URL for the same host replaces an earlier one.
     pub fn hosts(mut self, hosts: impl IntoIterator<Item = (u32, impl Into<String>)>) -> Self {
         self.hosts.extend(hosts.into_iter().map(|(id, url)| (id, url.into())));
         self
@@ -151,6 +151,12 @@ impl HostBuilder {
         self.hosts
             .iter()
             .try_for_each(|(id, url)| check_peer_urls((*id).into(), std::slice::from_ref(url)))?;
+        let mut by_url = BTreeMap::new();
+        for (&second, url) in &self.hosts {
+            if let Some(first) = by_url.insert(url, second) {
+                return Err(Error::SameUrl { hosts: [first, second], url: url.clone() });
+            }
+        }
         let (workers, grain) = (self.workers, self.config.election_timeout() / 100);
         let (listen, options) =
             (self.listen.clone(), self.transport.clone().concurrent_snapshots(true));
@@ -216,8 +222,12 @@ impl HostBuilder {
             connect(Identity::new(id.into(), token_id).incarnation(guard.record.start_number()))?;
         let jobs = Arc::<Jobs>::default();
         let links = Arc::new(Links::new(Arc::clone(&transport) as _, Arc::clone(&jobs)));
-        let router =
-            Arc::new(Router::new(id, Arc::clone(&links), Arc::clone(&guard) as _, batch_wakes));
+        let router = Arc::new(Router::new(
+            id,
+            Arc::downgrade(&links),
+            Arc::downgrade(&guard) as _,
+            batch_wakes,
+        ));
         let scheduler = Arc::new(Scheduler::new(clock, Budgets::new(memory)));
         let (passes, syncs) = Default::default();
         let engine = Engine { guard, log, scheduler, jobs, links, router, passes, syncs };

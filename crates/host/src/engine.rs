@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,20 +27,39 @@ pub(crate) struct Guard {
     pub(crate) host: u32,
     pub(crate) record: Record,
     failure: Mutex<Option<Arc<Error>>>,
-    failed: Condvar,
+    /// Set with the lock of `failure`.
+    is_stopped: AtomicBool,
+    ended: Condvar,
 }
 
 impl Guard {
     pub(crate) const fn new(host: u32, record: Record) -> Self {
-        Self { host, record, failure: Mutex::new(None), failed: Condvar::new() }
+        Self {
+            host,
+            record,
+            failure: Mutex::new(None),
+            is_stopped: AtomicBool::new(false),
+            ended: Condvar::new(),
+        }
+    }
+
+    /// The host is shut down, so that errors of its last work are no failure.
+    fn stop(&self) {
+        let _failure = self.failure.lock();
+        self.is_stopped.store(true, Relaxed);
+        self.ended.notify_all();
     }
 
     pub(crate) fn fail(&self, error: Error) {
-        self.failure.lock().get_or_insert_with(|| {
+        let mut failure = self.failure.lock();
+        if self.is_stopped.load(Relaxed) {
+            return;
+        }
+        failure.get_or_insert_with(|| {
             log::error!("host {} has failed, and stops its groups: {error:?}", self.host);
             Arc::new(error)
         });
-        self.failed.notify_all();
+        self.ended.notify_all();
     }
 
     pub(crate) fn failure(&self) -> Option<Arc<Error>> {
@@ -49,7 +68,11 @@ impl Guard {
 
     pub(crate) fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
         let mut failure = self.failure.lock();
-        self.failed.wait_while_for(&mut failure, |failure| failure.is_none(), timeout);
+        self.ended.wait_while_for(
+            &mut failure,
+            |failure| failure.is_none() && !self.is_stopped.load(Relaxed),
+            timeout,
+        );
         failure.clone()
     }
 }
@@ -140,6 +163,7 @@ impl Engine {
 
     /// Ends all work, and frees what waits. The transport stops before the log is closed.
     pub(crate) fn stop(&self) {
+        self.guard.stop();
         self.links.stop();
         self.scheduler.close();
         self.jobs.short.close();

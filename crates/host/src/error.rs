@@ -27,6 +27,14 @@ pub enum Error {
     /// A host's URL cannot be dialled.
     #[error(transparent)]
     Url(#[from] PeerError),
+    /// Two hosts are listed with one URL.
+    #[error("hosts {} and {} are both listed at {url}: give each a URL of its own", hosts[0], hosts[1])]
+    SameUrl {
+        /// Their ids.
+        hosts: [u32; 2],
+        /// The URL of both.
+        url: String,
+    },
     /// The settings of the groups do not fit together.
     #[error(transparent)]
     Config(#[from] ConfigError),

@@ -192,6 +192,7 @@ impl<M: Machines> Host<M> {
 
     /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, or its
     /// directory was [wiped](Error::Wiped) or [rolled back](Error::RolledBack). A failed host stops all its groups.
+    /// After a shutdown it returns at once.
     #[must_use]
     pub fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
         self.0.groups.engine.guard.wait_failure(timeout)

@@ -16,6 +16,10 @@ pub struct Group {
 ///
 /// A closure `Fn(Group) -> S` implements it, for state machines that begin empty and keep no files. The methods may
 /// block. They are called on any thread, and never twice at a time for one group.
+///
+/// To read a group's state, let `open` share it with this value, which [`Host::machines`](crate::Host::machines)
+/// returns, and call [`read_index`](crate::NodeHandle::read_index) first. Files may be named by the group's id alone,
+/// and may lie in the host's directory: a member is destroyed before its successor is opened.
 pub trait Machines: Send + Sync + 'static {
     /// The state machine of one group. If groups are of several kinds, use an enum.
     type Machine: StateMachine;

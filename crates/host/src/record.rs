@@ -173,28 +173,26 @@ impl Record {
             let reason = format!("only hosts of protocol {PROTOCOL_VERSION} are heard here");
             return Err(NotAdmitted::Peer(Refusal::Protocol { reason }));
         };
-        let own = yours.map_or(Ok(()), |known| {
-            let Stored { start, lineage, .. } = &self.0.lock().1;
-            start.follows(lineage, known)
-        });
-        match own {
-            Ok(()) => {}
-            Err(Break::Wiped) => return Err(NotAdmitted::Own(Error::Wiped { by: peer })),
-            Err(Break::RolledBack) => {
-                let _ = self.update(|stored| stored.outdated_by = peer); // or the next start notices again
-                return Err(NotAdmitted::Own(Error::RolledBack { by: peer }));
-            }
-        }
+        // The peer first: one that has lost its own data is not believed about this host.
         let checked = self.update(|stored| {
-            let known = stored.peers.entry(peer).or_insert(theirs);
-            theirs.follows(&lineage, *known).map_err(|found| {
+            let known = stored.peers.get(&peer);
+            known.map_or(Ok(()), |known| theirs.follows(&lineage, *known)).map_err(|found| {
                 let how = if found == Break::Wiped { "not the one it had" } else { "an old copy" };
                 NotAdmitted::Peer(Refusal::rejected(format!(
                     "the directory of host {peer} is {how}: put the right one back, or use a new host id"
                 )))
             })?;
-            *known = theirs;
-            Ok(theirs.number)
+            match yours.map_or(Ok(()), |known| stored.start.follows(&stored.lineage, known)) {
+                Ok(()) => {
+                    stored.peers.insert(peer, theirs);
+                    Ok(theirs.number)
+                }
+                Err(Break::Wiped) => Err(NotAdmitted::Own(Error::Wiped { by: peer })),
+                Err(Break::RolledBack) => {
+                    stored.outdated_by = peer;
+                    Err(NotAdmitted::Own(Error::RolledBack { by: peer }))
+                }
+            }
         });
         match checked {
             Err(Error::Record(LogError::NoSpace { .. })) => Err(NotAdmitted::Peer(Refusal::Busy)),

@@ -210,7 +210,9 @@ impl<M: Machines> Claim<M> {
             _ => false,
         };
         let state = started.unwrap_or_else(|error| {
-            log::error!("group {} is down: {error:?}", group.id);
+            if self.groups.check_running().is_ok() {
+                log::error!("group {} is down: {error:?}", group.id);
+            }
             State::Down(Arc::new(error))
         });
         self.groups.set(group.id, Some(Entry { group, state }));

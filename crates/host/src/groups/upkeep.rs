@@ -22,6 +22,9 @@ impl<M: Machines> Groups<M> {
         if self.check_running().is_err() {
             return self.stop_nodes(false);
         }
+        if let Err(error) = self.engine.log.check() {
+            return self.engine.guard.fail(error.into()); // by a sync that was no round's (H3)
+        }
         let invitations = std::mem::take(&mut *self.engine.router.invitations.lock());
         for (id, invitation) in invitations {
             self.in_job(id, move |claim| match claim.join(invitation) {

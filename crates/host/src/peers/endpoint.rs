@@ -195,7 +195,15 @@ impl Endpoint {
         let mut peer = PeerInfo::new(from, greeting.cluster);
         (peer.incarnation, peer.hello) = (greeting.incarnation, greeting.hello);
         peer.max_frame = usize::try_from(greeting.max_frame).unwrap_or(usize::MAX);
-        let checked = self.identity.check_dialler(peer.cluster, from, self.member());
+        let checked =
+            self.identity.check_dialler(peer.cluster, from, self.member()).map_err(|refusal| {
+                match refusal {
+                    Refusal::WrongCluster { .. } => {
+                        Refusal::rejected("the group was founded with another list of hosts here")
+                    }
+                    other => other,
+                }
+            });
         if let Err(refusal) = checked.and_then(|()| handler.admit(&peer)) {
             self.sessions.lock().get_mut(&from).map(Session::refuse);
             self.send_row(from, greeting.run, Body::Refused((&refusal).into()));
@@ -224,8 +232,13 @@ impl Endpoint {
                 self.admit(&*handler, from, greeting);
             }
             Body::Refused(refused) if row.session == self.run => {
-                self.sessions.lock().get_mut(&from).map(Session::refuse);
                 let refusal = Refusal::from(refused);
+                if self.sessions.lock().get_mut(&from).is_some_and(Session::note_refusal) {
+                    let (group, host) = (self.group, host_of(from));
+                    log::warn!(
+                        "host {host} refuses this host's member of group {group}: {refusal}"
+                    );
+                }
                 if refusal == Refusal::Removed {
                     self.removed_by.store(from, Relaxed);
                 }

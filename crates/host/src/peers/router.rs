@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use oarlock_raftnode::transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Shed};
@@ -37,8 +37,9 @@ type Batch = fn(&mut dyn FnMut());
 
 pub(crate) struct Router {
     host: u32,
-    links: Arc<Links>,
-    admission: Arc<dyn Admission>,
+    /// This and the next are weak, because the transport keeps its handler also after it has stopped.
+    links: Weak<Links>,
+    admission: Weak<dyn Admission>,
     /// Runs the delivery of a bundle, so that its groups are woken together.
     batch: Batch,
     /// By group.
@@ -49,8 +50,8 @@ pub(crate) struct Router {
 impl Router {
     pub(crate) fn new(
         host: u32,
-        links: Arc<Links>,
-        admission: Arc<dyn Admission>,
+        links: Weak<Links>,
+        admission: Weak<dyn Admission>,
         batch: Batch,
     ) -> Self {
         Self {
@@ -72,11 +73,11 @@ impl Router {
 
     /// Takes a row from the host `from` for a member that does not run here.
     fn receive_unrouted(&self, from: u32, row: Row) {
-        if let Some(Body::Message(_)) = row.body {
+        if let (Some(Body::Message(_)), Some(links)) = (&row.body, self.links.upgrade()) {
             let body = Some(Body::Absent(()));
             let answer = Row { from: row.to, to: row.from, payloads: 0, body, ..row };
-            self.links.push(from, (Lane::Message, Shed::First), &answer, Vec::new());
-            return self.links.flush_unless_held();
+            links.push(from, (Lane::Message, Shed::First), &answer, Vec::new());
+            return links.flush_unless_held();
         }
         let Some(Body::Hello(greeting)) = row.body else { return };
         let mut invitations = self.invitations.lock();
@@ -98,13 +99,17 @@ const fn host(peer: u64) -> u32 {
 
 impl Handler for Router {
     fn hello(&self, peer: u64) -> Bytes {
-        self.admission.hello(host(peer))
+        self.admission.upgrade().map(|it| it.hello(host(peer))).unwrap_or_default()
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        let link = u32::try_from(peer.id).ok().and_then(|id| self.links.get(id));
+        let link = u32::try_from(peer.id).ok().and_then(|id| self.links.upgrade()?.get(id));
         let link = link.ok_or(Refusal::UnknownMember)?;
-        let start = self.admission.admit(host(peer.id), peer.hello.clone())?;
+        let start = self
+            .admission
+            .upgrade()
+            .ok_or(Refusal::Stopping)?
+            .admit(host(peer.id), peer.hello.clone())?;
         link.start.fetch_max(start, Relaxed);
         Ok(())
     }
@@ -137,7 +142,8 @@ impl Handler for Router {
         lane: Lane,
         mut bundles: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
-        let (mut faults, _hold) = (Vec::new(), self.links.hold()); // answers share bundles too
+        let (mut faults, links) = (Vec::new(), self.links.upgrade());
+        let _hold = links.as_ref().map(|links| links.hold()); // answers share bundles too
         (self.batch)(&mut || {
             let receive = |(head, payloads)| self.receive(from, lane, head, payloads).err();
             faults.extend(bundles.drain(..).filter_map(receive));
@@ -163,7 +169,7 @@ impl Handler for Router {
 
     /// Each member learns of it in its next pass, so that a report costs the same for any number of groups.
     fn unreachable(&self, peer: u64) {
-        if let Some(link) = self.links.get(host(peer)) {
+        if let Some(link) = self.links.upgrade().and_then(|links| links.get(host(peer))) {
             link.losses.fetch_add(1, Relaxed);
         }
     }

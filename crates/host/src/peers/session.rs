@@ -19,6 +19,8 @@ pub(super) struct Session {
     pub(super) needs_hello: bool,
     /// When the next hello may be sent, and the pause before that.
     next_hello: Option<(Instant, Duration)>,
+    /// Whether the other member has refused this one since their last handshake.
+    was_refused: bool,
     /// Whether a message of the node was dropped, and the node does not know yet.
     pub(super) has_dropped: bool,
     /// The link's count of losses, as the node was last told.
@@ -52,13 +54,19 @@ impl Session {
         let same = self.admitted(link).filter(|before| before.session == session);
         let since = same.map_or(now, |before| before.since);
         self.admitted = Some(Admitted { session, host_start: link.start.load(Relaxed), since });
-        self.needs_hello = false;
+        (self.needs_hello, self.was_refused) = (false, false);
         self.next_hello = Some((now + HELLO_PAUSES.0, HELLO_PAUSES.0));
     }
 
     /// One side has refused the other, or the other member has stopped.
     pub(super) fn refuse(&mut self) {
         self.admitted = None;
+    }
+
+    /// The other member has refused this one. Returns whether that is news.
+    pub(super) fn note_refusal(&mut self) -> bool {
+        self.refuse();
+        !std::mem::replace(&mut self.was_refused, true)
     }
 
     /// Whether to send a hello now, which the caller does.

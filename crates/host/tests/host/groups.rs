@@ -1,7 +1,9 @@
 //! Creating, finding, changing and removing groups.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_host::grouplog::{Options, wal};
 use oarlock_host::raftnode::membership::{Change, Member};
 use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
 use oarlock_host::{Error, HostBuilder, host_of};
@@ -73,6 +75,8 @@ fn a_creation_may_be_repeated_and_a_wrong_one_is_refused_by_name() {
         Err(Error::NoDirectory)
     ));
     assert!(matches!(start(sites.builder(1).hosts([(2, "10.0.0.2")])), Err(Error::Url(_))));
+    let twice = sites.builder(1).hosts([(3, &sites.urls[1].1)]);
+    assert!(matches!(start(twice), Err(Error::SameUrl { hosts: [2, 3], .. })));
     start(sites.builder(1)).expect("the shutdown has freed directory and port");
 }
 
@@ -84,7 +88,7 @@ fn founders_with_different_lists_refuse_each_other() {
     hosts[1].create(1, [1, 2, 3]).expect("it is founded");
     let refusal =
         wait_for("it is refused", || node.status().links.into_iter().find_map(|link| link.refused));
-    assert!(refusal.reason.contains("cluster"), "{refusal:?}");
+    assert!(refusal.reason.contains("another list of hosts"), "{refusal:?}");
     assert_eq!(node.leader(), 0);
 }
 
@@ -243,4 +247,22 @@ fn a_removed_learner_that_missed_its_removal_is_destroyed() {
     wait_until("the last messages are lost", || hosts[1].status().passes > passes + 5);
     learner.resume();
     wait_until("it is destroyed (H1)", || sites.lists(2).has_destroyed(1));
+}
+
+#[test]
+fn a_shutdown_ends_the_wait_for_a_failure_and_frees_the_log_although_a_node_is_kept() {
+    let (sites, files) = (Sites::new(2), Arc::new(wal::vfs::RealVfs));
+    let log =
+        Options::new().wal(wal::Options::new().vfs(Arc::clone(&files) as _).segment_size(1 << 20));
+    let hosts =
+        [sites.builder(1).log(log).start(sites.lists(1)).expect("it starts"), sites.start(2)];
+    let _nodes = hosts.each_ref().map(|host| host.create(1, [1, 2]).expect("it is founded"));
+    append(&hosts[0], 1, 5);
+    let watched = hosts[0].clone();
+    let watcher = std::thread::spawn(move || watched.wait_failure(Duration::MAX).is_none());
+    hosts[0].shutdown();
+    wait_until("the watcher returns", || watcher.is_finished());
+    assert!(watcher.join().expect("no panic"));
+    drop(hosts);
+    wait_until("the log is dropped, with its open files", || Arc::strong_count(&files) == 1);
 }

@@ -113,10 +113,6 @@ impl World {
             return;
         };
         let (is_off, is_wrong) = (site.disk.is_off(), site.set_aside.is_some());
-        assert!(
-            !is_wrong || !self.network.is_connected(host.into()),
-            "host {host} is heard with a wrong disk (H2)"
-        );
         let what = match process.host().wait_failure(Duration::ZERO).as_deref() {
             Some(Error::Wiped { .. }) if is_wrong => "wiped hosts that ended",
             Some(Error::RolledBack { .. }) if is_wrong => "rolled-back hosts that ended",

@@ -20,6 +20,7 @@ const REDIAL: Duration = Duration::from_millis(30);
 /// One start of a host.
 struct Process {
     identity: Identity,
+    has_wrong_disk: bool,
     handler: Arc<dyn Handler>,
     /// The host's time, for `active_since`.
     clock: Arc<dyn Fn() -> Instant + Send + Sync>,
@@ -43,7 +44,7 @@ pub(crate) struct State {
     pub(crate) cuts: BTreeSet<Pair>,
     pub(crate) loss_percent: u32,
     pub(crate) max_delay_ms: u64,
-    /// The start of the second host that the first has admitted last.
+    /// The start of the second host that the first has admitted last, on its own disk.
     pub(crate) met: BTreeMap<Pair, u64>,
 }
 
@@ -73,10 +74,14 @@ impl Network {
     pub(crate) fn attach(
         &self,
         identity: Identity,
+        has_wrong_disk: bool,
         handler: Arc<dyn Handler>,
         clock: Arc<dyn Fn() -> Instant + Send + Sync>,
     ) {
-        self.0.lock().processes.insert(identity.id, Process { identity, handler, clock });
+        self.0
+            .lock()
+            .processes
+            .insert(identity.id, Process { identity, has_wrong_disk, handler, clock });
     }
 
     pub(crate) fn detach(&self, host: u64) {
@@ -100,13 +105,6 @@ impl Network {
         for (.., done) in broken.into_iter().filter_map(|connection| connection.snapshot) {
             done(Err(SnapshotSendError::Lost(io::ErrorKind::ConnectionReset.into())));
         }
-    }
-
-    pub(crate) fn is_connected(&self, host: u64) -> bool {
-        let connections = &self.0.lock().connections;
-        connections
-            .iter()
-            .any(|((from, to), it)| it.since.is_some() && [*from, *to].contains(&host))
     }
 
     /// Dials, and delivers what is due to the hosts that `is_running`.
@@ -159,8 +157,13 @@ impl Network {
         let identity = self.0.lock().processes[&from].identity.clone();
         let is_admitted =
             receiver.admit(&PeerInfo::from_identity(&identity, sender.hello(to))).is_ok();
-        if is_admitted {
-            self.0.lock().met.insert((to, from), identity.incarnation);
+        let mut state = self.0.lock();
+        if is_admitted && !state.processes[&to].has_wrong_disk {
+            assert!(
+                !state.processes[&from].has_wrong_disk,
+                "host {from} is heard with a wrong disk (H2)"
+            );
+            state.met.insert((to, from), identity.incarnation);
         }
         is_admitted
     }

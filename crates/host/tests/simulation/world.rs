@@ -193,7 +193,7 @@ impl World {
         if site.set_aside.is_none() {
             site.start = identity.incarnation;
         }
-        network.attach(identity, process.handler(), Arc::new(clock));
+        network.attach(identity, site.set_aside.is_some(), process.handler(), Arc::new(clock));
         site.process = Some(process);
         Ok(())
     }
