@@ -51,6 +51,7 @@ pub struct HostBuilder {
     workers: usize,
     memory: Memory,
     log_bytes: u64,
+    trusts_directory: bool,
 }
 
 impl HostBuilder {
@@ -70,6 +71,7 @@ impl HostBuilder {
             workers: std::thread::available_parallelism().map_or(1, usize::from),
             memory: Memory::new(256 << 20, 512 << 20),
             log_bytes: 4 << 30,
+            trusts_directory: false,
         }
     }
 
@@ -137,6 +139,15 @@ impl HostBuilder {
     /// their settings say. Writes are not refused for it. Defaults to 4 GiB; the files take up to four times as much.
     pub const fn log_bytes(mut self, bytes: u64) -> Self {
         self.log_bytes = bytes;
+        self
+    }
+
+    /// Starts also a directory that was refused as [rolled back](Error::RolledBack), for one start by hand.
+    ///
+    /// If it is an old copy, acknowledged writes may be lost. Use it when the *right* directory is refused, because
+    /// some host has met a copy of it. That host goes on refusing this one, so leave it out of [`hosts`](Self::hosts).
+    pub const fn trust_directory(mut self) -> Self {
+        self.trusts_directory = true;
         self
     }
 
@@ -208,7 +219,19 @@ impl HostBuilder {
         clock: Clock,
         connect: impl FnOnce(Identity) -> Result<Arc<T>, Error>,
     ) -> Result<(Arc<Groups<M>>, Arc<T>), Error> {
-        let Self { id, dir, hosts, token, config, log, snapshot_vfs, memory, log_bytes, .. } = self;
+        let Self {
+            id,
+            dir,
+            hosts,
+            token,
+            config,
+            log,
+            snapshot_vfs,
+            memory,
+            log_bytes,
+            trusts_directory,
+            ..
+        } = self;
         if id == 0 {
             return Err(Error::ZeroId);
         }
@@ -217,7 +240,7 @@ impl HostBuilder {
         }
         config.validate()?;
         let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
-        let guard = Arc::new(Guard::new(id, Record::open(&log, id, token_id)?));
+        let guard = Arc::new(Guard::new(id, Record::open(&log, id, token_id, trusts_directory)?));
         let transport =
             connect(Identity::new(id.into(), token_id).incarnation(guard.record.start_number()))?;
         let jobs = Arc::<Jobs>::default();

@@ -70,7 +70,8 @@ pub enum Error {
         /// The host that noticed.
         by: u32,
     },
-    /// Another host has met a start of this one that the directory does not know. The directory is refused for good.
+    /// Another host has met a start of this one that the directory does not know. The directory is refused from then
+    /// on, but for [`HostBuilder::trust_directory`](crate::HostBuilder::trust_directory).
     #[error(
         "host {by} has met a later start of this host, so the directory is an old copy: put the newest one back, or \
          start with a new host id and an empty directory, and replace this host's members"

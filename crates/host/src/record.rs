@@ -105,8 +105,13 @@ pub(crate) enum NotAdmitted {
 pub(crate) struct Record(Mutex<(GroupStore, Stored)>);
 
 impl Record {
-    /// Reads or creates the record, and makes this start durable.
-    pub(crate) fn open(log: &GroupLog, host: u32, token_id: u64) -> Result<Self, Error> {
+    /// Reads or creates the record, and makes this start durable. If the directory `is_trusted`, a mark is cleared.
+    pub(crate) fn open(
+        log: &GroupLog,
+        host: u32,
+        token_id: u64,
+        is_trusted: bool,
+    ) -> Result<Self, Error> {
         let groups = log.groups();
         let store = match groups.first() {
             None => log.create_group(RECORD_GROUP, RECORD_MEMBER)?,
@@ -124,11 +129,14 @@ impl Record {
             Stored { version, .. } if version != RECORD_VERSION => return Err(Error::Foreign),
             Stored { host: found, .. } if found != host => return Err(Error::OtherHost { found }),
             Stored { token_id: found, .. } if found != token_id => return Err(Error::OtherToken),
-            Stored { outdated_by: by @ 1.., .. } => return Err(Error::RolledBack { by }),
+            Stored { outdated_by: by @ 1.., .. } if !is_trusted => {
+                return Err(Error::RolledBack { by });
+            }
             _ => {}
         }
         let record = Self(Mutex::new((store, stored)));
-        record.update(|Stored { start, lineage, .. }| {
+        record.update(|Stored { start, lineage, outdated_by, .. }| {
+            *outdated_by = 0;
             lineage.truncate(LINEAGE - 1);
             lineage.insert(0, start.nonce);
             (start.number, start.nonce) = (start.number.saturating_add(1), fastrand::u64(..));
@@ -200,13 +208,16 @@ impl Record {
         }
     }
 
-    /// Decides the removal of a member durably (H4).
-    pub(crate) fn begin_removal(&self, group: Group) -> Result<(), Error> {
-        self.update(|stored| _ = stored.removals.insert(group.id, group.member))
-    }
-
-    pub(crate) fn end_removal(&self, group: Group) -> Result<(), Error> {
-        self.update(|stored| _ = stored.removals.remove(&group.id))
+    /// Records durably that the removals of some members are decided, and those of others complete (H4).
+    pub(crate) fn change_removals(
+        &self,
+        decided: &[Group],
+        completed: &[Group],
+    ) -> Result<(), Error> {
+        self.update(|Stored { removals, .. }| {
+            removals.extend(decided.iter().map(|group| (group.id, group.member)));
+            completed.iter().for_each(|group| _ = removals.remove(&group.id));
+        })
     }
 
     pub(crate) fn removals(&self) -> Vec<Group> {

@@ -5,14 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use oarlock_grouplog::{Error as LogFault, GroupStore};
-use oarlock_raftnode::bootstrap::{Boot, BootError, Recovered, boot, is_initialised};
+use oarlock_raftnode::bootstrap::{Boot, BootError, Metadata, Recovered, boot, is_initialised};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{
     LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeEnd, NodeHandle,
     SnapshotStore,
 };
 
-use super::table::{Claim, Entry, Groups, State};
+use super::table::{Claim, Entry, Groups, Removal, State};
 use crate::machines::Output;
 use crate::members::{founders, name_of};
 use crate::peers::{Endpoint, Invitation};
@@ -64,7 +64,10 @@ impl<M: Machines> Groups<M> {
     /// Starts the members that the log holds, and resumes removals. A member that cannot start is down.
     pub(crate) fn reopen(self: &Arc<Self>) -> Result<(), Error> {
         for group in self.engine.guard.record.removals() {
-            self.set(group.id, Some(Entry { group, state: State::Removing(None) }));
+            self.set(
+                group.id,
+                Some(Entry { group, state: State::Removing(Removal::Decided(None)) }),
+            );
         }
         let mut booted = Vec::new();
         for id in self.engine.log.groups() {
@@ -140,10 +143,7 @@ impl<M: Machines> Claim<M> {
     pub(super) fn join(&self, Invitation { member, members }: Invitation) -> Result<(), Error> {
         let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
         let group = Group { id: self.id, member };
-        if self.id == RECORD_GROUP
-            || cluster.member(member).is_none()
-            || cluster.birth(member).is_some()
-        {
+        if cluster.member(member).is_none() || cluster.birth(member).is_some() {
             return Ok(());
         }
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
@@ -163,7 +163,11 @@ impl<M: Machines> Claim<M> {
 
     /// Whether the member here is of this cluster. Founders with another list make another one under the same group id.
     fn is_of(&self, cluster: &Cluster) -> bool {
-        self.groups.node(self.id).is_ok_and(|node| node.cluster().id() == cluster.id())
+        let id = self.groups.node(self.id).map(|node| node.cluster().id()).ok().or_else(|| {
+            let state = self.groups.engine.log.open_group(self.id).ok()?.state().ok()?; // it is down
+            Some(Metadata::decode(state.metadata).ok()?.cluster_id)
+        });
+        id == Some(cluster.id())
     }
 
     /// The log for a member that this host has never started. The table has no entry for the group.

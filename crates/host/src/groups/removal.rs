@@ -1,48 +1,134 @@
 //! Removes a member: a durable decision, the node's end, a tombstone, and then its data (H4).
+//!
+//! The host's record lists all removals under way. So one write records all decisions and completions of a second.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_grouplog::Error as LogFault;
-use oarlock_raftnode::ApplyError;
+use oarlock_raftnode::{ApplyError, NodeEnd};
 
-use super::table::{Claim, Entry, Groups, State};
+use super::table::{Claim, Entry, Groups, Removal, State};
+use crate::record::RECORD_GROUP;
 use crate::{Error, Group, Machines};
+
+/// What is to be done next about a member's removal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Decide,
+    Destroy,
+    Complete,
+}
+
+impl<R: Send + 'static> Entry<R> {
+    fn due_step(&self) -> Option<Step> {
+        match &self.state {
+            State::Started { node, replica } => {
+                // A node believes only members that it knows, and one that is far behind may know none of them.
+                let is_told = || {
+                    replica
+                        .endpoint
+                        .removed_by()
+                        .is_some_and(|by| node.cluster().member(by).is_none())
+                };
+                node.end()
+                    .map_or_else(is_told, |end| matches!(end, NodeEnd::Removed))
+                    .then_some(Step::Decide)
+            }
+            State::Removing(Removal::Decided(replica)) => {
+                replica.as_ref().is_none_or(|it| it.is_finished()).then_some(Step::Destroy)
+            }
+            State::Removing(Removal::Destroyed) => Some(Step::Complete),
+            State::Down(_) => None,
+        }
+    }
+}
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn remove(self: &Arc<Self>, id: u64) -> Result<(), Error> {
         self.claim(id)?.begin_removal()
     }
-}
 
-impl<M: Machines> Claim<M> {
-    /// Decides the removal durably, and asks the node to stop.
-    pub(super) fn begin_removal(&self) -> Result<(), Error> {
-        let (group, started) = match self.groups.table.read().get(&self.id) {
-            None => return Err(Error::NotFound { group: self.id }),
-            Some(Entry { state: State::Removing(_), .. }) => return Ok(()),
-            Some(Entry { group, state: State::Down(_) }) => (*group, None),
-            Some(Entry { group, state: State::Started { node, replica } }) => {
-                (*group, Some((node.clone(), Arc::clone(replica))))
-            }
+    /// Queues the jobs that remove the members which their groups have removed, and that continue removals.
+    pub(super) fn follow_removals(self: &Arc<Self>) {
+        let due = |entry: &Entry<_>| Some((entry.group.id, entry.due_step()?));
+        let due: Vec<_> = self.table.read().values().filter_map(due).collect();
+        let (destroyed, recorded): (Vec<_>, Vec<_>) =
+            due.into_iter().partition(|(_, step)| *step == Step::Destroy);
+        if !recorded.is_empty() {
+            self.in_job(RECORD_GROUP, move |claim| {
+                if let Err(error) =
+                    claim.groups.record_steps(recorded.into_iter().map(|(id, _)| id))
+                {
+                    log::warn!(
+                        "cannot record the removal of groups, and will try again: {error:?}"
+                    );
+                }
+            });
+        }
+        for (id, _) in destroyed {
+            self.in_job(id, move |claim| {
+                if let Err(error) = claim.destroy() {
+                    log::warn!("cannot remove group {id}, and will try again: {error:?}");
+                }
+            });
+        }
+    }
+
+    /// Records the decisions and completions that are due among these groups.
+    fn record_steps(self: &Arc<Self>, ids: impl Iterator<Item = u64>) -> Result<(), Error> {
+        let claims: Vec<_> = ids.filter_map(|id| self.try_claim(id)).collect();
+        let due = |step| claims.iter().filter_map(|claim| claim.due(step)).collect::<Vec<_>>();
+        let (decided, completed) = (due(Step::Decide), due(Step::Complete));
+        self.engine.guard.record.change_removals(&decided, &completed)?;
+        decided.into_iter().for_each(|group| self.stop_for_removal(group));
+        for group in completed {
+            self.set(group.id, None);
+            log::info!("group {} was removed from host {}", group.id, self.engine.guard.host);
+        }
+        Ok(())
+    }
+
+    /// The removal of a claimed member was recorded.
+    fn stop_for_removal(&self, group: Group) {
+        let started = match self.table.read().get(&group.id).map(|entry| &entry.state) {
+            Some(State::Started { node, replica }) => Some((node.clone(), Arc::clone(replica))),
+            _ => None,
         };
-        self.groups.engine.guard.record.begin_removal(group)?;
         let replica = started.map(|(node, replica)| {
             drop(node.request_shutdown(Duration::ZERO));
             replica
         });
-        self.groups.set(self.id, Some(Entry { group, state: State::Removing(replica) }));
+        self.set(
+            group.id,
+            Some(Entry { group, state: State::Removing(Removal::Decided(replica)) }),
+        );
+    }
+}
+
+impl<M: Machines> Claim<M> {
+    /// The member, if this step is due for it.
+    fn due(&self, step: Step) -> Option<Group> {
+        let table = self.groups.table.read();
+        table.get(&self.id).filter(|entry| entry.due_step() == Some(step)).map(|entry| entry.group)
+    }
+
+    /// Decides the removal durably, and asks the node to stop.
+    pub(super) fn begin_removal(&self) -> Result<(), Error> {
+        let group = match self.groups.table.read().get(&self.id) {
+            None => return Err(Error::NotFound { group: self.id }),
+            Some(Entry { state: State::Removing(_), .. }) => return Ok(()),
+            Some(entry) => entry.group,
+        };
+        self.groups.engine.guard.record.change_removals(&[group], &[])?;
+        self.groups.stop_for_removal(group);
         Ok(())
     }
 
-    /// Completes the removal of a member whose replica has finished. Each step may be repeated.
-    pub(super) fn destroy(&self, group: Group) -> Result<(), ApplyError> {
-        let Groups { engine, machines, settings, table, .. } = &*self.groups;
-        let is_due =
-            |entry: &Entry<_>| entry.group == group && matches!(entry.state, State::Removing(_));
-        if !table.read().get(&group.id).is_some_and(is_due) {
-            return Ok(()); // an earlier job has completed it
-        }
+    /// Destroys the data of a member whose replica has finished. Each step may be repeated.
+    fn destroy(&self) -> Result<(), ApplyError> {
+        let Groups { engine, machines, settings, .. } = &*self.groups;
+        let Some(group) = self.due(Step::Destroy) else { return Ok(()) };
         let endpoint = engine.router.endpoints.write().remove(&group.id);
         drop(endpoint);
         match engine.log.remove_group(group.id) {
@@ -51,9 +137,8 @@ impl<M: Machines> Claim<M> {
         }
         settings.snapshots.destroy(group)?;
         machines.destroy(group)?;
-        engine.guard.record.end_removal(group)?;
-        self.groups.set(group.id, None);
-        log::info!("group {} was removed from host {}", group.id, engine.guard.host);
+        self.groups
+            .set(group.id, Some(Entry { group, state: State::Removing(Removal::Destroyed) }));
         Ok(())
     }
 }

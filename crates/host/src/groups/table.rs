@@ -30,8 +30,14 @@ pub(super) enum State<R> {
         replica: Arc<Replica>,
     },
     Down(Arc<Error>),
-    /// The removal is decided. It goes on when the replica has finished.
-    Removing(Option<Arc<Replica>>),
+    Removing(Removal),
+}
+
+pub(super) enum Removal {
+    /// It goes on when the replica has finished.
+    Decided(Option<Arc<Replica>>),
+    /// The host's record still lists it.
+    Destroyed,
 }
 
 pub(super) struct Entry<R> {
@@ -98,14 +104,19 @@ impl<M: Machines> Groups<M> {
         Ok(Claim { groups: Arc::clone(self), id })
     }
 
+    pub(super) fn try_claim(self: &Arc<Self>, id: u64) -> Option<Claim<M>> {
+        let is_free = self.check_running().is_ok() && self.claims.lock().insert(id);
+        is_free.then(|| Claim { groups: Arc::clone(self), id })
+    }
+
     /// Runs `work` in a job with the group's claim. It is dropped if the group has such a job, or is claimed by then.
     pub(super) fn in_job(self: &Arc<Self>, id: u64, work: impl FnOnce(&Claim<M>) + Send + 'static) {
         if self.with_job.lock().insert(id) {
             let groups = Arc::clone(self);
             self.engine.jobs.long.push(Box::new(move || {
                 groups.with_job.lock().remove(&id);
-                if groups.check_running().is_ok() && groups.claims.lock().insert(id) {
-                    work(&Claim { groups, id });
+                if let Some(claim) = groups.try_claim(id) {
+                    work(&claim);
                 }
             }));
         }

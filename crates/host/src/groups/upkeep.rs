@@ -4,9 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_raftnode::NodeEnd;
-
-use super::table::{Entry, Groups, State};
+use super::table::Groups;
+use crate::record::RECORD_GROUP;
 use crate::{Error, Machines};
 
 /// The pause between two visits of all groups.
@@ -26,10 +25,14 @@ impl<M: Machines> Groups<M> {
             return self.engine.guard.fail(error.into()); // by a sync that was no round's (H3)
         }
         let invitations = std::mem::take(&mut *self.engine.router.invitations.lock());
-        for (id, invitation) in invitations {
+        // A predecessor's removal goes first, and needs the group's one job.
+        let may_join = |(id, _): &(u64, _)| {
+            *id != RECORD_GROUP && !matches!(self.node(*id), Err(Error::Removed { .. }))
+        };
+        for (id, invitation) in invitations.into_iter().filter(may_join) {
             self.in_job(id, move |claim| match claim.join(invitation) {
                 Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
-                Err(error) => log::warn!("cannot join group {id}: {error:?}",),
+                Err(error) => log::warn!("cannot join group {id}: {error:?}"),
             });
         }
         let mut next_visit = self.next_visit.lock();
@@ -37,38 +40,6 @@ impl<M: Machines> Groups<M> {
             *next_visit = now + VISIT_INTERVAL;
             self.follow_removals();
             self.limit_log();
-        }
-    }
-
-    /// Removes the members that their groups have removed, and completes removals.
-    fn follow_removals(self: &Arc<Self>) {
-        let is_due = |entry: &&Entry<_>| match &entry.state {
-            State::Started { node, replica } => match node.end() {
-                Some(end) => matches!(end, NodeEnd::Removed),
-                // A node believes only members that it knows, and one that is far behind may know none of them.
-                None => replica
-                    .endpoint
-                    .removed_by()
-                    .is_some_and(|by| node.cluster().member(by).is_none()),
-            },
-            State::Removing(replica) => replica.as_ref().is_none_or(|it| it.is_finished()),
-            State::Down(_) => false,
-        };
-        let due = |entry: &Entry<_>| (entry.group, matches!(entry.state, State::Removing(_)));
-        let due: Vec<_> = self.table.read().values().filter(is_due).map(due).collect();
-        for (group, is_decided) in due {
-            self.in_job(group.id, move |claim| {
-                let is_same =
-                    claim.groups.table.read().get(&group.id).is_some_and(|it| it.group == group);
-                let done = match is_decided {
-                    _ if !is_same => return,
-                    true => claim.destroy(group),
-                    false => claim.begin_removal().map_err(Into::into),
-                };
-                if let Err(error) = done {
-                    log::warn!("cannot remove group {}, and will try again: {error:?}", group.id);
-                }
-            });
         }
     }
 

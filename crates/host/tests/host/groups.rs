@@ -266,3 +266,26 @@ fn a_shutdown_ends_the_wait_for_a_failure_and_frees_the_log_although_a_node_is_k
     drop(hosts);
     wait_until("the log is dropped, with its open files", || Arc::strong_count(&files) == 1);
 }
+
+#[test]
+fn a_member_that_is_down_makes_way_for_its_successor() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=1, |it| it);
+    append(&hosts[2], 1, 5);
+    drop(hosts.pop());
+    sites.lists(3).set(1, Quirk::FailsToOpen, true);
+    let host = sites.start(3);
+    sites.lists(3).set(1, Quirk::FailsToOpen, false);
+    assert_eq!(host.status().down, [1]);
+    let node = hosts[0].group(1).expect("it runs");
+    wait_until("it is removed", || {
+        node.change_members(Change::Remove(3)).wait().is_ok() || node.cluster().is_removed(3)
+    });
+    wait_until("one is added", || {
+        hosts[0].add_member(1, 3).map_or(true, |adding| adding.wait().is_ok())
+    });
+    wait_until("the successor catches up", || {
+        host.group(1).is_ok() && sites.lists(3).commands(1).first() == Some(&5)
+    });
+    assert!(sites.lists(3).has_destroyed(1));
+}
