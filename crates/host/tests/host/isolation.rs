@@ -1,6 +1,7 @@
 //! One group's trouble does not hold up the others. `cargo xtask bench groups` measures how little.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use oarlock_host::Error;
 use oarlock_host::raftnode::hosted::Memory;
@@ -137,7 +138,8 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
         .flat_map(compact)
         .for_each(|compacted| _ = compacted.wait().expect("spare threads write it (H6)"));
 
-    let late = sites.start(3);
+    let impatient = TcpOptions::new().snapshot_grace(Duration::ZERO); // the senders will stop
+    let late = sites.builder(3).transport(impatient).start(sites.lists(3)).expect("it starts");
     wait_until("the small snapshots arrive (H6)", || {
         (5..=6).all(|it| sites.lists(3).commands(it).first() == Some(&it))
     });
