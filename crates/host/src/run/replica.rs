@@ -134,7 +134,7 @@ impl Replica {
 
     fn enqueue(self: &Arc<Self>, work: Work) {
         let add = |batch: &RefCell<Option<Woken>>| {
-            Some(batch.borrow_mut().as_mut()?[work as usize].push(Arc::clone(self)))
+            batch.borrow_mut().as_mut().map(|woken| woken[work as usize].push(Arc::clone(self)))
         };
         if BATCH.try_with(add).ok().flatten().is_none() {
             self.scheduler.queue(work).push(Arc::clone(self));

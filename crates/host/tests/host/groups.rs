@@ -51,7 +51,7 @@ fn a_creation_may_be_repeated_and_a_wrong_one_is_refused_by_name() {
     assert!(matches!(host.create(1, [1, 3]), Err(Error::UnknownHost { host: 3 })));
     assert!(matches!(host.group(1), Err(Error::NotFound { group: 1 })));
     std::thread::scope(|scope| {
-        (0..4).for_each(|_| _ = scope.spawn(|| host.create(1, [1]).expect("one wins")))
+        (0..4).for_each(|_| _ = scope.spawn(|| host.create(1, [1]).expect("one wins")));
     });
     assert_eq!(append(&host, 1, 5), 1);
     assert_eq!(host.create(1, [1, 1]).expect("it exists").vitals().leader, 1);
@@ -151,7 +151,7 @@ fn a_group_that_cannot_start_is_down_and_can_be_restarted() {
     let sites = Sites::new(1);
     let host = sites.start(1);
     (1..=2).for_each(|group| {
-        _ = host.create(group, [1]).map(|_| append(&host, group, 5)).expect("founded")
+        _ = host.create(group, [1]).map(|_| append(&host, group, 5)).expect("founded");
     });
     assert!(matches!(host.restart(1), Err(Error::Running { group: 1 })));
     drop(host);

@@ -99,6 +99,14 @@ fn a_member_that_has_lost_acknowledged_entries_is_refused_by_its_leader() {
     let refused = || node.status().links.into_iter().find_map(|link| link.refused);
     let refusal = wait_for("the leader refuses it (H1)", refused);
     assert!(refusal.reason.contains("it had acknowledged"), "{refusal:?}");
+    let member = host.group(1).expect("it is listed");
+    let is_told =
+        || member.status().links.iter().any(|it| it.refused.as_ref().is_some_and(|it| it.by_peer));
+    wait_until("the refusal takes effect (H1)", is_told);
+    assert!(
+        node.status().links.iter().all(|it| it.id != member.id() || it.connected_ms.is_none()),
+        "(H1)"
+    );
     append(&host, 2, 5);
 }
 

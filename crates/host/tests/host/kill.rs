@@ -44,7 +44,7 @@ fn serve(settings: &str) {
     });
     let (mut appends, mut reads) = (Vec::new(), Vec::new());
     let answer = |call: u64, text: &str| {
-        writeln!(io::stdout(), "\n= {call} {text}").expect("the test listens")
+        writeln!(io::stdout(), "\n= {call} {text}").expect("the test listens");
     };
     loop {
         match requests
@@ -59,7 +59,7 @@ fn serve(settings: &str) {
                 let node = host.group(group).expect("it runs");
                 match what {
                     "append" => {
-                        appends.push((call, node.propose([call.to_le_bytes(); 16].concat())))
+                        appends.push((call, node.propose([call.to_le_bytes(); 16].concat())));
                     }
                     _ => reads.push((call, group, what == "list", node.read_index())),
                 }
@@ -78,7 +78,7 @@ fn serve(settings: &str) {
             let commands = host.machines().commands(group);
             match read.wait() {
                 Ok(_) if is_list => {
-                    answer(call, &commands.iter().map(|it| format!("{it} ")).collect::<String>())
+                    answer(call, &commands.iter().map(|it| format!("{it} ")).collect::<String>());
                 }
                 Ok(_) => answer(call, &commands.len().to_string()),
                 Err(_) => answer(call, "refused"),
@@ -96,10 +96,13 @@ impl Drop for Process {
     }
 }
 
+/// The number of a call, and the text of its result.
+type Answer = (u64, String);
+
 struct Run {
     sites: Sites,
     processes: BTreeMap<u32, Process>,
-    answers: (Sender<(u64, String)>, Receiver<(u64, String)>),
+    answers: (Sender<Answer>, Receiver<Answer>),
     began: Instant,
     /// Each call with its group, by its number.
     calls: Vec<(u64, ListCall)>,

@@ -17,28 +17,18 @@ const RECOVERY: Duration = Duration::from_secs(90);
 impl World {
     pub(crate) fn check_step(&mut self) {
         let (host, group) = self.any_place();
-        match self.host(host).map(|it| it.group_status(group)) {
-            Some(Ok(status)) => {
-                if status.vitals.role == Role::Leader {
-                    let leader = self
-                        .leaders
-                        .entry((group, status.vitals.term))
-                        .or_insert(status.group.member);
-                    assert_eq!(
-                        *leader, status.group.member,
-                        "group {group} has two leaders in a term"
-                    );
-                }
-                match status.end.as_ref().and_then(|end| end.error()) {
-                    None
-                    | Some(
-                        NodeError::Log(_) | NodeError::Snapshot(_) | NodeError::Restore { .. },
-                    ) => {}
-                    Some(NodeError::Panicked { message, .. }) if message == "doomed" => {}
-                    Some(error) => panic!("group {group} has ended on host {host}: {error:?}"),
-                }
+        if let Some(Ok(status)) = self.host(host).map(|it| it.group_status(group)) {
+            if status.vitals.role == Role::Leader {
+                let leader =
+                    self.leaders.entry((group, status.vitals.term)).or_insert(status.group.member);
+                assert_eq!(*leader, status.group.member, "group {group} has two leaders in a term");
             }
-            None | Some(Err(_)) => {}
+            match status.end.as_ref().and_then(|end| end.error()) {
+                None
+                | Some(NodeError::Log(_) | NodeError::Snapshot(_) | NodeError::Restore { .. }) => {}
+                Some(NodeError::Panicked { message, .. }) if message == "doomed" => {}
+                Some(error) => panic!("group {group} has ended on host {host}: {error:?}"),
+            }
         }
         for (group, witness) in &mut self.lists.0.lock().witnesses {
             assert_eq!(witness.take_violations(), [""; 0], "group {group}");

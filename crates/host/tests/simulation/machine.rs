@@ -128,7 +128,7 @@ impl StateMachine for List {
         let mut is_replaced = false;
         self.change(|state| {
             is_replaced =
-                std::mem::replace(state, State { commands, applied: at.index }).applied > 0
+                std::mem::replace(state, State { commands, applied: at.index }).applied > 0;
         });
         self.lists.0.lock().restored[usize::from(is_large)] += u64::from(is_replaced);
         Ok(())

@@ -137,7 +137,7 @@ impl World {
         match (what, self.node(host, group)) {
             (_, None) => self.ensure(host, group),
             (0 | 1, Some(_)) if !is_last => {
-                _ = self.host(host).map(|it| it.add_member(group, other))
+                _ = self.host(host).map(|it| it.add_member(group, other));
             }
             (2, Some(node)) if !is_last && node.cluster().members().len() > 2 => {
                 let members: Vec<_> = node.cluster().members().map(|member| member.id).collect();
