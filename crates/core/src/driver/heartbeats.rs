@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Detects heartbeats that are sent late (O11); etcd's `contention.TimeoutDetector`.
+/// Detects heartbeats that are sent late; etcd's `contention.TimeoutDetector`.
 #[derive(Debug, Default)]
 pub struct Heartbeats {
     last: BTreeMap<u64, Instant>,
