@@ -40,7 +40,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, long, schedules, states, upgrade, programs, requests, etcd, backups, patroni, kubernetes, prometheus]
+        part: [planted, features, long, schedules, hosts, states, upgrade, programs, requests, etcd, backups, patroni, kubernetes, prometheus]
     steps:
       - uses: actions/checkout@v4
         with:
