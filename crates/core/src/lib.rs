@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
+pub use oarlock_logstore::raft_logger;
 pub use {
     oarlock_logstore as logstore, oarlock_membership as membership, oarlock_wire as wire, raft,
 };
@@ -46,4 +47,3 @@ pub mod driver;
 
 #[doc(hidden)]
 pub mod util;
-pub use util::slog_bridge::raft_logger;

@@ -16,8 +16,18 @@ pub use store::{
     SnapshotStore,
 };
 
+mod slog_bridge;
+pub use slog_bridge::raft_logger;
+
+// Shared with the crates above. No stable API.
 #[doc(hidden)]
 pub mod chain;
+#[doc(hidden)]
+pub mod group_commit;
+#[doc(hidden)]
+pub mod hex;
+#[doc(hidden)]
+pub mod until_stop;
 
 mod error;
 pub use error::{HeaderError, LogError, SnapshotError};

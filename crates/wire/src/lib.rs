@@ -3,6 +3,8 @@
 #![warn(missing_debug_implementations)]
 
 mod peer;
+#[doc(hidden)]
+pub use peer::HelloExtension;
 pub use peer::{
     Abilities, AnswerFrame, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
     MAX_ENTRIES, MAX_HEAD, QuestionFrame, QuestionId, Refused, Route, Unanswered, View, Way,

@@ -34,8 +34,9 @@ const LAYERS: &[Layer] = &[
     layer("grouplog", &["logstore"]),
     layer("wire", &["logstore", "transport"]),
     layer("core", &["wire"]),
+    layer("sessions", &["core"]),
     layer("sim", &["core", "linearizability"]),
-    layer("raftnode", &["core", "sim"]),
+    layer("raftnode", &["sessions", "sim"]),
     layer("host", &["raftnode", "grouplog"]),
     layer("service", &["raftnode"]),
     Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
@@ -46,7 +47,7 @@ const LAYERS: &[Layer] = &[
 ];
 
 /// The crates whose users can bring a log of their own, and the arguments that then leave ours out.
-const LOG_IS_OPTIONAL: &[&str] = &["logstore", "wire", "core", "sim", "raftnode"];
+const LOG_IS_OPTIONAL: &[&str] = &["logstore", "wire", "core", "sessions", "sim", "raftnode"];
 const WITHOUT_LOG: &[&str] = &["--no-default-features", "--features", "protobuf-codec"];
 
 pub(super) fn boundaries(root: &Path) -> Report {

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use oarlock_membership::{Cluster, Levels};
 use oarlock_transport::{PeerInfo, Refusal};
 use oarlock_wire::levels::{self, Gate, Readable};
-use oarlock_wire::{Abilities, Hello, WireError};
+use oarlock_wire::{Abilities, Hello, HelloExtension, WireError};
 
-use super::hello_extension::HelloExtension;
 use crate::bootstrap::Recovered;
 use crate::core::{Acknowledged, Core};
 use crate::{Config, Role, StartError, Vitals};

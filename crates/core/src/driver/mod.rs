@@ -5,9 +5,7 @@
 
 pub mod admission;
 pub mod apply;
-pub mod group_commit;
 pub mod heartbeats;
-pub mod hello_extension;
 pub mod peer_discovery;
 pub mod publish;
 pub mod ready_loop;

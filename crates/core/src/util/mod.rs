@@ -1,8 +1,6 @@
 //! Small helpers that the crates above share with this one. No stable API.
 
-pub use oarlock_logstore::chain;
+pub use oarlock_logstore::{chain, hex};
 
 pub mod failpoint;
-pub mod hex;
 pub mod random;
-pub(crate) mod slog_bridge;

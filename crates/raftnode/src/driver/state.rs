@@ -67,7 +67,7 @@ pub(crate) struct NodeState {
     pub(crate) incarnation: u64,
     pub(crate) birth: u64,
     /// A random number for each start: see
-    /// [`HelloExtension::start_nonce`](oarlock_core::driver::hello_extension::HelloExtension::start_nonce).
+    /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
     pub(crate) start_nonce: u64,
     pub(crate) inbox: Padded<Inbox>,
     pub(crate) counters: Counters,

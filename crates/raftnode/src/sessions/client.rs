@@ -1,64 +1,12 @@
-//! The client's side of a session: the numbers of its requests, and the calls that propose them.
+//! The calls that propose the commands of sessions.
 
-use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use oarlock_core::{Applied, ProposeError};
+use oarlock_sessions::{ClientId, Limits, Outcome, Refusal, Request, Session, SessionCommand};
 
-use super::{ClientId, Limits, Outcome, Refusal, Request, SessionCommand};
 use crate::{NodeHandle, Pending};
-
-/// Numbers the requests of one client. It belongs to no member, and cannot be cloned, because two commands with the
-/// same number would count as one.
-///
-/// Call [`request`](Self::request), propose the request as often as needed, and then [`finish`](Self::finish) it.
-#[derive(Debug)]
-pub struct Session {
-    client: ClientId,
-    last: u64,
-    unfinished: BTreeSet<u64>,
-}
-
-impl Session {
-    /// The numbers for a session that has had no request yet.
-    #[must_use]
-    pub const fn new(client: ClientId) -> Self {
-        Self { client, last: 0, unfinished: BTreeSet::new() }
-    }
-
-    /// The id of the session.
-    #[must_use]
-    pub const fn client(&self) -> ClientId {
-        self.client
-    }
-
-    /// Gives a command the next number.
-    #[must_use]
-    pub fn request(&mut self, data: impl Into<Bytes>) -> Request {
-        self.last += 1;
-        self.unfinished.insert(self.last);
-        Request::new(self.client, self.last, self.finished(), data)
-    }
-
-    /// Updates what an unfinished request says about finished ones, after [`Refusal::TooManyAnswers`].
-    pub fn renew(&self, request: &mut Request) {
-        request.finished = self.finished();
-    }
-
-    /// The request will not be proposed again, because it has its answer or was given up. A request that is never
-    /// finished blocks the session after [`Limits::answers`] further ones.
-    pub fn finish(&mut self, request: &Request) {
-        if request.client == self.client {
-            self.unfinished.remove(&request.sequence);
-        }
-    }
-
-    fn finished(&self) -> u64 {
-        self.unfinished.first().map_or(self.last, |first| first - 1)
-    }
-}
 
 /// Why an attempt at a command of a session has no answer.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]

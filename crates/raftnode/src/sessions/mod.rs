@@ -40,13 +40,9 @@
 //! answers are kept follows from the log alone ([`Limits`]).
 
 mod client;
-pub use client::{Session, SessionError, SessionPending};
+pub use client::{SessionError, SessionPending};
 
-mod command;
-pub use command::{ClientId, Limits, ParseClientIdError, Request, SessionCommand};
-
-mod machine;
-pub use machine::{Outcome, SessionMachine, Sessions, SessionsError};
-
-mod table;
-pub use table::{Record, Refusal, SessionStore};
+pub use oarlock_sessions::{
+    ClientId, Limits, Outcome, ParseClientIdError, Record, Refusal, Request, Session,
+    SessionCommand, SessionMachine, SessionStore, Sessions, SessionsError,
+};

@@ -20,6 +20,9 @@ pub use forward::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
 mod hello;
 pub use hello::{Abilities, Hello};
 
+mod hello_extension;
+pub use hello_extension::HelloExtension;
+
 mod promise;
 pub use promise::{promise, set_promise};
 

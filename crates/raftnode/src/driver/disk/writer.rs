@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use oarlock_core::Persist;
 use oarlock_core::bootstrap::forget_promises;
-use oarlock_core::driver::group_commit::GroupCommit;
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
+use oarlock_logstore::group_commit::GroupCommit;
 use oarlock_logstore::{LogBatch, LogError, LogStore, SnapshotMark};
 use raft::eraftpb::{Entry, HardState};
 

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use oarlock_core::driver::hello_extension::HelloExtension;
 use oarlock_core::driver::{Acknowledged, admission};
 use oarlock_core::util::hex::Hex;
 use oarlock_membership::{Cluster, Member};
 use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport};
-use oarlock_wire::{self as wire, Abilities, Inbound};
+use oarlock_wire::{self as wire, Abilities, HelloExtension, Inbound};
 use parking_lot::Mutex;
 
 use super::{membership_check, readiness};

@@ -24,7 +24,7 @@ struct Link {
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
     /// Which start of the peer was admitted last:
-    /// [`HelloExtension::start_nonce`](oarlock_core::driver::hello_extension::HelloExtension::start_nonce).
+    /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
     start_nonce: u64,
     /// The peer's newest incarnation, and whether its hello says that it reads questions.
     questions: Option<(u64, bool)>,

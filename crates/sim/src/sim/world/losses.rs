@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use oarlock_core::StateMachine;
-use oarlock_core::driver::hello_extension::HelloExtension;
 use oarlock_core::util::random::Random;
 use oarlock_logstore::{LogReader, LogStore};
 use oarlock_membership::{Cluster, Configuration};
 use oarlock_wal::testing::{SimDisk, Unsynced};
+use oarlock_wire::HelloExtension;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::World;

@@ -13,8 +13,8 @@ use oarlock_core::{ApplyError, Committed, Fingerprint, RestoreError, SnapshotVie
 use oarlock_logstore::SnapshotId;
 use oarlock_membership::Cluster;
 
-use super::command::{ClientId, Request, SessionCommand};
-use super::table::{Record, Refusal, SessionStore, SessionTable};
+use crate::command::{ClientId, Request, SessionCommand};
+use crate::table::{Record, Refusal, SessionStore, SessionTable};
 
 const MAGIC: [u8; 8] = *b"OARSESS1";
 
@@ -91,7 +91,7 @@ pub enum SessionsError {
 
 oarlock_logstore::debug_as_message!(SessionsError);
 
-/// A state machine with sessions: see the [module](super).
+/// A state machine with sessions: a [`Request`] takes effect once, and every attempt gets the first answer.
 #[derive(Debug)]
 pub struct Sessions<M> {
     inner: M,
@@ -113,7 +113,7 @@ impl<M: SessionMachine> Sessions<M> {
 
     /// Adds sessions to a service that has run without them, from a new [machine level](StateMachine::max_level) on.
     /// Below that level, commands and snapshots are those of `inner` alone, so the service can be upgraded member by
-    /// member. Call [`wait_machine_level`](crate::NodeHandle::wait_machine_level) before you open a session.
+    /// member. Call `NodeHandle::wait_machine_level` before you open a session.
     ///
     /// `first_level` decides what the entries of the log mean, as [`apply`](StateMachine::apply) does. So it is a
     /// constant of the program, the same in all its later versions, and never a setting.

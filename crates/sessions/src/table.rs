@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use oarlock_core::ApplyError;
 
-use super::command::{ClientId, Limits, Request, numbers};
+use crate::command::{ClientId, Limits, Request, numbers};
 
 /// What an answer counts towards [`Limits::bytes`] beside its length.
 const ANSWER_OVERHEAD: u64 = 64;
@@ -24,9 +24,9 @@ pub type Record = ([u8; 16], Bytes);
 
 /// Where a state machine with its own data keeps the records of sessions: one more table of its database.
 ///
-/// Changes belong to the transaction that [`end_batch`](crate::StateMachine::end_batch) commits, so that an answer is
-/// durable exactly if its command is. A batch may consist of such changes alone: begin the transaction here if none
-/// is open. The table is part of what `snapshot` copies and `restore` replaces.
+/// Changes belong to the transaction that [`end_batch`](oarlock_core::StateMachine::end_batch) commits, so that an
+/// answer is durable exactly if its command is. A batch may consist of such changes alone: begin the transaction here
+/// if none is open. The table is part of what `snapshot` copies and `restore` replaces.
 pub trait SessionStore {
     /// Adds a record, or replaces its value.
     ///
@@ -62,7 +62,7 @@ pub enum Refusal {
         finished: u64,
     },
     /// The request is too far beyond the finished ones. Finish earlier requests, and
-    /// [renew](super::Session::renew) this one.
+    /// [renew](crate::Session::renew) this one.
     #[error("a session may have at most {max} requests that are not finished")]
     TooManyAnswers {
         /// See [`Limits::answers`].
@@ -94,7 +94,7 @@ impl Client {
 
 /// All sessions. A clone shares the answers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SessionTable {
+pub(crate) struct SessionTable {
     limits: Option<Limits>,
     clients: BTreeMap<u64, Arc<Client>>,
     /// The indexes of the clients, by their last use.
@@ -105,11 +105,11 @@ pub(super) struct SessionTable {
 }
 
 impl SessionTable {
-    pub(super) const fn bytes(&self) -> u64 {
+    pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(super) fn open(&mut self, ClientId { index, token }: ClientId) {
+    pub(crate) fn open(&mut self, ClientId { index, token }: ClientId) {
         self.forget(index); // a session of the cluster from whose backup this one was founded
         let client =
             Client { token, finished: 0, last_use: self.note_use(index), answers: BTreeMap::new() };
@@ -117,20 +117,20 @@ impl SessionTable {
         self.enforce_limits();
     }
 
-    pub(super) fn close(&mut self, id: ClientId) {
+    pub(crate) fn close(&mut self, id: ClientId) {
         if self.client(id).is_some() {
             self.forget(id.index);
         }
     }
 
-    pub(super) fn set_limits(&mut self, limits: Limits) {
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
         self.limits = Some(limits);
         self.changed.push((0, 0));
         self.enforce_limits();
     }
 
     /// The first answer to a request; `None` if the request is to be carried out now.
-    pub(super) fn answer_to(&self, request: &Request) -> Result<Option<&Bytes>, Refusal> {
+    pub(crate) fn answer_to(&self, request: &Request) -> Result<Option<&Bytes>, Refusal> {
         let client = self.client(request.client).ok_or(Refusal::UnknownClient(request.client))?;
         let (finished, max) =
             (client.finished.max(request.finished), self.limits.unwrap_or_default().answers);
@@ -144,7 +144,7 @@ impl SessionTable {
     }
 
     /// Keeps the answer to a request that was carried out, and drops those that its client has finished.
-    pub(super) fn keep(&mut self, request: &Request, answer: Bytes) {
+    pub(crate) fn keep(&mut self, request: &Request, answer: Bytes) {
         let index = request.client.index;
         if cost(&answer) > self.limits.unwrap_or_default().bytes {
             return self.forget(index); // forgetting all other sessions would not make room
@@ -194,7 +194,7 @@ impl SessionTable {
     }
 
     /// Writes the changed records to `store`, if there is one. Returns whether the store was changed.
-    pub(super) fn save(
+    pub(crate) fn save(
         &mut self,
         store: Option<&mut dyn SessionStore>,
     ) -> Result<bool, ApplyError> {
@@ -225,7 +225,7 @@ impl SessionTable {
     }
 
     /// All records, ascending by key.
-    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
         let clients = self.clients.iter().flat_map(|(&index, client)| {
             let answers = client
                 .answers
@@ -237,7 +237,7 @@ impl SessionTable {
     }
 
     /// The table with these records; `None` if they contradict each other, or a value is cut off.
-    pub(super) fn from_records(records: Vec<Record>) -> Option<Self> {
+    pub(crate) fn from_records(records: Vec<Record>) -> Option<Self> {
         let mut table = Self::default();
         for (key, value) in BTreeMap::from_iter(records) {
             let mut key = key.as_slice();

@@ -1,4 +1,4 @@
-//! Ends the restore or the writing of a snapshot when the node stops (O46).
+//! Ends the restore or the writing of a snapshot when the node stops.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 
 use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
-use super::hex::Hex;
+use crate::hex::Hex;
 
 /// A logger for raft-rs whose records go to `log`, under target `raft`.
 ///

@@ -2,10 +2,11 @@
 //! learners.
 
 use bytes::Bytes;
-use oarlock_wire::WireError;
 use prost::Message;
 
-/// The fields of a hello beside those of [`Hello`](oarlock_wire::Hello). A member that reads only library level 0 sends
+use super::WireError;
+
+/// The fields of a hello beside those of [`Hello`](super::Hello). A member that reads only library level 0 sends
 /// none of them.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct HelloExtension {

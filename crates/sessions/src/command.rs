@@ -97,7 +97,7 @@ impl Request {
 /// forgotten.
 ///
 /// The limits are replicated state. The defaults are part of the format and never change; an entry replaces them
-/// ([`NodeHandle::limit_sessions`](crate::NodeHandle::limit_sessions)).
+/// (`NodeHandle::limit_sessions`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
@@ -110,7 +110,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// These limits. With a 0 among them, they are [refused](super::Refusal::Malformed).
+    /// These limits. With a 0 among them, they are [refused](crate::Refusal::Malformed).
     #[must_use]
     pub const fn new(sessions: u64, answers: u64, bytes: u64) -> Self {
         Self { sessions, answers, bytes }
@@ -123,7 +123,7 @@ impl Default for Limits {
     }
 }
 
-/// What can be proposed to [`Sessions`](super::Sessions). The methods of [`NodeHandle`](crate::NodeHandle) encode
+/// What can be proposed to [`Sessions`](crate::Sessions). The methods of `NodeHandle` encode
 /// these; do it yourself for `propose_many`, `propose_in_term`, or a deadline of your own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -199,6 +199,6 @@ fn encode(kind: u8, numbers: &[u64], data: &[u8]) -> Bytes {
 }
 
 /// Takes `N` little-endian numbers from the front of `bytes`.
-pub(super) fn numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
+pub(crate) fn numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
     (bytes.len() >= size_of::<[u64; N]>()).then(|| std::array::from_fn(|_| bytes.get_u64_le()))
 }
