@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oarlock_host::grouplog::LogStore;
-use oarlock_host::raftnode::wal::testing::Unsynced;
-use oarlock_host::raftnode::{NodeError, Role};
+use oarlock_host::raftnode::wal::testing::SimDisk;
+use oarlock_host::raftnode::{NodeError, Role, StartError};
 use oarlock_host::{Error, host_of};
 
 use crate::history::check_history;
-use crate::world::{HOSTS, STEP, World, log_options};
+use crate::world::{HOSTS, STEP, World, open_log};
 
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
 const RECOVERY: Duration = Duration::from_secs(90);
@@ -17,7 +17,15 @@ const RECOVERY: Duration = Duration::from_secs(90);
 impl World {
     pub(crate) fn check_step(&mut self) {
         let (host, group) = self.any_place();
-        if let Some(Ok(status)) = self.host(host).map(|it| it.group_status(group)) {
+        let status = self.host(host).map(|it| it.group_status(group));
+        if let Some(Err(Error::Down { source, .. })) = &status
+            && let Error::Start { source, .. } = &**source
+            && let StartError::StateMachineBehind { .. } | StartError::StateMachineAhead { .. } =
+                **source
+        {
+            panic!("the data of group {group} does not fit its log on host {host}: {source:?}");
+        }
+        if let Some(Ok(status)) = status {
             if status.vitals.role == Role::Leader {
                 let leader =
                     self.leaders.entry((group, status.vitals.term)).or_insert(status.group.member);
@@ -36,9 +44,9 @@ impl World {
     }
 
     /// After a crash, and before the process is dropped: its log matches all others, and has what it has applied.
-    pub(crate) fn check_disk(&self, host: u32) {
-        let disk = self.sites[&host].disk.after(Unsynced::Kept);
-        let log = log_options(&disk).open("/data/log").expect("the log opens after a crash");
+    pub(crate) fn check_disk(&self, host: u32, copy: &SimDisk) {
+        let log = open_log(copy).expect("the log opens after a crash");
+        self.sites[&host].promises.lock().load(&log);
         let observed = &mut *self.lists.0.lock();
         for group in log.groups().into_iter().filter(|group| *group != 0) {
             let store = log.open_group(group).expect("it is listed");

@@ -9,9 +9,10 @@ use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, Sn
 use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;
 
-/// The snapshots of this group do not fit into a row.
-const LARGE_GROUP: u64 = 2;
-const PADDING: usize = 70 << 10;
+use crate::store::{Commit, Store};
+
+/// With this, a snapshot does not fit into a row.
+static PADDING: [u8; 64 << 10] = [0; _];
 
 /// A host and a group.
 pub(crate) type Place = (u32, u64);
@@ -19,13 +20,33 @@ pub(crate) type Place = (u32, u64);
 #[derive(Clone, Default)]
 pub(crate) struct State {
     pub(crate) commands: Vec<u64>,
-    /// The index of the last command, or of the restored snapshot.
+    /// The index of the last command, flush or restored snapshot.
     pub(crate) applied: u64,
+    digest: u64,
+}
+
+impl State {
+    pub(crate) fn push(&mut self, index: u64, command: u64) {
+        self.commands.push(command);
+        self.applied = index;
+        self.digest = (self.digest ^ command).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+    }
+}
+
+/// How the state machines of a run differ.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Kinds {
+    /// The group whose snapshots are padded, if any.
+    pub(crate) large: Option<u64>,
+    /// A bit for each group that keeps its own data.
+    pub(crate) own_data: u64,
 }
 
 /// What all state machines of a run share.
 #[derive(Default)]
 pub(crate) struct Observed {
+    pub(crate) kinds: Kinds,
+    stores: BTreeMap<u32, Store>,
     /// The machines that are open.
     pub(crate) states: BTreeMap<Place, State>,
     pub(crate) witnesses: BTreeMap<u64, Witness>,
@@ -39,27 +60,47 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
+    pub(crate) fn store(&mut self, host: u32) -> &mut Store {
+        self.stores.entry(host).or_default()
+    }
+
     pub(crate) fn witness(&mut self, group: u64) -> &mut Witness {
         self.witnesses.entry(group).or_default()
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Lists(pub(crate) Arc<Mutex<Observed>>);
+
+impl Lists {
+    pub(crate) fn new(kinds: Kinds) -> Self {
+        Self(Arc::new(Mutex::new(Observed { kinds, ..Observed::default() })))
+    }
+
+    /// Machines of the same kinds, without data, which the checks do not see.
+    pub(crate) fn blank(&self) -> Self {
+        Self::new(self.0.lock().kinds)
+    }
+}
 
 impl Machines for Lists {
     type Machine = List;
 
     fn open(&self, group: Group) -> Result<List, ApplyError> {
         let (observed, place) = (&mut *self.0.lock(), (host_of(group.member), group.id));
-        if observed.states.insert(place, State::default()).is_some() {
+        let state = observed.store(place.0).read(group.id);
+        observed.witness(group.id).state(group.member, state.applied, state.digest);
+        if observed.states.insert(place, state).is_some() {
             observed.witness(group.id).violation("a host has two state machines for it (H4)");
         }
         if observed.destroyed.contains(&(group.id, group.member)) {
             observed.witness(group.id).violation("a member that was destroyed has returned (H4)");
         }
         observed.with_data.insert((group.id, group.member));
-        Ok(List { lists: self.clone(), group, place })
+        let Kinds { large, own_data } = observed.kinds;
+        let padding = if large == Some(group.id) { &PADDING[..] } else { &[] };
+        let keeps_own_data = own_data >> (group.id % 64) & 1 == 1;
+        Ok(List { lists: self.clone(), group, place, padding, keeps_own_data })
     }
 
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
@@ -73,6 +114,9 @@ impl Machines for Lists {
         if observed.fails_to_destroy {
             return Err("not now".into());
         }
+        let store = observed.store(host_of(group.member));
+        store.unflushed.push((group.id, Commit::Replace(State::default())));
+        store.flush();
         observed.with_data.remove(&(group.id, group.member));
         Ok(())
     }
@@ -82,15 +126,20 @@ pub(crate) struct List {
     lists: Lists,
     group: Group,
     place: Place,
+    padding: &'static [u8],
+    keeps_own_data: bool,
 }
 
 impl List {
-    fn change(&self, change: impl FnOnce(&mut State)) -> u64 {
+    /// Returns the list's length.
+    fn commit(&self, commit: Commit) -> u64 {
         let observed = &mut *self.lists.0.lock();
+        if self.keeps_own_data {
+            observed.store(self.place.0).unflushed.push((self.group.id, commit.clone()));
+        }
         let state = observed.states.get_mut(&self.place).expect("it is open");
-        change(state);
-        let (applied, len) = (state.applied, state.commands.len() as u64);
-        let digest = state.commands.iter().fold(len, |digest, id| digest.rotate_left(7) ^ id);
+        commit.apply_to(state);
+        let (applied, digest, len) = (state.applied, state.digest, state.commands.len() as u64);
         observed.witness(self.group.id).state(self.group.member, applied, digest);
         len
     }
@@ -107,30 +156,44 @@ impl StateMachine for List {
         if self.lists.0.lock().doomed.remove(&self.place) {
             std::panic::resume_unwind(Box::new("doomed")); // without the hook's output
         }
-        Ok(self.change(|state| {
-            state.commands.push(command(entry.data));
-            state.applied = entry.index;
-        }))
+        Ok(self.commit(Commit::Push { index: entry.index, command: command(entry.data) }))
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        let commands = self.lists.0.lock().states[&self.place].commands.clone();
-        let mut content: Vec<u8> = commands.into_iter().flat_map(u64::to_le_bytes).collect();
-        content.resize(content.len() + usize::from(self.group.id == LARGE_GROUP) * PADDING, 0);
-        Ok(Box::new(Content(content)))
+        let state = &self.lists.0.lock().states[&self.place];
+        let words = std::iter::once(&state.digest).chain(&state.commands);
+        Ok(Box::new(Content(words.flat_map(|it| it.to_le_bytes()).collect(), self.padding)))
     }
 
     fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
-        let (mut bytes, is_large) = (Vec::new(), self.group.id == LARGE_GROUP);
+        let mut bytes = Vec::with_capacity(self.padding.len() + (4 << 10));
         content.read_to_end(&mut bytes)?;
-        let commands =
-            bytes[..bytes.len() - usize::from(is_large) * PADDING].chunks(8).map(command).collect();
-        let mut is_replaced = false;
-        self.change(|state| {
-            is_replaced =
-                std::mem::replace(state, State { commands, applied: at.index }).applied > 0;
-        });
-        self.lists.0.lock().restored[usize::from(is_large)] += u64::from(is_replaced);
+        let mut words = bytes.strip_suffix(self.padding).unwrap_or_default().chunks_exact(8);
+        let (digest, mut state) = (words.next(), State { applied: at.index, ..State::default() });
+        words.for_each(|word| state.push(at.index, command(word)));
+        {
+            let observed = &mut *self.lists.0.lock();
+            if digest.map(command) != Some(state.digest) {
+                observed.witness(self.group.id).violation("a damaged snapshot is restored");
+            }
+            let is_replaced = observed.states[&self.place].applied > 0;
+            observed.restored[usize::from(!self.padding.is_empty())] += u64::from(is_replaced);
+        }
+        self.commit(Commit::Replace(state));
+        Ok(())
+    }
+
+    fn keeps_own_data(&self) -> bool {
+        self.keeps_own_data
+    }
+
+    fn applied_index(&self) -> u64 {
+        if self.keeps_own_data { self.lists.0.lock().states[&self.place].applied } else { 0 }
+    }
+
+    fn flush(&mut self, index: u64) -> Result<(), ApplyError> {
+        self.commit(Commit::Index(index));
+        self.lists.0.lock().store(self.place.0).flush();
         Ok(())
     }
 }
@@ -141,10 +204,11 @@ impl Drop for List {
     }
 }
 
-struct Content(Vec<u8>);
+struct Content(Vec<u8>, &'static [u8]);
 
 impl SnapshotView for Content {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
-        to.write_all(&self.0)
+        to.write_all(&self.0)?;
+        to.write_all(self.1)
     }
 }

@@ -4,11 +4,14 @@
 
 mod checks;
 mod clients;
+mod damage;
 #[path = "../host/history.rs"]
 mod history;
 mod machine;
 mod nemesis;
 mod network;
+mod promises;
+mod store;
 mod world;
 
 use std::collections::BTreeMap;
@@ -40,9 +43,14 @@ fn hosts_lose_nothing_whatever_fails() {
     let expected = [
         "acknowledged writes",
         "answered reads",
+        "checked messages",
         "crashes",
+        "damage that ended a group",
+        "damage that refused a start",
         "failed hosts",
+        "harmless damage",
         "large snapshots",
+        "lost commits",
         "members added",
         "members destroyed",
         "refused as busy",

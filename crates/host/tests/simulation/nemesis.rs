@@ -68,12 +68,27 @@ impl World {
         let own = site.set_aside.take();
         let is_own = own.is_none();
         (site.disk, site.idle_until) = (own.unwrap_or(next), until);
-        if is_own && site.process.is_some() {
-            site.backup.get_or_insert_with(|| (site.disk.fork(), site.start));
-            self.check_disk(host);
+        if !is_own {
+            return self.stop(host);
+        }
+        // Taken first, so that the process commits nothing while it is dropped.
+        let mut store = std::mem::take(self.lists.0.lock().store(host));
+        let unflushed = store.unflushed.len();
+        let kept = [unflushed, 0, self.random.usize(..=unflushed)][usize::from(how)];
+        store.unflushed.truncate(kept);
+        self.count("lost commits", (unflushed - kept) as u64);
+        let site = self.site(host);
+        let checked = site.process.is_some().then(|| site.disk.fork());
+        if let Some(disk) = &checked {
+            site.backup.get_or_insert_with(|| (disk.fork(), site.start));
+            self.check_disk(host, disk);
             self.count("crashes", 1);
         }
         self.stop(host);
+        *self.lists.0.lock().store(host) = store;
+        if let Some(disk) = checked.filter(|_| self.random.u8(..4) == 0) {
+            self.check_damage(host, &disk);
+        }
     }
 
     /// Starts a host on an empty disk, or on a copy from an earlier start, if all others have met a later one.

@@ -12,6 +12,8 @@ use oarlock_host::raftnode::transport::{
 };
 use parking_lot::Mutex;
 
+use crate::promises::Promises;
+
 /// A sender and a receiver.
 pub(crate) type Pair = (u64, u64);
 
@@ -67,8 +69,8 @@ impl Network {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    pub(crate) fn transport(&self, host: u64) -> Arc<SimTransport> {
-        Arc::new(SimTransport { network: self.clone(), host })
+    pub(crate) fn transport(&self, host: u64, promises: Arc<Mutex<Promises>>) -> Arc<SimTransport> {
+        Arc::new(SimTransport { network: self.clone(), host, promises })
     }
 
     pub(crate) fn attach(
@@ -172,12 +174,14 @@ impl Network {
 pub(crate) struct SimTransport {
     network: Network,
     host: u64,
+    promises: Arc<Mutex<Promises>>,
 }
 
 impl Transport for SimTransport {
     fn send(&self, envelopes: Vec<Envelope>) {
         let state = &mut *self.network.0.lock();
         for envelope in envelopes {
+            self.promises.lock().check_bundle(envelope.head.clone(), &envelope.payloads);
             let pair = (self.host, envelope.to);
             let connection = state.connections.get_mut(&pair).expect("a known host");
             if connection.since.is_none() {
@@ -197,6 +201,7 @@ impl Transport for SimTransport {
         content: Box<dyn Read + Send>,
         done: SnapshotDone,
     ) {
+        self.promises.lock().check_snapshot(envelope.head.clone());
         let mut state = self.network.0.lock();
         let pair = (self.host, envelope.to);
         let (due, is_cut) = (

@@ -6,23 +6,27 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use oarlock_host::grouplog::Options;
+use oarlock_host::grouplog::{self, GroupLog, Options};
 use oarlock_host::raftnode::hosted::Memory;
 use oarlock_host::raftnode::wal::{self, testing::SimDisk};
 use oarlock_host::{Error, Host, HostBuilder, ManualHost, NodeHandle, group_config};
+use parking_lot::Mutex;
 
 use crate::clients::Clients;
-use crate::machine::Lists;
+use crate::machine::{Kinds, Lists};
 use crate::network::Network;
+use crate::promises::{Dirty, Promises, Sender};
 
 pub(crate) const HOSTS: u32 = 4;
 pub(crate) const STEP: Duration = Duration::from_millis(4);
 const HEARTBEAT: Duration = Duration::from_millis(20);
 const FAULTS: Duration = Duration::from_secs(3);
 
+#[derive(Default)]
 pub(crate) struct Site {
     pub(crate) disk: SimDisk,
     pub(crate) process: Option<ManualHost<Lists>>,
+    pub(crate) promises: Arc<Mutex<Promises>>,
     /// The number of its last start.
     pub(crate) start: u64,
     /// The microseconds of its own clock, and how many of them a step takes.
@@ -64,9 +68,13 @@ struct Settings {
     turns: usize,
 }
 
-pub(crate) fn log_options(disk: &SimDisk) -> Options {
+pub(crate) fn log_options(disk: &SimDisk, dirty: Option<Arc<Dirty>>) -> Options {
     let wal = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(32 << 10).log_id(7);
-    Options::new().wal(wal).sweep_bytes(0).threads(false)
+    Options::new().wal(wal.observer(dirty.unwrap_or_default())).sweep_bytes(0).threads(false)
+}
+
+pub(crate) fn open_log(disk: &SimDisk) -> Result<GroupLog, grouplog::Error> {
+    log_options(disk, None).open("/data/log")
 }
 
 impl World {
@@ -92,24 +100,8 @@ impl World {
 
     fn new(mut random: Rng) -> Self {
         let mut site = |host| {
-            let (disk, process, start, micros, idle_until, stalled_until, hung, backup, set_aside) =
-                Default::default();
             let speed = STEP.as_micros() as u64 * random.u64(80..=120) / 100;
-            (
-                host,
-                Site {
-                    disk,
-                    process,
-                    start,
-                    micros,
-                    speed,
-                    idle_until,
-                    stalled_until,
-                    hung,
-                    backup,
-                    set_aside,
-                },
-            )
+            (host, Site { speed, ..Site::default() })
         };
         let sites = (1..=HOSTS).map(&mut site).collect();
         let count = random.u64(3..=6);
@@ -125,7 +117,9 @@ impl World {
             log_bytes: if random.bool() { 8 << 10 } else { u64::MAX },
             turns: random.usize(8..60),
         };
-        let (now, lists, deleted, clients, leaders, seen) = Default::default();
+        let large = (random.u8(..4) == 0).then_some(2);
+        let lists = Lists::new(Kinds { large, own_data: random.u64(..) });
+        let (now, deleted, clients, leaders, seen) = Default::default();
         let (network, epoch) = (Network::new(random.fork()), Instant::now());
         Self {
             random,
@@ -163,7 +157,8 @@ impl World {
         self.host(host)?.group(group).ok().filter(|node| node.end().is_none())
     }
 
-    pub(crate) fn start(&mut self, host: u32) -> Result<(), Error> {
+    /// All settings but those of the log.
+    pub(crate) fn builder(&self, host: u32, disk: &SimDisk) -> HostBuilder {
         let Settings { snapshot_count, memory, log_bytes, .. } = self.settings;
         let config = (group_config().heartbeat_interval(HEARTBEAT).request_timeout(40 * HEARTBEAT))
             .stop_timeout(20 * HEARTBEAT)
@@ -171,10 +166,20 @@ impl World {
             .max_size_per_msg(2 << 10)
             .snapshot_count(snapshot_count)
             .snapshot_catchup_entries(snapshot_count / 4);
+        (HostBuilder::new(host, "/data").hosts((1..=HOSTS).map(|host| (host, ""))))
+            .config(config)
+            .memory(memory)
+            .log_bytes(log_bytes)
+            .snapshot_vfs(Arc::new(disk.clone()))
+    }
+
+    pub(crate) fn start(&mut self, host: u32) -> Result<(), Error> {
         let (epoch, network) = (self.epoch, self.network.clone());
+        let (disk, dirty) = (self.sites[&host].disk.clone(), Arc::<Dirty>::default());
+        let builder = self.builder(host, &disk).log(log_options(&disk, Some(Arc::clone(&dirty))));
         // The checks do not see the members of a wrong disk, which nobody may hear.
         let lists = if self.sites[&host].set_aside.is_some() {
-            Lists::default()
+            self.lists.blank()
         } else {
             self.lists.clone()
         };
@@ -182,16 +187,14 @@ impl World {
         let micros = Arc::clone(&site.micros);
         let clock = move || epoch + Duration::from_micros(micros.load(Relaxed));
         let mut identity = None;
-        let process = (HostBuilder::new(host, "/data").hosts((1..=HOSTS).map(|host| (host, ""))))
-            .config(config)
-            .memory(memory)
-            .log_bytes(log_bytes)
-            .log(log_options(&site.disk))
-            .snapshot_vfs(Arc::new(site.disk.clone()))
-            .start_manual(lists, clock.clone(), |own| network.transport(identity.insert(own).id))?;
+        let process = builder.start_manual(lists.clone(), clock.clone(), |own| {
+            network.transport(identity.insert(own).id, Arc::clone(&site.promises))
+        })?;
         let identity = identity.expect("it has connected");
         if site.set_aside.is_none() {
             site.start = identity.incarnation;
+            let wal = process.log().wal().clone();
+            site.promises.lock().sender = Some(Sender { host, disk, wal, dirty, lists });
         }
         network.attach(identity, site.set_aside.is_some(), process.handler(), Arc::new(clock));
         site.process = Some(process);
@@ -201,6 +204,12 @@ impl World {
     /// Drops a host's process, whose disk has been replaced.
     pub(crate) fn stop(&mut self, host: u32) {
         self.network.detach(host.into());
+        let checked = {
+            let promises = &mut *self.sites[&host].promises.lock();
+            promises.sender = None;
+            std::mem::take(&mut promises.checked)
+        };
+        self.count("checked messages", checked);
         if let Some(process) = self.site(host).process.take() {
             self.count("sweeps", process.log().stats().sweeps);
         }

@@ -1,0 +1,180 @@
+//! Checks each message against its sender's disk, as a power cut at that moment would leave it.
+//!
+//! Opening the log for each message would take most of a run. So this follows the records that the log below has
+//! synced, and opens the disk only for a message that they do not justify.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use oarlock_host::grouplog::GroupLog;
+use oarlock_host::raftnode::raft::eraftpb::{HardState, Message};
+use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
+use oarlock_host::raftnode::wal::{Observer, Wal};
+use oarlock_host::raftnode::wire::{self, Inbound};
+use oarlock_host::raftnode::{Bytes, LogBatch, LogStore, MemStore, SnapshotMark};
+use prost::Message as _;
+
+use crate::machine::Lists;
+use crate::world::open_log;
+
+/// The kind of record that changes a group's log, in `docs/grouplog-format.md`.
+const BATCH: u8 = 3;
+
+/// The fields of `docs/host-format.md` that lead to Raft's messages.
+#[derive(prost::Message)]
+struct Row {
+    #[prost(uint64, tag = "1")]
+    group: u64,
+    #[prost(uint32, tag = "2")]
+    generation: u32,
+    #[prost(uint32, tag = "5")]
+    payloads: u32,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    message: Option<Bytes>,
+    #[prost(message, optional, tag = "10")]
+    snapshot: Option<Snapshot>,
+}
+
+#[derive(prost::Message)]
+struct Snapshot {
+    #[prost(bytes = "bytes", tag = "2")]
+    head: Bytes,
+}
+
+/// Whether a log was written since its last sync.
+#[derive(Debug, Default)]
+pub(crate) struct Dirty(AtomicBool);
+
+impl Observer for Dirty {
+    fn append(&self, _: u64, _: Duration) {
+        self.0.store(true, Relaxed);
+    }
+
+    fn fsync(&self, _: Duration) {
+        self.0.store(false, Relaxed);
+    }
+}
+
+/// A host that runs on its own disk.
+pub(crate) struct Sender {
+    pub(crate) host: u32,
+    pub(crate) disk: SimDisk,
+    pub(crate) wal: Wal,
+    pub(crate) dirty: Arc<Dirty>,
+    pub(crate) lists: Lists,
+}
+
+#[derive(Default)]
+pub(crate) struct Promises {
+    pub(crate) sender: Option<Sender>,
+    /// The hard state and last index by group and member, after the records before `next`.
+    durable: BTreeMap<(u64, u64), MemStore>,
+    next: u64,
+    pub(crate) checked: u64,
+}
+
+impl Promises {
+    pub(crate) fn check_bundle(&mut self, mut head: Bytes, mut payloads: &[Bytes]) {
+        while !head.is_empty() {
+            let row = Row::decode_length_delimited(&mut head).expect("a row");
+            let own = payloads.split_off(..row.payloads as usize).expect("its payloads");
+            self.check_row(row, own);
+        }
+    }
+
+    pub(crate) fn check_snapshot(&mut self, head: Bytes) {
+        self.check_row(Row::decode(head).expect("a row"), &[]);
+    }
+
+    fn check_row(&mut self, row: Row, payloads: &[Bytes]) {
+        let Some(sender) = self.sender.take_if(|_| row.group != 0) else { return };
+        let member = (row.group, u64::from(row.generation) << 32 | u64::from(sender.host));
+        if let Some(head) = row.message {
+            if let Inbound::Raft(it) = wire::decode(head, payloads.to_vec()).expect("a message") {
+                self.check(&sender, member, &it);
+            }
+        } else if let Some(Snapshot { head }) = row.snapshot {
+            self.check(&sender, member, &wire::decode_snapshot(head).expect("a snapshot's head"));
+        }
+        self.sender = Some(sender);
+    }
+
+    fn check(&mut self, sender: &Sender, key @ (group, member): (u64, u64), message: &Message) {
+        self.checked += 1;
+        self.follow(sender);
+        let observed = &mut *sender.lists.0.lock();
+        let witness = observed.witness(group);
+        if witness.has_seen_enough() {
+            return;
+        }
+        witness.message(member, message, self.durable.entry(key).or_default());
+        if !witness.take_violations().is_empty() {
+            self.load(&open_log(&sender.disk.after(Unsynced::Lost)).expect("the log opens"));
+            witness.message(member, message, self.durable.entry(key).or_default());
+        }
+    }
+
+    /// Takes all of `log` for durable.
+    pub(crate) fn load(&mut self, log: &GroupLog) {
+        self.durable.clear();
+        self.next = log.wal().last_index() + 1;
+        for group in log.groups() {
+            let store = log.open_group(group).expect("it is listed");
+            let state = store.state().expect("it is open");
+            self.set((group, store.member()), Some(state.last_index), Some(state.hard_state));
+        }
+    }
+
+    fn follow(&mut self, Sender { wal, dirty, .. }: &Sender) {
+        let records = self.next.max(1)..wal.last_index() + 1;
+        if !records.is_empty() && !dirty.0.load(Relaxed) {
+            // It fails without power, or if a sweep has freed the records. Then the disk decides.
+            let _ = wal.visit(records, |record| {
+                if record.kind == BATCH {
+                    self.read_batch(record.data);
+                }
+                self.next = record.index + 1;
+                ControlFlow::<()>::Continue(())
+            });
+        }
+    }
+
+    fn read_batch(&mut self, mut record: &[u8]) {
+        let input = &mut record;
+        let (key, flags) = ((number(input), number(input)), number(input));
+        let (has, mut last) = (|bit: u8| flags >> bit & 1 == 1, None);
+        if has(0) {
+            let metadata = number(input) as usize;
+            *input = &input[metadata..];
+        }
+        if has(1) {
+            let (index, _term) = (number(input), number(input));
+            for _list in 0..4 {
+                (0..number(input)).for_each(|_| _ = number(input));
+            }
+            let _auto_leave = number(input);
+            last = Some(index);
+        }
+        if has(2) {
+            let (first, count, _term) = (number(input), number(input), number(input));
+            last = Some(first + count - 1);
+        }
+        let state =
+            || HardState { term: number(input), vote: number(input), ..HardState::default() };
+        self.set(key, last, has(3).then(state));
+    }
+
+    fn set(&mut self, key: (u64, u64), last: Option<u64>, hard_state: Option<HardState>) {
+        let install = last.map(|index| SnapshotMark { index, ..SnapshotMark::default() });
+        let store = self.durable.entry(key).or_default();
+        let appended = store.append(&LogBatch { install, hard_state, ..LogBatch::default() });
+        appended.and_then(|()| store.sync()).expect("it is in memory");
+    }
+}
+
+fn number(input: &mut &[u8]) -> u64 {
+    prost::encoding::decode_varint(input).expect("a number")
+}
