@@ -9,10 +9,10 @@ use oarlock_host::raftnode::{NodeError, Role, StartError};
 use oarlock_host::{Error, host_of};
 
 use crate::history::check_history;
-use crate::world::{HOSTS, STEP, World, open_log};
+use crate::world::{HOSTS, World, open_log};
 
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
-const RECOVERY: Duration = Duration::from_secs(90);
+const RECOVERY: Duration = Duration::from_secs(180);
 
 impl World {
     pub(crate) fn check_step(&mut self) {
@@ -70,7 +70,7 @@ impl World {
             for (host, group) in self.places() {
                 self.ensure(host, group);
             }
-            (0..Duration::from_millis(100).div_duration_f32(STEP) as u32).for_each(|_| self.step());
+            (0..4).for_each(|_| self.step());
         }
     }
 

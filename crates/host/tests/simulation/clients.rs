@@ -41,7 +41,7 @@ impl World {
     pub(crate) fn call_at(&mut self, place @ (host, group): Place, is_append: bool) {
         let Some(node) = self.node(host, group) else { return };
         self.clients.next += 1;
-        let (id, len) = (self.clients.next, self.random.usize(8..600));
+        let (id, len) = (self.clients.next, self.random.usize(8..1400));
         let answer = if is_append {
             Answer::Append(
                 node.propose(id.to_le_bytes().into_iter().cycle().take(len).collect::<Vec<_>>()),

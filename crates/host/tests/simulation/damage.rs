@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use oarlock_host::grouplog::{self, GroupLog};
-use oarlock_host::raftnode::wal::{self, testing::SimDisk};
+use oarlock_host::raftnode::wal::{self, testing::SimDisk, vfs::Vfs};
 use oarlock_host::raftnode::{LogError, LogStore};
 use oarlock_host::{Error, ManualHost};
 
@@ -17,9 +17,15 @@ use crate::world::{World, log_options, open_log};
 impl World {
     /// The log on `disk` was closed, so that no damage can pass for a torn tail.
     pub(crate) fn check_damage(&mut self, host: u32, disk: &SimDisk) {
-        let (damaged, in_log) = (disk.fork(), self.random.bool());
+        let (damaged, in_log) = (disk.fork(), self.random.u8(..3) > 0);
+        let names = disk.list("/data/log".as_ref()).expect("it has a log").into_iter();
+        let mut segments: Vec<_> =
+            names.filter(|it| it.to_string_lossy().ends_with(".wal")).collect();
+        if self.random.bool() {
+            segments.truncate(1); // the oldest, which replay may not read
+        }
         let which = |path: &Path| match in_log {
-            true => path.extension().is_some_and(|it| it == "wal"),
+            true => segments.iter().any(|name| path.ends_with(name)),
             false => path.starts_with("/data/snapshots"),
         };
         let Some(rot) = damaged.rot(self.random.u64(..), which) else { return };
@@ -33,6 +39,7 @@ impl World {
                 ) => return self.count("damage that refused a start", 1),
                 Err(error) => panic!("{rot:?} is not named as damage: {error:?} (G4)"),
             }
+            self.count("damage to old entries", affected.len() as u64);
         } else {
             let is_in = |group: &&u64| rot.path.to_string_lossy().contains(&format!("s/{group}-"));
             affected.extend(self.groups.keys().filter(is_in));

@@ -9,10 +9,11 @@ use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, Sn
 use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;
 
+use crate::network::MAX_FRAME;
 use crate::store::{Commit, Store};
 
 /// With this, a snapshot does not fit into a row.
-static PADDING: [u8; 64 << 10] = [0; _];
+static PADDING: [u8; MAX_FRAME / 2] = [0; _];
 
 /// A host and a group.
 pub(crate) type Place = (u32, u64);
@@ -33,12 +34,11 @@ impl State {
     }
 }
 
-/// How the state machines of a run differ.
+/// How the state machines of a run differ, with a bit for each group.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Kinds {
-    /// The group whose snapshots are padded, if any.
-    pub(crate) large: Option<u64>,
-    /// A bit for each group that keeps its own data.
+    /// Its snapshots are padded.
+    pub(crate) large: u64,
     pub(crate) own_data: u64,
 }
 
@@ -98,8 +98,8 @@ impl Machines for Lists {
         }
         observed.with_data.insert((group.id, group.member));
         let Kinds { large, own_data } = observed.kinds;
-        let padding = if large == Some(group.id) { &PADDING[..] } else { &[] };
-        let keeps_own_data = own_data >> (group.id % 64) & 1 == 1;
+        let [is_large, keeps_own_data] = [large, own_data].map(|it| it >> (group.id % 64) & 1 == 1);
+        let padding = if is_large { &PADDING[..] } else { &[] };
         Ok(List { lists: self.clone(), group, place, padding, keeps_own_data })
     }
 

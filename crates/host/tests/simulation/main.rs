@@ -21,7 +21,7 @@ use std::panic::catch_unwind;
 use world::World;
 
 fn seeds() -> Range<u64> {
-    let default = if std::env::var_os("OARLOCK_LONG").is_some() { "600" } else { "30" };
+    let default = if std::env::var_os("OARLOCK_LONG").is_some() { "2000" } else { "100" };
     let text = std::env::var("OARLOCK_SEEDS").unwrap_or_else(|_| default.into());
     let (first, end) = text.split_once("..").unwrap_or(("0", &text));
     first.parse().expect("a seed")..end.parse().expect("a seed")
@@ -47,6 +47,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "crashes",
         "damage that ended a group",
         "damage that refused a start",
+        "damage to old entries",
         "failed hosts",
         "harmless damage",
         "large snapshots",
@@ -60,7 +61,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "sweeps",
         "wiped hosts that ended",
     ];
-    for what in expected.into_iter().filter(|_| seeds().count() >= 30) {
+    for what in expected.into_iter().filter(|_| seeds().count() >= 100) {
         assert!(seen.get(what).is_some_and(|count| *count > 0), "no seed has {what}");
     }
 }

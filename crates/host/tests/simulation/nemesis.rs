@@ -6,6 +6,7 @@ use oarlock_host::Error;
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::wal::testing::{Fault, Op, SimDisk, Unsynced};
 
+use crate::network::CALM_DELAY_MS;
 use crate::world::{HOSTS, World};
 
 impl World {
@@ -17,7 +18,7 @@ impl World {
     pub(crate) fn strike(&mut self) {
         let ((host, group), other) = (self.any_place(), self.random.u32(1..=HOSTS));
         let (until, few) =
-            (self.now + Duration::from_millis(self.random.u64(..900)), self.random.u64(1..12));
+            (self.now + Duration::from_millis(self.random.u64(..3000)), self.random.u64(1..12));
         let pair = (u64::from(host), u64::from(other));
         match self.random.u8(..22) {
             0 | 1 => self.crash(host, until),
@@ -43,7 +44,7 @@ impl World {
             14 => {
                 let network = &mut *self.network.0.lock();
                 (network.loss_percent, network.max_delay_ms) =
-                    (self.random.u32(..20), self.random.u64(..60));
+                    (self.random.u32(..20), self.random.u64(..350));
             }
             15..=17 => self.swap_disk(host),
             18 => self.lists.0.lock().fails_to_destroy ^= true,
@@ -54,7 +55,7 @@ impl World {
     fn mend_network(&self) {
         let network = &mut *self.network.0.lock();
         network.cuts.clear();
-        (network.loss_percent, network.max_delay_ms) = (0, 2);
+        (network.loss_percent, network.max_delay_ms) = (0, CALM_DELAY_MS);
     }
 
     /// Cuts the power, or kills the process. The host starts again at `until`, on its own disk.
@@ -78,6 +79,7 @@ impl World {
         store.unflushed.truncate(kept);
         self.count("lost commits", (unflushed - kept) as u64);
         let site = self.site(host);
+        let has_swept = site.process.as_ref().is_some_and(|it| it.log().stats().sweeps > 0);
         let checked = site.process.is_some().then(|| site.disk.fork());
         if let Some(disk) = &checked {
             site.backup.get_or_insert_with(|| (disk.fork(), site.start));
@@ -86,7 +88,7 @@ impl World {
         }
         self.stop(host);
         *self.lists.0.lock().store(host) = store;
-        if let Some(disk) = checked.filter(|_| self.random.u8(..4) == 0) {
+        if let Some(disk) = checked.filter(|_| has_swept || self.random.u8(..8) == 0) {
             self.check_damage(host, &disk);
         }
     }
@@ -146,7 +148,7 @@ impl World {
     /// One call of the operator, now and then.
     pub(crate) fn operate(&mut self) {
         let ((host, group), other, what) =
-            (self.any_place(), self.random.u32(1..=HOSTS), self.random.u8(..160));
+            (self.any_place(), self.random.u32(1..=HOSTS), self.random.u8(..100));
         // The members of the last group stay, so that it can be deleted by its founders.
         let is_last = group == self.groups.len() as u64;
         match (what, self.node(host, group)) {

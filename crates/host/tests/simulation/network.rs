@@ -17,7 +17,10 @@ use crate::promises::Promises;
 /// A sender and a receiver.
 pub(crate) type Pair = (u64, u64);
 
-const REDIAL: Duration = Duration::from_millis(30);
+const REDIAL: Duration = Duration::from_millis(150);
+pub(crate) const CALM_DELAY_MS: u64 = 10;
+/// A snapshot of more than half of this does not travel in a row. Small, since large files are slow to simulate.
+pub(crate) const MAX_FRAME: usize = 16 << 10;
 
 /// One start of a host.
 struct Process {
@@ -63,7 +66,7 @@ impl Network {
             connections,
             cuts,
             loss_percent: 0,
-            max_delay_ms: 2,
+            max_delay_ms: CALM_DELAY_MS,
             met,
         };
         Self(Arc::new(Mutex::new(state)))
@@ -205,7 +208,7 @@ impl Transport for SimTransport {
         let mut state = self.network.0.lock();
         let pair = (self.host, envelope.to);
         let (due, is_cut) = (
-            state.now + Duration::from_millis(state.random.u64(..100)),
+            state.now + Duration::from_millis(state.random.u64(..600)),
             state.cuts.contains(&pair),
         );
         let connection = state.connections.get_mut(&pair).expect("a known host");
@@ -230,6 +233,10 @@ impl Transport for SimTransport {
 
     fn active_since(&self, id: u64) -> Option<Instant> {
         self.network.0.lock().connections.get(&(self.host, id))?.since
+    }
+
+    fn max_frame(&self) -> usize {
+        MAX_FRAME
     }
 
     fn pause(&self) {}

@@ -114,6 +114,9 @@ impl Promises {
         if !witness.take_violations().is_empty() {
             self.load(&open_log(&sender.disk.after(Unsynced::Lost)).expect("the log opens"));
             witness.message(member, message, self.durable.entry(key).or_default());
+            if witness.has_seen_enough() {
+                witness.violation(format!("host {} has sent that message (H3)", sender.host));
+            }
         }
     }
 

@@ -18,9 +18,11 @@ use crate::network::Network;
 use crate::promises::{Dirty, Promises, Sender};
 
 pub(crate) const HOSTS: u32 = 4;
-pub(crate) const STEP: Duration = Duration::from_millis(4);
-const HEARTBEAT: Duration = Duration::from_millis(20);
-const FAULTS: Duration = Duration::from_secs(3);
+/// Long steps and few heartbeats in an election timeout, since idle groups would take most of a run otherwise.
+const STEP: Duration = Duration::from_millis(25);
+const HEARTBEAT: Duration = Duration::from_millis(200);
+/// How long the faults go on in most runs, and in one of 32.
+const FAULTS: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(25)];
 
 #[derive(Default)]
 pub(crate) struct Site {
@@ -81,9 +83,11 @@ impl World {
     /// Returns how often each thing was seen.
     pub(crate) fn run(seed: u64) -> BTreeMap<&'static str, u64> {
         fastrand::seed(seed);
-        let mut world = Self::new(Rng::with_seed(!seed));
-        let calm = world.random.u32(10..80);
-        while world.now < FAULTS {
+        let mut random = Rng::with_seed(!seed);
+        let is_long = random.u8(..32) == 0;
+        let mut world = Self::new(random, if is_long { 6 } else { 4 });
+        let calm = world.random.u32(6..40);
+        while world.now < FAULTS[usize::from(is_long)] {
             if world.random.u32(..calm) == 0 {
                 world.strike();
             }
@@ -98,13 +102,13 @@ impl World {
         world.seen
     }
 
-    fn new(mut random: Rng) -> Self {
+    fn new(mut random: Rng, max_groups: u64) -> Self {
         let mut site = |host| {
             let speed = STEP.as_micros() as u64 * random.u64(80..=120) / 100;
             (host, Site { speed, ..Site::default() })
         };
         let sites = (1..=HOSTS).map(&mut site).collect();
-        let count = random.u64(3..=6);
+        let count = random.u64(3..=max_groups);
         let founders = |group| {
             let count = [1, 2, 3, 3, 3, 3, 4][random.usize(..7)];
             (group, random.choose_multiple(1..=HOSTS, count).into_iter().collect())
@@ -112,13 +116,12 @@ impl World {
         let groups = (1..=count).map(founders).collect();
         let tight = Memory::new(random.u64(..4 << 10), random.u64(..8 << 10));
         let settings = Settings {
-            snapshot_count: random.u64(10..200),
+            snapshot_count: random.u64(5..60),
             memory: if random.bool() { tight } else { Memory::UNLIMITED },
             log_bytes: if random.bool() { 8 << 10 } else { u64::MAX },
             turns: random.usize(8..60),
         };
-        let large = (random.u8(..4) == 0).then_some(2);
-        let lists = Lists::new(Kinds { large, own_data: random.u64(..) });
+        let lists = Lists::new(Kinds { large: random.u64(..), own_data: random.u64(..) });
         let (now, deleted, clients, leaders, seen) = Default::default();
         let (network, epoch) = (Network::new(random.fork()), Instant::now());
         Self {
@@ -160,8 +163,9 @@ impl World {
     /// All settings but those of the log.
     pub(crate) fn builder(&self, host: u32, disk: &SimDisk) -> HostBuilder {
         let Settings { snapshot_count, memory, log_bytes, .. } = self.settings;
-        let config = (group_config().heartbeat_interval(HEARTBEAT).request_timeout(40 * HEARTBEAT))
-            .stop_timeout(20 * HEARTBEAT)
+        let config = (group_config().heartbeat_interval(HEARTBEAT).election_ticks(5))
+            .request_timeout(20 * HEARTBEAT)
+            .stop_timeout(10 * HEARTBEAT)
             .max_request_bytes(2 << 10)
             .max_size_per_msg(2 << 10)
             .snapshot_count(snapshot_count)
