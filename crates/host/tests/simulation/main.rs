@@ -4,11 +4,14 @@
 
 mod checks;
 mod clients;
+mod damage;
 #[path = "../host/history.rs"]
 mod history;
 mod machine;
 mod nemesis;
 mod network;
+mod promises;
+mod store;
 mod world;
 
 use std::collections::BTreeMap;
@@ -18,7 +21,7 @@ use std::panic::catch_unwind;
 use world::World;
 
 fn seeds() -> Range<u64> {
-    let default = if std::env::var_os("OARLOCK_LONG").is_some() { "600" } else { "30" };
+    let default = if std::env::var_os("OARLOCK_LONG").is_some() { "2000" } else { "100" };
     let text = std::env::var("OARLOCK_SEEDS").unwrap_or_else(|_| default.into());
     let (first, end) = text.split_once("..").unwrap_or(("0", &text));
     first.parse().expect("a seed")..end.parse().expect("a seed")
@@ -40,9 +43,15 @@ fn hosts_lose_nothing_whatever_fails() {
     let expected = [
         "acknowledged writes",
         "answered reads",
+        "checked messages",
         "crashes",
+        "damage that ended a group",
+        "damage that refused a start",
+        "damage to old entries",
         "failed hosts",
+        "harmless damage",
         "large snapshots",
+        "lost commits",
         "members added",
         "members destroyed",
         "refused as busy",
@@ -52,7 +61,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "sweeps",
         "wiped hosts that ended",
     ];
-    for what in expected.into_iter().filter(|_| seeds().count() >= 30) {
+    for what in expected.into_iter().filter(|_| seeds().count() >= 100) {
         assert!(seen.get(what).is_some_and(|count| *count > 0), "no seed has {what}");
     }
 }
