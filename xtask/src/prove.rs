@@ -31,7 +31,7 @@ const PARTS: &[Part] = &[
 /// Random schedules of several cores; the tests try 40.
 const SCHEDULES: &str = "2000";
 
-/// Seeds of the simulated hosts; the tests try 30.
+/// Seeds of the simulated hosts; the tests try 100.
 const HOST_SEEDS: &str = "5000";
 
 /// Random requests that three members have to accept and survive; the tests try 600.
