@@ -82,6 +82,7 @@ impl Config {
             time_proposals: false,
             shared_passes: false,
             defer_commit_notices: false,
+            join_by_snapshot: false,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -260,6 +261,13 @@ impl Config {
     #[doc(alias = "skip_bcast_commit")]
     pub const fn defer_commit_notices(mut self, on: bool) -> Self {
         self.0.defer_commit_notices = on;
+        self
+    }
+
+    /// Whether a member with an empty log begins with a snapshot, also if its leader has all entries. It then applies
+    /// no command from before its addition. Defaults to `false`.
+    pub const fn join_by_snapshot(mut self, on: bool) -> Self {
+        self.0.join_by_snapshot = on;
         self
     }
 

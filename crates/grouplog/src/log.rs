@@ -203,6 +203,12 @@ impl GroupLog {
         stats
     }
 
+    /// [`Stats::live_bytes`], without the visit of every group.
+    #[must_use]
+    pub fn live_bytes(&self) -> u64 {
+        self.shared().counters.live.load(Relaxed)
+    }
+
     /// The log below, for its statistics, its recovery report and its maintenance. Never append to it, or release it.
     #[must_use]
     pub fn wal(&self) -> &Wal {

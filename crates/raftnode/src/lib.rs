@@ -70,8 +70,8 @@ pub mod bootstrap {
     pub use oarlock_core::bootstrap::{
         Boot, BootError, FieldChanged, Metadata, MetadataError, Place, Recovered, Standalone,
         Unwelcome, boot, boot_or_restart, check_not_bootstrapped, check_welcome, forget_promises,
-        found_from_backup, is_initialised, plan_standalone, plan_standalone_with_data,
-        record_own_data,
+        found_from_backup, found_from_state, is_initialised, plan_standalone,
+        plan_standalone_with_data, record_own_data,
     };
 
     pub use crate::ask::{ask_members, ask_members_with};
@@ -93,7 +93,8 @@ pub mod bootstrap {
 /// One thread can do all of it, as in a simulation. The handle's methods that block then have no place on that thread.
 pub mod hosted {
     pub use crate::driver::hosted::Hosted;
-    pub use crate::driver::runtime::{Job, JobKind, Memory, Runtime, Work};
+    pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
+    pub use crate::waiter::{Resolver, pending};
 }
 
 /// A node's decisions without threads, clocks, files or sockets, for simulators and for loops of your own.

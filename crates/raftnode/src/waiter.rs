@@ -46,12 +46,12 @@ struct State<T> {
 
 /// The sending side of a [`Pending`]. Dropped without an answer, it resolves with [`Abandoned::abandoned`].
 #[derive(Debug)]
-pub(crate) struct Resolver<T, E: Abandoned> {
+pub struct Resolver<T, E: Abandoned> {
     slot: Option<Arc<Slot<Result<T, E>>>>,
 }
 
-/// A resolver and its pending result.
-pub(crate) fn pending<T, E: Abandoned>() -> (Resolver<T, E>, Pending<T, E>) {
+/// A resolver and its pending result, for requests that the owner of nodes answers itself.
+pub fn pending<T, E: Abandoned>() -> (Resolver<T, E>, Pending<T, E>) {
     let slot = Arc::new(Slot {
         state: Mutex::new(State { value: None, waker: None }),
         filled: Condvar::new(),
@@ -148,7 +148,7 @@ impl<T, E: Abandoned> Resolver<T, E> {
     }
 
     /// Resolves the [`Pending`].
-    pub(crate) fn resolve(mut self, result: Result<T, E>) {
+    pub fn resolve(mut self, result: Result<T, E>) {
         self.fill(result);
     }
 

@@ -1,17 +1,17 @@
-//! Founds a cluster whose state machines begin with the content of a backup. The log has no founding entries: with
-//! them, a member that lost its snapshot would replay them and begin empty.
+//! Founds a cluster whose state machines begin with a content: that of a backup, or a local state. The log has no
+//! founding entries: with them, a member that lost its snapshot would replay them and begin empty.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 
 use oarlock_logstore::{LogBatch, LogStore, SnapshotError, SnapshotMark, SnapshotStore};
 use oarlock_membership::Cluster;
-use oarlock_wire::levels::Rises;
+use oarlock_wire::levels::{self, Rises};
 use oarlock_wire::{SnapshotHead, Window};
 use raft::eraftpb::{ConfState, HardState};
 use sha2::{Digest, Sha256};
 
-use super::start::{check_founders, expect_empty, first_metadata, fresh, write};
+use super::start::{check_founders, check_self, expect_empty, first_metadata, fresh, write};
 use super::{BootError, Recovered};
 use crate::SnapshotView;
 use crate::log_view::ConfChangeIndex;
@@ -77,12 +77,83 @@ pub fn found_from_backup(
     let hash = first.finish();
 
     let cluster = cluster.clone().founded_with(&hash);
-    let voters = cluster.members().map(|member| member.id).collect();
-    let conf_state = ConfState { voters, ..ConfState::default() };
+    let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
+        head.write_to(to).map_err(not_written)?;
+        let mut hashed = Hashed::new(to);
+        content.write_to(&mut hashed).map_err(not_written)?;
+        if hashed.finish() == hash { Ok(()) } else { Err(BootError::BackupChanges) }
+    };
+    let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
+    log::info!(
+        target: LOG_TARGET,
+        "member {id:x} founded cluster {:x} of {} from a backup of {} bytes",
+        recovered.cluster.id(),
+        recovered.cluster.members().len(),
+        recovered.snapshot_len
+    );
+    Ok(recovered.sealed())
+}
+
+/// Founds a cluster from a state that each founder has already, such as a part of another cluster's state at one entry.
+///
+/// Unlike with [`found_from_backup`], `cluster` may have learners, its id stays, and the states are not compared: give
+/// different states different ids. Without `content`, the state machine [keeps its own
+/// data](crate::StateMachine::keeps_own_data), and has made it durable with the applied index 1; that needs library
+/// level 3.
+///
+/// # Errors
+/// As for [`found_from_backup`].
+pub fn found_from_state(
+    store: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    id: u64,
+    cluster: &Cluster,
+    content: Option<&mut dyn SnapshotView>,
+) -> Result<Recovered, BootError> {
+    expect_empty(&store.state()?)?;
+    check_self(id, cluster)?;
+    let is_bare = content.is_none();
+    let library = cluster.levels().library;
+    if library > levels::LIBRARY || is_bare && library < levels::BARE_HEADS {
+        return Err(BootError::Founders(
+            "their library level does not fit this version or this state",
+        ));
+    }
+    let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
+        let written = match content {
+            Some(content) => head.write_to(to).and_then(|()| content.write_to(to)),
+            None => head.write_bare(to),
+        };
+        written.map_err(not_written)
+    };
+    let recovered = found_at_snapshot(store, snapshots, id, cluster.clone(), write_content)?;
+    Ok(Recovered { is_bare, ..recovered }.sealed())
+}
+
+fn not_written(source: io::Error) -> BootError {
+    SnapshotError::io("write", source).into()
+}
+
+/// Makes the snapshot durable, unless `write_file` fails, and then the log that begins with it.
+fn found_at_snapshot(
+    store: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    id: u64,
+    cluster: Cluster,
+    write_file: impl FnOnce(&SnapshotHead, &mut dyn Write) -> Result<(), BootError>,
+) -> Result<Recovered, BootError> {
+    let voters = cluster.voters().map(|member| member.id).collect();
+    let learners = cluster.learners().map(|member| member.id).collect();
+    let conf_state = ConfState { voters, learners, ..ConfState::default() };
     let mark = SnapshotMark { index: INDEX, term: TERM, conf_state };
     let (window, births) = (Window::new(), BTreeMap::new());
     let head = SnapshotHead { mark: mark.clone(), cluster: cluster.clone(), window, births };
-    let snapshot_len = write_snapshot(snapshots, &head, content, &hash)?;
+    let mut sink = snapshots.create(head.id())?;
+    let mut buffered = BufWriter::with_capacity(1 << 16, &mut sink);
+    write_file(&head, &mut buffered)?;
+    buffered.flush().map_err(not_written)?;
+    drop(buffered);
+    let snapshot_len = sink.commit()?;
 
     // The file is durable under its name, so the log may name it (O5).
     let metadata = first_metadata(id, &cluster);
@@ -94,13 +165,7 @@ pub fn found_from_backup(
         ..LogBatch::default()
     };
     write(id, store, &batch)?;
-    log::info!(
-        target: LOG_TARGET,
-        "member {id:x} founded cluster {:x} of {} from a backup of {snapshot_len} bytes",
-        cluster.id(),
-        cluster.members().len()
-    );
-    let recovered = Recovered {
+    Ok(Recovered {
         rises: Rises::after(cluster.levels()),
         changes: ConfChangeIndex::none_through(INDEX),
         kept_max_learners: head.max_learners(),
@@ -112,29 +177,7 @@ pub fn found_from_backup(
         first_index: INDEX + 1,
         last_index: INDEX,
         ..fresh(metadata)
-    };
-    Ok(recovered.sealed())
-}
-
-/// Writes the snapshot, and makes it durable only if its content has this hash. Returns its length.
-fn write_snapshot(
-    snapshots: &dyn SnapshotStore,
-    head: &SnapshotHead,
-    content: &mut dyn SnapshotView,
-    hash: &[u8; 32],
-) -> Result<u64, BootError> {
-    let failed = |source| SnapshotError::io("write", source);
-    let mut sink = snapshots.create(head.id())?;
-    let mut buffered = BufWriter::with_capacity(1 << 16, &mut sink);
-    head.write_to(&mut buffered).map_err(failed)?;
-    let mut hashed = Hashed::new(&mut buffered);
-    content.write_to(&mut hashed).map_err(failed)?;
-    if hashed.finish() != *hash {
-        return Err(BootError::BackupChanges);
-    }
-    buffered.flush().map_err(failed)?;
-    drop(buffered);
-    Ok(sink.commit()?)
+    })
 }
 
 /// Passes on what is written, and computes its hash.

@@ -45,7 +45,7 @@ pub use seal::FieldChanged;
 mod start;
 
 mod backup;
-pub use backup::found_from_backup;
+pub use backup::{found_from_backup, found_from_state};
 
 mod standalone;
 pub use standalone::{Standalone, plan_standalone, plan_standalone_with_data};

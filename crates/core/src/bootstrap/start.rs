@@ -251,7 +251,7 @@ pub(super) fn check_founders(id: u64, cluster: &Cluster) -> Result<(), BootError
     Ok(())
 }
 
-fn check_self(id: u64, cluster: &Cluster) -> Result<(), BootError> {
+pub(super) fn check_self(id: u64, cluster: &Cluster) -> Result<(), BootError> {
     if id == 0 || cluster.id() == 0 || cluster.members().any(|member| member.id == 0) {
         return Err(BootError::ZeroId);
     }

@@ -36,6 +36,7 @@ pub struct Settings {
     pub time_proposals: bool,
     pub shared_passes: bool,
     pub defer_commit_notices: bool,
+    pub join_by_snapshot: bool,
     pub request_timeout: Option<Duration>,
     pub stop_timeout: Duration,
     pub write_mode: WriteMode,

@@ -22,6 +22,11 @@ impl DiskStall {
         self.stalled
     }
 
+    /// The member is known to be silent.
+    pub(super) fn forget(&mut self, id: u64) {
+        self.active.remove(&id);
+    }
+
     /// Whether proposals are refused.
     pub(super) const fn refuses(&self) -> bool {
         self.stalled && self.alone

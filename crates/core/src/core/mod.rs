@@ -30,6 +30,7 @@ pub use ready::{must_persist_before_apply, should_wait_wal_sync};
 mod messages;
 pub use messages::{Acknowledged, StepError};
 mod stale_terms;
+mod support;
 mod ticks;
 
 // Proposals.
@@ -150,6 +151,7 @@ pub struct Core {
     quarantined: Option<Quarantine>,
 
     ticks: ticks::Ticks,
+    support: support::Support,
     stall: disk_stall::DiskStall,
     apply_stall: apply_stall::ApplyStall,
     stuck: stuck_followers::StuckFollowers,
@@ -219,7 +221,11 @@ impl Core {
         let configuration =
             Configuration::from_conf_state(&conf_state).map_err(|error| refused(&error))?;
         let logger = crate::raft_logger(slog::o!());
-        let raw = RawNode::new(&raft_config, view, &logger).map_err(|error| refused(&error))?;
+        let mut raw = RawNode::new(&raft_config, view, &logger).map_err(|error| refused(&error))?;
+        if config.join_by_snapshot && recovered.last_index == 0 {
+            // As `RawNode::request_snapshot`, which refuses an empty log. Until one comes, all appends are rejected.
+            raw.raft.pending_request_snapshot = 1;
+        }
         // Random for each data directory, and different at each start.
         let drawn = recovered.birth.rotate_left(32) ^ recovered.incarnation;
         let seed = config.seed.unwrap_or(drawn) ^ recovered.id;
@@ -243,6 +249,7 @@ impl Core {
             rescue_epoch: recovered.rescue_epoch,
             quarantined: None,
             ticks: ticks::Ticks::new(seed, config.election_ticks),
+            support: support::Support::default(),
             stall: disk_stall::DiskStall::default(),
             apply_stall: apply_stall::ApplyStall::default(),
             stuck: stuck_followers::StuckFollowers::new(config),

@@ -104,6 +104,12 @@ impl Proposals {
         }
     }
 
+    /// Whether no proposal waits, or waits for its outcome.
+    pub(super) fn is_idle(&self) -> bool {
+        let Self { waiting, changes, forwarded, positions, .. } = self;
+        waiting.is_empty() && changes.is_empty() && forwarded.is_empty() && positions.is_empty()
+    }
+
     pub(super) const fn seen_of(&mut self, kind: ForwardKind) -> &mut SeenForwards {
         if kind.is_change() { &mut self.seen_changes } else { &mut self.seen }
     }

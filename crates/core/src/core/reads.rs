@@ -56,6 +56,10 @@ impl Reads {
         [self.id, self.incarnation, attempt].iter().flat_map(|part| part.to_be_bytes()).collect()
     }
 
+    pub(super) const fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.round.is_none()
+    }
+
     /// Requests a round without a waiting read.
     pub(super) const fn renew(&mut self) {
         self.renewal = true;

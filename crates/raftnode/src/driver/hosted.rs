@@ -53,6 +53,7 @@ impl Hosted {
 
     /// Handles about 256 KiB of messages and requests, and the ticks and deadlines that are due. It waits for no disk,
     /// peer or state machine. Returns when the next pass is due without a wake; `None` once the node has ended.
+    /// For a [sleeping](Self::is_asleep) node without a deadline, that is in a century.
     #[must_use = "without the next pass, no tick or deadline comes"]
     pub fn pass(&self) -> Option<Instant> {
         self.0.pass()
@@ -80,6 +81,13 @@ impl Hosted {
     /// does. For a change of the members it also runs a pass.
     pub fn apply(&self) {
         self.0.run(&self.0.apply, |turn| turn());
+    }
+
+    /// Whether the last pass has left the node without ticks: see
+    /// [`Runtime::liveness`](super::runtime::Runtime::liveness).
+    #[must_use]
+    pub fn is_asleep(&self) -> bool {
+        self.0.shared.is_asleep.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// The size of the node's log in bytes, as of the last [`sync`](Self::sync).

@@ -50,6 +50,7 @@ mod own_urls;
 mod peer_discovery;
 mod publish;
 mod ready_loop;
+mod sleep;
 mod stalls;
 mod stop;
 mod timers;
@@ -113,6 +114,7 @@ pub(super) struct Node {
 
     started: Instant,
     ticker: Ticker,
+    sleep: sleep::Sleep,
     apply_watch: ApplyWatch,
     early_election: Option<Instant>,
     /// Followers that need a newer snapshot than the present ones.
@@ -177,6 +179,7 @@ impl Node {
             restoring: false,
             started: now,
             ticker: Ticker::new(interval, now),
+            sleep: sleep::Sleep::default(),
             apply_watch: ApplyWatch::new(now),
             early_election: shorten.then_some(now + EARLY_ELECTION),
             snapshot_requests: SnapshotRequests::default(),

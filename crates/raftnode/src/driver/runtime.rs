@@ -3,6 +3,8 @@
 use std::time::Instant;
 use std::{io, thread};
 
+use oarlock_membership::{Cluster, Configuration};
+
 /// Supplies a [node without threads](crate::hosted) with time, randomness and background jobs, and learns when it has
 /// work.
 ///
@@ -30,6 +32,53 @@ pub trait Runtime: Send + Sync + 'static {
         let _ = held;
         Memory::UNLIMITED
     }
+
+    /// For a runtime that watches the hosts of the node's peers: learns the node's standing, and returns what it knows
+    /// of them. The node then campaigns only when it is told to, and sleeps without ticks while it has no work. Make a
+    /// pass whenever the answer would change.
+    ///
+    /// It is called before each tick, after a change of the term or the leader, and in each pass of a node that sleeps
+    /// or has no leader. A wrong answer can delay or cause an election, and does no other harm. The default returns
+    /// `None`: the node ticks, and campaigns by its own timeouts.
+    fn liveness(&self, standing: &Standing<'_>) -> Option<Liveness> {
+        let _ = standing;
+        None
+    }
+
+    /// The lowest index of a snapshot for a member that [joins by one](crate::Config::join_by_snapshot), at most the
+    /// applied index. If the newest is older, the leader takes another. Defaults to 0.
+    fn min_join_index(&self) -> u64 {
+        0
+    }
+}
+
+/// A node's place in its cluster, for [`Runtime::liveness`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Standing<'a> {
+    /// The node's term.
+    pub term: u64,
+    /// The leader of that term, which may be this node; 0 if it knows none, or takes no part.
+    pub leader: u64,
+    /// The members as applied.
+    pub cluster: &'a Cluster,
+    /// Raft's configuration as applied.
+    pub configuration: &'a Configuration,
+    /// Whether proposals or reads wait.
+    pub has_callers: bool,
+}
+
+/// What a runtime knows of a node's peers.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Liveness {
+    /// The peers that are alive, and have said that they lead this node or follow it in its term. They count as heard
+    /// until they are no longer listed.
+    pub supporters: Vec<u64>,
+    /// The peers whose hosts have not been heard for an election timeout.
+    pub silent: Vec<u64>,
+    /// Whether the node, which has no leader, is to campaign now.
+    pub must_campaign: bool,
 }
 
 /// The call of [`Hosted`](crate::hosted::Hosted) that is due.

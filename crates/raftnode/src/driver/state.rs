@@ -44,6 +44,8 @@ pub(crate) struct NodeState {
     pub(crate) runtime: Arc<dyn Runtime>,
     /// Whether the node has no threads of its own.
     pub(crate) is_hosted: bool,
+    /// Whether such a node needs no ticks, as of its last pass.
+    pub(crate) is_asleep: AtomicBool,
     /// The event loop of such a node.
     pub(crate) hosted_loop: OnceLock<Weak<dyn EventLoop>>,
     /// The present limit for the bytes of all proposals that wait for their result.
@@ -160,6 +162,7 @@ impl NodeState {
         Self {
             id: recovered.id,
             is_hosted,
+            is_asleep: AtomicBool::new(false),
             hosted_loop: OnceLock::new(),
             max_pending_bytes: AtomicU64::new(config.max_uncommitted_bytes),
             inbox: Padded(inbox),

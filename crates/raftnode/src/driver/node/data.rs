@@ -31,7 +31,11 @@ impl Node {
                 Data::Message { .. } if self.is_flooded() => {
                     self.shared.counters.messages_shed.add(1);
                 }
-                Data::Message { from, message } => {
+                Data::Message { from, mut message } => {
+                    if message.request_snapshot > 0 {
+                        let min = self.shared.runtime.min_join_index();
+                        message.request_snapshot = message.request_snapshot.max(min);
+                    }
                     self.delayed_ack.arrived(&message);
                     if let Err(error) = self.core.handle_message(from, *message) {
                         self.message_refused(from, &error);

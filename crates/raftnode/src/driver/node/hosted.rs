@@ -1,6 +1,7 @@
 //! The event loop of a node without threads: single iterations, and a stop that never waits.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use oarlock_core::NodeEnd;
@@ -32,7 +33,9 @@ impl HostedLoop {
     pub(crate) fn pass(&mut self, is_released: impl FnOnce() -> bool) -> Option<Instant> {
         let due = self.state.guarded(|node, arrivals| {
             node.iterate(arrivals)?;
+            node.follow_liveness()?;
             node.follow_budget();
+            node.shared.is_asleep.store(node.sleep.is_asleep, Ordering::Relaxed);
             Ok(())
         });
         if due.is_some() {
@@ -83,6 +86,9 @@ impl Node {
 
     /// Tells the runtime what the node holds, and takes over the limits that it returns.
     fn follow_budget(&mut self) {
+        if self.sleep.is_asleep {
+            self.core.limit_cache(0);
+        }
         let backlog = self.unsynced + self.unapplied + self.waiters.bytes() as u64;
         let allowed = self.shared.runtime.budget(Memory::new(self.core.cached_bytes(), backlog));
         self.core.limit_cache(allowed.cache.min(self.settings.tail_cache_bytes));

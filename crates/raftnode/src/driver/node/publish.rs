@@ -35,6 +35,14 @@ impl Node {
         is_due.then_some(AttributeUpdate::Profile { member, profile })
     }
 
+    /// What the applied cluster lacks of this member's profile, attributes and data directory id.
+    pub(super) fn unpublished(&self) -> Vec<AttributeUpdate> {
+        let Some(member) = self.core.cluster().member(self.shared.id) else { return Vec::new() };
+        let (wanted, _) = self.shared.attributes.get();
+        let update = Attributes::unpublished(wanted, member, self.shared.birth, &self.core);
+        self.unpublished_profile().into_iter().chain(update).collect()
+    }
+
     /// Publishes this member's attributes, and the id of its data directory, if the applied cluster has others.
     pub(super) fn publish_attributes(&mut self, now: Instant) {
         if now < self.publisher.due || self.leaving.is_some() || !self.core.is_driven() {
@@ -46,14 +54,13 @@ impl Node {
         {
             return;
         }
-        let Some(member) = self.core.cluster().member(self.shared.id) else { return };
-        let (wanted, from) = self.shared.attributes.get();
-        if now < from {
+        if self.core.cluster().member(self.shared.id).is_none()
+            || now < self.shared.attributes.get().1
+        {
             return;
         }
         self.publisher.due = now + CHECK_INTERVAL;
-        let update = Attributes::unpublished(wanted, member, self.shared.birth, &self.core);
-        let updates: Vec<_> = self.unpublished_profile().into_iter().chain(update).collect();
+        let updates = self.unpublished();
         if updates.is_empty() {
             return;
         }

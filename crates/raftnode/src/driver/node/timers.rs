@@ -18,11 +18,11 @@ pub(super) const IDLE: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn next_wake(&self) -> Instant {
-        let now = self.shared.now();
+        let (now, is_asleep) = (self.shared.now(), self.sleep.is_asleep);
         let stall =
             self.writes.front().map(|(_, at, _)| *at + self.shared.config.election_timeout());
         [
-            self.ticker.next(),
+            self.ticker.next().filter(|_| !is_asleep),
             self.waiters.next_deadline(),
             self.reads.next_deadline(now),
             self.transfers.next_deadline(),
@@ -37,7 +37,7 @@ impl Node {
         ]
         .into_iter()
         .flatten()
-        .fold(now + IDLE, Instant::min)
+        .fold(if is_asleep { self.shared.after(Duration::MAX) } else { now + IDLE }, Instant::min)
     }
 
     pub(super) fn on_time(&mut self, now: Instant) {
@@ -65,7 +65,9 @@ impl Node {
         self.publish_attributes(now); // M1
         self.compare_own_urls(now);
         self.discover_peers(now);
-        self.begin_comparison(now);
+        if !self.sleep.is_asleep {
+            self.begin_comparison(now);
+        }
         self.propose_fingerprint(now);
         if let Some(until) = self.leaving {
             if now >= until || self.core.vitals().role != Role::Leader {
@@ -108,9 +110,15 @@ impl Node {
 
     /// Ticks wait for nothing (O12).
     fn on_tick(&mut self, now: Instant) {
-        let (ticks, skipped) = self.ticker.take(now);
+        let (ticks, skipped) = if self.sleep.is_asleep { (0, 0) } else { self.ticker.take(now) };
         if ticks > 0 {
-            self.core.advance_ticks(ticks);
+            for _ in 0..ticks {
+                if self.consult_runtime() {
+                    self.fall_asleep();
+                    break;
+                }
+                self.core.handle_tick();
+            }
             self.out.send(self.core.last_words(), self.core.gone()); // O19
             self.after_ticks();
             self.shared.counters.ticks_skipped.add(skipped);

@@ -20,6 +20,7 @@ impl Node {
             || self.core.installing()
             || spins
             || self.ticker.is_inert()
+            || self.sleep.is_asleep
             || self.waiters.is_timed())
     }
 }

@@ -14,6 +14,7 @@ use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswe
 use parking_lot::Mutex;
 
 use super::NodeState;
+use crate::driver::runtime::Work;
 use crate::waiter::{Pending, Resolver, pending};
 
 /// The limit of the questions that wait, in bytes. A single one may be larger.
@@ -183,6 +184,7 @@ impl NodeState {
         let (resolver, pending) = pending();
         self.questions.register(data, deadline, self.config.max_waiting_proposals, resolver);
         self.send_due_questions(self.now());
+        self.runtime.wake(Work::Pass); // a node that sleeps would not repeat the question, or end it
         pending.by(deadline)
     }
 

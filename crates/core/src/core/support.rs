@@ -1,0 +1,100 @@
+//! Support: the liveness of a peer's host stands in for heartbeats, so that an idle node needs no ticks (H7).
+//!
+//! All of this only decides when an election is held. No vote, commit or read rests on it.
+
+use raft::{ProgressState, StateRole};
+
+use super::Core;
+
+/// The peers that supported this node when it was told last, and the term in which they did.
+#[derive(Debug, Default)]
+pub(super) struct Support {
+    term: u64,
+    supporters: Vec<u64>,
+}
+
+impl Core {
+    /// For an owner that watches the hosts of the peers, and begins all [campaigns](Self::handle_campaign) itself. Call
+    /// it before each tick, and whenever the lists change.
+    ///
+    /// `supporters` are alive, and lead this node or follow it in its term. They count as heard. The hosts of the
+    /// `silent` peers have not been heard for an election timeout. A follower forgets a leader that has ended its
+    /// support, or that it has not heard for an election timeout, instead of campaigning.
+    pub fn handle_support(&mut self, supporters: &[u64], silent: &[u64]) {
+        if !self.is_driven() || self.installing() {
+            return;
+        }
+        let Self { raw, support, stall, .. } = self;
+        let raft = &mut raw.raft;
+        let (term, timeout) = (raft.term, raft.election_timeout());
+        let had_support = |id: u64| support.term == term && support.supporters.contains(&id);
+        if raft.state == StateRole::Leader {
+            let mut has_lost = false;
+            for (id, progress) in raft.mut_prs().iter_mut() {
+                let is_lost = silent.contains(id) && had_support(*id);
+                progress.recent_active =
+                    supporters.contains(id) || progress.recent_active && !is_lost;
+                if is_lost {
+                    stall.forget(*id);
+                    has_lost = true;
+                }
+            }
+            if has_lost && !has_quorum(raft, supporters) {
+                // The silence counts. Check-quorum comes after one more round of heartbeats.
+                raft.election_elapsed = raft.election_elapsed.max(timeout - 2);
+            }
+        } else {
+            let leader = raft.leader_id;
+            if leader == 0 || supporters.contains(&leader) {
+                raft.election_elapsed = 0;
+            } else if had_support(leader) || raft.election_elapsed + 1 >= timeout {
+                raft.become_follower(term, 0);
+            }
+        }
+        support.term = term;
+        supporters.clone_into(&mut support.supporters);
+    }
+
+    /// Whether ticks would do nothing but what [support](Self::handle_support) stands in for. A follower on a `silent`
+    /// host is no work for its leader.
+    #[must_use]
+    pub fn is_idle(&self, silent: &[u64]) -> bool {
+        let (raft, supporters) = (&self.raw.raft, &self.support.supporters);
+        let (committed, last) = (raft.raft_log.committed, raft.raft_log.last_index());
+        let is_settled = self.is_driven()
+            && !self.installing()
+            && !self.raw.has_ready()
+            && self.pipeline.is_empty()
+            && self.applied >= committed
+            && self.proposals.is_idle()
+            && self.reads.is_idle()
+            && self.events.is_empty()
+            && !self.stall.is_stalled()
+            && !self.is_bound(); // a promise is counted in ticks
+        if !is_settled {
+            return false;
+        }
+        if raft.leader_id == 0 {
+            // A priority expires by ticks. Until then, it may keep every candidate from winning (M7).
+            return self.cluster.profile(raft.id).priority() == 0;
+        }
+        if raft.state != StateRole::Leader {
+            return supporters.contains(&raft.leader_id) && !self.cluster.awaits_promotion(raft.id);
+        }
+        let needs_nothing = |(id, progress): (&u64, &raft::Progress)| {
+            let has_all = progress.matched == last
+                && progress.committed_index >= committed
+                && progress.state != ProgressState::Snapshot;
+            *id == raft.id || silent.contains(id) || supporters.contains(id) && has_all
+        };
+        committed == last
+            && raft.lead_transferee.is_none()
+            && raft.pending_read_count() == 0
+            && raft.prs().iter().all(needs_nothing)
+            && has_quorum(raft, supporters)
+    }
+}
+
+fn has_quorum(raft: &raft::Raft<crate::LogView>, supporters: &[u64]) -> bool {
+    raft.prs().has_quorum(&supporters.iter().copied().chain([raft.id]).collect())
+}

@@ -1,0 +1,74 @@
+//! A node whose runtime watches the hosts of its peers ticks only while it has work (H7).
+
+use oarlock_core::NodeError;
+use oarlock_core::driver::ticker::Ticker;
+
+use super::Node;
+use crate::driver::runtime::Standing;
+
+#[derive(Debug, Default)]
+pub(super) struct Sleep {
+    pub(super) is_asleep: bool,
+    /// The term and the leader that the runtime was told last; `None` if it does not watch the peers.
+    told: Option<(u64, u64)>,
+}
+
+impl Node {
+    /// Exchanges this node's standing for the liveness of its peers. Returns whether the node needs no ticks.
+    pub(super) fn consult_runtime(&mut self) -> bool {
+        if !self.shared.is_hosted {
+            return false;
+        }
+        let (vitals, core) = (self.core.vitals(), &mut self.core);
+        let standing = Standing {
+            term: vitals.term,
+            leader: if core.is_driven() { vitals.leader } else { 0 },
+            cluster: core.cluster(),
+            configuration: core.configuration(),
+            has_callers: self.waiters.bytes() > 0 || !self.reads.is_empty(),
+        };
+        let Some(liveness) = self.shared.runtime.liveness(&standing) else { return false };
+        self.sleep.told = Some((vitals.term, vitals.leader));
+        self.early_election = None;
+        core.handle_support(&liveness.supporters, &liveness.silent);
+        if liveness.must_campaign {
+            core.handle_campaign();
+        }
+        self.core.is_idle(&liveness.silent) && self.is_idle()
+    }
+
+    /// Whether the driver has no work that ticks would move on.
+    fn is_idle(&self) -> bool {
+        self.writes.is_empty()
+            && self.held.is_empty()
+            && self.unapplied == 0
+            && !self.restoring
+            && self.leaving.is_none()
+            && self.removed_until.is_none()
+            && self.awaiting_level.is_empty()
+            && self.fingerprint.is_none()
+            && (self.core.vitals().leader == 0 || self.unpublished().is_empty())
+    }
+
+    pub(super) fn fall_asleep(&mut self) {
+        self.sleep.is_asleep = true;
+        self.out.heartbeats.reset();
+    }
+
+    /// Ends a pass. Between two ticks, the runtime is asked only if the node sleeps, has no leader, or has another.
+    pub(super) fn follow_liveness(&mut self) -> Result<(), NodeError> {
+        let vitals = self.core.vitals();
+        let is_news = self.sleep.told.is_some_and(|told| told != (vitals.term, vitals.leader));
+        if !(self.sleep.is_asleep || vitals.leader == 0 || is_news) {
+            return Ok(());
+        }
+        if self.consult_runtime() {
+            return Ok(());
+        }
+        if std::mem::take(&mut self.sleep.is_asleep) {
+            // No tick is made up for, because a promise that this pass has given must last its ticks.
+            self.ticker = Ticker::new(self.shared.config.heartbeat_interval, self.shared.now());
+        }
+        self.poll()
+    }
+}
