@@ -13,7 +13,7 @@ use oarlock_raftnode::{Config, Levels};
 use crate::engine::{Engine, Guard};
 use crate::groups::{Groups, Settings, SnapshotDirs};
 use crate::members::token_id;
-use crate::peers::{Links, Router};
+use crate::peers::{Links, Router, Timing};
 use crate::queue::{Clock, Jobs};
 use crate::record::Record;
 use crate::run::{Budgets, Scheduler, batch_wakes};
@@ -238,13 +238,22 @@ impl HostBuilder {
         if dir.as_os_str().is_empty() {
             return Err(Error::NoDirectory);
         }
+        // A member that replayed a split from before its addition would have keys of other groups (H9).
+        let config = config.join_by_snapshot(true);
         config.validate()?;
+        let tick = config.heartbeat_interval.max(Duration::from_millis(1));
+        let timing = Timing { tick, election_ticks: config.election_ticks };
         let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
         let guard = Arc::new(Guard::new(id, Record::open(&log, id, token_id, trusts_directory)?));
         let transport =
             connect(Identity::new(id.into(), token_id).incarnation(guard.record.start_number()))?;
         let jobs = Arc::<Jobs>::default();
-        let links = Arc::new(Links::new(Arc::clone(&transport) as _, Arc::clone(&jobs)));
+        let links = Arc::new(Links::new(
+            Arc::clone(&transport) as _,
+            Arc::clone(&jobs),
+            timing,
+            guard.record.start_number(),
+        ));
         let router = Arc::new(Router::new(
             id,
             Arc::downgrade(&links),
@@ -252,8 +261,8 @@ impl HostBuilder {
             batch_wakes,
         ));
         let scheduler = Arc::new(Scheduler::new(clock, Budgets::new(memory)));
-        let (passes, syncs) = Default::default();
-        let engine = Engine { guard, log, scheduler, jobs, links, router, passes, syncs };
+        let (watchdog, passes, syncs) = Default::default();
+        let engine = Engine { guard, log, scheduler, jobs, links, router, watchdog, passes, syncs };
         let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: snapshot_vfs };
         let groups =
             Groups::new(engine, machines, Settings { config, token_id, snapshots, log_bytes });

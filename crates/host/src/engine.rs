@@ -15,7 +15,7 @@ use crate::Error;
 use crate::peers::{Admission, Links, Router};
 use crate::queue::{Jobs, Queue};
 use crate::record::{NotAdmitted, Record};
-use crate::run::{Replica, Scheduler, batch_wakes};
+use crate::run::{Replica, Scheduler, Watchdog, batch_wakes};
 
 /// The most passes whose messages share bundles. A worker that finds no more sends at once.
 pub(crate) const PASSES_PER_TURN: usize = 64;
@@ -103,6 +103,7 @@ pub(crate) struct Engine {
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) links: Arc<Links>,
     pub(crate) router: Arc<Router>,
+    pub(crate) watchdog: Watchdog,
     pub(crate) passes: AtomicU64,
     pub(crate) syncs: AtomicU64,
 }
@@ -112,13 +113,15 @@ pub(crate) struct Engine {
 pub(crate) struct Round {
     replicas: Vec<Arc<Replica>>,
     needs_sync: bool,
+    /// The watchdog's token.
+    turn: Option<Arc<()>>,
 }
 
 impl Engine {
     /// Runs some passes, and sends their messages together. Returns whether there was one.
     pub(crate) fn pass(&self) -> bool {
         let mut passes = 0;
-        let _hold = self.links.hold();
+        let (_turn, _hold) = (self.watchdog.enter(), self.links.hold());
         batch_wakes(&mut || {
             let replicas = std::iter::from_fn(|| self.scheduler.queue(Work::Pass).pop());
             passes = replicas.take(PASSES_PER_TURN).map(|replica| replica.pass()).count();
@@ -133,6 +136,7 @@ impl Engine {
         while bytes < ROUND_BYTES
             && let Some(replica) = self.scheduler.queue(Work::Write).pop()
         {
+            round.turn.get_or_insert_with(|| self.watchdog.enter());
             let (written, needs_sync) = replica.write();
             bytes += written;
             round.needs_sync |= needs_sync;
@@ -152,6 +156,7 @@ impl Engine {
         }
         let has_any = !round.replicas.is_empty();
         batch_wakes(&mut || round.replicas.drain(..).for_each(|replica| replica.sync()));
+        round.turn = None;
         has_any
     }
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use oarlock_raftnode::bootstrap::BootError;
 use oarlock_raftnode::transport::{PeerError, TcpError};
-use oarlock_raftnode::{ApplyError, ConfigError, LogError, StartError};
+use oarlock_raftnode::{
+    Abandoned, ApplyError, ChangeMembersError, ConfigError, LogError, StartError,
+};
 
 /// Why a host does not start or has ended, or why a call about a group has failed.
 #[derive(thiserror::Error)]
@@ -118,6 +120,62 @@ pub enum Error {
         /// The host.
         host: u32,
     },
+    /// The group has no voter on the host from which one is to move.
+    #[error("group {group} has no voter on host {host}")]
+    NoVoter {
+        /// The group.
+        group: u64,
+        /// The host.
+        host: u32,
+    },
+    /// The group has refused the new member of a move.
+    #[error("group {group} takes no new member now")]
+    Change {
+        /// The group.
+        group: u64,
+        /// Why not.
+        source: ChangeMembersError,
+    },
+    /// A move was not complete in time.
+    #[error(
+        "the move in group {group} is not complete, and may go on: check that a majority and the new host run, and \
+         repeat the call"
+    )]
+    MoveTimedOut {
+        /// The group.
+        group: u64,
+    },
+    /// The new member of a move was removed.
+    #[error("the new member of group {group} was removed before the move was seen to be complete")]
+    MoveCancelled {
+        /// The group.
+        group: u64,
+    },
+    /// No other voter has taken over these groups in time.
+    #[error("this host still leads {} groups: check that their other hosts run", groups.len())]
+    StillLeads {
+        /// Their ids.
+        groups: Vec<u64>,
+    },
+    /// The id of a fork's child belongs to another group.
+    #[error(
+        "group {group} exists, and is not the child of this split: give each child an id that was never used"
+    )]
+    ChildExists {
+        /// The id of both.
+        group: u64,
+    },
+    /// A descriptor exceeds [`Group::MAX_DESCRIPTOR`](crate::Group::MAX_DESCRIPTOR).
+    #[error(
+        "the descriptor of group {group} has {bytes} bytes, and {} are allowed",
+        crate::Group::MAX_DESCRIPTOR
+    )]
+    LongDescriptor {
+        /// The group.
+        group: u64,
+        /// Its length.
+        bytes: usize,
+    },
     /// The group's node, state machine or background jobs have not ended.
     #[error(
         "group {group} is still running: shut its node down, and try again when its state machine has returned"
@@ -142,7 +200,7 @@ pub enum Error {
         /// What is wrong, and what to do.
         source: Box<StartError>,
     },
-    /// [`Machines::open`](crate::Machines::open) failed, or the state machine panicked during the start.
+    /// [`Machines::open`](crate::Machines::open) failed, the state machine panicked during the start, or the child of a fork could not be made.
     #[error("the state machine of group {group} cannot be opened")]
     Machine {
         /// The group.
@@ -167,3 +225,13 @@ pub enum Error {
 }
 
 oarlock_grouplog::logstore::debug_as_message!(Error);
+
+impl Abandoned for Error {
+    fn abandoned() -> Self {
+        Self::Stopped
+    }
+
+    fn overdue() -> Self {
+        Self::Stopped
+    }
+}

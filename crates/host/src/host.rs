@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::groups::Groups;
 use crate::machines::Output;
-use crate::members::{host_of, next_member};
+use crate::members::{member_on, next_member};
 use crate::threads::{Threads, run_within};
 use crate::{Error, GroupStatus, HostStatus, Machines};
 
@@ -116,7 +116,7 @@ impl<M: Machines> Host<M> {
 
     /// Adds a member on `host` to a group that has one here, as [`NodeHandle::add_voter`] does. That host starts it by
     /// itself, if it [accepts](Machines::accept) it, and the member votes once it has caught up. The resulting cluster
-    /// has its id, for [`NodeHandle::until_voter`]; see [`host_of`].
+    /// has its id, for [`NodeHandle::until_voter`]; see [`host_of`](crate::host_of).
     ///
     /// # Errors
     /// [`Error::UnknownHost`], [`Error::HasMember`]; as for [`group`](Self::group).
@@ -127,13 +127,45 @@ impl<M: Machines> Host<M> {
     ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
         let node = self.group(group)?;
         let cluster = node.cluster();
-        if host == self.id() || cluster.members().any(|member| host_of(member.id) == host) {
+        if host == self.id() || member_on(&cluster, host).is_some() {
             return Err(Error::HasMember { group, host });
         }
         if !self.0.groups.engine.links.contains(host) {
             return Err(Error::UnknownHost { host });
         }
-        Ok(node.add_voter(next_member(&cluster, host)))
+        Ok(node.add_voter(next_member(&cluster, host, None)))
+    }
+
+    /// Moves a group's voter from the host `from` to the host `to`. Call it on any host that has a member of the group.
+    ///
+    /// A learner is added on `to`, which starts it if it [accepts](Machines::accept) it. When it has caught up, it
+    /// becomes a voter, and removes the old member; the call then resolves. The old host destroys the data once it
+    /// hears of that. `from` may be down, or lost for good.
+    ///
+    /// Once the learner is added, the group completes the move by itself, whichever member leads and whichever host
+    /// crashes, this one included. To wait for it again, repeat the call. To cancel it, remove the learner.
+    ///
+    /// # Errors
+    /// [`Error::UnknownHost`], [`Error::HasMember`], [`Error::NoVoter`] and [`Error::Change`] change nothing: the last is
+    /// the answer while the group has another move under way. After [`Error::MoveTimedOut`], [`Error::Stopped`] and
+    /// [`Error::Removed`], the move may go on. [`Error::MoveCancelled`]; as for [`group`](Self::group).
+    pub fn move_member(
+        &self,
+        group: u64,
+        from: u32,
+        to: u32,
+        timeout: Duration,
+    ) -> Pending<(), Error> {
+        self.0.groups.move_member(group, [from, to], timeout)
+    }
+
+    /// Hands the leadership of all groups to other hosts, evenly, so that a [shutdown](Self::shutdown) causes no
+    /// elections. Groups without another voter stay. Until the call resolves, the members here campaign last.
+    ///
+    /// # Errors
+    /// [`Error::StillLeads`] after `timeout`; [`Error::Stopped`].
+    pub fn hand_over(&self, timeout: Duration) -> Pending<(), Error> {
+        self.0.groups.hand_over(timeout)
     }
 
     /// Adds another host, or replaces its URL, until this one stops. Hosts hear only hosts that they know.
@@ -166,7 +198,9 @@ impl<M: Machines> Host<M> {
             groups: ids.len(),
             leading: 0,
             leaderless: 0,
+            asleep: 0,
             down: Vec::new(),
+            linked: engine.links.linked(),
             removals: groups.removals(),
             memory: engine.scheduler.budgets.held(),
             stuck_threads: threads.as_ref().map_or(0, Threads::stuck),
@@ -179,7 +213,8 @@ impl<M: Machines> Host<M> {
         };
         for id in ids {
             match groups.status(id) {
-                Ok(GroupStatus { end: None, vitals, .. }) => {
+                Ok(GroupStatus { end: None, vitals, is_asleep, .. }) => {
+                    status.asleep += usize::from(is_asleep);
                     status.leading += usize::from(vitals.role == Role::Leader);
                     status.leaderless += usize::from(vitals.leader == 0);
                 }

@@ -17,13 +17,16 @@ mod engine;
 mod error;
 pub use error::Error;
 
+mod group;
+pub use group::Group;
+
 mod groups;
 
 mod host;
 pub use host::Host;
 
 mod machines;
-pub use machines::{Group, Machines};
+pub use machines::Machines;
 
 mod manual;
 pub use manual::ManualHost;

@@ -2,20 +2,12 @@
 
 use oarlock_raftnode::{ApplyError, NodeBuilder, StateMachine};
 
-/// A group's member on this host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Group {
-    /// The id of the group.
-    pub id: u64,
-    /// The id of this host's member in it; see [`host_of`](crate::host_of).
-    pub member: u64,
-}
+use crate::Group;
 
 /// Opens and destroys the state machines of a host's groups.
 ///
 /// A closure `Fn(Group) -> S` implements it, for state machines that begin empty and keep no files. The methods may
-/// block. They are called on any thread, and never twice at a time for one group.
+/// block. They are called on any thread. `open` and `destroy` are never called twice at a time for one group.
 ///
 /// To read a group's state, let `open` share it with this value, which [`Host::machines`](crate::Host::machines)
 /// returns, and call [`read_index`](crate::NodeHandle::read_index) first. Files may be named by the group's id alone,
@@ -31,7 +23,7 @@ pub trait Machines: Send + Sync + 'static {
     fn open(&self, group: Group) -> Result<Self::Machine, ApplyError>;
 
     /// Deletes the data of a group that was removed from this host, durably. Its state machine has been dropped. The
-    /// call may come again after a success, and for a group that was never opened. The default does nothing.
+    /// call may come again after a success, for a group that was never opened, and for the child of a [fork](Group::fork) that was cut short. The default does nothing.
     ///
     /// # Errors
     /// The call is repeated every second, also after a restart.
@@ -40,10 +32,14 @@ pub trait Machines: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether this host takes a member that another host has [added](crate::Host::add_member). After `false`, the
-    /// question comes again. The default takes all.
-    fn accept(&self, group: Group) -> bool {
-        let _ = group;
+    /// Whether this host takes a new member whose state has this [descriptor](Group::describe). It is asked when the
+    /// member is invited, and before its first snapshot. After `false`, the question comes again. The default takes all.
+    ///
+    /// Groups that [fork](Group::fork) need it: refuse what overlaps another group here, which is a parent that has yet
+    /// to split. In the same atomic step, reserve what you accept, in addition to what you have accepted for the group
+    /// before, until its state machine is restored or [destroyed](Self::destroy). Reservations need not be durable.
+    fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
+        let _ = (group, descriptor);
         true
     }
 

@@ -3,14 +3,25 @@
 use std::collections::BTreeSet;
 
 use oarlock_raftnode::Levels;
-use oarlock_raftnode::membership::{Change, Cluster, Member};
+use oarlock_raftnode::membership::{Change, ChangeRequest, Cluster, Configuration, Member};
 
 /// The levels at which groups are founded. They are part of a group's cluster id, so they never change.
 const FOUNDING_LEVELS: Levels = Levels::new(4, 0);
 
+/// The generation of the first members of a forked group. It is above 0, so that they can be invited.
+const FORKED: u32 = 1;
+
+/// A group's member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct GroupMember {
+    /// The id of the group.
+    pub(crate) id: u64,
+    pub(crate) member: u64,
+}
+
 /// The host of a member.
 ///
-/// A member's id is its host's id plus 2^32 times a *generation*. Founders are of generation 0, so their ids are those
+/// A member's id is its host's id plus 2^32 times a *generation*. Those of [`Host::create`](crate::Host::create) are of generation 0, so their ids are those
 /// of their hosts. Each member that is added gets a higher generation than all before it.
 #[must_use]
 pub const fn host_of(member: u64) -> u32 {
@@ -27,8 +38,47 @@ pub(crate) const fn member_id(host: u32, generation: u32) -> u64 {
 
 /// A host in the place of a peer URL. It is never dialled, so that hosts can move. URLs are unique in a cluster, so a
 /// group has at most one member on a host.
-pub(crate) fn url_of(host: u32) -> String {
+fn url_of(host: u32) -> String {
     format!("http://{host}.host.invalid:1")
+}
+
+/// A second URL of a member that replaces `member`. So the move is part of the group's state, and a member has at most
+/// one successor.
+fn replacement_url(member: u64) -> String {
+    format!("http://{member}.replaced.invalid:1")
+}
+
+/// The member that a member with these URLs replaces.
+pub(crate) fn replaced_by(urls: &[String]) -> Option<u64> {
+    urls.get(1)?.strip_prefix("http://")?.strip_suffix(".replaced.invalid:1")?.parse().ok()
+}
+
+/// The member that `member` has to remove now, because it replaces it and has become a voter.
+pub(crate) fn due_removal(cluster: &Cluster, member: u64) -> Option<u64> {
+    let successor = cluster.member(member).filter(|it| it.is_voter())?;
+    replaced_by(&successor.peer_urls).filter(|old| cluster.member(*old).is_some())
+}
+
+fn new_member(id: u64, replaced: Option<u64>) -> Member {
+    Member::new(id, [url_of(host_of(id))].into_iter().chain(replaced.map(replacement_url)))
+}
+
+/// Whether these are the URLs that a host gives to a member.
+pub(crate) fn has_own_urls(id: u64, urls: &[String]) -> bool {
+    new_member(id, replaced_by(urls)).peer_urls == urls
+}
+
+/// The member of a cluster on a host.
+pub(crate) fn member_on(cluster: &Cluster, host: u32) -> Option<&Member> {
+    cluster.members().find(|member| host_of(member.id) == host)
+}
+
+/// An order of a group's members that differs from group to group: `SplitMix64`'s finalizer.
+pub(crate) const fn shuffled(group: u64, member: u64) -> u64 {
+    let mixed = group.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ member;
+    let mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ mixed >> 31
 }
 
 pub(crate) fn name_of(group: u64, host: u32) -> String {
@@ -36,10 +86,10 @@ pub(crate) fn name_of(group: u64, host: u32) -> String {
 }
 
 /// The next member of a group, on `host`.
-pub(crate) fn next_member(cluster: &Cluster, host: u32) -> Member {
+pub(crate) fn next_member(cluster: &Cluster, host: u32, replaced: Option<u64>) -> Member {
     let ids = cluster.members().map(|member| member.id).chain(cluster.removed().iter().copied());
     let generation = ids.map(generation_of).max().unwrap_or(0).saturating_add(1);
-    Member::new(member_id(host, generation), [url_of(host)])
+    new_member(member_id(host, generation), replaced)
 }
 
 /// A hash of `text` and the hosts, as the ids of clusters are derived.
@@ -63,4 +113,28 @@ pub(crate) fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Clus
         debug_assert!(added.is_ok(), "ids and URLs differ, and the caller has refused host 0");
     }
     cluster.founded_at(FOUNDING_LEVELS)
+}
+
+/// The group `child` that the entry at `index` forks from `parent`: a member on each of its hosts, in the same role. A
+/// move that is under way goes on in both.
+pub(crate) fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
+    let hosts = parent.members().map(|member| host_of(member.id)).collect();
+    let id = derive_id(&format!("{:x}/{index}/{child}", parent.id()), &hosts);
+    let mut cluster = Cluster::new(id).with_max_learners(parent.max_learners());
+    let (mut configuration, in_child) =
+        (Configuration::default(), |id| member_id(host_of(id), FORKED));
+    for member in parent.voters().chain(parent.learners()) {
+        let replaced = replaced_by(&member.peer_urls).filter(|old| parent.member(*old).is_some());
+        let name = name_of(child, host_of(member.id));
+        let founder = Member { name, ..new_member(in_child(member.id), replaced.map(in_child)) };
+        let request = match (member.is_voter(), parent.awaits_promotion(member.id)) {
+            (true, _) => ChangeRequest::new(Change::AddVoter(founder)),
+            (false, true) => ChangeRequest::add_future_voter(founder),
+            (false, false) => ChangeRequest::new(Change::AddLearner(founder)),
+        };
+        let added = cluster.apply_request(&configuration, &request.with_max_learners(u64::MAX));
+        debug_assert!(added.is_ok(), "ids and URLs differ, as those of the parent do");
+        configuration = added.unwrap_or(configuration);
+    }
+    cluster.founded_at(parent.levels())
 }

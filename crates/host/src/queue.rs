@@ -49,6 +49,10 @@ impl<T> Queue<T> {
         self.items.lock().as_mut()?.pop_front()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.items.lock().as_ref().map_or(0, VecDeque::len)
+    }
+
     /// Takes the first item that `is_wanted`.
     pub(crate) fn pop_first(&self, is_wanted: impl Fn(&T) -> bool) -> Option<T> {
         let mut items = self.items.lock();

@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogError, LogStore};
+use oarlock_raftnode::Levels;
+use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::Refusal;
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::{Error, Group};
+use crate::Error;
+use crate::members::GroupMember;
 
 const RECORD_VERSION: u32 = 1;
 const PROTOCOL_VERSION: u32 = 1;
@@ -56,6 +59,20 @@ struct Stored {
     /// The nonces of the starts before this one, newest first.
     #[prost(fixed64, repeated, tag = "8")]
     lineage: Vec<u64>,
+    /// The forks that are under way, by child.
+    #[prost(btree_map = "uint64, message", tag = "9")]
+    forks: BTreeMap<u64, StoredFork>,
+}
+
+/// The cluster that a child is founded as.
+#[derive(Clone, PartialEq, Message)]
+struct StoredFork {
+    #[prost(bytes = "vec", tag = "1")]
+    members: Vec<u8>,
+    #[prost(uint32, tag = "2")]
+    library_level: u32,
+    #[prost(uint32, tag = "3")]
+    machine_level: u32,
 }
 
 /// A host's part of the handshake.
@@ -211,8 +228,8 @@ impl Record {
     /// Records durably that the removals of some members are decided, and those of others complete (H4).
     pub(crate) fn change_removals(
         &self,
-        decided: &[Group],
-        completed: &[Group],
+        decided: &[GroupMember],
+        completed: &[GroupMember],
     ) -> Result<(), Error> {
         self.update(|Stored { removals, .. }| {
             removals.extend(decided.iter().map(|group| (group.id, group.member)));
@@ -220,7 +237,33 @@ impl Record {
         })
     }
 
-    pub(crate) fn removals(&self) -> Vec<Group> {
-        self.0.lock().1.removals.iter().map(|(&id, &member)| Group { id, member }).collect()
+    /// Records durably that a fork begins, with the child's cluster, or that it has ended (H9).
+    pub(crate) fn set_fork(&self, child: u64, cluster: Option<&Cluster>) -> Result<(), Error> {
+        self.update(|Stored { forks, .. }| match cluster {
+            Some(cluster) => {
+                let Levels { library: library_level, machine: machine_level } = cluster.levels();
+                forks.insert(
+                    child,
+                    StoredFork { members: cluster.encode(), library_level, machine_level },
+                );
+            }
+            None => _ = forks.remove(&child),
+        })
+    }
+
+    /// The children of the forks that have not ended.
+    pub(crate) fn forks(&self) -> Vec<u64> {
+        self.0.lock().1.forks.keys().copied().collect()
+    }
+
+    pub(crate) fn fork(&self, child: u64) -> Result<Option<Cluster>, Error> {
+        let Some(fork) = self.0.lock().1.forks.get(&child).cloned() else { return Ok(None) };
+        let mut cluster = Cluster::decode(&fork.members).map_err(|_| Error::Foreign)?;
+        cluster.raise_levels(Levels::new(fork.library_level, fork.machine_level));
+        Ok(Some(cluster))
+    }
+
+    pub(crate) fn removals(&self) -> Vec<GroupMember> {
+        self.0.lock().1.removals.iter().map(|(&id, &member)| GroupMember { id, member }).collect()
     }
 }

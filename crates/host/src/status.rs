@@ -15,8 +15,12 @@ pub struct HostStatus {
     pub leading: usize,
     /// Those that run and know no leader.
     pub leaderless: usize,
+    /// Those that sleep: they get no ticks, and send no heartbeats.
+    pub asleep: usize,
     /// The ids of those whose node has ended, or did not start.
     pub down: Vec<u64>,
+    /// The other hosts that have answered this one's beats within an election timeout.
+    pub linked: Vec<u32>,
     /// Removed groups whose data is not destroyed yet.
     pub removals: usize,
     /// The memory that the [budgets](crate::HostBuilder::memory) count.
@@ -46,6 +50,8 @@ pub struct GroupStatus {
     pub group: Group,
     /// Term, role, leader, commit index and applied index.
     pub vitals: Vitals,
+    /// Whether it gets no ticks, because it has no work.
+    pub is_asleep: bool,
     /// The node's counters since its start.
     pub stats: Stats,
     /// Its part of the host's [budgets](crate::HostBuilder::memory).

@@ -9,19 +9,19 @@ use oarlock_raftnode::bootstrap::{Boot, BootError, Metadata, Recovered, boot, is
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{
     LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeEnd, NodeHandle,
-    SnapshotStore,
+    SnapshotStore, StateMachine,
 };
 
 use super::table::{Claim, Entry, Groups, Removal, State};
 use crate::machines::Output;
-use crate::members::{founders, name_of};
-use crate::peers::{Endpoint, Invitation};
+use crate::members::{GroupMember, founders, name_of};
+use crate::peers::{Descriptor, Endpoint, Invitation};
 use crate::record::RECORD_GROUP;
 use crate::run::Replica;
 use crate::{Error, Group, Machines};
 
 /// A member whose boot is written, and may not be durable.
-struct Booted {
+pub(super) struct Booted {
     store: GroupStore,
     snapshots: Arc<dyn SnapshotStore>,
     recovered: Recovered,
@@ -68,6 +68,7 @@ impl<M: Machines> Groups<M> {
                 group.id,
                 Some(Entry { group, state: State::Removing(Removal::Decided(None)) }),
             );
+            self.engine.scheduler.unsettled.lock().insert(group.id);
         }
         let mut booted = Vec::new();
         for id in self.engine.log.groups() {
@@ -75,7 +76,7 @@ impl<M: Machines> Groups<M> {
                 let (claim, store) = (self.claim(id)?, self.engine.log.open_group(id)?);
                 // Without an owner, its creation was cut short, and comes again.
                 if is_initialised(&store)? {
-                    let group = Group { id, member: store.member() };
+                    let group = GroupMember { id, member: store.member() };
                     booted.push((claim.boot(store, &Boot::Restart), group, claim));
                 }
             }
@@ -83,6 +84,9 @@ impl<M: Machines> Groups<M> {
         self.engine.log.sync()?;
         for (booted, group, claim) in booted {
             let _ = claim.start(group, booted); // the table has the error
+        }
+        for child in self.engine.guard.record.forks() {
+            self.claim(child)?.settle_fork();
         }
         Ok(())
     }
@@ -100,6 +104,7 @@ impl<M: Machines> Groups<M> {
             return Err(Error::NotAFounder { group: id });
         }
         let (claim, cluster) = (self.claim(id)?, founders(self.settings.token_id, id, hosts));
+        claim.resume_fork()?;
         match self.node(id) {
             Ok(node) if node.cluster().id() == cluster.id() => return Ok(node),
             Ok(_) => return Err(Error::OtherFounders { group: id }),
@@ -111,10 +116,21 @@ impl<M: Machines> Groups<M> {
         {
             return Err(Error::UnknownHost { host });
         }
-        let group = Group { id, member: own.into() };
+        let group = GroupMember { id, member: own.into() };
         let booted =
             claim.boot(claim.empty_log(group.member)?, &Boot::New { id: group.member, cluster })?;
         claim.start(group, Ok(booted))
+    }
+
+    /// Whether a member takes a snapshot. Only its first can overlap another group: later ones cover no more than its
+    /// state does (H9).
+    fn takes_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
+        let accepts = |descriptor| {
+            catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
+                .unwrap_or(false)
+        };
+        self.node(group.id)
+            .is_ok_and(|node| node.vitals().applied > 0 || descriptor.is_some_and(accepts))
     }
 
     pub(crate) fn restart(self: &Arc<Self>, id: u64) -> Result<NodeHandle<Output<M>>, Error> {
@@ -140,9 +156,14 @@ impl<M: Machines> Groups<M> {
 
 impl<M: Machines> Claim<M> {
     /// Starts the member that another host has greeted. Only a member that has never run begins empty (H4).
-    pub(super) fn join(&self, Invitation { member, members }: Invitation) -> Result<(), Error> {
+    pub(super) fn join(
+        &self,
+        Invitation { member, members, descriptor }: Invitation,
+        slot: Arc<()>,
+    ) -> Result<(), Error> {
+        self.resume_fork()?;
         let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
-        let group = Group { id: self.id, member };
+        let group = GroupMember { id: self.id, member };
         if cluster.member(member).is_none() || cluster.birth(member).is_some() {
             return Ok(());
         }
@@ -152,17 +173,23 @@ impl<M: Machines> Claim<M> {
             Some(earlier) if cluster.is_removed(earlier) && self.is_of(&cluster) => {
                 self.begin_removal()
             }
-            None if self.groups.machines.accept(group) => {
+            None if self.groups.machines.accept(group.into(), &descriptor) => {
+                let booted = self
+                    .empty_log(member)
+                    .and_then(|log| self.boot(log, &Boot::Join { id: member, cluster }));
+                // That frees what `accept` has reserved. Nothing else is there, so an error loses nothing.
                 let booted =
-                    self.boot(self.empty_log(member)?, &Boot::Join { id: member, cluster })?;
-                self.start(group, Ok(booted)).map(drop)
+                    booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
+                self.start(group, Ok(booted))?;
+                self.groups.replica(self.id).inspect(|replica| replica.endpoint.hold_slot(slot));
+                Ok(())
             }
             _ => Ok(()),
         }
     }
 
     /// Whether the member here is of this cluster. Founders with another list make another one under the same group id.
-    fn is_of(&self, cluster: &Cluster) -> bool {
+    pub(super) fn is_of(&self, cluster: &Cluster) -> bool {
         let id = self.groups.node(self.id).map(|node| node.cluster().id()).ok().or_else(|| {
             let state = self.groups.engine.log.open_group(self.id).ok()?.state().ok()?; // it is down
             Some(Metadata::decode(state.metadata).ok()?.cluster_id)
@@ -171,7 +198,7 @@ impl<M: Machines> Claim<M> {
     }
 
     /// The log for a member that this host has never started. The table has no entry for the group.
-    fn empty_log(&self, member: u64) -> Result<GroupStore, Error> {
+    pub(super) fn empty_log(&self, member: u64) -> Result<GroupStore, Error> {
         let log = &self.groups.engine.log;
         match log.create_group(self.id, member) {
             // A creation that was cut short. If it was of another member, that one is given up.
@@ -190,18 +217,26 @@ impl<M: Machines> Claim<M> {
     }
 
     fn boot(&self, store: GroupStore, how: &Boot) -> Result<Booted, Error> {
-        let group = Group { id: self.id, member: store.member() };
+        self.boot_by(store, |log, snapshots| boot(log, snapshots, how))
+    }
+
+    pub(super) fn boot_by(
+        &self,
+        store: GroupStore,
+        boot: impl FnOnce(&mut dyn LogStore, &dyn SnapshotStore) -> Result<Recovered, BootError>,
+    ) -> Result<Booted, Error> {
+        let group = GroupMember { id: self.id, member: store.member() };
         let (mut log, snapshots) =
             (DeferredSync(store), self.groups.settings.snapshots.store(group));
-        let recovered = boot(&mut log, &*snapshots, how)
+        let recovered = boot(&mut log, &*snapshots)
             .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
         Ok(Booted { store: log.0, snapshots, recovered })
     }
 
     /// Starts a member, or records why it is down.
-    fn start(
+    pub(super) fn start(
         &self,
-        group: Group,
+        group: GroupMember,
         booted: Result<Booted, Error>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let started = booted.and_then(|booted| {
@@ -213,13 +248,12 @@ impl<M: Machines> Claim<M> {
             Err(Error::Boot { source, .. }) => matches!(**source, BootError::Removed { .. }),
             _ => false,
         };
-        let state = started.unwrap_or_else(|error| {
+        if let Err(error) = started {
             if self.groups.check_running().is_ok() {
                 log::error!("group {} is down: {error:?}", group.id);
             }
-            State::Down(Arc::new(error))
-        });
-        self.groups.set(group.id, Some(Entry { group, state }));
+            self.groups.set(group.id, Some(Entry { group, state: State::Down(Arc::new(error)) }));
+        }
         if is_removed {
             self.begin_removal()?;
         }
@@ -229,15 +263,29 @@ impl<M: Machines> Claim<M> {
         self.groups.node(group.id)
     }
 
-    fn start_node(&self, group: Group, booted: Booted) -> Result<State<Output<M>>, Error> {
+    fn start_node(&self, group: GroupMember, booted: Booted) -> Result<(), Error> {
         let Groups { engine, machines, settings, .. } = &*self.groups;
         let Booted { mut store, snapshots, recovered } = booted;
         store.sync()?; // the boot is durable before the node relies on it (H3)
+        let (host, descriptor) = (Arc::downgrade(&self.groups), Arc::<Descriptor>::default());
         let machine =
-            machines.open(group).map_err(|source| Error::Machine { group: group.id, source })?;
-        let endpoint =
-            Endpoint::new(group.id, recovered.identity(), &engine.links, &engine.scheduler.clock);
-        let replica = Replica::new(group, Arc::clone(&endpoint), Arc::clone(&engine.scheduler));
+            (machines.open(Group::attached(group, host.clone(), Arc::clone(&descriptor))))
+                .map_err(|source| Error::Machine { group: group.id, source })?;
+        descriptor.changes_at(machine.applied_index()); // own data may have forked before this start
+        let takes_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
+            host.upgrade().is_some_and(|it| it.takes_snapshot(group, descriptor))
+        });
+        let replica = Replica::new(group, Arc::clone(&engine.scheduler), takes_snapshot, |owner| {
+            Endpoint::new(
+                group.id,
+                recovered.identity(),
+                owner,
+                descriptor,
+                &engine.links,
+                &engine.scheduler.clock,
+            )
+        });
+        let endpoint = Arc::clone(&replica.endpoint);
         let builder =
             NodeBuilder::new(settings.config.clone(), recovered, Box::new(store), snapshots)
                 .publish(name_of(group.id, engine.guard.host), Vec::new());
@@ -245,12 +293,15 @@ impl<M: Machines> Claim<M> {
             endpoint.start(handler);
             Ok(Arc::clone(&endpoint))
         };
-        let (node, hosted) = (machines.customize(group, builder))
+        let (node, hosted) = (machines.customize(group.into(), builder))
             .start_hosted(machine, replica.runtime(), connect)
             .map_err(|source| Error::Start { group: group.id, source: source.into() })?;
         let earlier = engine.router.endpoints.write().insert(group.id, endpoint);
         drop(earlier);
+        // Before its first entry is applied, which may be a split.
+        let state = State::Started { node, replica: Arc::clone(&replica) };
+        self.groups.set(group.id, Some(Entry { group, state }));
         replica.start(hosted);
-        Ok(State::Started { node, replica })
+        Ok(())
     }
 }

@@ -1,6 +1,9 @@
-//! The life of a host's groups: creating, starting, inviting and removing their members.
+//! The life of a host's groups: creating, starting, inviting, moving, forking and removing their members.
 
 mod boot;
+mod fork;
+mod hand_over;
+mod moves;
 mod removal;
 
 mod snapshots;

@@ -2,6 +2,7 @@
 //!
 //! The host's record lists all removals under way. So one write records all decisions and completions of a second.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +10,9 @@ use oarlock_grouplog::Error as LogFault;
 use oarlock_raftnode::{ApplyError, NodeEnd};
 
 use super::table::{Claim, Entry, Groups, Removal, State};
+use crate::members::GroupMember;
 use crate::record::RECORD_GROUP;
-use crate::{Error, Group, Machines};
+use crate::{Error, Machines};
 
 /// What is to be done next about a member's removal.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,10 +51,21 @@ impl<M: Machines> Groups<M> {
         self.claim(id)?.begin_removal()
     }
 
-    /// Queues the jobs that remove the members which their groups have removed, and that continue removals.
-    pub(super) fn follow_removals(self: &Arc<Self>) {
-        let due = |entry: &Entry<_>| Some((entry.group.id, entry.due_step()?));
-        let due: Vec<_> = self.table.read().values().filter_map(due).collect();
+    /// Among these groups, queues the jobs that remove the members which their groups have removed, and that continue
+    /// removals.
+    pub(super) fn follow_removals(self: &Arc<Self>, ids: &BTreeSet<u64>) {
+        let (mut due, mut unsettled) = (Vec::new(), Vec::new());
+        let table = self.table.read();
+        for entry in ids.iter().filter_map(|id| table.get(id)) {
+            let step = entry.due_step();
+            due.extend(step.map(|step| (entry.group.id, step)));
+            unsettled.extend(
+                (step.is_some() || matches!(entry.state, State::Removing(_)))
+                    .then_some(entry.group.id),
+            );
+        }
+        drop(table);
+        self.engine.scheduler.unsettled.lock().extend(unsettled);
         let (destroyed, recorded): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|(_, step)| *step == Step::Destroy);
         if !recorded.is_empty() {
@@ -90,7 +103,7 @@ impl<M: Machines> Groups<M> {
     }
 
     /// The removal of a claimed member was recorded.
-    fn stop_for_removal(&self, group: Group) {
+    fn stop_for_removal(&self, group: GroupMember) {
         let started = match self.table.read().get(&group.id).map(|entry| &entry.state) {
             Some(State::Started { node, replica }) => Some((node.clone(), Arc::clone(replica))),
             _ => None,
@@ -103,12 +116,13 @@ impl<M: Machines> Groups<M> {
             group.id,
             Some(Entry { group, state: State::Removing(Removal::Decided(replica)) }),
         );
+        self.engine.scheduler.unsettled.lock().insert(group.id);
     }
 }
 
 impl<M: Machines> Claim<M> {
     /// The member, if this step is due for it.
-    fn due(&self, step: Step) -> Option<Group> {
+    fn due(&self, step: Step) -> Option<GroupMember> {
         let table = self.groups.table.read();
         table.get(&self.id).filter(|entry| entry.due_step() == Some(step)).map(|entry| entry.group)
     }
@@ -136,7 +150,7 @@ impl<M: Machines> Claim<M> {
             Err(error) => return Err(error.into()),
         }
         settings.snapshots.destroy(group)?;
-        machines.destroy(group)?;
+        machines.destroy(group.into())?;
         self.groups
             .set(group.id, Some(Entry { group, state: State::Removing(Removal::Destroyed) }));
         Ok(())

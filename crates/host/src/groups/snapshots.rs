@@ -11,8 +11,7 @@ use oarlock_raftnode::{
 };
 use parking_lot::Mutex;
 
-use crate::Group;
-use crate::members::generation_of;
+use crate::members::{GroupMember, generation_of};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDirs {
@@ -21,11 +20,11 @@ pub(crate) struct SnapshotDirs {
 }
 
 impl SnapshotDirs {
-    fn dir(&self, group: Group) -> PathBuf {
+    fn dir(&self, group: GroupMember) -> PathBuf {
         self.root.join(format!("{}-{}", group.id, generation_of(group.member)))
     }
 
-    pub(super) fn store(&self, group: Group) -> Arc<dyn SnapshotStore> {
+    pub(super) fn store(&self, group: GroupMember) -> Arc<dyn SnapshotStore> {
         Arc::new(LazyFiles {
             dir: self.dir(group),
             vfs: Arc::clone(&self.vfs),
@@ -34,7 +33,7 @@ impl SnapshotDirs {
     }
 
     /// Removes a member's snapshots durably.
-    pub(super) fn destroy(&self, group: Group) -> io::Result<()> {
+    pub(super) fn destroy(&self, group: GroupMember) -> io::Result<()> {
         let dir = self.dir(group);
         let names = match self.vfs.list(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

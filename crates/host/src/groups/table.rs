@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use oarlock_raftnode::{Config, NodeHandle};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::snapshots::SnapshotDirs;
+use super::upkeep::Upkeep;
 use crate::engine::Engine;
 use crate::machines::Output;
+use crate::members::GroupMember;
 use crate::run::Replica;
-use crate::{Error, Group, GroupStatus, Machines};
+use crate::{Error, GroupStatus, Machines};
 
 /// What all groups of a host have in common.
 pub(crate) struct Settings {
@@ -41,7 +43,7 @@ pub(super) enum Removal {
 }
 
 pub(super) struct Entry<R> {
-    pub(super) group: Group,
+    pub(super) group: GroupMember,
     pub(super) state: State<R>,
 }
 
@@ -56,8 +58,10 @@ pub(crate) struct Groups<M: Machines> {
     /// The groups for which a job is queued.
     with_job: Mutex<BTreeSet<u64>>,
     is_stopping: AtomicBool,
-    /// When all groups are visited next.
-    pub(super) next_visit: Mutex<Instant>,
+    /// `None` once the host stops.
+    pub(super) upkeep: Mutex<Option<Upkeep<Output<M>>>>,
+    /// Each new member that waits for its first snapshot holds a clone.
+    pub(super) join_slots: Arc<()>,
 }
 
 /// The right to start or remove one group's member.
@@ -76,7 +80,7 @@ impl<M: Machines> Drop for Claim<M> {
 impl<M: Machines> Groups<M> {
     pub(crate) fn new(engine: Engine, machines: M, settings: Settings) -> Arc<Self> {
         let (table, claims, claim_ended, with_job, is_stopping) = Default::default();
-        let next_visit = Mutex::new((engine.scheduler.clock)());
+        let upkeep = Mutex::new(Some(Upkeep::new((engine.scheduler.clock)())));
         Arc::new(Self {
             engine,
             machines,
@@ -86,7 +90,8 @@ impl<M: Machines> Groups<M> {
             claim_ended,
             with_job,
             is_stopping,
-            next_visit,
+            upkeep,
+            join_slots: Arc::default(),
         })
     }
 
@@ -158,7 +163,8 @@ impl<M: Machines> Groups<M> {
         let entry = table.get(&group).ok_or(Error::NotFound { group })?;
         match &entry.state {
             State::Started { node, replica } => Ok(GroupStatus {
-                group: entry.group,
+                group: entry.group.into(),
+                is_asleep: replica.is_asleep(),
                 vitals: node.vitals(),
                 stats: node.stats(),
                 memory: replica.memory(),
@@ -167,6 +173,13 @@ impl<M: Machines> Groups<M> {
             }),
             State::Down(error) => Err(Error::Down { group, source: Arc::clone(error) }),
             State::Removing(_) => Err(Error::Removed { group }),
+        }
+    }
+
+    pub(super) fn replica(&self, group: u64) -> Option<Arc<Replica>> {
+        match &self.table.read().get(&group)?.state {
+            State::Started { replica, .. } => Some(Arc::clone(replica)),
+            State::Down(_) | State::Removing(_) => None,
         }
     }
 
@@ -186,6 +199,8 @@ impl<M: Machines> Groups<M> {
         }
         drop(self.claims.lock()); // a caller of `claim` has seen the flag, or waits
         self.claim_ended.notify_all();
+        let upkeep = self.upkeep.lock().take();
+        drop(upkeep); // answers the callers that wait
         let stop = |(node, _): (NodeHandle<_>, _)| node.request_shutdown(Duration::ZERO);
         let stopping: Vec<_> = self.started().into_iter().map(stop).collect();
         stopping.into_iter().filter(|_| wait).for_each(|stopping| _ = stopping.wait());

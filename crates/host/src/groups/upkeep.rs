@@ -1,50 +1,131 @@
 //! The host's timed work. It never waits: what may block becomes a job.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
+use oarlock_raftnode::hosted::Work;
+
+use super::hand_over::HandOver;
+use super::moves::{Move, PendingChange};
 use super::table::Groups;
+use crate::machines::Output;
 use crate::record::RECORD_GROUP;
 use crate::{Error, Machines};
 
-/// The pause between two visits of all groups.
+/// The pause between two visits of the groups that are being removed, and two checks of the log's budget.
 const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;
+/// The most new members that wait for their first snapshot. Their leaders take no views for further ones.
+const MAX_JOINING: usize = 16;
+/// The change of a link wakes groups until so many wait for a pass, and at least so many in a tick.
+const WAKES: (usize, usize) = (512, 64);
+
+/// Work that goes on from tick to tick.
+pub(super) struct Upkeep<R> {
+    next_visit: Instant,
+    next_moves: Instant,
+    pub(super) moves: Vec<Move<R>>,
+    pub(super) hand_overs: Vec<HandOver>,
+    /// The removals that successors here have proposed, by group.
+    removals: BTreeMap<u64, Option<PendingChange>>,
+}
+
+impl<R> Upkeep<R> {
+    pub(super) fn new(now: Instant) -> Self {
+        let (moves, hand_overs, removals) = Default::default();
+        Self { next_visit: now, next_moves: now, moves, hand_overs, removals }
+    }
+}
 
 impl<M: Machines> Groups<M> {
+    /// The host's time after `timeout`, or after a century, which an `Instant` can hold.
+    pub(super) fn after(&self, timeout: Duration) -> Instant {
+        (self.engine.scheduler.clock)() + timeout.min(Duration::from_secs(100 * 365 * 24 * 3600))
+    }
+
     /// Wakes the nodes whose deadline has come, and begins the host's own work that is due.
     pub(crate) fn tick(self: &Arc<Self>) {
-        let now = (self.engine.scheduler.clock)();
-        self.engine.scheduler.fire_timers(now);
+        let (engine, timing) = (&self.engine, self.engine.links.timing);
+        let now = (engine.scheduler.clock)();
+        engine.scheduler.fire_timers(now);
         if self.check_running().is_err() {
             return self.stop_nodes(false);
         }
         if let Err(error) = self.engine.log.check() {
             return self.engine.guard.fail(error.into()); // by a sync that was no round's (H3)
         }
-        let invitations = std::mem::take(&mut *self.engine.router.invitations.lock());
-        // A predecessor's removal goes first, and needs the group's one job.
-        let may_join = |(id, _): &(u64, _)| {
-            *id != RECORD_GROUP && !matches!(self.node(*id), Err(Error::Removed { .. }))
+        engine.links.beat(now, engine.watchdog.is_stalled(now, timing.tick));
+        let wakes = WAKES.0.saturating_sub(engine.scheduler.queue(Work::Pass).len());
+        engine.router.wake_affected(&engine.links, wakes.max(WAKES.1));
+        engine.scheduler.elections.tick(now, timing.election_timeout());
+        self.take_invitations();
+
+        // Without the lock, because a caller's waker may call the host.
+        let Some(mut due) =
+            self.upkeep.lock().as_mut().map(|it| std::mem::replace(it, Upkeep::new(now)))
+        else {
+            return;
         };
-        for (id, invitation) in invitations.into_iter().filter(may_join) {
-            self.in_job(id, move |claim| match claim.join(invitation) {
-                Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
-                Err(error) => log::warn!("cannot join group {id}: {error:?}"),
-            });
+        self.follow(&mut due, now);
+        if let Some(upkeep) = &mut *self.upkeep.lock() {
+            due.moves.append(&mut upkeep.moves);
+            due.hand_overs.append(&mut upkeep.hand_overs);
+            std::mem::swap(upkeep, &mut due);
         }
-        let mut next_visit = self.next_visit.lock();
-        if now >= *next_visit {
-            *next_visit = now + VISIT_INTERVAL;
-            self.follow_removals();
+    }
+
+    fn follow(self: &Arc<Self>, upkeep: &mut Upkeep<Output<M>>, now: Instant) {
+        let hand_overs = std::mem::take(&mut upkeep.hand_overs).into_iter();
+        upkeep.hand_overs = hand_overs.filter_map(|it| self.follow_hand_over(it, now)).collect();
+        self.engine.scheduler.elections.is_draining.store(!upkeep.hand_overs.is_empty(), Relaxed);
+        if now >= upkeep.next_moves {
+            upkeep.next_moves = now + self.engine.links.timing.retry();
+            let moves = std::mem::take(&mut upkeep.moves).into_iter();
+            upkeep.moves = moves.filter_map(|it| self.follow_move(it, now)).collect();
+            self.remove_replaced(&mut upkeep.removals);
+        }
+        if now >= upkeep.next_visit {
+            upkeep.next_visit = now + VISIT_INTERVAL;
+            let unsettled = std::mem::take(&mut *self.engine.scheduler.unsettled.lock());
+            self.follow_removals(&unsettled);
+            for child in unsettled.into_iter().filter(|id| !self.table.read().contains_key(id)) {
+                let groups = Arc::clone(self);
+                // It waits for the claim, which an invitation may hold without settling the fork.
+                self.engine
+                    .jobs
+                    .long
+                    .push(Box::new(move || _ = groups.claim(child).map(|it| it.settle_fork())));
+            }
             self.limit_log();
+        }
+    }
+
+    /// Starts invited members, while there are slots. The other invitations wait.
+    fn take_invitations(self: &Arc<Self>) {
+        while Arc::strong_count(&self.join_slots) <= MAX_JOINING {
+            let Some((id, invitation)) = self.engine.router.invitations.lock().pop_first() else {
+                return;
+            };
+            // A predecessor's removal goes first, and needs the group's one job.
+            if id != RECORD_GROUP && !matches!(self.node(id), Err(Error::Removed { .. })) {
+                let slot = Arc::clone(&self.join_slots);
+                self.in_job(id, move |claim| match claim.join(invitation, slot) {
+                    Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
+                    Err(error) => log::warn!("cannot join group {id}: {error:?}"),
+                });
+            }
         }
     }
 
     /// Asks the groups with the longest logs to compact, while all logs together exceed their budget (H5).
     fn limit_log(&self) {
+        if self.engine.log.live_bytes() <= self.settings.log_bytes {
+            return;
+        }
         let mut groups: Vec<_> =
             self.started().into_iter().map(|(node, it)| (it.log_bytes(), node)).collect();
         let total: u64 = groups.iter().map(|(bytes, _)| bytes).sum();

@@ -5,33 +5,44 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use bytes::Bytes;
+use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::{
     Envelope, FrameFault, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, Shed,
     SnapshotDone, SnapshotEnvelope, SnapshotSendError, Stats, Transport,
 };
 use parking_lot::{Mutex, RwLock};
 
+use super::beats::Timing;
+use super::descriptor::Descriptor;
 use super::links::{Links, ROW_OVERHEAD};
 use super::row::{Body, Greeting, Row};
 use super::session::Session;
-use crate::members::{generation_of, host_of, url_of};
+use crate::members::{generation_of, has_own_urls, host_of};
 use crate::queue::{Clock, MemberJobs};
 
 /// The most sessions with members that the node has not added as peers.
 const MAX_SESSIONS: usize = 256;
 
-/// A member that hears nobody for this long greets its peers again. A learner sends nothing else unasked, and so would
-/// never learn of its removal.
-const MAX_SILENCE: Duration = Duration::from_secs(1);
+/// For so many election timeouts a new member keeps its slot without a snapshot.
+const SLOT_TIMEOUTS: u32 = 60;
+
+/// The member to which an endpoint belongs.
+pub(crate) trait Owner: Send + Sync {
+    fn wake_for_pass(self: Arc<Self>);
+    /// Whether the member takes a snapshot with this descriptor. It may block.
+    fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool;
+}
 
 pub(crate) struct Endpoint {
-    group: u64,
+    pub(super) group: u64,
     identity: Identity,
+    pub(super) owner: Weak<dyn Owner>,
+    pub(crate) descriptor: Arc<Descriptor>,
     /// A random number for this start of the member.
     run: u64,
     pub(super) links: Arc<Links>,
@@ -40,29 +51,32 @@ pub(crate) struct Endpoint {
     /// `None` before the node has started, and once it has stopped. Never called with a lock held.
     handler: RwLock<Option<Arc<dyn Handler>>>,
     pub(super) sessions: Mutex<BTreeMap<u64, Session>>,
-    is_paused: AtomicBool,
-    /// Whether a message has arrived since the last pass, and when the silence before would be too long.
-    has_heard: AtomicBool,
-    silence_ends: Mutex<Instant>,
+    pub(super) is_paused: AtomicBool,
+    /// A new member's slot, and until when it is held.
+    pub(super) slot: Mutex<Option<(Arc<()>, Instant)>>,
     /// The last member that has refused this one as removed; 0 for none.
     removed_by: AtomicU64,
     /// The number of snapshots that were sent in rows.
     pub(super) snapshots_sent: AtomicU64,
     /// Whether a job stores a snapshot that came in a row.
     pub(super) is_storing: AtomicBool,
-    pub(super) this: std::sync::Weak<Self>,
+    pub(super) this: Weak<Self>,
 }
 
 impl Endpoint {
     pub(crate) fn new(
         group: u64,
         identity: Identity,
+        owner: Weak<dyn Owner>,
+        descriptor: Arc<Descriptor>,
         links: &Arc<Links>,
         clock: &Clock,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             group,
             identity,
+            owner,
+            descriptor,
             run: fastrand::u64(..),
             links: Arc::clone(links),
             clock: Arc::clone(clock),
@@ -70,8 +84,7 @@ impl Endpoint {
             handler: RwLock::default(),
             sessions: Mutex::default(),
             is_paused: AtomicBool::new(false),
-            has_heard: AtomicBool::new(false),
-            silence_ends: Mutex::new(clock() + MAX_SILENCE),
+            slot: Mutex::default(),
             removed_by: AtomicU64::new(0),
             snapshots_sent: AtomicU64::new(0),
             is_storing: AtomicBool::new(false),
@@ -85,6 +98,10 @@ impl Endpoint {
 
     pub(super) const fn member(&self) -> u64 {
         self.identity.id
+    }
+
+    pub(crate) fn timing(&self) -> Timing {
+        self.links.timing
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -118,7 +135,11 @@ impl Endpoint {
     }
 
     /// Calls `change` with the session with `member`, unless there are too many.
-    fn with_session<T>(&self, member: u64, change: impl FnOnce(&mut Session) -> T) -> Option<T> {
+    pub(super) fn with_session<T>(
+        &self,
+        member: u64,
+        change: impl FnOnce(&mut Session) -> T,
+    ) -> Option<T> {
         let mut sessions = self.sessions.lock();
         let has_room = sessions.len() < MAX_SESSIONS || sessions.contains_key(&member);
         has_room.then(|| change(sessions.entry(member).or_default()))
@@ -146,47 +167,80 @@ impl Endpoint {
         self.with_session(member, check) == Some(true)
     }
 
-    /// Sends the hellos that are due, and reports losses. Call it after each pass.
-    pub(crate) fn maintain(&self, now: Instant) {
-        let is_lonely = self.take_silence(now);
+    pub(super) fn wake(&self) {
+        if let Some(owner) = self.owner.upgrade() {
+            owner.wake_for_pass();
+        }
+    }
+
+    /// Keeps one of the host's slots for new members, until the first snapshot has arrived.
+    pub(crate) fn hold_slot(&self, slot: Arc<()>) {
+        let until = (self.clock)() + self.links.timing.election_timeout() * SLOT_TIMEOUTS;
+        *self.slot.lock() = Some((slot, until));
+        self.wake();
+    }
+
+    /// Sends the hellos that are due, and reports losses. Call it after each pass. Returns when to call it again.
+    pub(crate) fn maintain(&self, now: Instant) -> Option<Instant> {
         let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
+        let mut due = {
+            let mut slot = self.slot.lock();
+            slot.take_if(|(_, until)| *until <= now);
+            slot.as_ref().map(|(_, until)| *until)
+        };
         for (&member, session) in self.sessions.lock().iter_mut() {
-            session.needs_hello |= is_lonely && session.is_peer;
             let link = self.links.get(host_of(member));
-            greeted
-                .extend(link.as_ref().filter(|link| session.take_hello(link, now)).map(|_| member));
+            let next_hello =
+                |it: &mut Session| it.next_hello(link.as_ref()?, now, self.links.timing);
+            let mut hello = next_hello(session);
+            if let Some(link) = link.as_ref().filter(|_| hello.is_some_and(|at| at <= now)) {
+                session.hello_sent(link, now);
+                greeted.push(member);
+                hello = next_hello(session);
+            }
             lost.extend(session.take_loss(link.as_deref()).then_some(member));
             overdue.extend(session.snapshot.take_if(|sent| sent.deadline <= now));
+            let outcome = session.snapshot.as_ref().map(|sent| sent.deadline);
+            due = [due, hello, outcome].into_iter().flatten().min();
         }
         overdue.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
         if greeted.is_empty() && lost.is_empty() {
-            return;
+            return due;
         }
-        let Some(handler) = self.handler() else { return };
+        let Some(handler) = self.handler() else { return due };
         for member in greeted {
             let mut greeting = self.greeting(&*handler, member);
             if generation_of(member) > 0 {
                 greeting.members = handler.members().unwrap_or_default();
+                greeting.descriptor = self.descriptor.at(u64::MAX).unwrap_or_default();
             }
             self.send_row(member, self.run, Body::Hello(greeting));
         }
         lost.into_iter().for_each(|member| handler.unreachable(member));
+        due
     }
 
-    /// Whether another [`MAX_SILENCE`] has passed without a message.
-    fn take_silence(&self, now: Instant) -> bool {
-        let (has_heard, mut ends) = (self.has_heard.swap(false, Relaxed), self.silence_ends.lock());
-        let is_over = !has_heard && *ends <= now;
-        if has_heard || is_over {
-            *ends = now + MAX_SILENCE;
+    /// Asks all hosts whether this member was removed. It may know none of the present members.
+    pub(crate) fn query_removal(&self) {
+        for host in self.links.linked().into_iter().filter(|_| !self.is_paused.load(Relaxed)) {
+            self.send_row(host.into(), self.run, Body::RemovalQuery(self.identity.cluster));
         }
-        is_over
+    }
+
+    /// Tells the member `from` of this `cluster`, in this `run`, if it was removed.
+    pub(super) fn answer_removal_query(&self, from: u64, cluster: u64, run: u64) {
+        let members =
+            self.handler().filter(|_| cluster == self.identity.cluster).and_then(|it| it.members());
+        if members.is_some_and(|it| Cluster::decode(&it).is_ok_and(|known| known.is_removed(from)))
+        {
+            self.send_row(from, run, Body::Refused((&Refusal::Removed).into()));
+        }
     }
 
     fn greeting(&self, handler: &dyn Handler, to: u64) -> Greeting {
         let Identity { cluster, incarnation, .. } = self.identity;
         let (hello, max_frame) = (handler.hello(to), self.max_frame() as u64);
-        Greeting { run: self.run, cluster, incarnation, hello, members: Bytes::new(), max_frame }
+        Greeting { run: self.run, cluster, incarnation, hello, max_frame, ..Greeting::default() }
     }
 
     /// Lets the node decide about a member, and tells the member if it is refused. Returns the session.
@@ -245,15 +299,14 @@ impl Endpoint {
                 handler.refused(from, &refusal);
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
+            Body::Beat(_) | Body::RemovalQuery(_) => {} // the router's
             _ if !self.is_admitted(from, row.session) => {}
             Body::Absent(()) => _ = self.sessions.lock().get_mut(&from).map(Session::refuse),
-            Body::Message(head) => {
-                self.has_heard.store(true, Relaxed);
-                return handler.receive(from, lane, head, payloads);
-            }
+            Body::Message(head) => return handler.receive(from, lane, head, payloads),
             Body::Snapshot(snapshot) => self.store_from_row(from, row.session, snapshot, payloads),
             Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),
         }
+        self.wake(); // a session has begun, has ended, or is needed
         Ok(())
     }
 }
@@ -293,7 +346,7 @@ impl Transport for Endpoint {
 
     /// Refuses members that no host would start.
     fn check_urls(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
-        if generation_of(id) > 0 && urls == [url_of(host_of(id))] {
+        if generation_of(id) > 0 && has_own_urls(id, urls) {
             return Ok(());
         }
         let reason = "members of a host's group are added by `Host::add_member`, and have no URLs of their own";
@@ -305,7 +358,8 @@ impl Transport for Endpoint {
     }
 
     fn remove_peer(&self, id: u64) {
-        let sent = self.sessions.lock().remove(&id).and_then(|session| session.snapshot);
+        let session = self.sessions.lock().remove(&id);
+        let sent = session.inspect(|it| self.withdraw(id, it)).and_then(|session| session.snapshot);
         sent.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::PeerRemoved)));
     }
 
@@ -321,15 +375,19 @@ impl Transport for Endpoint {
 
     fn pause(&self) {
         self.is_paused.store(true, Relaxed);
+        self.wake();
     }
 
     fn resume(&self) {
         self.is_paused.store(false, Relaxed);
+        self.wake();
     }
 
     fn stop(&self) {
         let handler = self.handler.write().take();
         let sessions = std::mem::take(&mut *self.sessions.lock());
+        sessions.iter().for_each(|(member, session)| self.withdraw(*member, session));
+        *self.slot.lock() = None;
         let sent = sessions.into_values().filter_map(|session| session.snapshot);
         sent.for_each(|sent| (sent.done)(Err(SnapshotSendError::Stopped)));
         drop(handler);

@@ -1,9 +1,10 @@
 //! The other hosts, and the bundles that wait for them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
+use std::time::Instant;
 
 use bytes::Bytes;
 use oarlock_raftnode::transport::{
@@ -12,7 +13,8 @@ use oarlock_raftnode::transport::{
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 
-use super::row::Row;
+use super::beats::{Beats, Timing};
+use super::row::{Body, Row};
 use crate::queue::Jobs;
 
 /// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
@@ -24,7 +26,12 @@ pub(super) const ROW_OVERHEAD: usize = 64;
 pub(crate) struct Links {
     pub(crate) transport: Arc<dyn Transport>,
     pub(super) jobs: Arc<Jobs>,
+    pub(crate) timing: Timing,
     hosts: RwLock<BTreeMap<u32, Arc<Link>>>,
+    /// The id for the next link: this host's start times 2^32, plus a count.
+    next_id: AtomicU64,
+    /// The hosts whose link has begun or ended, and whose groups do not know yet.
+    pub(super) changed: Mutex<BTreeSet<u32>>,
     /// The number of threads that will flush soon.
     holds: AtomicUsize,
     pub(crate) rows_sent: AtomicU64,
@@ -32,15 +39,15 @@ pub(crate) struct Links {
 }
 
 /// Another host.
-#[derive(Default)]
 pub(super) struct Link {
+    pub(super) beats: Beats,
     /// The number of its newest start that was admitted.
     pub(super) start: AtomicU64,
     /// How often the transport has reported lost messages to it.
     pub(super) losses: AtomicU64,
     lanes: [Mutex<Bundles>; 2],
-    /// The snapshots that wait for the one being sent; `None` while none is being sent.
-    snapshots: Mutex<Option<VecDeque<OutgoingSnapshot>>>,
+    /// The snapshots for voters and for learners that wait for the one being sent; `None` while none is being sent.
+    snapshots: Mutex<Option<[VecDeque<OutgoingSnapshot>; 2]>>,
 }
 
 pub(super) type OutgoingSnapshot = (SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone);
@@ -79,16 +86,27 @@ impl Drop for Hold<'_> {
 }
 
 impl Links {
-    pub(crate) fn new(transport: Arc<dyn Transport>, jobs: Arc<Jobs>) -> Self {
-        let (hosts, holds, rows_sent, bundles_sent) = Default::default();
-        Self { transport, jobs, hosts, holds, rows_sent, bundles_sent }
+    pub(crate) fn new(
+        transport: Arc<dyn Transport>,
+        jobs: Arc<Jobs>,
+        timing: Timing,
+        start: u64,
+    ) -> Self {
+        let (hosts, changed, holds, rows_sent, bundles_sent) = Default::default();
+        let next_id = AtomicU64::new(start << 32);
+        Self { transport, jobs, timing, hosts, next_id, changed, holds, rows_sent, bundles_sent }
     }
 
     /// Adds a host, or replaces its URL.
     pub(crate) fn add(&self, host: u32, url: &str) -> Result<(), PeerError> {
         let urls = [url.to_owned()];
         let is_new = !self.contains(host);
-        self.hosts.write().entry(host).or_default(); // before its first handshake
+        let link = || {
+            let (start, losses, lanes, snapshots) = Default::default();
+            let beats = Beats::new(self.next_id.fetch_add(1, Relaxed));
+            Arc::new(Link { beats, start, losses, lanes, snapshots })
+        };
+        self.hosts.write().entry(host).or_insert_with(link); // before its first handshake
         self.transport.add_peer(host.into(), &urls).inspect_err(|_| {
             self.hosts.write().retain(|known, _| !is_new || *known != host);
         })
@@ -97,6 +115,7 @@ impl Links {
     pub(crate) fn remove(&self, host: u32) {
         self.hosts.write().remove(&host);
         self.transport.remove_peer(host.into());
+        self.changed.lock().insert(host);
     }
 
     pub(crate) fn contains(&self, host: u32) -> bool {
@@ -105,6 +124,37 @@ impl Links {
 
     pub(super) fn get(&self, host: u32) -> Option<Arc<Link>> {
         self.hosts.read().get(&host).cloned()
+    }
+
+    /// The hosts that answer this one's beats.
+    pub(crate) fn linked(&self) -> Vec<u32> {
+        self.hosts
+            .read()
+            .iter()
+            .filter(|(_, link)| link.beats.is_up())
+            .map(|(host, _)| *host)
+            .collect()
+    }
+
+    /// Ends the links that have been silent for too long, and sends the beats that are due, unless this host
+    /// `is_stalled`.
+    pub(crate) fn beat(&self, now: Instant, is_stalled: bool) {
+        let mut beats = Vec::new();
+        for (&host, link) in self.hosts.read().iter() {
+            if link.beats.tick(now, self.timing) {
+                log::warn!(
+                    "host {host} has not answered for an election timeout; its groups go on without it"
+                );
+                self.changed.lock().insert(host);
+            }
+            let beat = (!is_stalled).then(|| link.beats.poll(self.transport.max_frame() / 2));
+            beats.extend(beat.flatten().map(|beat| (host, beat)));
+        }
+        let _hold = (!beats.is_empty()).then(|| self.hold());
+        for (host, beat) in beats {
+            let row = Row { body: Some(Body::Beat(Box::new(beat))), ..Row::default() };
+            self.push(host, (Lane::Message, Shed::Last), &row, Vec::new());
+        }
     }
 
     pub(crate) fn hold(&self) -> Hold<'_> {
@@ -156,13 +206,19 @@ impl Links {
         }
     }
 
-    /// Sends a snapshot when those before it have ended, because a transport sends one to a peer at a time.
-    pub(super) fn queue_snapshot(self: &Arc<Self>, link: Arc<Link>, snapshot: OutgoingSnapshot) {
+    /// Sends a snapshot when those before it have ended, because a transport sends one to a peer at a time. Those
+    /// for voters go first: their groups are short of a copy.
+    pub(super) fn queue_snapshot(
+        self: &Arc<Self>,
+        link: Arc<Link>,
+        is_for_voter: bool,
+        snapshot: OutgoingSnapshot,
+    ) {
         let mut queue = link.snapshots.lock();
         if let Some(waiting) = &mut *queue {
-            return waiting.push_back(snapshot);
+            return waiting[usize::from(!is_for_voter)].push_back(snapshot);
         }
-        *queue = Some(VecDeque::new());
+        *queue = Some(Default::default());
         drop(queue);
         self.send_snapshot(link, snapshot);
     }
@@ -178,7 +234,7 @@ impl Links {
             // In a job, because a transport may fail each of a thousand snapshots before its call returns.
             Arc::clone(&links.jobs).short.push(Box::new(move || {
                 let mut queue = link.snapshots.lock();
-                let Some(next) = queue.as_mut().and_then(VecDeque::pop_front) else {
+                let Some(next) = queue.iter_mut().flatten().find_map(VecDeque::pop_front) else {
                     return *queue = None;
                 };
                 drop(queue);

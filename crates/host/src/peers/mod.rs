@@ -3,8 +3,14 @@
 //! A node sends through its [`Endpoint`], which makes a `row` of each message. The [`Links`] put rows into bundles, and
 //! the [`Router`] of the other host passes them to the endpoint there.
 
+mod beats;
+pub(crate) use beats::Timing;
+
+mod descriptor;
+pub(crate) use descriptor::Descriptor;
+
 mod endpoint;
-pub(crate) use endpoint::Endpoint;
+pub(crate) use endpoint::{Endpoint, Owner};
 
 mod links;
 pub(crate) use links::Links;
@@ -15,3 +21,4 @@ pub(crate) use router::{Admission, Invitation, Router};
 mod row;
 mod session;
 mod snapshots;
+mod support;

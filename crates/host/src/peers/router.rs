@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::sync::atomic::Ordering::Relaxed;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -12,12 +13,16 @@ use prost::Message;
 
 use super::endpoint::Endpoint;
 use super::links::Links;
-use super::row::{Body, Row, unbundle};
-use crate::members::member_id;
+use super::row::{Beat, Body, Notice, Row, unbundle};
+use crate::members::{host_of, member_id};
 
 /// The most invitations that wait, and the most bytes of one. Others are sent again.
 const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
+/// The most large snapshots that are received at a time.
+const MAX_RECEIVING: usize = 2;
+/// The most groups that one tick checks for a member on a host whose link has changed.
+const MAX_VISITS: usize = 8192;
 
 /// The handshake between hosts.
 pub(crate) trait Admission: Send + Sync + 'static {
@@ -31,6 +36,7 @@ pub(crate) struct Invitation {
     pub(crate) member: u64,
     /// The group's members, encoded.
     pub(crate) members: Bytes,
+    pub(crate) descriptor: Bytes,
 }
 
 type Batch = fn(&mut dyn FnMut());
@@ -45,6 +51,9 @@ pub(crate) struct Router {
     /// By group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
+    /// For each host whose link has changed, the first group that has not been woken for it.
+    unwoken: Mutex<BTreeMap<u32, u64>>,
+    receiving: AtomicUsize,
 }
 
 impl Router {
@@ -61,14 +70,78 @@ impl Router {
             batch,
             endpoints: RwLock::default(),
             invitations: Mutex::default(),
+            unwoken: Mutex::default(),
+            receiving: AtomicUsize::new(0),
         }
     }
 
-    fn endpoint(&self, row: &Row) -> Option<Arc<Endpoint>> {
+    /// The running member of this generation.
+    fn endpoint(&self, group: u64, generation: u32) -> Option<Arc<Endpoint>> {
         let endpoints = self.endpoints.read();
-        let endpoint = endpoints.get(&row.group)?;
-        (endpoint.member() == member_id(self.host, row.to) && endpoint.is_running())
+        let endpoint = endpoints.get(&group)?;
+        (endpoint.member() == member_id(self.host, generation) && endpoint.is_running())
             .then(|| Arc::clone(endpoint))
+    }
+
+    /// Wakes up to `most` of the groups with a member on a host whose link has changed. All at once would keep those
+    /// with callers waiting.
+    pub(crate) fn wake_affected(&self, links: &Links, most: usize) {
+        let mut unwoken = self.unwoken.lock();
+        // A host that changes again waits for the end of its round, which a link that flaps would never reach.
+        let has_round = |host: &u32| unwoken.contains_key(host);
+        let changed: Vec<u32> =
+            links.changed.lock().extract_if(.., |host| !has_round(host)).collect();
+        unwoken.extend(changed.into_iter().map(|host| (host, 0)));
+        let (mut affected, share) = (Vec::new(), most.div_ceil(unwoken.len().max(1)));
+        unwoken.retain(|host, next| {
+            let (endpoints, enough) = (self.endpoints.read(), affected.len() + share);
+            for (visits, (group, endpoint)) in endpoints.range(*next..).enumerate() {
+                if visits == MAX_VISITS || affected.len() == enough {
+                    *next = *group;
+                    return true;
+                }
+                let is_affected =
+                    endpoint.sessions.lock().keys().any(|member| host_of(*member) == *host);
+                affected.extend(is_affected.then(|| Arc::clone(endpoint)));
+            }
+            false
+        });
+        drop(unwoken);
+        (self.batch)(&mut || affected.drain(..).for_each(|endpoint| endpoint.wake()));
+    }
+
+    fn receive_beat(&self, from: u32, beat: &Beat) {
+        let Some(links) = self.links.upgrade() else { return };
+        let deliver = |notice: &Notice| {
+            if let Some(endpoint) = self.endpoint(notice.group, notice.to) {
+                endpoint.hear(member_id(from, notice.from), notice, beat.link);
+            }
+        };
+        if links.get(from).is_some_and(|link| link.beats.receive(beat, deliver)) {
+            links.changed.lock().insert(from);
+        }
+    }
+
+    fn receive_row(
+        &self,
+        from: u32,
+        lane: Lane,
+        row: Row,
+        payloads: Vec<Bytes>,
+    ) -> Result<(), FrameFault> {
+        let sender = member_id(from, row.from);
+        match &row.body {
+            Some(Body::Beat(beat)) => self.receive_beat(from, beat),
+            Some(Body::RemovalQuery(cluster)) => {
+                let endpoint = self.endpoints.read().get(&row.group).cloned();
+                endpoint.inspect(|it| it.answer_removal_query(sender, *cluster, row.session));
+            }
+            _ => match self.endpoint(row.group, row.to) {
+                Some(endpoint) => return endpoint.receive(sender, lane, row, payloads),
+                None => self.receive_unrouted(from, row),
+            },
+        }
+        Ok(())
     }
 
     /// Takes a row from the host `from` for a member that does not run here.
@@ -82,12 +155,16 @@ impl Router {
         let Some(Body::Hello(greeting)) = row.body else { return };
         let mut invitations = self.invitations.lock();
         if row.to > 0
-            && (1..=MAX_INVITATION_BYTES).contains(&greeting.members.len())
+            && !greeting.members.is_empty()
+            && greeting.members.len() + greeting.descriptor.len() <= MAX_INVITATION_BYTES
             && invitations.len() < MAX_INVITATIONS
         {
-            let (member, members) =
-                (member_id(self.host, row.to), Bytes::copy_from_slice(&greeting.members));
-            invitations.insert(row.group, Invitation { member, members });
+            let [members, descriptor] =
+                [&greeting.members, &greeting.descriptor].map(|it| Bytes::copy_from_slice(it));
+            invitations.insert(
+                row.group,
+                Invitation { member: member_id(self.host, row.to), members, descriptor },
+            );
         }
     }
 }
@@ -111,6 +188,7 @@ impl Handler for Router {
             .ok_or(Refusal::Stopping)?
             .admit(host(peer.id), peer.hello.clone())?;
         link.start.fetch_max(start, Relaxed);
+        link.beats.hasten();
         Ok(())
     }
 
@@ -122,16 +200,11 @@ impl Handler for Router {
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
         let mut result = Ok(());
-        unbundle(head, payloads, |row, payloads| match self.endpoint(&row) {
-            Some(endpoint) => {
-                // One group's faulty message does not cost the others theirs.
-                if let Err(fault) =
-                    endpoint.receive(member_id(host(from), row.from), lane, row, payloads)
-                {
-                    result = Err(fault);
-                }
+        unbundle(head, payloads, |row, payloads| {
+            // One group's faulty message does not cost the others theirs.
+            if let Err(fault) = self.receive_row(host(from), lane, row, payloads) {
+                result = Err(fault);
             }
-            None => self.receive_unrouted(host(from), row),
         })?;
         result
     }
@@ -160,11 +233,17 @@ impl Handler for Router {
     ) -> Result<(), Refusal> {
         let row =
             Row::decode(head).map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
-        let endpoint = self.endpoint(&row).ok_or(Refusal::UnknownMember)?;
+        let endpoint = self.endpoint(row.group, row.to).ok_or(Refusal::UnknownMember)?;
         let Some(Body::Snapshot(snapshot)) = row.body else {
             return Err(Refusal::Protocol { reason: "expected a snapshot".into() });
         };
-        endpoint.store(member_id(host(from), row.from), row.session, snapshot.head, len, content)
+        let take_slot = |taken| (taken < MAX_RECEIVING).then_some(taken + 1);
+        self.receiving.fetch_update(Relaxed, Relaxed, take_slot).map_err(|_| Refusal::Busy)?;
+        let store =
+            || endpoint.store(member_id(host(from), row.from), row.session, snapshot, len, content);
+        let stored = catch_unwind(AssertUnwindSafe(store));
+        self.receiving.fetch_sub(1, Relaxed);
+        stored.unwrap_or_else(|_| Err(Refusal::rejected("the receiver has panicked")))
     }
 
     /// Each member learns of it in its next pass, so that a report costs the same for any number of groups.

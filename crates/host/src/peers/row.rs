@@ -24,7 +24,7 @@ pub(super) struct Row {
     #[prost(uint32, tag = "5")]
     pub(super) payloads: u32,
     /// `None` for a kind of a later version, which is skipped.
-    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub(super) body: Option<Body>,
 }
 
@@ -49,6 +49,57 @@ pub(super) enum Body {
     /// The answer to a message for a member that does not run. The session has ended.
     #[prost(message, tag = "12")]
     Absent(()),
+    /// From host to host, in a row without a group.
+    #[prost(message, boxed, tag = "13")]
+    Beat(Box<Beat>),
+    /// Asks the group's member on the host, whichever it is, whether the sender was removed from this cluster. The
+    /// row's session is the sender's run, and only a refusal answers it.
+    #[prost(fixed64, tag = "14")]
+    RemovalQuery(u64),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Beat {
+    /// The id of the sender's link. Beats and notices are counted for each id.
+    #[prost(uint64, tag = "1")]
+    pub(super) link: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) number: u64,
+    #[prost(message, required, tag = "3")]
+    pub(super) received: Received,
+    /// The number of notices before those of this beat.
+    #[prost(uint64, tag = "4")]
+    pub(super) first_notice: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub(super) notices: Vec<Notice>,
+}
+
+/// What a host has received from a link of another.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Received {
+    #[prost(uint64, tag = "1")]
+    pub(super) link: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) beat: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) notices: u64,
+}
+
+/// One member leads another, or follows it, in a term; or no longer does.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Notice {
+    #[prost(uint64, tag = "1")]
+    pub(super) group: u64,
+    /// The generations of the two members.
+    #[prost(uint32, tag = "2")]
+    pub(super) from: u32,
+    #[prost(uint32, tag = "3")]
+    pub(super) to: u32,
+    #[prost(fixed64, tag = "4")]
+    pub(super) session: u64,
+    /// 0 withdraws the last notice.
+    #[prost(uint64, tag = "5")]
+    pub(super) term: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -68,6 +119,9 @@ pub(super) struct Greeting {
     pub(super) members: Bytes,
     #[prost(uint64, tag = "6")]
     pub(super) max_frame: u64,
+    /// With `members`: the descriptor of the sender's state.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub(super) descriptor: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -85,6 +139,9 @@ pub(super) struct Snapshot {
     pub(super) number: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) head: Bytes,
+    /// The descriptor of the snapshot's state; `None` if the group has forked since.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub(super) descriptor: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -161,7 +218,12 @@ mod tests {
         \x07\x4a\x05\x08\x01\x12\x01r\
         \x09\x28\x01\x52\x05\x08\x04\x12\x01s\
         \x06\x5a\x04\x08\x04\x12\x00\
-        \x02\x62\x00";
+        \x02\x62\x00\
+        \x23\x6a\x21\x08\x01\x10\x02\x1a\x06\x08\x03\x10\x04\x18\x05\x20\x06\
+            \x2a\x11\x08\x07\x10\x01\x18\x02\x21session!\x28\x09\
+        \x09\x71cluster.\
+        \x05\x3a\x03\x3a\x01d\
+        \x05\x52\x03\x1a\x01d";
 
     #[test]
     fn version_1_of_the_rows_is_read_and_written_unchanged() {
@@ -171,6 +233,10 @@ mod tests {
         let first = Row { group: 7, from: 1, to: 2, session, payloads: 2, body };
         assert_eq!(read[0], (first, vec!["a".into(), "b".into()]));
         assert_eq!(read[4].1, ["c"]);
+        let Some(Body::Beat(beat)) = &read[7].0.body else { panic!("a beat") };
+        assert_eq!((beat.link, beat.number, beat.first_notice), (1, 2, 6));
+        assert_eq!(beat.received, Received { link: 3, beat: 4, notices: 5 });
+        assert_eq!(beat.notices, [Notice { group: 7, from: 1, to: 2, session, term: 9 }]);
         let written = read.iter().flat_map(|(row, _)| row.encode_length_delimited_to_vec());
         assert_eq!(written.collect::<Vec<_>>(), BUNDLE);
     }

@@ -1,14 +1,15 @@
 //! What a member knows of its handshake with another member (H1).
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use oarlock_raftnode::transport::SnapshotDone;
 
+use super::beats::Timing;
 use super::links::Link;
 
-/// The pause between two hellos to a member, at first and at most. A member that starts sends its own at once.
-const HELLO_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// How often the pause between two hellos to a member doubles. A member that starts sends its own at once.
+const MAX_DOUBLINGS: u32 = 6;
 
 #[derive(Default)]
 pub(super) struct Session {
@@ -17,8 +18,12 @@ pub(super) struct Session {
     pub(super) is_peer: bool,
     /// Whether a row was dropped for want of a handshake.
     pub(super) needs_hello: bool,
-    /// When the next hello may be sent, and the pause before that.
-    next_hello: Option<(Instant, Duration)>,
+    /// Whether the member votes, as far as the node knows.
+    pub(super) is_voter: bool,
+    last_greeting: Option<LastGreeting>,
+    /// The last notice to the member, and the last from it, unless they were withdrawn.
+    pub(super) announced: Option<Stance>,
+    pub(super) heard: Option<Stance>,
     /// Whether the other member has refused this one since their last handshake.
     was_refused: bool,
     /// Whether a message of the node was dropped, and the node does not know yet.
@@ -26,7 +31,25 @@ pub(super) struct Session {
     /// The link's count of losses, as the node was last told.
     losses: u64,
     /// The snapshot that was sent in a row and has no outcome yet.
-    pub(super) snapshot: Option<SentSnapshot>,
+    pub(super) snapshot: Option<Box<SentSnapshot>>,
+}
+
+/// A member leads or follows another in this term.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stance {
+    pub(super) session: u64,
+    pub(super) term: u64,
+    /// The id of the sender's link. Another one may lack the withdrawal.
+    pub(super) link: u64,
+}
+
+#[derive(Clone, Copy)]
+struct LastGreeting {
+    at: Instant,
+    /// The hellos before it without a handshake.
+    repeats: u32,
+    /// The link's epoch at that time.
+    epoch: u64,
 }
 
 /// A run of the other member that the node has admitted.
@@ -55,7 +78,7 @@ impl Session {
         let since = same.map_or(now, |before| before.since);
         self.admitted = Some(Admitted { session, host_start: link.start.load(Relaxed), since });
         (self.needs_hello, self.was_refused) = (false, false);
-        self.next_hello = Some((now + HELLO_PAUSES.0, HELLO_PAUSES.0));
+        self.last_greeting = Some(LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() });
     }
 
     /// One side has refused the other, or the other member has stopped.
@@ -69,16 +92,29 @@ impl Session {
         !std::mem::replace(&mut self.was_refused, true)
     }
 
-    /// Whether to send a hello now, which the caller does.
-    pub(super) fn take_hello(&mut self, link: &Link, now: Instant) -> bool {
+    /// When to send the next hello; `None` if none is needed, or the host is silent.
+    pub(super) fn next_hello(
+        &mut self,
+        link: &Link,
+        now: Instant,
+        timing: Timing,
+    ) -> Option<Instant> {
         let is_needed = self.needs_hello || self.is_peer && self.admitted(link).is_none();
-        if !is_needed || self.next_hello.is_some_and(|(at, _)| now < at) {
-            return false;
+        if !is_needed || !link.beats.is_up() {
+            return None;
         }
-        let pause =
-            self.next_hello.map_or(HELLO_PAUSES.0, |(_, last)| HELLO_PAUSES.1.min(2 * last));
-        (self.needs_hello, self.next_hello) = (false, Some((now + pause, pause)));
-        true
+        let Some(last) = &mut self.last_greeting else { return Some(now) };
+        if last.epoch != link.beats.epoch() {
+            // The members of a host that has started greet first.
+            *last = LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() };
+        }
+        Some(last.at + timing.retry() * (2 << last.repeats.min(MAX_DOUBLINGS)))
+    }
+
+    pub(super) fn hello_sent(&mut self, link: &Link, now: Instant) {
+        let repeats = self.last_greeting.map_or(0, |last| last.repeats.saturating_add(1));
+        self.last_greeting = Some(LastGreeting { at: now, repeats, epoch: link.beats.epoch() });
+        self.needs_hello = false;
     }
 
     /// Whether to tell the node that messages were lost, which the caller does.

@@ -10,6 +10,7 @@ use oarlock_raftnode::hosted::JobKind;
 use oarlock_raftnode::transport::{
     Lane, Refusal, Shed, SnapshotDone, SnapshotEnvelope, SnapshotSendError, Transport,
 };
+use oarlock_raftnode::wire::decode_snapshot;
 use prost::Message;
 
 use super::endpoint::Endpoint;
@@ -36,13 +37,17 @@ impl Endpoint {
         };
         let bytes = len.saturating_add(head.len() as u64);
         let number = self.snapshots_sent.fetch_add(1, Relaxed);
-        let row = self.row(to, session, Body::Snapshot(Snapshot { number, head }));
+        let index =
+            decode_snapshot(head.clone()).map_or(0, |it| it.get_snapshot().get_metadata().index);
+        let descriptor = self.descriptor.at(index);
+        let row = self.row(to, session, Body::Snapshot(Snapshot { number, head, descriptor }));
         if bytes > MAX_IN_ROW.min(self.max_frame() as u64 / 2) {
             let envelope = SnapshotEnvelope::new(host_of(to).into(), row.encode_to_vec(), len);
-            return self.links.queue_snapshot(link, (envelope, content, done));
+            let is_for_voter = self.sessions.lock().get(&to).is_some_and(|it| it.is_voter);
+            return self.links.queue_snapshot(link, is_for_voter, (envelope, content, done));
         }
         let sent = SentSnapshot { number, deadline: (self.clock)() + OUTCOME_TIMEOUT, done };
-        let earlier = self.sessions.lock().entry(to).or_default().snapshot.replace(sent);
+        let earlier = self.sessions.lock().entry(to).or_default().snapshot.replace(Box::new(sent));
         earlier.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
         let Some(this) = self.this.upgrade() else { return };
         self.jobs.spawn(JobKind::Read, move || {
@@ -84,7 +89,7 @@ impl Endpoint {
         snapshot: Snapshot,
         payloads: Vec<Bytes>,
     ) {
-        let Snapshot { number, head } = snapshot;
+        let number = snapshot.number;
         let answer = move |this: &Self, outcome: Result<(), Refusal>| {
             let refused = outcome.err().map(|refusal| (&refusal).into());
             this.send_row(
@@ -100,7 +105,8 @@ impl Endpoint {
             return answer(self, Err(Refusal::Busy));
         }
         self.jobs.spawn(JobKind::Read, move || {
-            let outcome = this.store(from, session, head, content.len() as u64, &mut &content[..]);
+            let outcome =
+                this.store(from, session, snapshot, content.len() as u64, &mut &content[..]);
             this.is_storing.store(false, Release);
             answer(&this, outcome);
         });
@@ -111,7 +117,7 @@ impl Endpoint {
         &self,
         from: u64,
         session: u64,
-        head: Bytes,
+        Snapshot { head, descriptor, .. }: Snapshot,
         len: u64,
         content: &mut dyn Read,
     ) -> Result<(), Refusal> {
@@ -120,6 +126,13 @@ impl Endpoint {
         if !self.is_admitted(from, session) {
             return Err(Refusal::UnknownMember);
         }
-        handler.receive_snapshot(from, head, len, content)
+        if !self.owner.upgrade().is_some_and(|owner| owner.takes_snapshot(descriptor.as_deref())) {
+            return Err(Refusal::rejected(
+                "the group has forked since, or this host's state machines do not accept it yet",
+            ));
+        }
+        handler.receive_snapshot(from, head, len, content)?;
+        *self.slot.lock() = None;
+        Ok(())
     }
 }

@@ -3,7 +3,12 @@
 mod budget;
 pub(crate) use budget::Budgets;
 
+mod elections;
+
 mod replica;
 pub(crate) use replica::{Replica, Scheduler, batch_wakes};
 
 mod turn;
+
+mod watchdog;
+pub(crate) use watchdog::Watchdog;

@@ -1,21 +1,28 @@
 //! A running member, and the queues in which its work waits.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use oarlock_raftnode::hosted::{Hosted, Job, JobKind, Memory, Runtime, Work};
+use oarlock_raftnode::hosted::{Hosted, Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
 use parking_lot::Mutex;
 
 use super::budget::Budgets;
+use super::elections::{Candidacy, Elections};
 use super::turn::Turn;
-use crate::Group;
-use crate::peers::Endpoint;
+use crate::members::{GroupMember, due_removal};
+use crate::peers::{Endpoint, Owner};
 use crate::queue::{Clock, Queue};
 
 const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
+
+/// A deadline beyond this is that of a node that sleeps, and gets no timer.
+const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
+
+/// Whether a member takes a snapshot with this descriptor.
+pub(crate) type TakesSnapshot = Box<dyn Fn(Option<&[u8]>) -> bool + Send + Sync>;
 
 /// Replicas that are woken, and not yet queued, for each work.
 type Woken = [Vec<Arc<Replica>>; 3];
@@ -53,6 +60,11 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
 pub(crate) struct Scheduler {
     pub(crate) clock: Clock,
     pub(crate) budgets: Budgets,
+    pub(crate) elections: Elections,
+    /// The groups whose removal or fork may need a step, so that no visit has to look at all.
+    pub(crate) unsettled: Mutex<BTreeSet<u64>>,
+    /// The groups whose member here has to remove the one that it replaces.
+    pub(crate) successors: Mutex<BTreeSet<u64>>,
     queues: [Queue<Arc<Replica>>; 3],
     /// By deadline and group.
     timers: Mutex<BTreeMap<(Instant, u64), Weak<Replica>>>,
@@ -60,7 +72,8 @@ pub(crate) struct Scheduler {
 
 impl Scheduler {
     pub(crate) fn new(clock: Clock, budgets: Budgets) -> Self {
-        Self { clock, budgets, queues: Default::default(), timers: Mutex::default() }
+        let (elections, unsettled, successors, queues, timers) = Default::default();
+        Self { clock, budgets, elections, unsettled, successors, queues, timers }
     }
 
     pub(crate) const fn queue(&self, work: Work) -> &Queue<Arc<Replica>> {
@@ -90,9 +103,11 @@ impl Scheduler {
 
 /// A group's node on this host.
 pub(crate) struct Replica {
-    pub(crate) group: Group,
+    pub(crate) group: GroupMember,
     pub(crate) endpoint: Arc<Endpoint>,
-    scheduler: Arc<Scheduler>,
+    pub(super) scheduler: Arc<Scheduler>,
+    takes_snapshot: TakesSnapshot,
+    candidacy: Mutex<Candidacy>,
     /// Set before any work is queued.
     node: OnceLock<Hosted>,
     turns: [Turn; 3],
@@ -104,13 +119,27 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn new(
-        group: Group,
-        endpoint: Arc<Endpoint>,
+        group: GroupMember,
         scheduler: Arc<Scheduler>,
+        takes_snapshot: TakesSnapshot,
+        endpoint: impl FnOnce(Weak<dyn Owner>) -> Arc<Endpoint>,
     ) -> Arc<Self> {
-        let (node, timer, memory) = Default::default();
+        let (candidacy, node, timer, memory) = Default::default();
         let turns = WORKS.map(|_| Turn::running());
-        Arc::new(Self { group, endpoint, scheduler, node, turns, timer, memory })
+        Arc::new_cyclic(|this: &Weak<Self>| {
+            let endpoint = endpoint(Weak::clone(this) as _);
+            Self {
+                group,
+                endpoint,
+                scheduler,
+                takes_snapshot,
+                candidacy,
+                node,
+                turns,
+                timer,
+                memory,
+            }
+        })
     }
 
     pub(crate) fn runtime(self: &Arc<Self>) -> Arc<dyn Runtime> {
@@ -126,7 +155,23 @@ impl Replica {
         WORKS.into_iter().for_each(|work| self.end(work));
     }
 
-    fn wake(self: &Arc<Self>, work: Work) {
+    /// Lets the member campaign as soon as it reaches a majority.
+    pub(crate) fn campaign_first(self: &Arc<Self>) {
+        self.candidacy.lock().make_eager();
+        self.wake(Work::Pass);
+    }
+
+    fn liveness(self: &Arc<Self>, standing: &Standing<'_>) -> Liveness {
+        let mut liveness = self.endpoint.support(standing);
+        liveness.must_campaign =
+            self.candidacy.lock().must_campaign(self, standing, &liveness.silent);
+        if due_removal(standing.cluster, self.group.member).is_some() {
+            self.scheduler.successors.lock().insert(self.group.id);
+        }
+        liveness
+    }
+
+    pub(super) fn wake(self: &Arc<Self>, work: Work) {
         if self.turns[work as usize].wake() {
             self.enqueue(work);
         }
@@ -154,16 +199,22 @@ impl Replica {
     }
 
     pub(crate) fn pass(self: &Arc<Self>) {
-        match self.begin(Work::Pass).and_then(Hosted::pass) {
+        let due = self.begin(Work::Pass).and_then(Hosted::pass);
+        match due {
             Some(due) => {
-                self.endpoint.maintain((self.scheduler.clock)());
+                let now = (self.scheduler.clock)();
+                let others = [self.endpoint.maintain(now), self.candidacy.lock().due()];
+                let due = others.into_iter().flatten().fold(due, Instant::min);
                 let mut timer = self.timer.lock();
-                if timer.is_none_or(|timer| due < timer) {
+                if due < timer.unwrap_or(now + NEVER) {
                     *timer = Some(due);
                     self.scheduler.timers.lock().insert((due, self.group.id), Arc::downgrade(self));
                 }
             }
             None => _ = self.hold(Memory::default()),
+        }
+        if due.is_none() || self.endpoint.removed_by().is_some() {
+            self.scheduler.unsettled.lock().insert(self.group.id);
         }
         self.end(Work::Pass);
     }
@@ -196,9 +247,23 @@ impl Replica {
         self.node.get().map_or(0, Hosted::log_bytes)
     }
 
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.node.get().is_some_and(Hosted::is_asleep)
+    }
+
     /// Whether nothing uses the member's log, snapshots and state machine any more.
     pub(crate) fn is_finished(&self) -> bool {
         self.node.get().is_none_or(Hosted::is_finished) && self.endpoint.jobs.is_idle()
+    }
+}
+
+impl Owner for Replica {
+    fn wake_for_pass(self: Arc<Self>) {
+        self.wake(Work::Pass);
+    }
+
+    fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool {
+        (self.takes_snapshot)(descriptor)
     }
 }
 
@@ -236,5 +301,13 @@ impl Runtime for NodeRuntime {
 
     fn budget(&self, held: Memory) -> Memory {
         self.replica.upgrade().map_or(Memory::UNLIMITED, |replica| replica.hold(held))
+    }
+
+    fn liveness(&self, standing: &Standing<'_>) -> Option<Liveness> {
+        Some(self.replica.upgrade()?.liveness(standing))
+    }
+
+    fn min_join_index(&self) -> u64 {
+        self.replica.upgrade().map_or(0, |replica| replica.endpoint.descriptor.since())
     }
 }

@@ -103,7 +103,7 @@ impl Machines for Lists {
         })
     }
 
-    fn accept(&self, group: Group) -> bool {
+    fn accept(&self, group: Group, _: &[u8]) -> bool {
         !self.has(group.id, Quirk::RefusesInvitation)
     }
 }

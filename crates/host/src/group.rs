@@ -1,0 +1,136 @@
+//! [`Group`]: what a state machine knows of its host, and may ask of it.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use oarlock_raftnode::{ApplyError, Committed, SnapshotView, StateMachine};
+
+use crate::Error;
+use crate::members::GroupMember;
+use crate::peers::Descriptor;
+
+/// A group's member on this host.
+///
+/// A state machine keeps the one that [`Machines::open`](crate::Machines::open) gets, if it wants to split.
+#[derive(Clone)]
+pub struct Group {
+    /// The id of the group.
+    pub id: u64,
+    /// The id of this host's member in it; see [`host_of`](crate::host_of).
+    pub member: u64,
+    /// `None` unless it belongs to a state machine that runs.
+    host: Option<(Weak<dyn Fork>, Arc<Descriptor>)>,
+}
+
+/// The first state of a forked group; `None` if it is in its state machine's own data.
+pub(crate) type FirstState = Option<Box<dyn SnapshotView>>;
+
+/// Makes the first state of a child, at a machine level.
+pub(crate) type MakeChild<'a> = Box<dyn FnOnce(Group, u32) -> Result<FirstState, ApplyError> + 'a>;
+
+pub(crate) trait Fork: Send + Sync {
+    fn fork(
+        self: Arc<Self>,
+        parent: GroupMember,
+        index: u64,
+        child: u64,
+        make: MakeChild<'_>,
+    ) -> Result<bool, Error>;
+}
+
+impl Group {
+    /// The index at which the log of a forked group begins.
+    pub const FORK_INDEX: u64 = 1;
+
+    /// The longest [descriptor](Self::describe), in bytes.
+    pub const MAX_DESCRIPTOR: usize = 16 << 10;
+
+    pub(crate) fn attached(
+        place: GroupMember,
+        host: Weak<dyn Fork>,
+        descriptor: Arc<Descriptor>,
+    ) -> Self {
+        Self { host: Some((host, descriptor)), ..place.into() }
+    }
+
+    /// Says what the state covers now, such as the bounds of its keys. Invitations and snapshots carry that to
+    /// [`Machines::accept`](crate::Machines::accept) on other hosts.
+    ///
+    /// Call it in `open`, in [`restore`](StateMachine::restore), and after each [`fork`](Self::fork). What a state covers
+    /// must change only by a fork, and never grow.
+    ///
+    /// # Errors
+    /// [`Error::LongDescriptor`].
+    pub fn describe(&self, descriptor: impl Into<Bytes>) -> Result<(), Error> {
+        let bytes = descriptor.into();
+        if bytes.len() > Self::MAX_DESCRIPTOR {
+            return Err(Error::LongDescriptor { group: self.id, bytes: bytes.len() });
+        }
+        self.host.as_ref().inspect(|(_, own)| own.set(bytes));
+        Ok(())
+    }
+
+    /// Founds the group `child` from a part of this group's state. Call it in [`StateMachine::apply`], for that
+    /// `entry`, and give up the part afterwards. Each member does so on its own host, so nothing is sent. The child has
+    /// a member wherever this group has one at that entry, and its id must never have been used.
+    ///
+    /// `make` returns a state machine with the child's state. The host takes its snapshot, or flushes it if it
+    /// [keeps its own data](StateMachine::keeps_own_data), drops it, and [opens](crate::Machines::open) the child as
+    /// after a restart. The child is durable when this returns `true`.
+    ///
+    /// `false` means that `make` was not called: the entry is applied again after a restart, or the child's member has
+    /// come by an invitation or was removed. Give up the part all the same, and keep only what another group here has.
+    ///
+    /// With own data, `make` stores the child with the applied index [`FORK_INDEX`](Self::FORK_INDEX). If both groups
+    /// share their keys in one database, do it in one commit with the parent's open batch, its new bounds, and
+    /// `entry.index` as its applied index. The host completes a fork that a crash interrupts after that commit.
+    ///
+    /// # Errors
+    /// Return them from `apply`: this member cannot go on without the child. After [`Error::ZeroId`] and
+    /// [`Error::ChildExists`] it never can, so make sure of the id before you propose the split.
+    pub fn fork<S: StateMachine>(
+        &self,
+        entry: &Committed<'_>,
+        child: u64,
+        make: impl FnOnce(Self) -> Result<S, ApplyError>,
+    ) -> Result<bool, Error> {
+        let (host, descriptor) = self.host.as_ref().ok_or(Error::NotFound { group: self.id })?;
+        descriptor.changes_at(entry.index);
+        let parent = GroupMember { id: self.id, member: self.member };
+        let make = Box::new(|group, level| first_state(make(group)?, level));
+        host.upgrade().ok_or(Error::Stopped)?.fork(parent, entry.index, child, make)
+    }
+}
+
+/// Takes the state of a child's machine, and drops the machine.
+pub(crate) fn first_state(
+    mut machine: impl StateMachine,
+    level: u32,
+) -> Result<FirstState, ApplyError> {
+    machine.level_changed(level);
+    if !machine.keeps_own_data() {
+        return machine.snapshot().map(Some);
+    }
+    if machine.applied_index() != Group::FORK_INDEX {
+        return Err(
+            "store the child's data together with the applied index `Group::FORK_INDEX`".into()
+        );
+    }
+    machine.flush(Group::FORK_INDEX).map(|()| None)
+}
+
+impl From<GroupMember> for Group {
+    fn from(GroupMember { id, member }: GroupMember) -> Self {
+        Self { id, member, host: None }
+    }
+}
+
+impl fmt::Debug for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Group")
+            .field("id", &self.id)
+            .field("member", &self.member)
+            .finish_non_exhaustive()
+    }
+}

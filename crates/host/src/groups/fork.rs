@@ -1,0 +1,136 @@
+//! Founds a child from a part of its parent's state (H9).
+//!
+//! The state machine's data and the host's log are two stores. So the host's record names the child before the data
+//! is divided, and until the child's log is durable. After a crash in between, the data says how far the fork has come.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use oarlock_grouplog::GroupStore;
+use oarlock_raftnode::bootstrap::found_from_state;
+use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::{ApplyError, StateMachine};
+
+use super::table::{Claim, Groups, State};
+use crate::group::{FirstState, Fork, MakeChild, first_state};
+use crate::members::{GroupMember, forked, member_on};
+use crate::record::RECORD_GROUP;
+use crate::{Error, Group, Machines};
+
+impl<M: Machines> Fork for Groups<M> {
+    fn fork(
+        self: Arc<Self>,
+        parent: GroupMember,
+        index: u64,
+        child: u64,
+        make: MakeChild<'_>,
+    ) -> Result<bool, Error> {
+        if child == RECORD_GROUP {
+            return Err(Error::ZeroId);
+        }
+        // A change of the members is published before the next entry is applied, so these are those at the entry.
+        let node = self.node(parent.id)?;
+        let (cluster, leads) =
+            (forked(&node.cluster(), index, child), node.leader() == parent.member);
+        if leads {
+            drop(node.read_index()); // its heartbeats tell the followers of the commit, so that they fork now
+        }
+        let claim = self.claim(child)?;
+        let founded = claim.fork(&cluster, make);
+        if founded.is_err() {
+            self.engine.scheduler.unsettled.lock().insert(child);
+        } else if leads && matches!(founded, Ok(true)) {
+            self.replica(child).inspect(|replica| replica.campaign_first());
+        }
+        founded
+    }
+}
+
+impl<M: Machines> Claim<M> {
+    fn fork(&self, cluster: &Cluster, make: MakeChild<'_>) -> Result<bool, Error> {
+        self.resume_fork()?;
+        let is_removing =
+            self.groups.table.read().get(&self.id).map(|it| matches!(it.state, State::Removing(_)));
+        if is_removing == Some(false) && !self.is_of(cluster) {
+            return Err(Error::ChildExists { group: self.id });
+        }
+        let Some((group, log)) = self.unfounded(cluster)? else { return Ok(false) };
+        self.groups.engine.guard.record.set_fork(self.id, Some(cluster))?;
+        let state = self.guarded(|| make(group.into(), cluster.levels().machine))?;
+        self.found(group, log, cluster, state).map(|()| true)
+    }
+
+    /// The child's member here and its empty log, unless this host has none, or has had it.
+    fn unfounded(&self, cluster: &Cluster) -> Result<Option<(GroupMember, GroupStore)>, Error> {
+        let is_known = self.groups.table.read().contains_key(&self.id);
+        let own = member_on(cluster, self.groups.engine.guard.host).filter(|_| !is_known);
+        let Some(member) = own.map(|own| own.id) else { return Ok(None) };
+        match self.empty_log(member) {
+            Err(Error::Removed { .. }) => Ok(None),
+            log => Ok(Some((GroupMember { id: self.id, member }, log?))),
+        }
+    }
+
+    /// Makes the child durable, starts it, and ends the fork.
+    fn found(
+        &self,
+        group: GroupMember,
+        log: GroupStore,
+        cluster: &Cluster,
+        mut state: FirstState,
+    ) -> Result<(), Error> {
+        let booted = self.boot_by(log, |log, snapshots| {
+            found_from_state(
+                log,
+                snapshots,
+                group.member,
+                cluster,
+                state.as_deref_mut().map(|it| it as _),
+            )
+        })?;
+        drop(state);
+        self.groups.engine.log.sync()?;
+        let _ = self.start(group, Ok(booted)); // a child that is down is no reason to end its parent
+        self.groups.engine.guard.record.set_fork(self.id, None)
+    }
+
+    /// Completes or undoes the fork of this child, if one was cut short.
+    pub(super) fn resume_fork(&self) -> Result<(), Error> {
+        let Groups { engine, machines, settings, .. } = &*self.groups;
+        let Some(cluster) = engine.guard.record.fork(self.id)? else { return Ok(()) };
+        if let Some((group, log)) = self.unfounded(&cluster)? {
+            let state = self.guarded(|| {
+                let machine = machines.open(group.into())?;
+                if machine.keeps_own_data() && machine.applied_index() == Group::FORK_INDEX {
+                    return first_state(machine, cluster.levels().machine).map(Some);
+                }
+                // The parent still has the part, and applies the split again.
+                drop(machine);
+                settings.snapshots.destroy(group)?;
+                machines.destroy(group.into()).map(|()| None)
+            })?;
+            if let Some(state) = state {
+                return self.found(group, log, &cluster, state);
+            }
+        }
+        engine.guard.record.set_fork(self.id, None)
+    }
+
+    /// As [`resume_fork`](Self::resume_fork); after an error, the next visit tries again.
+    pub(super) fn settle_fork(&self) {
+        if let Err(error) = self.resume_fork() {
+            log::warn!(
+                "cannot complete the fork of group {}, and will try again: {error:?}",
+                self.id
+            );
+            self.groups.engine.scheduler.unsettled.lock().insert(self.id);
+        }
+    }
+
+    /// Calls the child's state machine.
+    fn guarded<T>(&self, call: impl FnOnce() -> Result<T, ApplyError>) -> Result<T, Error> {
+        let called =
+            catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err("it panicked".into()));
+        called.map_err(|source| Error::Machine { group: self.id, source })
+    }
+}

@@ -1,0 +1,92 @@
+//! Hands the leaderships of a host to other hosts.
+
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::hosted::{Resolver, pending};
+use oarlock_raftnode::{NodeHandle, Pending, Role, TransferError};
+
+use super::table::Groups;
+use crate::machines::Output;
+use crate::members::shuffled;
+use crate::{Error, Machines};
+
+/// The most transfers at a time.
+const MAX_TRANSFERS: usize = 512;
+
+/// A caller that waits until the host leads nothing.
+pub(super) struct HandOver {
+    /// The groups of this round that have not been asked.
+    waiting: Vec<u64>,
+    /// With the time at which Raft gives each up.
+    transfers: Vec<(Pending<(), TransferError>, Instant)>,
+    rounds: u64,
+    next_round: Instant,
+    deadline: Instant,
+    resolver: Resolver<(), Error>,
+}
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn hand_over(&self, timeout: Duration) -> Pending<(), Error> {
+        let ((resolver, handed), (waiting, transfers)) = (pending(), Default::default());
+        let (next_round, deadline) = (self.after(Duration::ZERO), self.after(timeout));
+        if let Some(upkeep) = &mut *self.upkeep.lock() {
+            upkeep.hand_overs.push(HandOver {
+                waiting,
+                transfers,
+                rounds: 0,
+                next_round,
+                deadline,
+                resolver,
+            });
+        }
+        handed
+    }
+
+    /// The groups that this host leads, and that have another voter.
+    fn transferable(&self) -> Vec<u64> {
+        let leads = |node: &NodeHandle<Output<M>>| {
+            node.vitals().role == Role::Leader && node.cluster().voters().count() > 1
+        };
+        self.started()
+            .into_iter()
+            .filter(|(node, _)| leads(node))
+            .map(|(_, it)| it.group.id)
+            .collect()
+    }
+
+    /// Begins further transfers, or answers the caller. Returns the hand-over if it goes on.
+    pub(super) fn follow_hand_over(&self, mut pending: HandOver, now: Instant) -> Option<HandOver> {
+        let HandOver { waiting, transfers, rounds, next_round, deadline, .. } = &mut pending;
+        let (timing, is_over) = (self.engine.links.timing, now >= *deadline);
+        transfers.retain(|(transfer, until)| !transfer.is_ready() && now < *until);
+        if is_over || waiting.is_empty() && transfers.is_empty() && now >= *next_round {
+            (*waiting, *rounds, *next_round) =
+                (self.transferable(), *rounds + 1, now + timing.tick);
+            if is_over || waiting.is_empty() {
+                let groups = std::mem::take(waiting);
+                pending.resolver.resolve(if groups.is_empty() {
+                    Ok(())
+                } else {
+                    Err(Error::StillLeads { groups })
+                });
+                return None;
+            }
+        }
+        while transfers.len() < MAX_TRANSFERS
+            && let Some(group) = waiting.pop()
+        {
+            let voters =
+                self.replica(group).map(|it| it.endpoint.following_voters()).unwrap_or_default();
+            // Evenly over the other hosts, and to another one in each round.
+            let position =
+                shuffled(group, 0).wrapping_add(*rounds).checked_rem(voters.len() as u64);
+            if let (Ok(node), Some(position)) = (self.node(group), position) {
+                transfers.push((
+                    node.transfer_leader(voters[position as usize]),
+                    now + timing.election_timeout(),
+                ));
+            }
+        }
+        Some(pending)
+    }
+}

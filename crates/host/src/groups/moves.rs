@@ -1,0 +1,175 @@
+//! Moves a member to another host (H10).
+//!
+//! Only the first step is the caller's: it adds a learner that names the member it replaces. The learner asks for its
+//! own promotion, and then removes that member. So the move is part of the group's state, and outlives any host.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::hosted::{Resolver, pending};
+use oarlock_raftnode::membership::{Change, ChangeError, ChangeRequest, Cluster};
+use oarlock_raftnode::{ChangeMembersError, NodeEnd, NodeHandle, Pending, ProposeError, ReadError};
+
+use super::table::Groups;
+use crate::machines::Output;
+use crate::members::{due_removal, member_on, next_member, replaced_by};
+use crate::{Error, Machines};
+
+pub(super) type PendingChange = Pending<Arc<Cluster>, ChangeMembersError>;
+
+/// A caller that waits for a move.
+pub(super) struct Move<R> {
+    group: u64,
+    from: u32,
+    to: u32,
+    /// The group's last node here.
+    node: NodeHandle<R>,
+    step: Step,
+    deadline: Instant,
+    resolver: Resolver<(), Error>,
+}
+
+enum Step {
+    /// So that the members that the node knows are current.
+    Reading(Pending<u64, ReadError>),
+    Adding(PendingChange),
+    /// The old member has a successor.
+    Replacing {
+        old: u64,
+        successor: u64,
+    },
+}
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn move_member(
+        &self,
+        group: u64,
+        [from, to]: [u32; 2],
+        timeout: Duration,
+    ) -> Pending<(), Error> {
+        let (resolver, moved) = pending();
+        let is_known = to == self.engine.guard.host || self.engine.links.contains(to);
+        match self.node(group) {
+            Ok(_) if !is_known => resolver.resolve(Err(Error::UnknownHost { host: to })),
+            Ok(_) if from == to => resolver.resolve(Err(Error::HasMember { group, host: to })),
+            Ok(node) => {
+                let (step, deadline) = (Step::Reading(node.read_index()), self.after(timeout));
+                if let Some(upkeep) = &mut *self.upkeep.lock() {
+                    upkeep.moves.push(Move { group, from, to, node, step, deadline, resolver });
+                }
+            }
+            Err(error) => resolver.resolve(Err(error)),
+        }
+        moved
+    }
+
+    /// Takes the next step of a move, or answers its caller. Returns the move if it goes on.
+    pub(super) fn follow_move(
+        &self,
+        mut pending: Move<Output<M>>,
+        now: Instant,
+    ) -> Option<Move<Output<M>>> {
+        let is_gone = match self.node(pending.group) {
+            Ok(node) => {
+                pending.node = node;
+                false
+            }
+            Err(error) => !matches!(error, Error::Down { .. }),
+        };
+        let group = pending.group;
+        let outcome = match pending.advance() {
+            Ok(true) => Ok(()),
+            Ok(false) if is_gone => Err(Error::Removed { group }),
+            Ok(false) if now >= pending.deadline => Err(Error::MoveTimedOut { group }),
+            Ok(false) => return Some(pending),
+            Err(error) => Err(error),
+        };
+        pending.resolver.resolve(outcome);
+        None
+    }
+
+    /// Lets the members here that have become voters remove those that they replace. `proposed` has their requests.
+    pub(super) fn remove_replaced(&self, proposed: &mut BTreeMap<u64, Option<PendingChange>>) {
+        for group in std::mem::take(&mut *self.engine.scheduler.successors.lock()) {
+            proposed.entry(group).or_default();
+        }
+        proposed.retain(|group, change| {
+            let Some(node) = self.node(*group).ok().filter(|node| node.end().is_none()) else {
+                return false;
+            };
+            let cluster = node.cluster();
+            let Some(old) = due_removal(&cluster, node.id()) else { return false };
+            if change.as_ref().is_none_or(Pending::is_ready) {
+                // Not after another change, which may have removed this member instead.
+                *change =
+                    Some(node.request_change(
+                        ChangeRequest::new(Change::Remove(old)).expecting(&cluster),
+                    ));
+            }
+            true
+        });
+    }
+}
+
+impl<R: Send + 'static> Move<R> {
+    /// Returns whether the move is complete.
+    fn advance(&mut self) -> Result<bool, Error> {
+        let Self { group, from, to, ref node, .. } = *self;
+        let cluster = node.cluster();
+        let (old, new) = (member_on(&cluster, from), member_on(&cluster, to));
+        let read_again = || Step::Reading(node.read_index());
+        match &self.step {
+            Step::Reading(read) if !read.is_ready() => return Ok(false),
+            Step::Adding(change) if !change.is_ready() => return Ok(false),
+            &Step::Replacing { old, successor } if cluster.member(successor).is_some() => {
+                // A member may be told of its removal, instead of applying it.
+                let has_left = node.id() == old && matches!(node.end(), Some(NodeEnd::Removed));
+                return Ok(has_left || cluster.is_removed(old));
+            }
+            Step::Replacing { successor, .. } if cluster.is_removed(*successor) => {
+                return Err(Error::MoveCancelled { group });
+            }
+            Step::Replacing { .. } => return Ok(false), // the node has restarted, and applies its log
+            Step::Reading(_) | Step::Adding(_) => {}
+        }
+        if let (Some(old), Some(new)) = (old, new)
+            && replaced_by(&new.peer_urls) == Some(old.id)
+        {
+            self.step = Step::Replacing { old: old.id, successor: new.id };
+            return Ok(false);
+        }
+        // A placeholder that is ready: the step is replaced below, or the move ends.
+        let is_current = match std::mem::replace(&mut self.step, Step::Reading(pending().1)) {
+            Step::Reading(read) => {
+                read.wait().is_ok() && node.end().is_none() && cluster == node.cluster()
+            }
+            Step::Adding(change) => match change.wait() {
+                Err(source) if is_final(&source) => return Err(Error::Change { group, source }),
+                _ => false,
+            },
+            Step::Replacing { .. } => false,
+        };
+        self.step = match (old.filter(|old| old.is_voter()), new) {
+            _ if !is_current => read_again(),
+            (_, Some(new)) if old.is_none() && new.is_voter() => return Ok(true), // the call is a repetition
+            (_, Some(_)) => return Err(Error::HasMember { group, host: to }),
+            (None, None) => return Err(Error::NoVoter { group, host: from }),
+            (Some(old), None) => {
+                let request =
+                    ChangeRequest::add_future_voter(next_member(&cluster, to, Some(old.id)));
+                Step::Adding(node.request_change(request.expecting(&cluster)))
+            }
+        };
+        Ok(false)
+    }
+}
+
+/// Whether asking again cannot help.
+fn is_final(error: &ChangeMembersError) -> bool {
+    match error {
+        ChangeMembersError::Refused(ChangeError::OtherMembers) => false,
+        ChangeMembersError::Propose(error) => matches!(error, ProposeError::NotMember),
+        _ => !error.may_retry(),
+    }
+}

@@ -1,0 +1,231 @@
+//! The beats between two hosts: whether they hear each other, and the notices of their members (H7).
+//!
+//! A beat repeats all notices that were sent and are not acknowledged, so they arrive in order and none is lost.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::row::{Beat, Notice, Received};
+
+/// The most notices in a beat, and more than the bytes of one.
+const MAX_NOTICES: usize = 4096;
+const NOTICE_BYTES: usize = 64;
+
+/// The times of the groups' configuration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    /// The heartbeat interval.
+    pub(crate) tick: Duration,
+    pub(crate) election_ticks: u32,
+}
+
+impl Timing {
+    pub(crate) fn election_timeout(self) -> Duration {
+        self.tick * self.election_ticks
+    }
+
+    /// The pause between two attempts to get in touch.
+    pub(crate) fn retry(self) -> Duration {
+        self.tick.min(Duration::from_millis(100))
+    }
+}
+
+/// This host's end of a link.
+pub(super) struct Beats {
+    /// Higher than the ids of all links that this host has had before.
+    pub(super) id: u64,
+    /// The id of the other end.
+    peer_id: AtomicU64,
+    /// Whether a beat was acknowledged within the last election timeout.
+    is_up: AtomicBool,
+    /// How often the link has come up.
+    ups: AtomicU64,
+    /// Locked while notices are delivered.
+    received: Mutex<Received>,
+    /// No other lock is taken with this one.
+    outgoing: Mutex<Outgoing>,
+}
+
+#[derive(Default)]
+struct Outgoing {
+    number: u64,
+    acknowledged: u64,
+    /// Ticks since the last acknowledgement. They are not made up for, so a host that was paused ends no link.
+    silent_ticks: u32,
+    next_tick: Option<Instant>,
+    /// Whether to send a beat before the next tick.
+    is_awaited: bool,
+    /// The notices that were sent and are not acknowledged, and the number of those before them.
+    sent: VecDeque<Notice>,
+    first_notice: u64,
+    /// The newest of the others for each pair of members.
+    waiting: BTreeMap<(u64, u32, u32), Notice>,
+}
+
+impl Beats {
+    pub(super) fn new(id: u64) -> Self {
+        let (peer_id, is_up, ups, received, outgoing) = Default::default();
+        Self { id, peer_id, is_up, ups, received, outgoing }
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.is_up.load(Relaxed)
+    }
+
+    pub(super) fn peer_id(&self) -> u64 {
+        self.peer_id.load(Relaxed)
+    }
+
+    /// Changes whenever the other host can be reached anew.
+    pub(super) fn epoch(&self) -> u64 {
+        self.id.wrapping_add(self.peer_id()).wrapping_add(self.ups.load(Relaxed))
+    }
+
+    pub(super) fn announce(&self, notice: Notice) {
+        self.outgoing.lock().waiting.insert((notice.group, notice.from, notice.to), notice);
+    }
+
+    /// The other host has connected.
+    pub(super) fn hasten(&self) {
+        self.outgoing.lock().is_awaited = true;
+    }
+
+    /// Follows the clock. Returns whether the link has ended.
+    pub(super) fn tick(&self, now: Instant, timing: Timing) -> bool {
+        let mut out = self.outgoing.lock();
+        let due = out.next_tick.unwrap_or(now);
+        if now < due {
+            return false;
+        }
+        let interval = if self.is_up() { timing.tick } else { timing.retry() };
+        out.next_tick = Some((due + interval).max(now + interval / 2));
+        (out.is_awaited, out.silent_ticks) = (true, out.silent_ticks.saturating_add(1));
+        out.silent_ticks >= timing.election_ticks && self.is_up.swap(false, Relaxed)
+    }
+
+    /// The beat to send now, if one is due.
+    pub(super) fn poll(&self, max_bytes: usize) -> Option<Beat> {
+        if !std::mem::take(&mut self.outgoing.lock().is_awaited) {
+            return None;
+        }
+        let received = *self.received.lock();
+        let out = &mut *self.outgoing.lock();
+        let most = if self.is_up() { MAX_NOTICES.min(max_bytes / NOTICE_BYTES) } else { 0 };
+        while out.sent.len() < most
+            && let Some((_, notice)) = out.waiting.pop_first()
+        {
+            out.sent.push_back(notice);
+        }
+        out.number += 1;
+        let notices = out.sent.iter().take(most).copied().collect();
+        Some(Beat {
+            link: self.id,
+            number: out.number,
+            received,
+            first_notice: out.first_notice,
+            notices,
+        })
+    }
+
+    /// Takes a beat, and delivers its new notices in order. Returns whether the link has come up, or has another end.
+    pub(super) fn receive(&self, beat: &Beat, deliver: impl FnMut(&Notice)) -> bool {
+        let mut received = self.received.lock();
+        if beat.link < received.link {
+            return false;
+        }
+        let is_other = beat.link > received.link;
+        if is_other {
+            *received = Received { link: beat.link, ..Received::default() };
+            self.peer_id.store(beat.link, Relaxed);
+        }
+        // Notices before the first were acknowledged by an earlier start of this host, whose members are gone.
+        let known = received.notices.saturating_sub(beat.first_notice);
+        let news =
+            beat.notices.get(usize::try_from(known).unwrap_or(usize::MAX)..).unwrap_or_default();
+        news.iter().for_each(deliver);
+        received.beat = received.beat.max(beat.number);
+        received.notices =
+            received.notices.max(beat.first_notice.saturating_add(beat.notices.len() as u64));
+        drop(received);
+
+        let (mut out, was_up) = (self.outgoing.lock(), self.is_up());
+        out.is_awaited |= !was_up || is_other || !news.is_empty();
+        let Received { link, beat: number, notices } = beat.received;
+        if link != self.id || !(out.acknowledged + 1..=out.number).contains(&number) {
+            return is_other;
+        }
+        (out.acknowledged, out.silent_ticks) = (number, 0);
+        let delivered = notices.saturating_sub(out.first_notice).min(out.sent.len() as u64);
+        out.sent.drain(..delivered as usize);
+        out.first_notice += delivered;
+        out.is_awaited |= delivered > 0 && !out.waiting.is_empty();
+        if out.sent.is_empty() {
+            out.sent.shrink_to_fit();
+        }
+        self.ups.fetch_add((!was_up).into(), Relaxed);
+        self.is_up.store(true, Relaxed);
+        is_other || !was_up
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMING: Timing = Timing { tick: Duration::from_millis(100), election_ticks: 10 };
+
+    /// One tick of both ends. `arrives` decides about each beat. Returns the notices that the second end got.
+    fn exchange(ends: &[Beats; 2], now: Instant, mut arrives: impl FnMut() -> bool) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        for (from, to) in [(0, 1), (1, 0)] {
+            ends[from].tick(now, TIMING);
+            if let Some(beat) = ends[from].poll(3 * NOTICE_BYTES).filter(|_| arrives()) {
+                ends[to].receive(&beat, |notice| notices.push(*notice));
+            }
+        }
+        notices
+    }
+
+    #[test]
+    fn a_link_ends_at_both_ends_after_an_election_timeout_of_a_one_way_cut() {
+        let (ends, start) = ([Beats::new(1), Beats::new(1)], Instant::now());
+        let at = |tick| start + TIMING.tick * tick;
+        (0..3).for_each(|tick| drop(exchange(&ends, at(tick), || true)));
+        // A pause counts as one tick.
+        for tick in 100..111 {
+            assert!(tick > 109 || ends.iter().all(Beats::is_up), "tick {tick}");
+            let mut is_first = true;
+            exchange(&ends, at(tick), || std::mem::take(&mut is_first));
+        }
+        assert_eq!(ends.each_ref().map(Beats::is_up), [false, false]);
+    }
+
+    #[test]
+    fn the_last_notice_of_each_member_arrives_last_whichever_beats_are_lost() {
+        for seed in 0..200 {
+            let (mut random, start) = (fastrand::Rng::with_seed(seed), Instant::now());
+            let (ends, mut sent, mut got) = ([Beats::new(1), Beats::new(1)], [0; 8], [0; 8]);
+            for tick in 0..60 {
+                if tick < 40 {
+                    let group = random.usize(..8);
+                    sent[group] += 1;
+                    ends[0].announce(Notice {
+                        group: group as u64,
+                        term: sent[group],
+                        ..Notice::default()
+                    });
+                }
+                for notice in
+                    exchange(&ends, start + TIMING.tick * tick, || tick >= 40 || random.bool())
+                {
+                    let before = std::mem::replace(&mut got[notice.group as usize], notice.term);
+                    assert!(before < notice.term, "seed {seed}: a notice is repeated or late");
+                }
+            }
+            assert_eq!(got, sent, "seed {seed}");
+        }
+    }
+}

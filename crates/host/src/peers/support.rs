@@ -1,0 +1,89 @@
+//! Support between a leader and a follower, which stands in for their heartbeats (H7).
+//!
+//! Each of the two announces that it leads or follows the other in a term, and withdraws that when it no longer does.
+//! They support each other while both have announced the same term, and their hosts hear each other. Nothing is asked
+//! or granted, so no two messages can cross.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use oarlock_raftnode::hosted::{Liveness, Standing};
+
+use super::endpoint::Endpoint;
+use super::row::Notice;
+use super::session::{Session, Stance};
+use crate::members::{generation_of, host_of};
+
+impl Endpoint {
+    /// Announces what has changed in the node's standing, and returns who supports it.
+    pub(crate) fn support(&self, standing: &Standing<'_>) -> Liveness {
+        let Standing { term, leader, configuration, .. } = *standing;
+        let mut liveness = Liveness::default();
+        for (&member, session) in self.sessions.lock().iter_mut() {
+            session.is_voter = configuration.voters().contains(&member);
+            let Some(link) = self.links.get(host_of(member)) else {
+                liveness.silent.push(member);
+                continue;
+            };
+            let is_related = if leader == self.member() {
+                configuration.contains(member)
+            } else {
+                leader == member
+            };
+            let admitted =
+                session.admitted(&link).filter(|_| is_related && !self.is_paused.load(Relaxed));
+            let stance_on = |link| admitted.map(|it| Stance { session: it.session, term, link });
+            let own = stance_on(link.beats.id);
+            if std::mem::replace(&mut session.announced, own) != own {
+                link.beats.announce(self.notice(member, own));
+            }
+            if !link.beats.is_up() {
+                liveness.silent.push(member);
+            } else if own.is_some() && session.heard == stance_on(link.beats.peer_id()) {
+                liveness.supporters.push(member);
+            }
+        }
+        liveness
+    }
+
+    fn notice(&self, to: u64, stance: Option<Stance>) -> Notice {
+        let (session, term) = stance.map_or((0, 0), |it| (it.session, it.term));
+        let (from, to) = (generation_of(self.member()), generation_of(to));
+        Notice { group: self.group, from, to, session, term }
+    }
+
+    /// The session with `member` is dropped.
+    pub(super) fn withdraw(&self, member: u64, session: &Session) {
+        if let Some(link) = session.announced.and_then(|_| self.links.get(host_of(member))) {
+            link.beats.announce(self.notice(member, None));
+        }
+    }
+
+    /// Takes a notice of the member `from`, which came over the other host's `link`.
+    pub(super) fn hear(&self, from: u64, &Notice { session, term, .. }: &Notice, link: u64) {
+        if term > 0 {
+            self.with_session(from, |it| it.heard = Some(Stance { session, term, link }));
+        } else if let Some(known) = self.sessions.lock().get_mut(&from) {
+            known.heard = None;
+        }
+        self.wake();
+    }
+
+    /// Whether a message to `member` would be sent, and its host is alive.
+    pub(crate) fn reaches(&self, member: u64) -> bool {
+        let link = self.links.get(host_of(member)).filter(|link| link.beats.is_up());
+        link.is_some_and(|link| {
+            self.sessions.lock().get(&member).is_some_and(|it| it.admitted(&link).is_some())
+        })
+    }
+
+    /// The voters that follow this leader, by their notices.
+    pub(crate) fn following_voters(&self) -> Vec<u64> {
+        let follows = |it: &Session| it.is_voter && it.heard.is_some() && it.announced.is_some();
+        let sessions = self.sessions.lock();
+        let mut voters: Vec<u64> =
+            sessions.iter().filter(|(_, it)| follows(it)).map(|(id, _)| *id).collect();
+        drop(sessions);
+        voters.retain(|voter| self.reaches(*voter));
+        voters
+    }
+}

@@ -1,0 +1,176 @@
+//! When a member without a leader campaigns, so that the death of a host causes no storm (H8).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::hosted::{Standing, Work};
+use parking_lot::Mutex;
+
+use super::replica::Replica;
+use crate::members::shuffled;
+
+/// The most groups without callers that campaign at a time.
+const MAX_CAMPAIGNS: usize = 512;
+/// For so many election timeouts a voter without a majority waits between two queries about its removal.
+const QUERY_TIMEOUTS: u32 = 10;
+
+/// The host's slots for campaigns.
+#[derive(Default)]
+pub(crate) struct Elections {
+    slots: Mutex<Slots>,
+    /// Whether the host hands its leaderships over, so that its members campaign last.
+    pub(crate) is_draining: AtomicBool,
+}
+
+#[derive(Default)]
+struct Slots {
+    /// Until when each group keeps its slot, unless it finds a leader before.
+    taken: BTreeMap<u64, Instant>,
+    /// By the time at which their campaign was due, and by group.
+    waiting: BTreeMap<(Instant, u64), Weak<Replica>>,
+}
+
+impl Elections {
+    /// Frees the slots that have expired, and wakes the groups that get one for `timeout`.
+    pub(crate) fn tick(&self, now: Instant, timeout: Duration) {
+        let (mut slots, mut granted) = (self.slots.lock(), Vec::new());
+        slots.taken.retain(|_, until| now < *until);
+        while slots.taken.len() < MAX_CAMPAIGNS
+            && let Some(((_, group), replica)) = slots.waiting.pop_first()
+        {
+            slots.taken.insert(group, now + timeout);
+            granted.push(replica);
+        }
+        drop(slots);
+        granted.iter().filter_map(Weak::upgrade).for_each(|replica| replica.wake(Work::Pass));
+    }
+
+    /// Takes a slot until `until`, or queues for one.
+    fn take(&self, replica: &Arc<Replica>, due: Instant, until: Instant) -> bool {
+        let (mut slots, group) = (self.slots.lock(), replica.group.id);
+        let is_free = slots.waiting.is_empty() && slots.taken.len() < MAX_CAMPAIGNS;
+        let has_slot = is_free || slots.taken.contains_key(&group);
+        if has_slot {
+            slots.taken.insert(group, until);
+        } else {
+            slots.waiting.insert((due, group), Arc::downgrade(replica));
+        }
+        has_slot
+    }
+}
+
+/// What a member without a leader can do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Prospect {
+    Campaign,
+    /// It reaches no majority, or has no vote. It may have been removed.
+    Query,
+}
+
+/// One member's next attempt to find a leader.
+#[derive(Default)]
+pub(super) struct Candidacy {
+    next: Option<(Prospect, Instant)>,
+    /// The term when it was asked last.
+    term: Option<u64>,
+    /// The time with which it waits for a slot.
+    queued: Option<Instant>,
+    has_slot: bool,
+    /// Whether it campaigns as soon as it reaches a majority.
+    is_eager: bool,
+}
+
+impl Candidacy {
+    /// When it needs a pass.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.next.filter(|_| self.queued.is_none()).map(|(_, at)| at)
+    }
+
+    pub(super) const fn make_eager(&mut self) {
+        (self.is_eager, self.next) = (true, None);
+    }
+
+    /// Whether the member is to campaign now.
+    pub(super) fn must_campaign(
+        &mut self,
+        replica: &Arc<Replica>,
+        standing: &Standing<'_>,
+        silent: &[u64],
+    ) -> bool {
+        let is_new_term =
+            self.term.replace(standing.term).is_some_and(|term| term != standing.term);
+        let (elections, timing) = (&replica.scheduler.elections, replica.endpoint.timing());
+        if standing.leader != 0 {
+            (self.next, self.is_eager) = (None, false);
+            self.release(replica, true);
+            return false;
+        }
+        let (own, configuration) = (replica.group.member, standing.configuration);
+        let voters = configuration.voters();
+        let is_voter = voters.contains(&own) || configuration.voters_outgoing().contains(&own);
+        let reached =
+            voters.iter().filter(|id| **id == own || replica.endpoint.reaches(**id)).count();
+        let prospect = if is_voter && 2 * reached > voters.len() {
+            Prospect::Campaign
+        } else {
+            Prospect::Query
+        };
+        let (now, timeout) = ((replica.scheduler.clock)(), timing.election_timeout());
+        let pause = || match prospect {
+            Prospect::Query if is_voter => {
+                timeout.mul_f64(f64::from(QUERY_TIMEOUTS) * (1.0 + fastrand::f64()))
+            }
+            _ => timeout.mul_f64(1.0 + fastrand::f64()),
+        };
+        let due = match self.next.filter(|(earlier, _)| *earlier == prospect && !is_new_term) {
+            Some((_, due)) => due,
+            // In a new term, an election is under way.
+            None if is_new_term || prospect == Prospect::Query => now + pause(),
+            None if self.is_eager || voters.len() == 1 => now,
+            None => {
+                let order = |id: u64| {
+                    (standing.cluster.profile(id).priority(), shuffled(replica.group.id, id))
+                };
+                let is_before = |id: u64| {
+                    order(id) > order(own) || id != own && elections.is_draining.load(Relaxed)
+                };
+                let rank =
+                    voters.iter().filter(|id| !silent.contains(id) && is_before(**id)).count();
+                // A leader that lives is heard within two ticks.
+                now + 2 * timing.tick + timeout / 2 * rank as u32
+            }
+        };
+        self.next = Some((prospect, due));
+        if self.queued != Some(due) {
+            self.release(replica, false);
+        }
+        if now < due {
+            return false;
+        }
+        if prospect == Prospect::Query {
+            replica.endpoint.query_removal();
+        } else if !standing.has_callers {
+            self.has_slot = elections.take(replica, due, now + timeout);
+            self.queued = (!self.has_slot).then_some(due);
+            if !self.has_slot {
+                return false;
+            }
+        }
+        self.release(replica, false);
+        (self.next, self.is_eager) = (Some((prospect, now + pause())), false);
+        prospect == Prospect::Campaign
+    }
+
+    /// Leaves the queue, with a slot that was granted there. If the election `is_over`, any slot is freed.
+    fn release(&mut self, replica: &Replica, is_over: bool) {
+        let queued = self.queued.take();
+        if queued.is_some() || is_over && self.has_slot {
+            let (mut slots, group) = (replica.scheduler.elections.slots.lock(), replica.group.id);
+            queued.inspect(|due| _ = slots.waiting.remove(&(*due, group)));
+            slots.taken.remove(&group);
+            self.has_slot = false;
+        }
+    }
+}
