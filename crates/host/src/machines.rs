@@ -36,7 +36,7 @@ pub trait Machines: Send + Sync + 'static {
     /// member is invited, and before its first snapshot. After `false`, the question comes again. The default takes all.
     ///
     /// Groups that [fork](Group::fork) need it: refuse what overlaps another group here, which is a parent that has yet
-    /// to split. In the same atomic step, reserve what you accept, in addition to what you have accepted for the group
+    /// to split, or a group that this host has yet to [create](crate::Host::create). In the same atomic step, reserve what you accept, in addition to what you have accepted for the group
     /// before, until its state machine is restored or [destroyed](Self::destroy). Reservations need not be durable.
     fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
         let _ = (group, descriptor);

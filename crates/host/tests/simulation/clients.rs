@@ -7,10 +7,11 @@ use oarlock_host::raftnode::{Applied, Pending, ProposeError, ReadError};
 
 use crate::history::ListCall;
 use crate::machine::Place;
+use crate::state::{KEYS, family_of};
 use crate::world::World;
 
 enum Answer {
-    Append(Pending<Applied<u64>, ProposeError>),
+    Append(Pending<Applied<Option<u64>>, ProposeError>),
     /// With the member that was asked, and the start of its host.
     Read(Pending<u64, ReadError>, u64),
 }
@@ -18,8 +19,10 @@ enum Answer {
 #[derive(Default)]
 pub(crate) struct Clients {
     next: u64,
-    waiting: Vec<(Place, ListCall, Answer)>,
-    pub(crate) histories: BTreeMap<u64, Vec<ListCall>>,
+    /// With the key.
+    waiting: Vec<(Place, u64, ListCall, Answer)>,
+    /// By family and key.
+    pub(crate) histories: BTreeMap<(u64, u64), Vec<ListCall>>,
 }
 
 impl Clients {
@@ -29,19 +32,22 @@ impl Clients {
 }
 
 impl World {
-    /// Some calls at any members.
+    /// Some calls at any members, for keys that they have, or have had.
     pub(crate) fn call(&mut self) {
         let (place, is_burst) = (self.any_place(), self.random.u8(..100) == 0);
         for _ in 0..if is_burst { 12 } else { 1 } {
             let is_append = is_burst || self.random.u8(..3) > 0;
-            self.call_at(place, is_append);
+            let known = self.lists.0.lock().states.get(&place).map_or(0, |it| it.keys.end);
+            let (first, is_stale) = (place.1 / KEYS, self.random.u8(..8) == 0);
+            let key = self.random.u64(first..if is_stale || known == 0 { KEYS } else { known });
+            self.call_at(place, key, is_append);
         }
     }
 
-    pub(crate) fn call_at(&mut self, place @ (host, group): Place, is_append: bool) {
+    pub(crate) fn call_at(&mut self, place @ (host, group): Place, key: u64, is_append: bool) {
         let Some(node) = self.node(host, group) else { return };
         self.clients.next += 1;
-        let (id, len) = (self.clients.next, self.random.usize(8..1400));
+        let (id, len) = (self.clients.next * KEYS + key, self.random.usize(8..1400));
         let answer = if is_append {
             Answer::Append(
                 node.propose(id.to_le_bytes().into_iter().cycle().take(len).collect::<Vec<_>>()),
@@ -55,19 +61,23 @@ impl World {
             called: self.now,
             answered: None,
         };
-        self.clients.waiting.push((place, call, answer));
+        self.clients.waiting.push((place, key, call, answer));
     }
 
     pub(crate) fn collect_answers(&mut self) {
-        let is_ready = |(.., answer): &mut (_, _, Answer)| match answer {
+        let is_ready = |(.., answer): &mut (_, _, _, Answer)| match answer {
             Answer::Append(pending) => pending.is_ready(),
             Answer::Read(pending, _) => pending.is_ready(),
         };
         let answered: Vec<_> = self.clients.waiting.extract_if(.., is_ready).collect();
-        for (place @ (host, group), mut call, answer) in answered {
+        for (place @ (host, group), key, mut call, answer) in answered {
             let (what, len) = match answer {
                 Answer::Append(pending) => match pending.wait() {
-                    Ok(applied) => ("acknowledged writes", Some(applied.output)),
+                    Ok(Applied { output: None, .. }) => {
+                        self.count("writes to the wrong range", 1);
+                        continue;
+                    }
+                    Ok(applied) => ("acknowledged writes", applied.output),
                     Err(error) if error.is_definite() => {
                         self.count(
                             "refused as busy",
@@ -79,8 +89,7 @@ impl World {
                 },
                 Answer::Read(pending, start) => {
                     let is_current = pending.wait().is_ok() && self.sites[&host].start == start;
-                    let len =
-                        self.lists.0.lock().states.get(&place).map(|it| it.commands.len() as u64);
+                    let len = self.lists.0.lock().states.get(&place).and_then(|it| it.read(key));
                     let Some(len) = len.filter(|_| is_current) else { continue };
                     ("answered reads", Some(len))
                 }
@@ -88,7 +97,7 @@ impl World {
             // Before the calls of the next step.
             call.answered = len.map(|len| (self.now - Duration::from_nanos(1), len));
             self.count(what, 1);
-            self.clients.histories.entry(group).or_default().push(call);
+            self.clients.histories.entry((family_of(group), key)).or_default().push(call);
         }
     }
 }

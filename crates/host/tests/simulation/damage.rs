@@ -41,8 +41,8 @@ impl World {
             }
             self.count("damage to old entries", affected.len() as u64);
         } else {
-            let is_in = |group: &&u64| rot.path.to_string_lossy().contains(&format!("s/{group}-"));
-            affected.extend(self.groups.keys().filter(is_in));
+            let is_in = |group: &u64| rot.path.to_string_lossy().contains(&format!("s/{group}-"));
+            affected.extend(self.groups().into_iter().filter(is_in));
         }
         let ended = self.run_alone(host, &damaged);
         for (group, error) in &ended {

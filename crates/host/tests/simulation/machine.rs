@@ -1,16 +1,20 @@
-//! A state machine that keeps the list of its commands, and shows it to the checks.
+//! A state machine for a range of keys, which splits, and shows its state to the checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
+use std::ops::Range;
 use std::sync::Arc;
 
 use oarlock_host::raftnode::testing::witness::Witness;
-use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView};
+use oarlock_host::raftnode::{
+    ApplyError, Committed, NodeBuilder, RestoreError, SnapshotId, SnapshotView,
+};
 use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;
 
 use crate::network::MAX_FRAME;
-use crate::store::{Commit, Store};
+use crate::state::{KEYS, State, family_of, group_at, key_of, overlap};
+use crate::store::{Change, Store};
 
 /// With this, a snapshot does not fit into a row.
 static PADDING: [u8; MAX_FRAME / 2] = [0; _];
@@ -18,28 +22,18 @@ static PADDING: [u8; MAX_FRAME / 2] = [0; _];
 /// A host and a group.
 pub(crate) type Place = (u32, u64);
 
-#[derive(Clone, Default)]
-pub(crate) struct State {
-    pub(crate) commands: Vec<u64>,
-    /// The index of the last command, flush or restored snapshot.
-    pub(crate) applied: u64,
-    digest: u64,
-}
-
-impl State {
-    pub(crate) fn push(&mut self, index: u64, command: u64) {
-        self.commands.push(command);
-        self.applied = index;
-        self.digest = (self.digest ^ command).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-    }
-}
-
-/// How the state machines of a run differ, with a bit for each group.
+/// How the state machines of a run differ, with a bit for each family.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Kinds {
     /// Its snapshots are padded.
     pub(crate) large: u64,
     pub(crate) own_data: u64,
+}
+
+impl Kinds {
+    pub(crate) const fn keeps_own_data(self, group: u64) -> bool {
+        self.own_data >> family_of(group) & 1 == 1
+    }
 }
 
 /// What all state machines of a run share.
@@ -49,14 +43,20 @@ pub(crate) struct Observed {
     stores: BTreeMap<u32, Store>,
     /// The machines that are open.
     pub(crate) states: BTreeMap<Place, State>,
+    /// The keys that were accepted for members without a state.
+    pub(crate) reserved: Vec<(Place, Range<u64>)>,
+    /// The groups that a split has made.
+    pub(crate) children: BTreeSet<u64>,
     pub(crate) witnesses: BTreeMap<u64, Witness>,
     /// Machines that panic at their next command.
     pub(crate) doomed: BTreeSet<Place>,
-    /// The members that were opened and not destroyed, and those that were destroyed, by group and member.
+    /// The members that were opened and not destroyed, that have run, and that were destroyed after that; by group and
+    /// member.
     pub(crate) with_data: BTreeSet<(u64, u64)>,
+    started: BTreeSet<(u64, u64)>,
     pub(crate) destroyed: BTreeSet<(u64, u64)>,
     pub(crate) fails_to_destroy: bool,
-    pub(crate) restored: [u64; 2],
+    pub(crate) seen: BTreeMap<&'static str, u64>,
 }
 
 impl Observed {
@@ -67,6 +67,21 @@ impl Observed {
     pub(crate) fn witness(&mut self, group: u64) -> &mut Witness {
         self.witnesses.entry(group).or_default()
     }
+
+    fn count(&mut self, what: &'static str) {
+        *self.seen.entry(what).or_default() += 1;
+    }
+
+    /// Whether another group with own data on the host has applied entries for one of these keys.
+    fn is_owned_by_another(&mut self, (host, group): Place, keys: &Range<u64>) -> bool {
+        let mut others =
+            self.store(host).current.iter().filter(|(id, _)| are_siblings(**id, group));
+        others.any(|(_, state)| state.applied > 0 && overlap(&state.keys, keys))
+    }
+}
+
+const fn are_siblings(one: u64, other: u64) -> bool {
+    one != other && family_of(one) == family_of(other)
 }
 
 #[derive(Clone)]
@@ -83,12 +98,25 @@ impl Lists {
     }
 }
 
+const fn place_of(group: &Group) -> Place {
+    (host_of(group.member), group.id)
+}
+
 impl Machines for Lists {
     type Machine = List;
 
     fn open(&self, group: Group) -> Result<List, ApplyError> {
-        let (observed, place) = (&mut *self.0.lock(), (host_of(group.member), group.id));
-        let state = observed.store(place.0).read(group.id);
+        let (observed, place) = (&mut *self.0.lock(), place_of(&group));
+        let keeps_own_data = observed.kinds.keeps_own_data(group.id);
+        let stored =
+            observed.store(place.0).current.get(&group.id).filter(|it| it.applied > 0).cloned();
+        let is_founder = group.member == u64::from(place.0);
+        let state =
+            stored.unwrap_or_else(|| if is_founder { State::whole() } else { State::default() });
+        if keeps_own_data && state.applied == 0 {
+            observed.store(place.0).commit(vec![(group.id, Change::Replace(state.clone()))]);
+        }
+        describe(&group, &state.keys);
         observed.witness(group.id).state(group.member, state.applied, state.digest);
         if observed.states.insert(place, state).is_some() {
             observed.witness(group.id).violation("a host has two state machines for it (H4)");
@@ -97,29 +125,56 @@ impl Machines for Lists {
             observed.witness(group.id).violation("a member that was destroyed has returned (H4)");
         }
         observed.with_data.insert((group.id, group.member));
-        let Kinds { large, own_data } = observed.kinds;
-        let [is_large, keeps_own_data] = [large, own_data].map(|it| it >> (group.id % 64) & 1 == 1);
+        let is_large = observed.kinds.large >> family_of(group.id) & 1 == 1;
         let padding = if is_large { &PADDING[..] } else { &[] };
         Ok(List { lists: self.clone(), group, place, padding, keeps_own_data })
     }
 
+    fn customize(&self, group: Group, builder: NodeBuilder) -> NodeBuilder {
+        self.0.lock().started.insert((group.id, group.member));
+        builder
+    }
+
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
-        let observed = &mut *self.0.lock();
-        if observed.states.contains_key(&(host_of(group.member), group.id)) {
+        let (observed, place) = (&mut *self.0.lock(), place_of(&group));
+        if observed.states.contains_key(&place) {
             observed
                 .witness(group.id)
                 .violation("data is destroyed under an open state machine (H4)");
         }
-        observed.destroyed.insert((group.id, group.member));
+        observed.reserved.retain(|(of, _)| *of != place);
+        observed.destroyed.extend(observed.started.get(&(group.id, group.member)));
         if observed.fails_to_destroy {
             return Err("not now".into());
         }
-        let store = observed.store(host_of(group.member));
-        store.unflushed.push((group.id, Commit::Replace(State::default())));
+        let store = observed.store(place.0);
+        store.commit(vec![(group.id, Change::Replace(State::default()))]);
         store.flush();
         observed.with_data.remove(&(group.id, group.member));
         Ok(())
     }
+
+    fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
+        let (observed, place @ (host, _)) = (&mut *self.0.lock(), place_of(&group));
+        let keys = u64::from(descriptor[0])..u64::from(descriptor[1]);
+        let stored = observed.stores.entry(host).or_default().current.iter();
+        let stored = stored.map(|(id, state)| ((host, *id), &state.keys));
+        let open = observed.states.iter().map(|(place, state)| (*place, &state.keys));
+        let mut taken =
+            stored.chain(open).chain(observed.reserved.iter().map(|(of, keys)| (*of, keys)));
+        if taken.any(|(of, taken)| {
+            of.0 == host && are_siblings(of.1, group.id) && overlap(taken, &keys)
+        }) {
+            observed.count("deferred invitations");
+            return false;
+        }
+        observed.reserved.push((place, keys));
+        true
+    }
+}
+
+fn describe(group: &Group, keys: &Range<u64>) {
+    group.describe(vec![keys.start as u8, keys.end as u8]).expect("it is short");
 }
 
 pub(crate) struct List {
@@ -131,55 +186,122 @@ pub(crate) struct List {
 }
 
 impl List {
-    /// Returns the list's length.
-    fn commit(&self, commit: Commit) -> u64 {
+    fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.lists.0.lock().states[&self.place])
+    }
+
+    /// Changes the state; own data in one commit with that of a `child`.
+    fn commit(&self, change: Change, child: Option<(u64, Change)>) {
         let observed = &mut *self.lists.0.lock();
         if self.keeps_own_data {
-            observed.store(self.place.0).unflushed.push((self.group.id, commit.clone()));
+            let commit = [(self.group.id, change.clone())].into_iter().chain(child);
+            observed.store(self.place.0).commit(commit.collect());
         }
         let state = observed.states.get_mut(&self.place).expect("it is open");
-        commit.apply_to(state);
-        let (applied, digest, len) = (state.applied, state.digest, state.commands.len() as u64);
+        change.apply_to(state);
+        let (applied, digest, keys) = (state.applied, state.digest, state.keys.clone());
         observed.witness(self.group.id).state(self.group.member, applied, digest);
-        len
+        if observed.is_owned_by_another(self.place, &keys) {
+            observed.witness(self.group.id).violation("a key has two owners in a host's data (H9)");
+        }
+    }
+
+    fn split(&self, entry: &Committed<'_>, key: u64) -> Result<(), ApplyError> {
+        let (keys, child) =
+            (self.state(|it| it.keys.clone()), group_at(family_of(self.group.id), key));
+        if !(keys.start + 1..keys.end).contains(&key) {
+            self.commit(Change::Index(entry.index), None);
+            return Ok(());
+        }
+        self.lists.0.lock().children.insert(child);
+        let lower = Change::Replace(self.state(|it| it.part(entry.index, keys.start..key)));
+        let upper = Change::Replace(self.state(|it| it.part(Group::FORK_INDEX, key..keys.end)));
+        let mut is_made = false;
+        let forked = self.group.fork(entry, child, |group| {
+            is_made = true;
+            if self.keeps_own_data {
+                self.commit(lower.clone(), Some((child, upper)));
+                return self.lists.open(group);
+            }
+            self.lists.open(group).inspect(|machine| machine.commit(upper, None))
+        });
+        self.lists.0.lock().count(match (&forked, is_made) {
+            (Ok(_), true) => "forks",
+            (Ok(_), false) => "forks that changed nothing",
+            (Err(_), true) => "forks that were cut short",
+            (Err(_), false) => "forks that did not begin",
+        });
+        assert_eq!(forked?, is_made);
+        self.commit(lower, None);
+        describe(&self.group, &(keys.start..key));
+        Ok(())
     }
 }
 
-fn command(bytes: &[u8]) -> u64 {
+fn word(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"))
 }
 
 impl StateMachine for List {
-    type Output = u64;
+    /// The length of the key's list; `None` if the key is another range's.
+    type Output = Option<u64>;
 
-    fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
+    /// A number below [`KEYS`] splits at that key, and another is appended to the list of its key.
+    fn apply(&mut self, entry: &Committed<'_>) -> Result<Option<u64>, ApplyError> {
         if self.lists.0.lock().doomed.remove(&self.place) {
             std::panic::resume_unwind(Box::new("doomed")); // without the hook's output
         }
-        Ok(self.commit(Commit::Push { index: entry.index, command: command(entry.data) }))
+        let (index, command) = (entry.index, word(entry.data));
+        if command < KEYS {
+            return self.split(entry, command).map(|()| None);
+        }
+        let len = self.state(|it| it.read(key_of(command))).map(|len| len + 1);
+        self.commit(
+            if len.is_some() { Change::Push { index, command } } else { Change::Index(index) },
+            None,
+        );
+        Ok(len)
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        let state = &self.lists.0.lock().states[&self.place];
-        let words = std::iter::once(&state.digest).chain(&state.commands);
-        Ok(Box::new(Content(words.flat_map(|it| it.to_le_bytes()).collect(), self.padding)))
+        let bytes = self.state(|State { digest, keys, commands, .. }| {
+            [digest, &keys.start, &keys.end]
+                .into_iter()
+                .chain(commands)
+                .flat_map(|it| it.to_le_bytes())
+                .collect()
+        });
+        Ok(Box::new(Content(bytes, self.padding)))
     }
 
     fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::with_capacity(self.padding.len() + (4 << 10));
         content.read_to_end(&mut bytes)?;
-        let mut words = bytes.strip_suffix(self.padding).unwrap_or_default().chunks_exact(8);
-        let (digest, mut state) = (words.next(), State { applied: at.index, ..State::default() });
-        words.for_each(|word| state.push(at.index, command(word)));
+        let mut words =
+            bytes.strip_suffix(self.padding).unwrap_or_default().chunks_exact(8).map(word);
+        let [digest, start, end] = [(); 3].map(|()| words.next().unwrap_or(0));
+        let state = State::new(at.index, start..end, words);
         {
             let observed = &mut *self.lists.0.lock();
-            if digest.map(command) != Some(state.digest) {
+            if digest != state.digest || state.keys.is_empty() {
                 observed.witness(self.group.id).violation("a damaged snapshot is restored");
             }
-            let is_replaced = observed.states[&self.place].applied > 0;
-            observed.restored[usize::from(!self.padding.is_empty())] += u64::from(is_replaced);
+            let before = &observed.states[&self.place];
+            let (is_replaced, has_shrunk) = (before.applied > 0, before.keys.end > end);
+            if is_replaced {
+                observed.count(if self.padding.is_empty() {
+                    "small snapshots"
+                } else {
+                    "large snapshots"
+                });
+            }
+            if is_replaced && has_shrunk {
+                observed.count("splits that a snapshot skipped");
+            }
+            observed.reserved.retain(|(of, _)| *of != self.place);
         }
-        self.commit(Commit::Replace(state));
+        describe(&self.group, &state.keys);
+        self.commit(Change::Replace(state), None);
         Ok(())
     }
 
@@ -188,11 +310,11 @@ impl StateMachine for List {
     }
 
     fn applied_index(&self) -> u64 {
-        if self.keeps_own_data { self.lists.0.lock().states[&self.place].applied } else { 0 }
+        if self.keeps_own_data { self.state(|it| it.applied) } else { 0 }
     }
 
     fn flush(&mut self, index: u64) -> Result<(), ApplyError> {
-        self.commit(Commit::Index(index));
+        self.commit(Change::Index(index), None);
         self.lists.0.lock().store(self.place.0).flush();
         Ok(())
     }

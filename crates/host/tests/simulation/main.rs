@@ -10,7 +10,10 @@ mod history;
 mod machine;
 mod nemesis;
 mod network;
+mod operator;
 mod promises;
+mod recovery;
+mod state;
 mod store;
 mod world;
 
@@ -48,18 +51,26 @@ fn hosts_lose_nothing_whatever_fails() {
         "damage that ended a group",
         "damage that refused a start",
         "damage to old entries",
+        "deferred invitations",
         "failed hosts",
+        "failovers",
+        "forks",
+        "forks that changed nothing",
+        "forks that were cut short",
+        "hand-overs",
         "harmless damage",
         "large snapshots",
         "lost commits",
-        "members added",
         "members destroyed",
+        "moves",
         "refused as busy",
         "restarted groups",
         "rolled-back hosts that ended",
         "small snapshots",
+        "splits that a snapshot skipped",
         "sweeps",
         "wiped hosts that ended",
+        "writes to the wrong range",
     ];
     for what in expected.into_iter().filter(|_| seeds().count() >= 100) {
         assert!(seen.get(what).is_some_and(|count| *count > 0), "no seed has {what}");

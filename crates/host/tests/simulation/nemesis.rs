@@ -1,9 +1,8 @@
-//! The faults, and the operator who creates, changes and restarts groups.
+//! The faults.
 
 use std::time::Duration;
 
 use oarlock_host::Error;
-use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::wal::testing::{Fault, Op, SimDisk, Unsynced};
 
 use crate::network::CALM_DELAY_MS;
@@ -11,7 +10,8 @@ use crate::world::{HOSTS, World};
 
 impl World {
     pub(crate) fn any_place(&mut self) -> (u32, u64) {
-        (self.random.u32(1..=HOSTS), self.random.u64(1..=self.groups.len() as u64))
+        let groups = self.groups();
+        (self.random.u32(1..=HOSTS), groups[self.random.usize(..groups.len())])
     }
 
     /// One fault.
@@ -74,10 +74,10 @@ impl World {
         }
         // Taken first, so that the process commits nothing while it is dropped.
         let mut store = std::mem::take(self.lists.0.lock().store(host));
-        let unflushed = store.unflushed.len();
-        let kept = [unflushed, 0, self.random.usize(..=unflushed)][usize::from(how)];
-        store.unflushed.truncate(kept);
-        self.count("lost commits", (unflushed - kept) as u64);
+        let lost = store
+            .crash(|unflushed| [unflushed, 0, self.random.usize(..=unflushed)][usize::from(how)]);
+        self.count("lost commits", lost as u64);
+        self.lists.0.lock().reserved.retain(|((of, _), _)| *of != host);
         let site = self.site(host);
         let has_swept = site.process.as_ref().is_some_and(|it| it.log().stats().sweeps > 0);
         let checked = site.process.is_some().then(|| site.disk.fork());
@@ -109,7 +109,7 @@ impl World {
                 self.start(host).expect("no disk is faulty");
             }
             let process = self.sites[&host].process.as_ref().expect("it has started");
-            for (group, founders) in &self.groups {
+            for (group, founders) in &self.families {
                 let _ = process.host().create(*group, founders.iter().copied()); // as a program does at every start
             }
         }
@@ -142,45 +142,6 @@ impl World {
         if is_off || self.random.u8(..16) == 0 {
             self.count(what, 1);
             self.crash(host, self.now);
-        }
-    }
-
-    /// One call of the operator, now and then.
-    pub(crate) fn operate(&mut self) {
-        let ((host, group), other, what) =
-            (self.any_place(), self.random.u32(1..=HOSTS), self.random.u8(..100));
-        // The members of the last group stay, so that it can be deleted by its founders.
-        let is_last = group == self.groups.len() as u64;
-        match (what, self.node(host, group)) {
-            (_, None) => self.ensure(host, group),
-            (0 | 1, Some(_)) if !is_last => {
-                _ = self.host(host).map(|it| it.add_member(group, other));
-            }
-            (2, Some(node)) if !is_last && node.cluster().members().len() > 2 => {
-                let members: Vec<_> = node.cluster().members().map(|member| member.id).collect();
-                drop(
-                    node.change_members(Change::Remove(
-                        members[self.random.usize(..members.len())],
-                    )),
-                );
-            }
-            (3, Some(node)) => drop(node.transfer_leader(other.into())),
-            (4, Some(node)) => drop(node.request_shutdown(Duration::ZERO)),
-            (5, Some(_)) if is_last && other == 1 => self.deleted = Some(group),
-            (_, Some(_)) if self.deleted == Some(group) => self.ensure(host, group),
-            _ => {}
-        }
-    }
-
-    /// Creates, restarts or removes a group on a host, as is due. A call may fail, by a fault or because it is early.
-    pub(crate) fn ensure(&mut self, id: u32, group: u64) {
-        let Some(host) = self.host(id) else { return };
-        if self.deleted == Some(group) {
-            let _ = host.remove(group);
-        } else if !host.groups().contains(&group) {
-            let _ = host.create(group, self.groups[&group].iter().copied());
-        } else if host.restart(group).is_ok() {
-            self.count("restarted groups", 1);
         }
     }
 

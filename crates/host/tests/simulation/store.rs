@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::machine::State;
+use crate::state::State;
 
 #[derive(Clone)]
-pub(crate) enum Commit {
+pub(crate) enum Change {
     Push { index: u64, command: u64 },
     Index(u64),
     Replace(State),
 }
 
-impl Commit {
+impl Change {
     pub(crate) fn apply_to(self, state: &mut State) {
         match self {
             Self::Push { index, command } => state.push(index, command),
@@ -21,26 +21,42 @@ impl Commit {
     }
 }
 
+/// Changes of groups that take effect together.
+pub(crate) type Commit = Vec<(u64, Change)>;
+
 #[derive(Clone, Default)]
 pub(crate) struct Store {
     durable: BTreeMap<u64, State>,
-    /// By group, oldest first. A power cut keeps a prefix.
-    pub(crate) unflushed: Vec<(u64, Commit)>,
+    /// With all commits.
+    pub(crate) current: BTreeMap<u64, State>,
+    /// Oldest first.
+    unflushed: Vec<Commit>,
+}
+
+fn apply(states: &mut BTreeMap<u64, State>, commit: Commit) {
+    commit
+        .into_iter()
+        .for_each(|(group, change)| change.apply_to(states.entry(group).or_default()));
 }
 
 impl Store {
-    pub(crate) fn read(&self, group: u64) -> State {
-        let mut state = self.durable.get(&group).cloned().unwrap_or_default();
-        for (_, commit) in self.unflushed.iter().filter(|(of, _)| *of == group) {
-            commit.clone().apply_to(&mut state);
-        }
-        state
+    pub(crate) fn commit(&mut self, commit: Commit) {
+        self.unflushed.push(commit.clone());
+        apply(&mut self.current, commit);
     }
 
     /// Makes the commits of all groups durable.
     pub(crate) fn flush(&mut self) {
-        for (group, commit) in self.unflushed.drain(..) {
-            commit.apply_to(self.durable.entry(group).or_default());
+        self.unflushed.drain(..).for_each(|commit| apply(&mut self.durable, commit));
+    }
+
+    /// A power cut keeps as many of the unflushed commits as `keep` says. Returns how many are lost.
+    pub(crate) fn crash(&mut self, keep: impl FnOnce(usize) -> usize) -> usize {
+        let lost = self.unflushed.split_off(keep(self.unflushed.len())).len();
+        if lost > 0 {
+            self.current = self.durable.clone();
+            self.unflushed.iter().for_each(|commit| apply(&mut self.current, commit.clone()));
         }
+        lost
     }
 }

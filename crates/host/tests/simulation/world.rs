@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use oarlock_host::grouplog::{self, GroupLog, Options};
+use oarlock_host::raftnode::Pending;
 use oarlock_host::raftnode::hosted::Memory;
 use oarlock_host::raftnode::wal::{self, testing::SimDisk};
 use oarlock_host::{Error, Host, HostBuilder, ManualHost, NodeHandle, group_config};
@@ -16,11 +17,14 @@ use crate::clients::Clients;
 use crate::machine::{Kinds, Lists};
 use crate::network::Network;
 use crate::promises::{Dirty, Promises, Sender};
+use crate::state::State;
+use crate::store::Change;
 
 pub(crate) const HOSTS: u32 = 4;
 /// Long steps and few heartbeats in an election timeout, since idle groups would take most of a run otherwise.
 const STEP: Duration = Duration::from_millis(25);
 const HEARTBEAT: Duration = Duration::from_millis(200);
+pub(crate) const ELECTION_TIMEOUT: Duration = HEARTBEAT.saturating_mul(5);
 /// How long the faults go on in most runs, and in one of 32.
 const FAULTS: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(25)];
 
@@ -51,8 +55,11 @@ pub(crate) struct World {
     pub(crate) sites: BTreeMap<u32, Site>,
     pub(crate) network: Network,
     pub(crate) lists: Lists,
-    /// The founders of each group.
-    pub(crate) groups: BTreeMap<u64, BTreeSet<u32>>,
+    /// The founders of each group that is created.
+    pub(crate) families: BTreeMap<u64, BTreeSet<u32>>,
+    pub(crate) max_splits: usize,
+    /// The operator's calls that wait, with what they count as.
+    pub(crate) operations: Vec<(&'static str, Pending<(), Error>)>,
     /// The group that is being removed from all hosts, if one is.
     pub(crate) deleted: Option<u64>,
     pub(crate) clients: Clients,
@@ -85,14 +92,22 @@ impl World {
         fastrand::seed(seed);
         let mut random = Rng::with_seed(!seed);
         let is_long = random.u8(..32) == 0;
-        let mut world = Self::new(random, if is_long { 6 } else { 4 });
+        let mut world = Self::new(random, is_long);
         let calm = world.random.u32(6..40);
-        while world.now < FAULTS[usize::from(is_long)] {
+        // With few calls, the faults meet groups that sleep.
+        let idleness = [1, 1, 3, 20][world.random.usize(..4)];
+        if world.random.bool() {
+            world.come_to_rest();
+        }
+        let end = world.now + FAULTS[usize::from(is_long)];
+        while world.now < end {
             if world.random.u32(..calm) == 0 {
                 world.strike();
             }
             world.operate();
-            world.call();
+            if world.random.u32(..idleness) == 0 {
+                world.call();
+            }
             world.step();
         }
         world.heal();
@@ -102,18 +117,19 @@ impl World {
         world.seen
     }
 
-    fn new(mut random: Rng, max_groups: u64) -> Self {
+    fn new(mut random: Rng, is_long: bool) -> Self {
         let mut site = |host| {
             let speed = STEP.as_micros() as u64 * random.u64(80..=120) / 100;
             (host, Site { speed, ..Site::default() })
         };
         let sites = (1..=HOSTS).map(&mut site).collect();
-        let count = random.u64(3..=max_groups);
+        let count = random.u64(2..=if is_long { 5 } else { 3 });
         let founders = |group| {
             let count = [1, 2, 3, 3, 3, 3, 4][random.usize(..7)];
             (group, random.choose_multiple(1..=HOSTS, count).into_iter().collect())
         };
-        let groups = (1..=count).map(founders).collect();
+        let families: BTreeMap<u64, BTreeSet<u32>> = (1..=count).map(founders).collect();
+        let max_splits = random.usize(..=if is_long { 8 } else { 4 });
         let tight = Memory::new(random.u64(..4 << 10), random.u64(..8 << 10));
         let settings = Settings {
             snapshot_count: random.u64(5..60),
@@ -122,7 +138,16 @@ impl World {
             turns: random.usize(8..60),
         };
         let lists = Lists::new(Kinds { large: random.u64(..), own_data: random.u64(..) });
-        let (now, deleted, clients, leaders, seen) = Default::default();
+        // Own data covers the keys of a group from before its creation, so that `accept` takes no child first.
+        for (&family, founders) in &families {
+            let observed = &mut *lists.0.lock();
+            let kinds = observed.kinds;
+            for &host in founders.iter().filter(|_| kinds.keeps_own_data(family)) {
+                observed.store(host).commit(vec![(family, Change::Replace(State::whole()))]);
+                observed.store(host).flush();
+            }
+        }
+        let (now, operations, deleted, clients, leaders, seen) = Default::default();
         let (network, epoch) = (Network::new(random.fork()), Instant::now());
         Self {
             random,
@@ -131,7 +156,9 @@ impl World {
             sites,
             network,
             lists,
-            groups,
+            families,
+            max_splits,
+            operations,
             deleted,
             clients,
             leaders,
@@ -142,6 +169,11 @@ impl World {
 
     pub(crate) fn count(&mut self, what: &'static str, count: u64) {
         *self.seen.entry(what).or_default() += count;
+    }
+
+    /// The families, and the groups that were split from them.
+    pub(crate) fn groups(&self) -> Vec<u64> {
+        self.families.keys().chain(&self.lists.0.lock().children).copied().collect()
     }
 
     pub(crate) fn site(&mut self, host: u32) -> &mut Site {
@@ -156,7 +188,7 @@ impl World {
     }
 
     /// The group's node on a host, if it runs.
-    pub(crate) fn node(&self, host: u32, group: u64) -> Option<NodeHandle<u64>> {
+    pub(crate) fn node(&self, host: u32, group: u64) -> Option<NodeHandle<Option<u64>>> {
         self.host(host)?.group(group).ok().filter(|node| node.end().is_none())
     }
 
@@ -232,6 +264,7 @@ impl World {
         }
         self.network.step(self.now, |host| self.sites[&(host as u32)].idle_until <= self.now);
         self.collect_answers();
+        self.collect_operations();
         self.check_step();
     }
 
@@ -255,8 +288,8 @@ impl World {
             let has_worked = match thread {
                 0 => process.pass(),
                 1 => process.apply(|group| group != hung || hung_until <= *now),
+                2 => process.write(), // so that a stalled disk holds the writer in its sync
                 _ if !has_disk => false,
-                2 => process.write(),
                 3 => random.u8(..4) > 0 && process.sync(),
                 4 => process.job(),
                 _ => random.u8(..8) == 0 && process.long_job(),

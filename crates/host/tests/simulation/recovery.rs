@@ -1,0 +1,209 @@
+//! What must come about once the faults have ended.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use oarlock_host::raftnode::Role;
+use oarlock_host::{Error, NodeHandle, host_of};
+
+use crate::history::check_history;
+use crate::state::{KEYS, family_of};
+use crate::world::{ELECTION_TIMEOUT, HOSTS, World};
+
+/// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
+const RECOVERY: Duration = Duration::from_secs(180);
+
+impl World {
+    /// Runs until `is_unmet` finds nothing. The operator only restarts what has ended.
+    fn settle(&mut self, mut is_unmet: impl FnMut(&mut Self) -> Option<String>) {
+        let deadline = self.now + RECOVERY;
+        while let Some(unmet) = is_unmet(self) {
+            if self.now >= deadline {
+                let groups: String =
+                    self.groups().into_iter().map(|it| self.describe(it)).collect();
+                panic!("long after the last fault, {unmet}{groups}");
+            }
+            for group in self.groups() {
+                (1..=HOSTS).for_each(|host| self.ensure(host, group));
+            }
+            (0..8).for_each(|_| self.step());
+        }
+    }
+
+    fn leader(&self, group: u64) -> Option<NodeHandle<Option<u64>>> {
+        let nodes = (1..=HOSTS).filter_map(|host| self.node(host, group));
+        nodes.filter(|it| it.vitals().role == Role::Leader).max_by_key(|it| it.vitals().term)
+    }
+
+    /// Why a group is not at rest: asleep, with the same state on all members, and no data of others.
+    fn unrest(&self, group: u64) -> Option<&'static str> {
+        let mut members = BTreeSet::new();
+        if self.deleted != Some(group) {
+            let Some(cluster) = self.leader(group).map(|it| it.cluster()) else {
+                return Some("has no leader (H7)");
+            };
+            // The second URL of a member names the one that it replaces.
+            let is_replaced = |id| {
+                cluster.member_by_peer_url(&format!("http://{id}.replaced.invalid:1")).is_some()
+            };
+            if cluster.members().any(|member| member.is_learner || is_replaced(member.id)) {
+                return Some("has not completed its move (H10)");
+            }
+            members.extend(cluster.members().map(|member| member.id));
+        }
+        let observed = self.lists.0.lock();
+        let with_data =
+            observed.with_data.range((group, 0)..(group + 1, 0)).map(|(_, member)| member);
+        let state = |member: &u64| Some(observed.states.get(&(host_of(*member), group))?.digest);
+        let states: BTreeSet<_> = members.iter().map(state).collect();
+        let sleeps = |member: &u64| {
+            let status = self.host(host_of(*member)).and_then(|it| it.group_status(group).ok());
+            status.is_some_and(|it| it.is_asleep && it.vitals.leader != 0)
+        };
+        if !with_data.eq(&members) {
+            Some("lacks a member, or keeps the data of one that was removed (H4)")
+        } else if states.len() > 1 || states.contains(&None) {
+            Some("has different states")
+        } else {
+            (!members.iter().all(sleeps)).then_some("does not sleep (H7)")
+        }
+    }
+
+    fn describe(&self, group: u64) -> String {
+        let describe =
+            |host| match self.host(host).map_or(Err(Error::Stopped), |it| it.group_status(group)) {
+                Ok(it) => {
+                    let keys =
+                        self.lists.0.lock().states.get(&(host, group)).map(|it| it.keys.clone());
+                    let cluster = self.node(host, group).map(|it| it.cluster());
+                    let members: Vec<_> =
+                        cluster.iter().flat_map(|it| it.members().map(|it| it.id)).collect();
+                    let (member, is_asleep) = (it.group.member, it.is_asleep);
+                    format!(
+                        "\n{group}/{member:x}: {:x?}, of {members:x?}, {keys:?}, {is_asleep}, {:?}",
+                        it.vitals, it.end
+                    )
+                }
+                Err(Error::NotFound { .. }) => String::new(),
+                Err(error) => format!("\n{group}/{host}: {error:?}"),
+            };
+        (1..=HOSTS).map(describe).collect()
+    }
+
+    /// Waits until all groups sleep, without any request.
+    pub(crate) fn come_to_rest(&mut self) {
+        self.settle(|world| {
+            let is_busy = |host: &u32| {
+                let status = world.host(*host).map(|it| it.status());
+                status.is_none_or(|it| it.removals > 0 || it.memory.backlog + it.memory.cache > 0)
+            };
+            let unrest = |group| Some(format!("group {group} {}", world.unrest(group)?));
+            (!world.clients.is_idle() || !world.operations.is_empty())
+                .then(|| "a caller has no answer".to_owned())
+                .or_else(|| world.groups().into_iter().find_map(unrest))
+                .or_else(|| (1..=HOSTS).find(is_busy).map(|host| format!("host {host} is busy")))
+        });
+    }
+
+    /// Takes a host, or one leader, from groups that sleep. Those with a majority elect another leader in time (H7).
+    fn check_failover(&mut self) {
+        let ((host, group), how) = (self.any_place(), self.random.u8(..5));
+        let lost_leader = self.leader(group).filter(|_| how == 0);
+        let is_lost = |of, member| match &lost_leader {
+            Some(leader) => (of, member) == (group, leader.id()),
+            None => host_of(member) == host,
+        };
+        let survives = |group: &u64| {
+            let Some(cluster) = self.leader(*group).map(|it| it.cluster()) else { return false };
+            2 * cluster.voters().filter(|it| !is_lost(*group, it.id)).count()
+                > cluster.voters().count()
+        };
+        let (surviving, begun): (Vec<u64>, _) =
+            (self.groups().into_iter().filter(survives).collect(), self.now);
+        let others = (1..=HOSTS).map(u64::from);
+        match (&lost_leader, how) {
+            (Some(leader), _) => drop(leader.request_shutdown(Duration::ZERO)),
+            (None, 0 | 1) => self.crash(host, Duration::MAX),
+            (None, 2) => self.site(host).idle_until = Duration::MAX,
+            (None, 3) => {
+                self.network.0.lock().cuts.extend(others.map(|other| (host.into(), other)))
+            }
+            (None, _) => {
+                self.network.0.lock().cuts.extend(others.map(|other| (other, host.into())))
+            }
+        }
+        let is_led = |world: &Self, group: u64| {
+            let nodes = (1..=HOSTS).filter_map(|host| world.node(host, group));
+            nodes.filter(|it| it.vitals().role == Role::Leader).any(|it| !is_lost(group, it.id()))
+        };
+        while let Some(&group) = surviving.iter().find(|group| !is_led(self, **group)) {
+            // Far more than is usual, since a split vote or a slow disk costs up to two timeouts each.
+            if self.now - begun > 20 * ELECTION_TIMEOUT {
+                panic!(
+                    "group {group} sleeps through the loss of its leader (H7){}",
+                    self.describe(group)
+                );
+            }
+            (0..4).for_each(|_| self.step());
+            self.count("steps of failovers", 4);
+        }
+        self.count("failovers", 1);
+        self.site(host).idle_until = Duration::ZERO;
+        self.heal();
+    }
+
+    pub(crate) fn check_end(&mut self) {
+        self.come_to_rest();
+        if self.random.u8(..3) == 0 {
+            self.check_failover();
+        }
+        let healed = self.now;
+        self.settle(|world| {
+            let is_unwritten = |group: &u64| {
+                let calls = world.clients.histories.get(&(family_of(*group), group / KEYS));
+                !calls.into_iter().flatten().any(|it| it.called >= healed && it.answered.is_some())
+            };
+            let waiting: Vec<u64> = world.live_groups().into_iter().filter(is_unwritten).collect();
+            for &group in &waiting {
+                let hosts: Vec<_> =
+                    (1..=HOSTS).filter(|host| world.node(*host, group).is_some()).collect();
+                let host = world.random.choice(hosts).unwrap_or(1);
+                world.call_at((host, group), group / KEYS, true);
+            }
+            waiting.first().map(|group| format!("group {group} takes no write"))
+        });
+        self.come_to_rest();
+        self.check_histories();
+        let (destroyed, seen) = {
+            let it = &mut *self.lists.0.lock();
+            (it.destroyed.len() as u64, std::mem::take(&mut it.seen))
+        };
+        self.count("members destroyed", destroyed);
+        seen.into_iter().for_each(|(what, count)| self.count(what, count));
+    }
+
+    fn live_groups(&self) -> Vec<u64> {
+        self.groups().into_iter().filter(|it| Some(*it) != self.deleted).collect()
+    }
+
+    /// Each key has one owner, whose list fits what the callers of all its ranges were told.
+    fn check_histories(&mut self) {
+        let mut owned = BTreeSet::new();
+        for group in self.live_groups() {
+            let leader = self.leader(group).expect("it has settled");
+            let state = self.lists.0.lock().states[&(host_of(leader.id()), group)].clone();
+            for key in state.keys.clone() {
+                assert!(
+                    owned.insert((family_of(group), key)),
+                    "key {key} has a second owner, {group} (H9)"
+                );
+                let history =
+                    self.clients.histories.remove(&(family_of(group), key)).unwrap_or_default();
+                check_history(history, &state.list(key).collect::<Vec<_>>(), self.now)
+                    .unwrap_or_else(|error| panic!("group {group}, key {key}: {error}"));
+            }
+        }
+        let families = self.families.len() as u64 - u64::from(self.deleted.is_some());
+        assert_eq!(owned.len() as u64, families * KEYS, "a key has no owner (H9)");
+    }
+}
