@@ -82,9 +82,13 @@ impl Group {
     /// `false` means that `make` was not called: the entry is applied again after a restart, or the child's member has
     /// come by an invitation or was removed. Give up the part all the same, and keep only what another group here has.
     ///
-    /// With own data, `make` stores the child with the applied index [`FORK_INDEX`](Self::FORK_INDEX). If both groups
-    /// share their keys in one database, do it in one commit with the parent's open batch, its new bounds, and
-    /// `entry.index` as its applied index. The host completes a fork that a crash interrupts after that commit.
+    /// Hold no lock and no transaction of your store during the call: it may wait for [`Machines`](crate::Machines) on
+    /// another thread, and opens the child on this one. So commit the open batch first.
+    ///
+    /// With own data, `make` stores the child with the applied index [`FORK_INDEX`](Self::FORK_INDEX). If groups share
+    /// their keys in one database, the same commit gives the parent its new bounds, and `entry.index` as its applied
+    /// index. The host completes a fork that a crash interrupts after that commit. Every other commit that changes
+    /// bounds, after `false` or in a restore, needs a sync.
     ///
     /// # Errors
     /// Return them from `apply`: this member cannot go on without the child. After [`Error::ZeroId`] and

@@ -35,9 +35,11 @@ pub trait Machines: Send + Sync + 'static {
     /// Whether this host takes a new member whose state has this [descriptor](Group::describe). It is asked when the
     /// member is invited, and before its first snapshot. After `false`, the question comes again. The default takes all.
     ///
-    /// Groups that [fork](Group::fork) need it: refuse what overlaps another group here, which is a parent that has yet
-    /// to split, or a group that this host has yet to [create](crate::Host::create). In the same atomic step, reserve what you accept, in addition to what you have accepted for the group
-    /// before, until its state machine is restored or [destroyed](Self::destroy). Reservations need not be durable.
+    /// Groups that [fork](Group::fork) need it. Refuse what overlaps another group here: a parent that has yet to
+    /// split, also if it is down, or a group that this host has yet to [create](crate::Host::create). In the same atomic
+    /// step, reserve what you accept, in addition to what you have accepted for the group before. That holds until its
+    /// state machine is restored, opened with a state, or [destroyed](Self::destroy). Keep reservations in memory: after
+    /// a restart, the host asks again for those that matter.
     fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
         let _ = (group, descriptor);
         true

@@ -12,7 +12,7 @@ const FOUNDING_LEVELS: Levels = Levels::new(4, 0);
 const FORKED: u32 = 1;
 
 /// A group's member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupMember {
     /// The id of the group.
     pub(crate) id: u64,
@@ -50,7 +50,9 @@ fn replacement_url(member: u64) -> String {
 
 /// The member that a member with these URLs replaces.
 pub(crate) fn replaced_by(urls: &[String]) -> Option<u64> {
-    urls.get(1)?.strip_prefix("http://")?.strip_suffix(".replaced.invalid:1")?.parse().ok()
+    urls.iter().find_map(|url| {
+        url.strip_prefix("http://")?.strip_suffix(".replaced.invalid:1")?.parse().ok()
+    })
 }
 
 /// The member that `member` has to remove now, because it replaces it and has become a voter.
@@ -119,7 +121,8 @@ pub(crate) fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Clus
 /// move that is under way goes on in both.
 pub(crate) fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
     let hosts = parent.members().map(|member| host_of(member.id)).collect();
-    let id = derive_id(&format!("{:x}/{index}/{child}", parent.id()), &hosts);
+    let voters: Vec<_> = parent.voters().map(|voter| voter.id.to_string()).collect();
+    let id = derive_id(&format!("{:x}/{index}/{child}/{}", parent.id(), voters.join(",")), &hosts);
     let mut cluster = Cluster::new(id).with_max_learners(parent.max_learners());
     let (mut configuration, in_child) =
         (Configuration::default(), |id| member_id(host_of(id), FORKED));

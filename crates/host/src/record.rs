@@ -62,6 +62,25 @@ struct Stored {
     /// The forks that are under way, by child.
     #[prost(btree_map = "uint64, message", tag = "9")]
     forks: BTreeMap<u64, StoredFork>,
+    /// The first snapshots that were accepted, and may not be restored.
+    #[prost(message, repeated, tag = "10")]
+    reservations: Vec<Reservation>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Reservation {
+    #[prost(uint64, tag = "1")]
+    group: u64,
+    #[prost(uint64, tag = "2")]
+    member: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    descriptor: Bytes,
+}
+
+impl Reservation {
+    const fn owner(&self) -> GroupMember {
+        GroupMember { id: self.group, member: self.member }
+    }
 }
 
 /// The cluster that a child is founded as.
@@ -261,6 +280,29 @@ impl Record {
         let mut cluster = Cluster::decode(&fork.members).map_err(|_| Error::Foreign)?;
         cluster.raise_levels(Levels::new(fork.library_level, fork.machine_level));
         Ok(Some(cluster))
+    }
+
+    /// Records durably that a new member takes a snapshot with this descriptor (H9).
+    pub(crate) fn reserve(
+        &self,
+        GroupMember { id: group, member }: GroupMember,
+        descriptor: &[u8],
+    ) -> Result<(), Error> {
+        let reservation =
+            Reservation { group, member, descriptor: Bytes::copy_from_slice(descriptor) };
+        self.update(|Stored { reservations, .. }| {
+            if !reservations.contains(&reservation) {
+                reservations.push(reservation);
+            }
+        })
+    }
+
+    pub(crate) fn end_reservations(&self, of: &[GroupMember]) -> Result<(), Error> {
+        self.update(|stored| stored.reservations.retain(|it| !of.contains(&it.owner())))
+    }
+
+    pub(crate) fn reservations(&self) -> Vec<(GroupMember, Bytes)> {
+        self.0.lock().1.reservations.iter().map(|it| (it.owner(), it.descriptor.clone())).collect()
     }
 
     pub(crate) fn removals(&self) -> Vec<GroupMember> {

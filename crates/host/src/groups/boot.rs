@@ -85,6 +85,7 @@ impl<M: Machines> Groups<M> {
         for (booted, group, claim) in booted {
             let _ = claim.start(group, booted); // the table has the error
         }
+        self.repeat_reservations();
         for child in self.engine.guard.record.forks() {
             self.claim(child)?.settle_fork();
         }
@@ -122,17 +123,6 @@ impl<M: Machines> Groups<M> {
         claim.start(group, Ok(booted))
     }
 
-    /// Whether a member takes a snapshot. Only its first can overlap another group: later ones cover no more than its
-    /// state does (H9).
-    fn takes_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
-        let accepts = |descriptor| {
-            catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
-                .unwrap_or(false)
-        };
-        self.node(group.id)
-            .is_ok_and(|node| node.vitals().applied > 0 || descriptor.is_some_and(accepts))
-    }
-
     pub(crate) fn restart(self: &Arc<Self>, id: u64) -> Result<NodeHandle<Output<M>>, Error> {
         let claim = self.claim(id)?;
         let group = match self.table.read().get(&id) {
@@ -159,7 +149,6 @@ impl<M: Machines> Claim<M> {
     pub(super) fn join(
         &self,
         Invitation { member, members, descriptor }: Invitation,
-        slot: Arc<()>,
     ) -> Result<(), Error> {
         self.resume_fork()?;
         let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
@@ -180,9 +169,7 @@ impl<M: Machines> Claim<M> {
                 // That frees what `accept` has reserved. Nothing else is there, so an error loses nothing.
                 let booted =
                     booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
-                self.start(group, Ok(booted))?;
-                self.groups.replica(self.id).inspect(|replica| replica.endpoint.hold_slot(slot));
-                Ok(())
+                self.start(group, Ok(booted)).map(drop)
             }
             _ => Ok(()),
         }

@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::hosted::{Resolver, pending};
-use oarlock_raftnode::{NodeHandle, Pending, Role, TransferError};
+use oarlock_raftnode::{Pending, Role, TransferError};
 
 use super::table::Groups;
-use crate::machines::Output;
 use crate::members::shuffled;
 use crate::{Error, Machines};
 
@@ -17,6 +16,8 @@ const MAX_TRANSFERS: usize = 512;
 pub(super) struct HandOver {
     /// The groups of this round that have not been asked.
     waiting: Vec<u64>,
+    /// All groups of this round.
+    round: Vec<u64>,
     /// With the time at which Raft gives each up.
     transfers: Vec<(Pending<(), TransferError>, Instant)>,
     rounds: u64,
@@ -27,11 +28,12 @@ pub(super) struct HandOver {
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn hand_over(&self, timeout: Duration) -> Pending<(), Error> {
-        let ((resolver, handed), (waiting, transfers)) = (pending(), Default::default());
+        let ((resolver, handed), (waiting, round, transfers)) = (pending(), Default::default());
         let (next_round, deadline) = (self.after(Duration::ZERO), self.after(timeout));
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             upkeep.hand_overs.push(HandOver {
                 waiting,
+                round,
                 transfers,
                 rounds: 0,
                 next_round,
@@ -42,26 +44,24 @@ impl<M: Machines> Groups<M> {
         handed
     }
 
-    /// The groups that this host leads, and that have another voter.
-    fn transferable(&self) -> Vec<u64> {
-        let leads = |node: &NodeHandle<Output<M>>| {
-            node.vitals().role == Role::Leader && node.cluster().voters().count() > 1
-        };
-        self.started()
-            .into_iter()
-            .filter(|(node, _)| leads(node))
-            .map(|(_, it)| it.group.id)
-            .collect()
+    /// Whether this host leads the group, and it has another voter.
+    fn is_transferable(&self, group: u64) -> bool {
+        self.node(group)
+            .is_ok_and(|it| it.vitals().role == Role::Leader && it.cluster().voters().count() > 1)
     }
 
     /// Begins further transfers, or answers the caller. Returns the hand-over if it goes on.
     pub(super) fn follow_hand_over(&self, mut pending: HandOver, now: Instant) -> Option<HandOver> {
-        let HandOver { waiting, transfers, rounds, next_round, deadline, .. } = &mut pending;
+        let HandOver { waiting, round, transfers, rounds, next_round, deadline, .. } = &mut pending;
         let (timing, is_over) = (self.engine.links.timing, now >= *deadline);
         transfers.retain(|(transfer, until)| !transfer.is_ready() && now < *until);
         if is_over || waiting.is_empty() && transfers.is_empty() && now >= *next_round {
-            (*waiting, *rounds, *next_round) =
-                (self.transferable(), *rounds + 1, now + timing.tick);
+            round.retain(|group| self.is_transferable(*group));
+            if round.is_empty() {
+                // Only the first and the last round look at all groups.
+                round.extend(self.ids().into_iter().filter(|group| self.is_transferable(*group)));
+            }
+            (*waiting, *rounds, *next_round) = (round.clone(), *rounds + 1, now + timing.tick);
             if is_over || waiting.is_empty() {
                 let groups = std::mem::take(waiting);
                 pending.resolver.resolve(if groups.is_empty() {

@@ -5,6 +5,7 @@ mod fork;
 mod hand_over;
 mod moves;
 mod removal;
+mod reservations;
 
 mod snapshots;
 pub(crate) use snapshots::SnapshotDirs;

@@ -60,8 +60,8 @@ pub(crate) struct Groups<M: Machines> {
     is_stopping: AtomicBool,
     /// `None` once the host stops.
     pub(super) upkeep: Mutex<Option<Upkeep<Output<M>>>>,
-    /// Each new member that waits for its first snapshot holds a clone.
-    pub(super) join_slots: Arc<()>,
+    /// The members for which the host's record has a reservation.
+    pub(super) reserved: Mutex<BTreeSet<GroupMember>>,
 }
 
 /// The right to start or remove one group's member.
@@ -91,7 +91,7 @@ impl<M: Machines> Groups<M> {
             with_job,
             is_stopping,
             upkeep,
-            join_slots: Arc::default(),
+            reserved: Mutex::default(),
         })
     }
 

@@ -19,8 +19,6 @@ use crate::{Error, Machines};
 const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;
-/// The most new members that wait for their first snapshot. Their leaders take no views for further ones.
-const MAX_JOINING: usize = 16;
 /// The change of a link wakes groups until so many wait for a pass, and at least so many in a tick.
 const WAKES: (usize, usize) = (512, 64);
 
@@ -100,24 +98,22 @@ impl<M: Machines> Groups<M> {
                     .long
                     .push(Box::new(move || _ = groups.claim(child).map(|it| it.settle_fork())));
             }
+            self.end_reservations();
             self.limit_log();
         }
     }
 
-    /// Starts invited members, while there are slots. The other invitations wait.
     fn take_invitations(self: &Arc<Self>) {
-        while Arc::strong_count(&self.join_slots) <= MAX_JOINING {
-            let Some((id, invitation)) = self.engine.router.invitations.lock().pop_first() else {
-                return;
-            };
-            // A predecessor's removal goes first, and needs the group's one job.
-            if id != RECORD_GROUP && !matches!(self.node(id), Err(Error::Removed { .. })) {
-                let slot = Arc::clone(&self.join_slots);
-                self.in_job(id, move |claim| match claim.join(invitation, slot) {
-                    Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
-                    Err(error) => log::warn!("cannot join group {id}: {error:?}"),
-                });
-            }
+        let invitations = std::mem::take(&mut *self.engine.router.invitations.lock());
+        // A predecessor's removal goes first, and needs the group's one job.
+        let may_join = |(id, _): &(u64, _)| {
+            *id != RECORD_GROUP && !matches!(self.node(*id), Err(Error::Removed { .. }))
+        };
+        for (id, invitation) in invitations.into_iter().filter(may_join) {
+            self.in_job(id, move |claim| match claim.join(invitation) {
+                Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
+                Err(error) => log::warn!("cannot join group {id}: {error:?}"),
+            });
         }
     }
 

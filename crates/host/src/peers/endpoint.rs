@@ -28,9 +28,6 @@ use crate::queue::{Clock, MemberJobs};
 /// The most sessions with members that the node has not added as peers.
 const MAX_SESSIONS: usize = 256;
 
-/// For so many election timeouts a new member keeps its slot without a snapshot.
-const SLOT_TIMEOUTS: u32 = 60;
-
 /// The member to which an endpoint belongs.
 pub(crate) trait Owner: Send + Sync {
     fn wake_for_pass(self: Arc<Self>);
@@ -52,8 +49,6 @@ pub(crate) struct Endpoint {
     handler: RwLock<Option<Arc<dyn Handler>>>,
     pub(super) sessions: Mutex<BTreeMap<u64, Session>>,
     pub(super) is_paused: AtomicBool,
-    /// A new member's slot, and until when it is held.
-    pub(super) slot: Mutex<Option<(Arc<()>, Instant)>>,
     /// The last member that has refused this one as removed; 0 for none.
     removed_by: AtomicU64,
     /// The number of snapshots that were sent in rows.
@@ -84,7 +79,6 @@ impl Endpoint {
             handler: RwLock::default(),
             sessions: Mutex::default(),
             is_paused: AtomicBool::new(false),
-            slot: Mutex::default(),
             removed_by: AtomicU64::new(0),
             snapshots_sent: AtomicU64::new(0),
             is_storing: AtomicBool::new(false),
@@ -173,21 +167,10 @@ impl Endpoint {
         }
     }
 
-    /// Keeps one of the host's slots for new members, until the first snapshot has arrived.
-    pub(crate) fn hold_slot(&self, slot: Arc<()>) {
-        let until = (self.clock)() + self.links.timing.election_timeout() * SLOT_TIMEOUTS;
-        *self.slot.lock() = Some((slot, until));
-        self.wake();
-    }
-
     /// Sends the hellos that are due, and reports losses. Call it after each pass. Returns when to call it again.
     pub(crate) fn maintain(&self, now: Instant) -> Option<Instant> {
         let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
-        let mut due = {
-            let mut slot = self.slot.lock();
-            slot.take_if(|(_, until)| *until <= now);
-            slot.as_ref().map(|(_, until)| *until)
-        };
+        let mut due = None;
         for (&member, session) in self.sessions.lock().iter_mut() {
             let link = self.links.get(host_of(member));
             let next_hello =
@@ -201,7 +184,9 @@ impl Endpoint {
             lost.extend(session.take_loss(link.as_deref()).then_some(member));
             overdue.extend(session.snapshot.take_if(|sent| sent.deadline <= now));
             let outcome = session.snapshot.as_ref().map(|sent| sent.deadline);
-            due = [due, hello, outcome].into_iter().flatten().min();
+            session.slot.take_if(|(_, until)| *until <= now);
+            let slot = session.slot.as_ref().map(|(_, until)| *until);
+            due = [due, hello, outcome, slot].into_iter().flatten().min();
         }
         overdue.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
         if greeted.is_empty() && lost.is_empty() {
@@ -387,7 +372,6 @@ impl Transport for Endpoint {
         let handler = self.handler.write().take();
         let sessions = std::mem::take(&mut *self.sessions.lock());
         sessions.iter().for_each(|(member, session)| self.withdraw(*member, session));
-        *self.slot.lock() = None;
         let sent = sessions.into_values().filter_map(|session| session.snapshot);
         sent.for_each(|sent| (sent.done)(Err(SnapshotSendError::Stopped)));
         drop(handler);

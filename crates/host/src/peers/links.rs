@@ -41,6 +41,8 @@ pub(crate) struct Links {
 /// Another host.
 pub(super) struct Link {
     pub(super) beats: Beats,
+    /// Each snapshot that is being taken for the host, or sent to it, holds a clone.
+    pub(super) snapshot_slots: Arc<()>,
     /// The number of its newest start that was admitted.
     pub(super) start: AtomicU64,
     /// How often the transport has reported lost messages to it.
@@ -102,9 +104,9 @@ impl Links {
         let urls = [url.to_owned()];
         let is_new = !self.contains(host);
         let link = || {
-            let (start, losses, lanes, snapshots) = Default::default();
+            let (snapshot_slots, start, losses, lanes, snapshots) = Default::default();
             let beats = Beats::new(self.next_id.fetch_add(1, Relaxed));
-            Arc::new(Link { beats, start, losses, lanes, snapshots })
+            Arc::new(Link { beats, snapshot_slots, start, losses, lanes, snapshots })
         };
         self.hosts.write().entry(host).or_insert_with(link); // before its first handshake
         self.transport.add_peer(host.into(), &urls).inspect_err(|_| {
@@ -123,7 +125,8 @@ impl Links {
     }
 
     pub(super) fn get(&self, host: u32) -> Option<Arc<Link>> {
-        self.hosts.read().get(&host).cloned()
+        // Not behind a waiting writer: callers hold locks for which another reader may wait.
+        self.hosts.read_recursive().get(&host).cloned()
     }
 
     /// The hosts that answer this one's beats.
@@ -140,7 +143,8 @@ impl Links {
     /// `is_stalled`.
     pub(crate) fn beat(&self, now: Instant, is_stalled: bool) {
         let mut beats = Vec::new();
-        for (&host, link) in self.hosts.read().iter() {
+        let hosts = self.hosts.read().clone(); // a beat waits for the delivery of notices, which reads this
+        for (host, link) in hosts {
             if link.beats.tick(now, self.timing) {
                 log::warn!(
                     "host {host} has not answered for an election timeout; its groups go on without it"

@@ -1,5 +1,6 @@
 //! What a member knows of its handshake with another member (H1).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
@@ -30,6 +31,8 @@ pub(super) struct Session {
     pub(super) has_dropped: bool,
     /// The link's count of losses, as the node was last told.
     losses: u64,
+    /// The slot of a snapshot that is being taken for the member, and when it expires.
+    pub(super) slot: Option<(Arc<()>, Instant)>,
     /// The snapshot that was sent in a row and has no outcome yet.
     pub(super) snapshot: Option<Box<SentSnapshot>>,
 }

@@ -2,6 +2,7 @@
 //! so that they wait neither for a large one nor for a connection.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
 use std::time::Duration;
 
@@ -15,15 +16,34 @@ use prost::Message;
 
 use super::endpoint::Endpoint;
 use super::row::{Body, Row, Snapshot, SnapshotOutcome};
-use super::session::SentSnapshot;
+use super::session::{SentSnapshot, Session};
 use crate::members::host_of;
 
 /// The most bytes of a snapshot in a row, with its head.
 const MAX_IN_ROW: u64 = 64 << 10;
 /// How long the outcome of such a snapshot is awaited. The row or its answer may be lost.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most snapshots that are being taken for one host, or wait to be sent to it. Each holds a view, and then a file.
+const SLOTS: usize = 16;
+/// For so many election timeouts a snapshot that is being taken keeps its slot.
+const SLOT_TIMEOUTS: u32 = 60;
 
 impl Endpoint {
+    /// Takes a slot for a new snapshot for `member`. Returns whether it has one.
+    pub(crate) fn take_snapshot_slot(&self, member: u64) -> bool {
+        let Some(link) = self.links.get(host_of(member)) else { return false };
+        let until = (self.clock)() + self.links.timing.election_timeout() * SLOT_TIMEOUTS;
+        let take = |session: &mut Session| {
+            if session.slot.is_none() {
+                // Counted after the clone, so that two at once cannot exceed the limit.
+                let slot = Arc::clone(&link.snapshot_slots);
+                session.slot = (Arc::strong_count(&slot) <= SLOTS + 1).then_some((slot, until));
+            }
+            session.slot.is_some()
+        };
+        self.with_session(member, take) == Some(true)
+    }
+
     pub(super) fn begin_snapshot(
         &self,
         envelope: SnapshotEnvelope,
@@ -35,6 +55,11 @@ impl Endpoint {
             let source = io::ErrorKind::NotConnected.into();
             return done(Err(SnapshotSendError::Unreachable { id: to, source }));
         };
+        let slot = self.sessions.lock().get_mut(&to).and_then(|it| it.slot.take());
+        let done: SnapshotDone = Box::new(move |outcome| {
+            drop(slot);
+            done(outcome);
+        });
         let bytes = len.saturating_add(head.len() as u64);
         let number = self.snapshots_sent.fetch_add(1, Relaxed);
         let index =
@@ -131,8 +156,6 @@ impl Endpoint {
                 "the group has forked since, or this host's state machines do not accept it yet",
             ));
         }
-        handler.receive_snapshot(from, head, len, content)?;
-        *self.slot.lock() = None;
-        Ok(())
+        handler.receive_snapshot(from, head, len, content)
     }
 }

@@ -307,6 +307,10 @@ impl Runtime for NodeRuntime {
         Some(self.replica.upgrade()?.liveness(standing))
     }
 
+    fn may_take_snapshot_for(&self, follower: u64) -> bool {
+        self.replica.upgrade().is_some_and(|replica| replica.endpoint.take_snapshot_slot(follower))
+    }
+
     fn min_join_index(&self) -> u64 {
         self.replica.upgrade().map_or(0, |replica| replica.endpoint.descriptor.since())
     }

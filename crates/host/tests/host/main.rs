@@ -6,4 +6,7 @@ mod guards;
 mod history;
 mod isolation;
 mod kill;
+mod moves;
+mod sleep;
+mod splits;
 mod support;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use oarlock_host::grouplog::{Options, wal};
 use oarlock_host::raftnode::{
-    ApplyError, Committed, NodeBuilder, RestoreError, Role, SnapshotId, SnapshotView,
+    ApplyError, Committed, NodeBuilder, Observer, RestoreError, Role, SnapshotId, SnapshotView,
+    Vitals,
 };
 use oarlock_host::{
     Config, Group, Host, HostBuilder, Machines, NodeHandle, StateMachine, group_config,
@@ -24,8 +25,10 @@ pub(crate) enum Quirk {
     HangsInApply,
     HangsInSnapshot,
     HangsInAnswer,
+    HangsInObserver,
     PanicsInApply,
     FailsToOpen,
+    FailsToRestore,
     FailsToDestroy,
     RefusesInvitation,
     /// Its snapshots have 4 MiB.
@@ -43,6 +46,10 @@ pub(crate) struct Shared {
     /// The quirks that have taken effect.
     shown: Mutex<BTreeSet<(u64, Quirk)>>,
     destroyed: Mutex<BTreeSet<u64>>,
+    /// The descriptors that were accepted.
+    accepted: Mutex<Vec<Vec<u8>>>,
+    /// The groups of which a view was taken.
+    viewed: Mutex<BTreeSet<u64>>,
 }
 
 impl Lists {
@@ -61,6 +68,14 @@ impl Lists {
 
     pub(crate) fn has_destroyed(&self, group: u64) -> bool {
         self.0.destroyed.lock().contains(&group)
+    }
+
+    pub(crate) fn take_accepted(&self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.0.accepted.lock())
+    }
+
+    pub(crate) fn viewed(&self) -> usize {
+        self.0.viewed.lock().len()
     }
 
     fn has(&self, group: u64, quirk: Quirk) -> bool {
@@ -84,7 +99,8 @@ impl Machines for Lists {
             return Err("its file is missing".into());
         }
         self.0.commands.lock().insert(group.id, Vec::new());
-        Ok(List(self.clone(), group.id))
+        group.describe(group.id.to_string())?;
+        Ok(List(self.clone(), group.id, group))
     }
 
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
@@ -97,24 +113,49 @@ impl Machines for Lists {
 
     fn customize(&self, group: Group, builder: NodeBuilder) -> NodeBuilder {
         let lists = self.clone();
-        builder.answer_questions(move |question| {
-            lists.hang(group.id, Quirk::HangsInAnswer);
-            question.reply.answer(question.data);
-        })
+        builder.observer(Arc::new(Roles(self.clone(), group.id))).answer_questions(
+            move |question| {
+                lists.hang(group.id, Quirk::HangsInAnswer);
+                question.reply.answer(question.data);
+            },
+        )
     }
 
-    fn accept(&self, group: Group, _: &[u8]) -> bool {
-        !self.has(group.id, Quirk::RefusesInvitation)
+    fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
+        let accepts = !self.has(group.id, Quirk::RefusesInvitation);
+        self.0.accepted.lock().extend(accepts.then(|| descriptor.to_vec()));
+        accepts
     }
 }
 
-pub(crate) struct List(Lists, u64);
+struct Roles(Lists, u64);
+
+impl Observer for Roles {
+    fn role_changed(&self, _: &Vitals) {
+        self.0.hang(self.1, Quirk::HangsInObserver);
+    }
+}
+
+/// The command that forks `child` with a copy of the list.
+pub(crate) fn split(child: u64) -> Vec<u8> {
+    [&b"split"[..], &child.to_le_bytes()].concat()
+}
+
+pub(crate) struct List(Lists, u64, Group);
 
 impl StateMachine for List {
     type Output = u64;
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
-        let Self(lists, group) = self;
+        let Self(lists, group, host) = self;
+        if let Some(child) = entry.data.strip_prefix(b"split") {
+            let make = |child: Group| {
+                let copy = lists.commands(*group);
+                lists.0.commands.lock().insert(child.id, copy);
+                Ok(Self(lists.clone(), child.id, child))
+            };
+            return Ok(host.fork(entry, u64::from_le_bytes(child.try_into()?), make)?.into());
+        }
         lists.hang(*group, Quirk::HangsInApply);
         assert!(!lists.has(*group, Quirk::PanicsInApply), "as the test asks");
         let mut all = lists.0.commands.lock();
@@ -124,10 +165,14 @@ impl StateMachine for List {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        self.0.0.viewed.lock().insert(self.1);
         Ok(Box::new(View(self.0.clone(), self.1, self.0.commands(self.1))))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
+        if self.0.has(self.1, Quirk::FailsToRestore) {
+            return Err("not now".into());
+        }
         let commands = io::read_to_string(content)?
             .split_whitespace()
             .map(str::parse)
@@ -228,6 +273,14 @@ pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T
 #[track_caller]
 pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     wait_for(what, || holds().then_some(()));
+}
+
+/// Waits until all members of these hosts know a leader, and sleep.
+#[track_caller]
+pub(crate) fn wait_asleep(hosts: &[Host<Lists>]) {
+    wait_until("all groups sleep (H7)", || {
+        hosts.iter().map(Host::status).all(|it| it.asleep == it.groups && it.leaderless == 0)
+    });
 }
 
 pub(crate) fn leader(hosts: &[Host<Lists>], group: u64) -> NodeHandle<u64> {

@@ -5,9 +5,10 @@ use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
+use oarlock_host::raftnode::membership::Cluster;
 use oarlock_host::raftnode::testing::witness::Witness;
 use oarlock_host::raftnode::{
-    ApplyError, Committed, NodeBuilder, RestoreError, SnapshotId, SnapshotView,
+    ApplyError, Committed, NodeBuilder, Observer, RestoreError, SnapshotId, SnapshotView,
 };
 use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;
@@ -47,9 +48,13 @@ pub(crate) struct Observed {
     pub(crate) reserved: Vec<(Place, Range<u64>)>,
     /// The groups that a split has made.
     pub(crate) children: BTreeSet<u64>,
+    /// The members that each node has published last.
+    published: BTreeMap<Place, Vec<u64>>,
     pub(crate) witnesses: BTreeMap<u64, Witness>,
     /// Machines that panic at their next command.
     pub(crate) doomed: BTreeSet<Place>,
+    /// Machines that cannot be opened.
+    pub(crate) broken: BTreeSet<Place>,
     /// The members that were opened and not destroyed, that have run, and that were destroyed after that; by group and
     /// member.
     pub(crate) with_data: BTreeSet<(u64, u64)>,
@@ -107,6 +112,9 @@ impl Machines for Lists {
 
     fn open(&self, group: Group) -> Result<List, ApplyError> {
         let (observed, place) = (&mut *self.0.lock(), place_of(&group));
+        if observed.broken.contains(&place) {
+            return Err("broken".into());
+        }
         let keeps_own_data = observed.kinds.keeps_own_data(group.id);
         let stored =
             observed.store(place.0).current.get(&group.id).filter(|it| it.applied > 0).cloned();
@@ -116,6 +124,7 @@ impl Machines for Lists {
         if keeps_own_data && state.applied == 0 {
             observed.store(place.0).commit(vec![(group.id, Change::Replace(state.clone()))]);
         }
+        observed.reserved.retain(|(of, _)| *of != place || state.applied == 0);
         describe(&group, &state.keys);
         observed.witness(group.id).state(group.member, state.applied, state.digest);
         if observed.states.insert(place, state).is_some() {
@@ -127,12 +136,14 @@ impl Machines for Lists {
         observed.with_data.insert((group.id, group.member));
         let is_large = observed.kinds.large >> family_of(group.id) & 1 == 1;
         let padding = if is_large { &PADDING[..] } else { &[] };
-        Ok(List { lists: self.clone(), group, place, padding, keeps_own_data })
+        Ok(List { lists: self.clone(), group, place, padding, keeps_own_data, members: Vec::new() })
     }
 
     fn customize(&self, group: Group, builder: NodeBuilder) -> NodeBuilder {
-        self.0.lock().started.insert((group.id, group.member));
-        builder
+        let observed = &mut *self.0.lock();
+        observed.started.insert((group.id, group.member));
+        observed.published.remove(&place_of(&group));
+        builder.observer(Arc::new(Publisher(self.clone(), place_of(&group))))
     }
 
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
@@ -173,6 +184,18 @@ impl Machines for Lists {
     }
 }
 
+struct Publisher(Lists, Place);
+
+impl Observer for Publisher {
+    fn members_changed(&self, cluster: &Cluster) {
+        self.0.0.lock().published.insert(self.1, ids(cluster));
+    }
+}
+
+fn ids(cluster: &Cluster) -> Vec<u64> {
+    cluster.voters().chain(cluster.learners()).map(|member| member.id).collect()
+}
+
 fn describe(group: &Group, keys: &Range<u64>) {
     group.describe(vec![keys.start as u8, keys.end as u8]).expect("it is short");
 }
@@ -183,6 +206,7 @@ pub(crate) struct List {
     place: Place,
     padding: &'static [u8],
     keeps_own_data: bool,
+    members: Vec<u64>,
 }
 
 impl List {
@@ -203,6 +227,13 @@ impl List {
         observed.witness(self.group.id).state(self.group.member, applied, digest);
         if observed.is_owned_by_another(self.place, &keys) {
             observed.witness(self.group.id).violation("a key has two owners in a host's data (H9)");
+        }
+    }
+
+    /// Keys that were given up stay so after a crash.
+    fn sync_bounds(&self) {
+        if self.keeps_own_data {
+            self.lists.0.lock().store(self.place.0).flush();
         }
     }
 
@@ -233,6 +264,7 @@ impl List {
         });
         assert_eq!(forked?, is_made);
         self.commit(lower, None);
+        self.sync_bounds();
         describe(&self.group, &(keys.start..key));
         Ok(())
     }
@@ -250,6 +282,9 @@ impl StateMachine for List {
     fn apply(&mut self, entry: &Committed<'_>) -> Result<Option<u64>, ApplyError> {
         if self.lists.0.lock().doomed.remove(&self.place) {
             std::panic::resume_unwind(Box::new("doomed")); // without the hook's output
+        }
+        if self.lists.0.lock().published.get(&self.place).is_some_and(|it| *it != self.members) {
+            return Err("a fork here would get other members than those at its entry (H9)".into());
         }
         let (index, command) = (entry.index, word(entry.data));
         if command < KEYS {
@@ -302,7 +337,13 @@ impl StateMachine for List {
         }
         describe(&self.group, &state.keys);
         self.commit(Change::Replace(state), None);
+        self.sync_bounds();
         Ok(())
+    }
+
+    fn members_changed(&mut self, cluster: &Cluster) {
+        self.members = ids(cluster);
+        self.lists.0.lock().published.entry(self.place).or_insert_with(|| ids(cluster)); // at the start
     }
 
     fn keeps_own_data(&self) -> bool {

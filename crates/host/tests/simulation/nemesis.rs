@@ -20,7 +20,7 @@ impl World {
         let (until, few) =
             (self.now + Duration::from_millis(self.random.u64(..3000)), self.random.u64(1..12));
         let pair = (u64::from(host), u64::from(other));
-        match self.random.u8(..22) {
+        match self.random.u8(..25) {
             0 | 1 => self.crash(host, until),
             2 => (1..=HOSTS).for_each(|host| self.crash(host, self.now)),
             3 | 4 => self.site(host).disk.cut_power_after(few),
@@ -48,6 +48,8 @@ impl World {
             }
             15..=17 => self.swap_disk(host),
             18 => self.lists.0.lock().fails_to_destroy ^= true,
+            19 | 20 => self.crash(host, until + Duration::from_secs(3)), // so that it lags behind splits
+            21 => _ = self.lists.0.lock().broken.insert((host, group)),
             _ => self.mend_network(),
         }
     }
@@ -148,6 +150,7 @@ impl World {
     pub(crate) fn heal(&mut self) {
         self.mend_network();
         self.lists.0.lock().doomed.clear();
+        self.lists.0.lock().broken.clear();
         self.lists.0.lock().fails_to_destroy = false;
         for host in 1..=HOSTS {
             let (now, site) = (self.now, self.site(host));

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use oarlock_host::raftnode::membership::Change;
+use oarlock_host::raftnode::ChangeMembersError;
+use oarlock_host::raftnode::membership::{Change, ChangeError};
 use oarlock_host::{Error, host_of};
 
 use crate::state::KEYS;
@@ -52,7 +53,15 @@ impl World {
         for (what, pending) in ended {
             match pending.wait() {
                 Ok(()) => self.count(what, 1),
-                Err(Error::UnknownHost { .. }) => panic!("all hosts are known"),
+                Err(Error::Change {
+                    source:
+                        ChangeMembersError::Refused(ChangeError::TooManyLearners { .. })
+                        | ChangeMembersError::Propose(_),
+                    ..
+                }) => {}
+                Err(error @ (Error::UnknownHost { .. } | Error::Change { .. })) => {
+                    panic!("{error:?}")
+                }
                 Err(_) => {}
             }
         }

@@ -75,6 +75,8 @@ struct Settings {
     log_bytes: u64,
     /// The most turns of a host in a step.
     turns: usize,
+    /// The state machines run in one of so many steps, so that batches queue up.
+    apply_every: u32,
 }
 
 pub(crate) fn log_options(disk: &SimDisk, dirty: Option<Arc<Dirty>>) -> Options {
@@ -136,6 +138,7 @@ impl World {
             memory: if random.bool() { tight } else { Memory::UNLIMITED },
             log_bytes: if random.bool() { 8 << 10 } else { u64::MAX },
             turns: random.usize(8..60),
+            apply_every: [1, 1, 1, 6][random.usize(..4)],
         };
         let lists = Lists::new(Kinds { large: random.u64(..), own_data: random.u64(..) });
         // Own data covers the keys of a group from before its creation, so that `accept` takes no child first.
@@ -281,13 +284,13 @@ impl World {
             let _ =
                 (log.sweep(), log.wal().finish_segment(), log.wal().idle(), log.wal().prepare());
         }
-        let mut idle = 0_u8;
+        let (mut idle, applies) = (0_u8, random.u32(..settings.apply_every) == 0);
         for _ in 0..settings.turns {
             let busy = (0..6).filter(|thread| idle & 1 << thread == 0);
             let Some(thread) = busy.clone().nth(random.usize(..busy.count().max(1))) else { break };
             let has_worked = match thread {
                 0 => process.pass(),
-                1 => process.apply(|group| group != hung || hung_until <= *now),
+                1 => applies && process.apply(|group| group != hung || hung_until <= *now),
                 2 => process.write(), // so that a stalled disk holds the writer in its sync
                 _ if !has_disk => false,
                 3 => random.u8(..4) > 0 && process.sync(),

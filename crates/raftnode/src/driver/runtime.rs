@@ -45,6 +45,13 @@ pub trait Runtime: Send + Sync + 'static {
         None
     }
 
+    /// Whether the leader may take a snapshot for this follower now. If not, it asks again when the follower answers.
+    /// Defaults to `true`.
+    fn may_take_snapshot_for(&self, follower: u64) -> bool {
+        let _ = follower;
+        true
+    }
+
     /// The lowest index of a snapshot for a member that [joins by one](crate::Config::join_by_snapshot), at most the
     /// applied index. If the newest is older, the leader takes another. Defaults to 0.
     fn min_join_index(&self) -> u64 {

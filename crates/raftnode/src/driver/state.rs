@@ -237,7 +237,7 @@ impl NodeState {
         self.runtime.spawn(kind, Box::new(job))
     }
 
-    /// Gives the node a report whose answer the caller waits for. A node without threads handles it on this thread,
+    /// Gives the node a report whose effect the caller needs. A node without threads handles it on this thread,
     /// because its owner may have no other.
     pub(crate) fn ask_node(&self, control: Control) {
         self.inbox.control(control);

@@ -150,7 +150,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.schedule.restored(mark.index, &announcement);
                 self.forget_comparison();
                 self.shared.counters.snapshots_installed.add(1);
-                self.shared.inbox.control(Control::Restored { mark, head, announcement });
+                // On a host, the node publishes the snapshot's members before the next entry is applied (H9).
+                self.shared.ask_node(Control::Restored { mark, head, announcement });
                 Ok(())
             }
             Work::Nothing if self.upcoming.is_empty() => {

@@ -39,7 +39,9 @@ impl Node {
                     self.submit(WriteJob::Promised(longest))?;
                 }
                 Event::SnapshotWanted(wish) => {
-                    if self.snapshot_requests.request(wish.to, self.shared.now()) {
+                    if self.shared.runtime.may_take_snapshot_for(wish.to)
+                        && self.snapshot_requests.request(wish.to, self.shared.now())
+                    {
                         let to = self.shared.member_label(wish.to);
                         log::info!(
                             id:% = Hex(self.shared.id), to:%;

@@ -11,6 +11,8 @@ pub(super) struct Sleep {
     pub(super) is_asleep: bool,
     /// The term and the leader that the runtime was told last; `None` if it does not watch the peers.
     told: Option<(u64, u64)>,
+    /// How many peers were silent then.
+    silent: usize,
 }
 
 impl Node {
@@ -34,7 +36,10 @@ impl Node {
         if liveness.must_campaign {
             core.handle_campaign();
         }
-        self.core.is_idle(&liveness.silent) && self.is_idle()
+        // Subscribers learn of a lost or a new connection with a tick.
+        let has_news = std::mem::replace(&mut self.sleep.silent, liveness.silent.len())
+            != liveness.silent.len();
+        self.core.is_idle(&liveness.silent) && self.is_idle() && !(has_news && self.sleep.is_asleep)
     }
 
     /// Whether the driver has no work that ticks would move on.

@@ -1,0 +1,72 @@
+//! The first snapshot of a new member must not overlap another group's state (H9).
+//!
+//! The state machines reserve what they accept, in memory. A snapshot that is stored is restored also after a crash. So
+//! the host's record keeps its descriptor until then, for a member that does not start at once.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use super::table::{Groups, State};
+use crate::members::GroupMember;
+use crate::{Error, Machines};
+
+impl<M: Machines> Groups<M> {
+    fn accepts(&self, group: GroupMember, descriptor: &[u8]) -> bool {
+        catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
+            .unwrap_or(false)
+    }
+
+    /// Whether a member takes a snapshot. Those after its first cover no more than its state does.
+    pub(super) fn takes_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
+        let Ok(node) = self.node(group.id) else { return false };
+        if node.vitals().applied > 0 {
+            return true;
+        }
+        match descriptor.filter(|it| self.accepts(group, it)) {
+            None => false,
+            Some([]) => true,
+            Some(descriptor) => {
+                let recorded = self.engine.guard.record.reserve(group, descriptor);
+                self.reserved.lock().insert(group);
+                recorded.is_ok()
+            }
+        }
+    }
+
+    /// After the members have started: reserves again for those that are down.
+    pub(super) fn repeat_reservations(&self) {
+        for (group, descriptor) in self.engine.guard.record.reservations() {
+            self.reserved.lock().insert(group);
+            if matches!(self.node(group.id), Err(Error::Down { .. }))
+                && !self.needs_no_reservation(group)
+            {
+                self.accepts(group, &descriptor); // a refusal means that it has restored, and split since
+            }
+        }
+    }
+
+    /// Whether the member has a state, or is gone.
+    fn needs_no_reservation(&self, group: GroupMember) -> bool {
+        let table = self.table.read();
+        match table.get(&group.id).filter(|entry| entry.group == group).map(|entry| &entry.state) {
+            Some(State::Started { node, .. }) => node.vitals().applied > 0,
+            Some(State::Down(_)) => false,
+            Some(State::Removing(_)) | None => true,
+        }
+    }
+
+    /// Queues the job that drops the reservations which are not needed any more.
+    pub(super) fn end_reservations(self: &Arc<Self>) {
+        let ended: Vec<_> =
+            self.reserved.lock().extract_if(.., |it| self.needs_no_reservation(*it)).collect();
+        if ended.is_empty() {
+            return;
+        }
+        let groups = Arc::clone(self);
+        self.engine.jobs.short.push(Box::new(move || {
+            if groups.engine.guard.record.end_reservations(&ended).is_err() {
+                groups.reserved.lock().extend(ended);
+            }
+        }));
+    }
+}

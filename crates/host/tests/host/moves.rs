@@ -1,0 +1,111 @@
+//! Moving members and leaderships to other hosts.
+
+use std::time::Duration;
+
+use oarlock_host::raftnode::membership::Change;
+use oarlock_host::{Error, Host, NodeHandle, host_of};
+
+use crate::support::{Lists, PATIENCE, Quirk, Sites, append, wait_asleep, wait_for, wait_until};
+
+fn hosts_of(node: &NodeHandle<u64>) -> Vec<u32> {
+    let mut hosts: Vec<_> = node.cluster().members().map(|it| host_of(it.id)).collect();
+    hosts.sort_unstable();
+    hosts
+}
+
+fn leading(hosts: &[Host<Lists>]) -> Vec<usize> {
+    hosts.iter().map(|host| host.status().leading).collect()
+}
+
+#[test]
+fn one_call_on_any_member_moves_a_voter_and_a_wrong_one_is_refused_by_name() {
+    let sites = Sites::new(5);
+    let mut hosts = sites.found(1..=1, |it| it);
+    hosts.push(sites.start(4));
+    append(&hosts[0], 1, 5);
+    let moved =
+        |on: usize, group, from, to| hosts[on - 1].move_member(group, from, to, PATIENCE).wait();
+    assert!(matches!(moved(1, 2, 3, 4), Err(Error::NotFound { group: 2 })));
+    assert!(matches!(moved(1, 1, 3, 6), Err(Error::UnknownHost { host: 6 })));
+    assert!(matches!(moved(1, 1, 3, 2), Err(Error::HasMember { host: 2, .. })));
+    assert!(matches!(moved(1, 1, 5, 4), Err(Error::NoVoter { host: 5, .. })));
+    moved(3, 1, 3, 4).expect("the old member's own host may ask");
+    moved(1, 1, 3, 4).expect("a repetition");
+    wait_until("the old data is destroyed", || sites.lists(3).has_destroyed(1));
+    assert_eq!(sites.lists(4).commands(1)[0], 5);
+
+    // Host 5 never starts.
+    let stuck = hosts[0].move_member(1, 2, 5, Duration::ZERO).wait();
+    assert!(matches!(stuck, Err(Error::MoveTimedOut { group: 1 })));
+    let (node, stuck) =
+        (hosts[0].group(1).expect("it runs"), hosts[0].move_member(1, 2, 5, PATIENCE));
+    let learner = wait_for("it is added", || node.cluster().learners().map(|it| it.id).next());
+    assert!(matches!(moved(1, 1, 1, 3), Err(Error::Change { .. })), "one move at a time");
+    wait_until("it is removed", || {
+        node.change_members(Change::Remove(learner)).wait().is_ok()
+            || node.cluster().is_removed(learner)
+    });
+    assert!(matches!(stuck.wait(), Err(Error::MoveCancelled { group: 1 })));
+    assert_eq!(hosts_of(&node), [1, 2, 4]);
+}
+
+#[test]
+fn a_move_goes_on_without_its_caller_and_the_old_host_learns_of_it_from_strangers() {
+    let sites = Sites::new(6);
+    let mut hosts = sites.found(1..=1, |it| it);
+    append(&hosts[0], 1, 5);
+    let moving = hosts[0].move_member(1, 1, 4, PATIENCE);
+    let node = hosts[1].group(1).expect("it runs");
+    wait_until("the learner is added", || hosts_of(&node).contains(&4));
+    drop(hosts.remove(0));
+    assert!(matches!(moving.wait(), Err(Error::Stopped)));
+    let new = [4, 5, 6].map(|host| sites.start(host));
+    wait_until("the move is complete (H10)", || hosts_of(&node) == [2, 3, 4]);
+    for (from, to) in [(2, 5), (3, 6)] {
+        new[0].move_member(1, from, to, PATIENCE).wait().expect("a majority runs");
+    }
+    new[1].move_member(1, 4, 2, PATIENCE).wait().expect("as a new member");
+    let _old = sites.start(1);
+    wait_until("the first member is destroyed (H4)", || sites.lists(1).has_destroyed(1));
+    assert!(append(&new[2], 1, 6) >= 2);
+}
+
+#[test]
+fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
+    let sites = Sites::new(2);
+    let (hosts, lists) = ([1, 2].map(|host| sites.start(host)), sites.lists(1));
+    let begin = |group| {
+        hosts[0].create(group, [1]).expect("it is founded");
+        lists.set(group, Quirk::HangsInSnapshot, true);
+        hosts[0].move_member(group, 1, 2, PATIENCE)
+    };
+    let moves: Vec<_> = (1..=24).map(begin).collect();
+    wait_until("all ask for a snapshot", || {
+        let follows = |group| hosts[1].group(group).is_ok_and(|node| node.leader() != 0);
+        (1..=24).all(follows) && lists.viewed() >= 16
+    });
+    let passes = hosts[0].status().passes;
+    wait_until("they ask again", || hosts[0].status().passes > passes + 500);
+    assert_eq!(lists.viewed(), 16, "(H10)");
+    (1..=24).for_each(|group| lists.set(group, Quirk::HangsInSnapshot, false));
+    moves.into_iter().for_each(|moving| moving.wait().expect("it gets a slot"));
+    wait_until("host 1 is empty", || hosts[0].groups().is_empty());
+}
+
+#[test]
+fn a_host_hands_its_leaderships_to_the_others_and_names_those_that_nobody_takes() {
+    let sites = Sites::new(3);
+    let hosts = sites.found(1..=60, |it| it);
+    hosts[0].create(61, [1]).expect("it is founded");
+    wait_asleep(&hosts);
+    hosts[0].hand_over(PATIENCE).wait().expect("the others run");
+    let led = wait_for("all are led", || {
+        Some(leading(&hosts)).filter(|it| it.iter().sum::<usize>() == 61)
+    });
+    assert!(led[0] == 1 && led[1] > 10 && led[2] > 10, "{led:?}");
+    wait_asleep(&hosts);
+    let Err(Error::StillLeads { groups }) = hosts[1].hand_over(Duration::ZERO).wait() else {
+        panic!("it has had no time");
+    };
+    assert!(!groups.is_empty() && !groups.contains(&61));
+}

@@ -1,0 +1,78 @@
+//! Groups that fork. The simulation has the crashes, and state machines with their own data.
+
+use oarlock_host::raftnode::{NodeEnd, NodeError};
+use oarlock_host::{Error, Group};
+
+use crate::support::{
+    PATIENCE, Quirk, Sites, append, leader, split, wait_asleep, wait_for, wait_until,
+};
+
+#[test]
+fn a_host_that_lags_behind_several_splits_makes_them_itself_and_nothing_is_sent() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=1, |it| it);
+    (1..=3).for_each(|host| {
+        (2..=4).for_each(|it| sites.lists(host).set(it, Quirk::RefusesInvitation, true))
+    });
+    append(&hosts[0], 1, 5);
+    hosts.pop();
+    for parent in 1..=3 {
+        wait_until("it splits", || {
+            let proposed = leader(&hosts, parent).propose(split(parent + 1)).wait();
+            !proposed.is_err_and(|error| error.is_definite())
+        });
+        wait_until("host 1 has split", || hosts[0].group(parent + 1).is_ok());
+        append(&hosts[0], parent + 1, parent);
+    }
+    hosts.push(sites.start(3));
+    wait_until("host 3 has split", || hosts[2].groups() == [1, 2, 3, 4]);
+    for _ in 0..2 {
+        wait_asleep(&hosts);
+        for (host, group) in hosts.iter().flat_map(|host| (1..=4).map(move |group| (host, group))) {
+            assert_eq!(host.group_status(group).expect("it runs").stats.snapshots_sent, 0);
+            let mut commands = sites.lists(host.id()).commands(group);
+            commands.dedup();
+            assert_eq!(commands, [5, 1, 2, 3][..group as usize]);
+        }
+        // The splits are applied again, and change nothing.
+        hosts.clear();
+        hosts.extend((1..=3).map(|host| sites.start(host)));
+    }
+}
+
+#[test]
+fn a_split_into_an_id_that_is_taken_ends_the_parent_and_spares_the_other_group() {
+    let sites = Sites::new(1);
+    let host = sites.start(1);
+    let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is founded"));
+    append(&host, 2, 7);
+    parent.propose(split(2)).wait().expect_err("it cannot be applied (H9)");
+    let NodeEnd::Failed(error) = parent.wait_end() else { panic!("it has failed") };
+    let NodeError::Apply { source, .. } = &*error else { panic!("{error:?}") };
+    assert!(matches!(source.downcast_ref(), Some(Error::ChildExists { group: 2 })));
+    assert_eq!(append(&host, 2, 8), 2);
+    let long =
+        host.group_status(2).expect("it runs").group.describe(vec![0; Group::MAX_DESCRIPTOR + 1]);
+    assert!(matches!(long, Err(Error::LongDescriptor { group: 2, .. })));
+}
+
+#[test]
+fn a_first_snapshot_that_is_not_restored_stays_reserved_across_restarts() {
+    let sites = Sites::new(2);
+    let (first, second, lists) = (sites.start(1), sites.start(2), sites.lists(2));
+    first.create(7, [1]).expect("it is founded");
+    lists.set(7, Quirk::FailsToRestore, true);
+    let moving = first.move_member(7, 1, 2, PATIENCE);
+    wait_for("the restore fails", || second.group(7).ok()?.end());
+    drop(second);
+    lists.take_accepted();
+    let second = sites.start(2);
+    assert_eq!(
+        (second.status().down, lists.take_accepted()),
+        (vec![7], vec![b"7".to_vec()]),
+        "(H9)"
+    );
+    lists.set(7, Quirk::FailsToRestore, false);
+    second.restart(7).expect("it restores now");
+    moving.wait().expect("it has caught up");
+}
