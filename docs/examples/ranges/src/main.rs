@@ -1,0 +1,151 @@
+//! The command line: a host, and a client.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use std::{env, iter, thread};
+
+use oarlock_host::raftnode::{Config, NodeEnd};
+use oarlock_host::{Error, Host, HostBuilder, group_config};
+use oarlock_ranges::machines::Ranges;
+use oarlock_ranges::protocol::Connection;
+use oarlock_ranges::server::{Server, raft_url};
+use oarlock_ranges::store::{FIRST_RANGE, Store};
+use oarlock_ranges::{Failure, placement};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+const USAGE: &str = "usage:
+  oarlock-ranges serve ID DIR ID=ADDRESS,... [--max-keys KEYS] [--log-entries ENTRIES]
+  oarlock-ranges ADDRESS [REQUEST]    without a request, one for each line of the input";
+
+const FOUNDERS: [u32; 3] = [1, 2, 3];
+/// The pause between two rounds of a background task.
+const ROUND: Duration = Duration::from_millis(200);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn main() -> ExitCode {
+    let filter = env_logger::Env::new().default_filter_or("warn,oarlock_ranges=info");
+    env_logger::init_from_env(filter);
+    let args: Vec<String> = env::args().skip(1).collect();
+    let result = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["serve", id, dir, hosts, ref flags @ ..] => serve(id, dir.as_ref(), hosts, flags),
+        [address, ref request @ ..] if address.contains(':') => call(address, request),
+        _ => Err(USAGE.into()),
+    };
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    eprintln!("{error}");
+    iter::successors(error.source(), |cause| cause.source())
+        .for_each(|cause| eprintln!("  cause: {cause}"));
+    ExitCode::FAILURE
+}
+
+fn serve(id: &str, dir: &Path, hosts: &str, flags: &[&str]) -> Result<(), Failure> {
+    let (id, mut hosts) = (id.parse()?, parse_hosts(hosts)?);
+    let (mut max_keys, mut config) = (10_000, group_config());
+    for flag in flags.chunks(2) {
+        match *flag {
+            ["--max-keys", keys] => max_keys = keys.parse::<u64>()?.max(1),
+            ["--log-entries", entries] => {
+                let entries = entries.parse()?;
+                config = config.snapshot_count(entries).snapshot_catchup_entries(entries);
+            }
+            _ => return Err(USAGE.into()),
+        }
+    }
+    let host = start_host(id, dir, &hosts, config)?;
+    let address = hosts.remove(&id).ok_or(USAGE)?;
+    let listener = TcpListener::bind(address)?;
+    let server =
+        Arc::new(Server { host, address, others: hosts.into(), is_stopping: Arc::default() });
+    for signal in [SIGTERM, SIGINT] {
+        signal_hook::flag::register(signal, Arc::clone(&server.is_stopping))?;
+    }
+
+    repeat(&server, Server::greet);
+    repeat(&server, |server| placement::move_misplaced_ranges(&server.host));
+    repeat(&server, move |server| {
+        if let Err(error) = placement::split_large_ranges(&server.host, max_keys) {
+            log::warn!("cannot split: {error}");
+        }
+    });
+    let listening = Arc::clone(&server);
+    thread::spawn(move || listening.listen(&listener));
+
+    while !server.is_stopping.load(Relaxed) {
+        watch(&server.host)?;
+    }
+    // Other hosts take the lead now, so that no range waits for an election.
+    if let Err(error) = server.host.hand_over(HAND_OVER_TIMEOUT).wait() {
+        log::warn!("{error:?}");
+    }
+    server.host.shutdown();
+    Ok(())
+}
+
+fn parse_hosts(list: &str) -> Result<BTreeMap<u32, SocketAddr>, Failure> {
+    let parse = |host: &str| {
+        let (id, address) = host.split_once('=').ok_or(USAGE)?;
+        Ok((id.parse()?, address.parse()?))
+    };
+    list.split(',').map(parse).collect()
+}
+
+fn start_host(
+    id: u32,
+    dir: &Path,
+    hosts: &BTreeMap<u32, SocketAddr>,
+    config: Config,
+) -> Result<Host<Ranges>, Failure> {
+    let is_founder = FOUNDERS.contains(&id);
+    let host = HostBuilder::new(id, dir)
+        .hosts(hosts.iter().map(|(id, address)| (*id, raft_url(*address))))
+        .config(config)
+        .start(Ranges::new(Store::open(dir, is_founder)?))?;
+    if is_founder {
+        match host.create(FIRST_RANGE, FOUNDERS) {
+            Ok(_) | Err(Error::Removed { .. }) => {} // it may have moved away
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(host)
+}
+
+fn repeat(server: &Arc<Server>, task: impl Fn(&Server) + Send + 'static) {
+    let server = Arc::clone(server);
+    thread::spawn(move || {
+        while !server.is_stopping.load(Relaxed) {
+            task(&server);
+            thread::sleep(ROUND);
+        }
+    });
+}
+
+/// Waits for one round. A range that has failed ends the process, because all ranges share its database.
+fn watch(host: &Host<Ranges>) -> Result<(), Failure> {
+    if let Some(error) = host.wait_failure(ROUND) {
+        return Err(error.into());
+    }
+    for range in host.status().down {
+        match host.group(range).map(|node| node.end()) {
+            Ok(Some(NodeEnd::Failed(error))) => return Err(error.into()),
+            Err(error @ Error::Down { .. }) => return Err(error.into()),
+            _ => {} // it has moved away
+        }
+    }
+    Ok(())
+}
+
+fn call(address: &str, request: &[&str]) -> Result<(), Failure> {
+    let mut connection = Connection::open(address.parse()?)?;
+    let mut call = |request: &str| writeln!(io::stdout(), "{}", connection.call(request)?);
+    match request {
+        [] => io::stdin().lines().try_for_each(|line| call(&line?))?,
+        words => call(&words.join(" "))?,
+    }
+    Ok(())
+}
