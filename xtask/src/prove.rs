@@ -2,7 +2,7 @@
 //! that keeps a promise. CI runs them every night.
 
 use crate::steps::Steps;
-use crate::{RELEASES, crash, planted, sh, states, test, upgrade};
+use crate::{RELEASES, crash, planted, projects, sh, states, test, upgrade};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -104,11 +104,14 @@ fn long_schedules(root: &Path, steps: &mut Steps) {
     steps.run("long schedules", command.env("OARLOCK_SEEDS", SCHEDULES));
 }
 
-/// The simulation, and `kill -9` with 1,000 groups.
+/// The simulation, `kill -9` with 1,000 groups, and the example whose ranges split and move.
 fn many_groups(root: &Path, steps: &mut Steps) {
     let mut command = sh::cargo(root);
     command.args(["test", "-p", "oarlock-host", "--profile", "checked", "--tests"]);
     steps.run("many groups", command.env("OARLOCK_SEEDS", HOST_SEEDS).env("OARLOCK_LONG", "1"));
+    let mut example = sh::cargo_sharing_target(root, &root.join(projects::DIRECTORY));
+    example.args(["test", "--locked", "-p", "oarlock-ranges", "--tests"]);
+    steps.run("the example ranges", example.env("OARLOCK_LONG", "1"));
 }
 
 fn random_requests(root: &Path, steps: &mut Steps) {

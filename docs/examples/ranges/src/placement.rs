@@ -1,5 +1,6 @@
 //! The policy: when a range splits, and which hosts it has. Each host decides for the ranges that it leads.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oarlock_host::{Host, host_of};
@@ -32,25 +33,28 @@ pub fn split_large_ranges(host: &Host<Ranges>, max_keys: u64) -> Result<(), Fail
     Ok(())
 }
 
-/// Moves members, one at a time, until each range is on the three hosts that rank highest for it (rendezvous hashing).
-/// A member only ever moves up, so leaders that know different hosts do not undo each other's moves.
+/// Makes the moves that are due, one at a time.
 pub fn move_misplaced_ranges(host: &Host<Ranges>) {
     let linked = host.status().linked;
     for range in host.groups().into_iter().filter(|range| leads(host, *range)) {
         let Ok(node) = host.group(range) else { continue };
-        let hosts: Vec<_> = node.cluster().members().map(|member| host_of(member.id)).collect();
-        let rank = |host: &u32| rank(range, *host);
-        let worst = hosts.iter().copied().min_by_key(rank);
-        let best = linked.iter().copied().filter(|it| !hosts.contains(it)).max_by_key(rank);
-        let Some((from, to)) = worst.zip(best) else { continue };
-        // With more members, a move is under way.
-        if hosts.len() == REPLICAS && rank(&to) > rank(&from) {
-            match host.move_member(range, from, to, MOVE_TIMEOUT).wait() {
-                Ok(()) => log::info!("range {range} has moved from host {from} to host {to}"),
-                Err(error) => log::warn!("{error:?}"),
-            }
+        let hosts = node.cluster().members().map(|member| host_of(member.id)).collect();
+        let Some((from, to)) = next_move(range, &hosts, &linked) else { continue };
+        match host.move_member(range, from, to, MOVE_TIMEOUT).wait() {
+            Ok(()) => log::info!("range {range} has moved from host {from} to host {to}"),
+            Err(error) => log::warn!("{error:?}"),
         }
     }
+}
+
+/// A range belongs on the three hosts that rank highest for it (rendezvous hashing). A member only ever moves up, so
+/// leaders that know different `candidates` do not undo each other's moves.
+pub fn next_move(range: u64, hosts: &BTreeSet<u32>, candidates: &[u32]) -> Option<(u32, u32)> {
+    let rank = |host: &u32| rank(range, *host);
+    let from = hosts.iter().copied().min_by_key(rank)?;
+    let to = candidates.iter().copied().filter(|it| !hosts.contains(it)).max_by_key(rank)?;
+    // With more members, a move is under way.
+    (hosts.len() == REPLICAS && rank(&to) > rank(&from)).then_some((from, to))
 }
 
 /// `SplitMix64`'s finalizer. The hasher of `std` may differ between versions of Rust, and so between hosts.

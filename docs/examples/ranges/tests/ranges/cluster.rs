@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use oarlock_ranges::bounds::Bounds;
+use oarlock_ranges::placement::next_move;
 use oarlock_ranges::protocol::{Connection, OK, RETRY};
 use tempfile::TempDir;
 
@@ -130,11 +131,12 @@ impl Cluster {
         Ok(members)
     }
 
-    /// Waits until the ranges cover each key once, and each has three members that agree, and no others.
+    /// Waits until the ranges cover each key once, and each has three members that agree, on the right hosts.
     pub fn settled(&self) -> Result<Vec<Member>> {
+        let hosts: Vec<_> = self.running.keys().copied().collect();
         eventually(|| {
             let mut by_bounds = BTreeMap::<_, BTreeMap<_, _>>::new();
-            for &host in self.running.keys() {
+            for &host in &hosts {
                 for member in self.members(host)? {
                     by_bounds.entry(member.bounds.clone()).or_default().insert(host, member);
                 }
@@ -148,6 +150,8 @@ impl Cluster {
                 };
                 let is_whole = members.len() == 3 && members.values().all(agrees);
                 require(is_whole && first.leader != 0, format!("{members:?}"))?;
+                let due = next_move(first.range, &first.hosts, &hosts);
+                require(due.is_none(), format!("{first:?} has yet to move: {due:?}"))?;
                 let follows = bounds.start == end && end.is_empty() == ranges.is_empty();
                 require(follows, format!("{bounds:?} follows {end:?}"))?;
                 ranges.push(first.clone());
