@@ -69,15 +69,15 @@ fn write(writer: u64, seed: u64, addresses: &[SocketAddr], load: &Load) -> Allow
 fn no_acknowledged_write_is_lost_in_splits_moves_and_crashes() -> Result {
     let seed = env::var("OARLOCK_SEED").map_or(Ok(fastrand::u64(..)), |seed| seed.parse())?;
     println!("OARLOCK_SEED={seed}");
-    let rounds = if env::var_os("OARLOCK_LONG").is_some() { 16 } else { 3 };
-    let mut cluster = Cluster::start(&[1, 2, 3], &["--max-keys", "40", "--log-entries", "20"])?;
+    let rounds = if env::var_os("OARLOCK_LONG").is_some() { 20 } else { 2 };
+    let mut cluster = Cluster::start(&[1, 2, 3], &["--max-keys", "25", "--log-entries", "10"])?;
     let load = Arc::new(Load::default());
     let writers = [0, 1, 2, 3].map(|writer| {
         let (addresses, load) = (Vec::from_iter(cluster.addresses.values().copied()), load.clone());
         thread::spawn(move || write(writer, seed, &addresses, &load))
     });
     let more_writes = || {
-        let goal = load.acknowledged.load(Relaxed) + 60;
+        let goal = load.acknowledged.load(Relaxed) + 40;
         eventually(|| require(load.acknowledged.load(Relaxed) >= goal, "writes do not go on"))
     };
 
@@ -172,6 +172,16 @@ fn a_founder_may_start_after_the_first_splits() -> Result {
     let allowed = write_and_split(&cluster, "x")?;
     cluster.run(&[3])?;
     assert_eq!(cluster.settled()?.len(), 5);
+    cluster.check(&allowed)
+}
+
+/// Also the first range, whose log is still whole.
+#[test]
+fn idle_ranges_move_to_a_host_that_joins() -> Result {
+    let mut cluster = Cluster::start(&[1, 2, 3], &[])?;
+    let allowed = write_and_split(&cluster, "x")?;
+    cluster.run(&[4])?;
+    assert!(cluster.settled()?[0].hosts.contains(&4));
     cluster.check(&allowed)
 }
 
