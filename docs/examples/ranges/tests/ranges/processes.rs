@@ -103,11 +103,8 @@ fn no_acknowledged_write_is_lost_in_splits_moves_and_crashes() -> Result {
     let ranges = cluster.settled()?;
     let moved = ranges.iter().filter(|range| range.hosts.contains(&4)).count();
     let Load { acknowledged, unknown, .. } = &*load;
-    println!(
-        "{acknowledged:?} writes acknowledged, {unknown:?} unknown, {} keys, {} ranges, {moved} on host 4, {kills} kills",
-        allowed.len(),
-        ranges.len()
-    );
+    println!("{acknowledged:?} writes acknowledged, {unknown:?} unknown, {} keys", allowed.len());
+    println!("{} ranges, {moved} of them on host 4, {kills} kills", ranges.len());
     assert!(ranges.len() > 4 && moved > 0);
     cluster.kill(&[1, 2, 3, 4]) // none has ended by itself
 }
