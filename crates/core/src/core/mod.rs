@@ -265,7 +265,7 @@ impl Core {
             lease: lease::Lease::new(config, recovered),
             priorities: priority::Priorities::default(),
             future_voter: future_voter::FutureVoter::default(),
-            restoring: restoring::Restoring::default(),
+            restoring: restoring::Restoring::new(config),
             rises: recovered.rises.clone(),
             applied,
             told_commit: 0,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use raft::ProgressState;
 
 use super::Core;
-use crate::SnapshotWish;
+use crate::{Config, SnapshotWish};
 
 /// For so many election timeouts a copy of own data waits for a member that is lost, because another copy is costly.
 const COPY_WAITS_TIMEOUTS: usize = 60;
@@ -20,6 +20,14 @@ pub(super) struct Restoring {
     delivered: BTreeMap<u64, u64>,
     /// For how many ticks each of these members has been inactive.
     silent_ticks: BTreeMap<u64, usize>,
+    /// See [`Config::join_by_snapshot`](crate::Config::join_by_snapshot).
+    join_by_snapshot: bool,
+}
+
+impl Restoring {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { join_by_snapshot: config.join_by_snapshot, ..Self::default() }
+    }
 }
 
 impl Core {
@@ -60,7 +68,7 @@ impl Core {
     pub(super) fn tick_restoring(&mut self) {
         let leads = self.leads_in().is_some();
         self.restoring.delivered.retain(|id, _| leads && self.configuration.contains(*id));
-        let Restoring { delivered, silent_ticks } = &self.restoring;
+        let Restoring { delivered, silent_ticks, .. } = &self.restoring;
         let silent = delivered.keys().filter(|id| !self.is_active(**id));
         self.restoring.silent_ticks =
             silent.map(|id| (*id, silent_ticks.get(id).unwrap_or(&0) + 1)).collect();
@@ -74,7 +82,8 @@ impl Core {
     fn position(&self, id: u64) -> Option<u64> {
         let delivered = self.restoring.delivered.get(&id).copied().unwrap_or(0);
         let reached = self.raw.raft.prs().get(id)?.matched.max(delivered);
-        (reached + 1 >= self.log_bounds().0).then_some(reached)
+        let takes_entries = reached > 0 || !self.restoring.join_by_snapshot;
+        (takes_entries && reached + 1 >= self.log_bounds().0).then_some(reached)
     }
 
     fn restore_positions(&self) -> impl Iterator<Item = Option<u64>> {
