@@ -376,7 +376,7 @@ impl Config {
 
     /// How often a leader has the states of all members compared at one entry of the log. A member whose state differs
     /// is reported to [`Observer::states_differ`](crate::Observer::states_differ), and in
-    /// `NodeHandle::comparison`.
+    /// `NodeHandle::comparison`. A group that sleeps on a host is compared when it next has work.
     ///
     /// Needs a [`StateMachine::fingerprint`](crate::StateMachine::fingerprint) and library level 2. Until the cluster
     /// has that, nothing is compared. Defaults to zero, which means never. Give all members the same value, because

@@ -128,6 +128,14 @@ pub enum Error {
         /// The host.
         host: u32,
     },
+    /// A group takes one new member at a time.
+    #[error(
+        "group {group} has another move under way, or a learner: wait for it, or remove the learner"
+    )]
+    MoveUnderWay {
+        /// The group.
+        group: u64,
+    },
     /// The group has refused the new member of a move.
     #[error("group {group} takes no new member now")]
     Change {
@@ -200,7 +208,8 @@ pub enum Error {
         /// What is wrong, and what to do.
         source: Box<StartError>,
     },
-    /// [`Machines::open`](crate::Machines::open) failed, the state machine panicked during the start, or the child of a fork could not be made.
+    /// [`Machines::open`](crate::Machines::open) failed, the state machine panicked during the start, or the child of a
+    /// fork could not be made.
     #[error("the state machine of group {group} cannot be opened")]
     Machine {
         /// The group.

@@ -57,8 +57,8 @@ impl Group {
     /// Says what the state covers now, such as the bounds of its keys. Invitations and snapshots carry that to
     /// [`Machines::accept`](crate::Machines::accept) on other hosts.
     ///
-    /// Call it in `open`, in [`restore`](StateMachine::restore), and after each [`fork`](Self::fork). What a state covers
-    /// must change only by a fork, and never grow.
+    /// Call it in `open`, in [`restore`](StateMachine::restore), and after each [`fork`](Self::fork). What a state
+    /// covers must change only by a fork, and never grow.
     ///
     /// # Errors
     /// [`Error::LongDescriptor`].

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use oarlock_raftnode::membership::Cluster;
-use oarlock_raftnode::{ChangeMembersError, NodeHandle, Pending, Role};
+use oarlock_raftnode::{ChangeMembersError, NodeEnd, NodeHandle, Pending, Role};
 use parking_lot::Mutex;
 
 use crate::groups::Groups;
@@ -71,7 +71,8 @@ impl<M: Machines> Host<M> {
     ///
     /// # Errors
     /// [`Error::ZeroId`], [`Error::NotAFounder`], [`Error::UnknownHost`] and [`Error::OtherFounders`] change nothing.
-    /// [`Error::Removed`]: a founder never returns. [`Error::Down`]: the group exists, and did not start.
+    /// [`Error::Removed`]: a founder never returns, also if it has moved away. [`Error::Down`]: the group exists, and
+    /// did not start.
     pub fn create(
         &self,
         group: u64,
@@ -146,9 +147,9 @@ impl<M: Machines> Host<M> {
     /// crashes, this one included. To wait for it again, repeat the call. To cancel it, remove the learner.
     ///
     /// # Errors
-    /// [`Error::UnknownHost`], [`Error::HasMember`], [`Error::NoVoter`] and [`Error::Change`] change nothing: the last is
-    /// the answer while the group has another move under way. After [`Error::MoveTimedOut`], [`Error::Stopped`] and
-    /// [`Error::Removed`], the move may go on. [`Error::MoveCancelled`]; as for [`group`](Self::group).
+    /// [`Error::UnknownHost`], [`Error::HasMember`], [`Error::NoVoter`], [`Error::MoveUnderWay`] and [`Error::Change`]
+    /// change nothing. After [`Error::MoveTimedOut`], [`Error::Stopped`] and [`Error::Removed`], the move may go on.
+    /// [`Error::MoveCancelled`]; as for [`group`](Self::group).
     pub fn move_member(
         &self,
         group: u64,
@@ -218,6 +219,7 @@ impl<M: Machines> Host<M> {
                     status.leading += usize::from(vitals.role == Role::Leader);
                     status.leaderless += usize::from(vitals.leader == 0);
                 }
+                Ok(GroupStatus { end: Some(NodeEnd::Removed), .. }) => status.removals += 1,
                 Ok(_) | Err(Error::Down { .. }) => status.down.push(id),
                 Err(_) => {} // removed meanwhile
             }
@@ -227,7 +229,7 @@ impl<M: Machines> Host<M> {
 
     /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, or its
     /// directory was [wiped](Error::Wiped) or [rolled back](Error::RolledBack). A failed host stops all its groups.
-    /// After a shutdown it returns at once.
+    /// After a shutdown it returns at once. A group that fails alone is in [`HostStatus::down`].
     #[must_use]
     pub fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
         self.0.groups.engine.guard.wait_failure(timeout)

@@ -16,14 +16,16 @@ pub trait Machines: Send + Sync + 'static {
     /// The state machine of one group. If groups are of several kinds, use an enum.
     type Machine: StateMachine;
 
-    /// Opens a group's state machine: when the group is created, and at each start. The one before has been dropped.
+    /// Opens a group's state machine: when the group is created, and at each start. The one before has been dropped. A
+    /// member that was added has no state until it restores its first snapshot.
     ///
     /// # Errors
     /// The group is [down](crate::Error::Down), and the others run.
     fn open(&self, group: Group) -> Result<Self::Machine, ApplyError>;
 
     /// Deletes the data of a group that was removed from this host, durably. Its state machine has been dropped. The
-    /// call may come again after a success, for a group that was never opened, and for the child of a [fork](Group::fork) that was cut short. The default does nothing.
+    /// call may come again after a success, for a group that was never opened, and for the child of a
+    /// [fork](Group::fork) that was cut short. The default does nothing.
     ///
     /// # Errors
     /// The call is repeated every second, also after a restart.
@@ -33,13 +35,15 @@ pub trait Machines: Send + Sync + 'static {
     }
 
     /// Whether this host takes a new member whose state has this [descriptor](Group::describe). It is asked when the
-    /// member is invited, and before its first snapshot. After `false`, the question comes again. The default takes all.
+    /// member is invited, and before its first snapshot. After `false`, the question comes again. The default takes
+    /// all.
     ///
     /// Groups that [fork](Group::fork) need it. Refuse what overlaps another group here: a parent that has yet to
-    /// split, also if it is down, or a group that this host has yet to [create](crate::Host::create). In the same atomic
-    /// step, reserve what you accept, in addition to what you have accepted for the group before. That holds until its
-    /// state machine is restored, opened with a state, or [destroyed](Self::destroy). Keep reservations in memory: after
-    /// a restart, the host asks again for those that matter.
+    /// split, also if it is down, or a group that this host has yet to [create](crate::Host::create), since invitations
+    /// come from the start. In the same atomic step, reserve what you accept, in addition to what you have accepted for
+    /// the group before. That holds until its state machine is restored, opened with a state, or
+    /// [destroyed](Self::destroy). Keep reservations in memory: after a restart, the host asks again for those that
+    /// matter.
     fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
         let _ = (group, descriptor);
         true

@@ -17,7 +17,7 @@ pub struct HostStatus {
     pub leaderless: usize,
     /// Those that sleep: they get no ticks, and send no heartbeats.
     pub asleep: usize,
-    /// The ids of those whose node has ended, or did not start.
+    /// The ids of those whose node has stopped or failed, or did not start.
     pub down: Vec<u64>,
     /// The other hosts that have answered this one's beats within an election timeout.
     pub linked: Vec<u32>,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::hosted::{Resolver, pending};
-use oarlock_raftnode::membership::{Change, ChangeError, ChangeRequest, Cluster};
+use oarlock_raftnode::membership::{Change, ChangeError, ChangeRequest, Cluster, Member};
 use oarlock_raftnode::{ChangeMembersError, NodeEnd, NodeHandle, Pending, ProposeError, ReadError};
 
 use super::table::Groups;
@@ -118,6 +118,9 @@ impl<R: Send + 'static> Move<R> {
         let Self { group, from, to, ref node, .. } = *self;
         let cluster = node.cluster();
         let (old, new) = (member_on(&cluster, from), member_on(&cluster, to));
+        let is_replacing = |it: &Member| {
+            replaced_by(&it.peer_urls).is_some_and(|old| cluster.member(old).is_some())
+        };
         let read_again = || Step::Reading(node.read_index());
         match &self.step {
             Step::Reading(read) if !read.is_ready() => return Ok(false),
@@ -145,6 +148,9 @@ impl<R: Send + 'static> Move<R> {
                 read.wait().is_ok() && node.end().is_none() && cluster == node.cluster()
             }
             Step::Adding(change) => match change.wait() {
+                Err(ChangeMembersError::Refused(ChangeError::TooManyLearners { .. })) => {
+                    return Err(Error::MoveUnderWay { group });
+                }
                 Err(source) if is_final(&source) => return Err(Error::Change { group, source }),
                 _ => false,
             },
@@ -155,6 +161,10 @@ impl<R: Send + 'static> Move<R> {
             (_, Some(new)) if old.is_none() && new.is_voter() => return Ok(true), // the call is a repetition
             (_, Some(_)) => return Err(Error::HasMember { group, host: to }),
             (None, None) => return Err(Error::NoVoter { group, host: from }),
+            // The new member might remove a successor before that has removed its own predecessor.
+            (Some(_), None) if cluster.members().any(is_replacing) => {
+                return Err(Error::MoveUnderWay { group });
+            }
             (Some(old), None) => {
                 let request =
                     ChangeRequest::add_future_voter(next_member(&cluster, to, Some(old.id)));

@@ -274,7 +274,13 @@ impl Endpoint {
                 let refusal = Refusal::from(refused);
                 if self.sessions.lock().get_mut(&from).is_some_and(Session::note_refusal) {
                     let (group, host) = (self.group, host_of(from));
-                    log::warn!(
+                    let level = if refusal == Refusal::Removed {
+                        log::Level::Info
+                    } else {
+                        log::Level::Warn
+                    };
+                    log::log!(
+                        level,
                         "host {host} refuses this host's member of group {group}: {refusal}"
                     );
                 }

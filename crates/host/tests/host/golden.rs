@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use oarlock_host::Error;
 use oarlock_host::grouplog::{LogBatch, LogStore};
+use oarlock_host::raftnode::membership::{Change, Cluster, Member};
 use oarlock_host::raftnode::transport::{MemNetwork, PeerInfo};
 
 use crate::support::{Sites, log_options};
@@ -43,6 +44,24 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
         process.host().create(7, [1, 2]).expect("it is founded").cluster().id(),
         0x8a19_fa0f_7c70_0461
     );
+}
+
+#[test]
+fn a_fork_that_was_cut_short_before_its_data_is_undone() {
+    let sites = Sites::new(1);
+    let mut child = Cluster::new(5);
+    child
+        .apply(&Change::AddVoter(Member::new(1 << 32 | 1, ["http://1.host.invalid:1"])))
+        .expect("it is new");
+    let members = child.encode();
+    let fork = [&[0x0a, members.len() as u8], &members[..], b"\x10\x04"].concat();
+    let forks =
+        [&[0x4a, fork.len() as u8 + 4, 0x08, 8, 0x12, fork.len() as u8], &fork[..]].concat();
+    let reservation = b"\x52\x07\x08\x06\x10\x01\x1a\x01d";
+    plant(&sites, [RECORD, &forks, reservation].concat());
+    let host = sites.start(1);
+    assert!(host.groups().is_empty() && sites.lists(1).has_destroyed(8));
+    assert!(sites.lists(1).take_accepted().is_empty(), "group 6 has no member here");
 }
 
 #[test]

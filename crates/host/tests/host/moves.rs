@@ -40,7 +40,10 @@ fn one_call_on_any_member_moves_a_voter_and_a_wrong_one_is_refused_by_name() {
     let (node, stuck) =
         (hosts[0].group(1).expect("it runs"), hosts[0].move_member(1, 2, 5, PATIENCE));
     let learner = wait_for("it is added", || node.cluster().learners().map(|it| it.id).next());
-    assert!(matches!(moved(1, 1, 1, 3), Err(Error::Change { .. })), "one move at a time");
+    assert!(
+        matches!(moved(1, 1, 1, 3), Err(Error::MoveUnderWay { group: 1 })),
+        "one move at a time"
+    );
     wait_until("it is removed", || {
         node.change_members(Change::Remove(learner)).wait().is_ok()
             || node.cluster().is_removed(learner)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oarlock_host::raftnode::ChangeMembersError;
-use oarlock_host::raftnode::membership::{Change, ChangeError};
+use oarlock_host::raftnode::membership::Change;
 use oarlock_host::{Error, host_of};
 
 use crate::state::KEYS;
@@ -53,12 +53,7 @@ impl World {
         for (what, pending) in ended {
             match pending.wait() {
                 Ok(()) => self.count(what, 1),
-                Err(Error::Change {
-                    source:
-                        ChangeMembersError::Refused(ChangeError::TooManyLearners { .. })
-                        | ChangeMembersError::Propose(_),
-                    ..
-                }) => {}
+                Err(Error::Change { source: ChangeMembersError::Propose(_), .. }) => {} // it was removed
                 Err(error @ (Error::UnknownHost { .. } | Error::Change { .. })) => {
                     panic!("{error:?}")
                 }
