@@ -41,7 +41,8 @@ pub use request::ChangeRequest;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     pub(crate) id: u64,
-    pub(crate) members: BTreeMap<u64, Member>,
+    /// Boxed, because a B-tree has room for eleven, and a host holds a cluster for each of its groups.
+    pub(crate) members: BTreeMap<u64, Box<Member>>,
     pub(crate) removed: BTreeSet<u64>,
     pub(crate) max_learners: u64,
     pub(crate) epoch: u64,
@@ -206,7 +207,7 @@ impl Cluster {
     {
         let members = founding_members(token, members)?;
         let id = cluster_id(members.iter().map(|member| member.id));
-        let members = members.into_iter().map(|member| (member.id, member)).collect();
+        let members = members.into_iter().map(|member| (member.id, Box::new(member))).collect();
         Ok(Self { members, ..Self::new(id) })
     }
 
@@ -236,7 +237,7 @@ impl Cluster {
 
     /// The members, ascending by id.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &Member> + Clone {
-        self.members.values()
+        self.members.values().map(Box::as_ref)
     }
 
     /// The members that vote, ascending by id.
@@ -252,7 +253,7 @@ impl Cluster {
     /// The member with this id.
     #[must_use]
     pub fn member(&self, id: u64) -> Option<&Member> {
-        self.members.get(&id)
+        self.members.get(&id).map(Box::as_ref)
     }
 
     /// The first member with this name. Members choose their own names, so two can have the same.
@@ -419,7 +420,7 @@ impl Cluster {
         if self.is_removed(id) {
             return Err(ChangeError::Removed { id });
         }
-        self.members.get_mut(&id).ok_or(ChangeError::Unknown { id })
+        self.members.get_mut(&id).map(Box::as_mut).ok_or(ChangeError::Unknown { id })
     }
 
     /// Checks a step, except whether it removes the last voter.
@@ -467,7 +468,7 @@ impl Cluster {
         match change {
             Change::AddVoter(member) => self.add(Member { is_learner: false, ..member.clone() }),
             Change::AddLearner(member) => self.add(Member { is_learner: true, ..member.clone() }),
-            Change::Promote(id) => match self.members.get_mut(id) {
+            Change::Promote(id) => match self.members.get_mut(id).map(Box::as_mut) {
                 Some(member) if member.is_learner => {
                     member.is_learner = false;
                     self.future_voters.remove(id);
@@ -479,13 +480,15 @@ impl Cluster {
                 self.removed.insert(*id);
                 self.future_voters.remove(id);
                 self.profiles.remove(id);
-                self.members.remove(id).map_or(Applied::Unchanged, Applied::Removed)
+                self.members
+                    .remove(id)
+                    .map_or(Applied::Unchanged, |member| Applied::Removed(*member))
             }
         }
     }
 
     fn add(&mut self, member: Member) -> Applied {
-        self.members.insert(member.id, member.clone());
+        self.members.insert(member.id, Box::new(member.clone()));
         Applied::Added(member)
     }
 

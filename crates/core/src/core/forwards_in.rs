@@ -1,6 +1,7 @@
 //! Proposals that other members forward to this one as the leader (O22).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 
 use oarlock_logstore::convert;
 use oarlock_membership::{ChangeEntry, ProposalId};
@@ -13,6 +14,9 @@ use super::proposals::{Queued, entry_of};
 use crate::effects::Event;
 use crate::{Busy, ProposeError, Unknown};
 
+/// The most runs that are kept. A member begins a new one in each term, and after an id that was not appended here.
+const MAX_RUNS: usize = 32;
+
 /// The outcome of proposals that other members forwarded to this leader, so that a repeated one gets the same answer
 /// and is not appended again (O29).
 #[derive(Debug)]
@@ -21,20 +25,57 @@ pub(super) struct SeenForwards {
     /// The term for which each was forwarded, and the answer, if there is one.
     answers: BTreeMap<ProposalId, (u64, Option<ForwardReply>)>,
     order: VecDeque<ProposalId>,
+    /// Runs of consecutive ids that were [condensed](Self::condense), the oldest first, with their term.
+    runs: VecDeque<(u64, RangeInclusive<ProposalId>)>,
+    /// Whether nothing was remembered since then.
+    is_condensed: bool,
 }
 
 impl SeenForwards {
     pub(super) const fn new(max: usize) -> Self {
-        Self { max, answers: BTreeMap::new(), order: VecDeque::new() }
+        Self {
+            max,
+            answers: BTreeMap::new(),
+            order: VecDeque::new(),
+            runs: VecDeque::new(),
+            is_condensed: true,
+        }
     }
 
     fn get(&self, forward: &Forward) -> Option<&Option<ForwardReply>> {
-        let (term, reply) = self.answers.get(&forward.id)?;
+        let Some((term, reply)) = self.answers.get(&forward.id) else {
+            let mut runs = self.runs.iter();
+            return runs
+                .any(|(term, ids)| *term == forward.term && ids.contains(&forward.id))
+                .then_some(&None);
+        };
         (*term == forward.term).then_some(reply)
+    }
+
+    /// Keeps only the ids of the proposals that were appended. A copy of one gets no answer any more, and the log shows
+    /// its outcome. If it were forgotten, the copy could be refused, and the caller be told that it had no effect (O29).
+    pub(super) fn condense(&mut self) {
+        if std::mem::replace(&mut self.is_condensed, true) {
+            return;
+        }
+        for (id, (term, reply)) in std::mem::take(&mut self.answers) {
+            if !matches!(reply, Some(ForwardReply::Accepted { .. })) {
+                self.answers.insert(id, (term, reply));
+                continue;
+            }
+            let previous = ProposalId { sequence: id.sequence.saturating_sub(1), ..id };
+            let run = self.runs.iter().rposition(|(of, ids)| (*of, *ids.end()) == (term, previous));
+            let first = run.and_then(|at| self.runs.remove(at)).map_or(id, |(_, ids)| *ids.start());
+            self.runs.push_back((term, first..=id));
+            self.runs.drain(..self.runs.len().saturating_sub(MAX_RUNS));
+        }
+        self.order.retain(|id| self.answers.contains_key(id));
+        self.order.shrink_to_fit();
     }
 
     /// Remembers a proposal that was forwarded for `term`, and its answer if it has one.
     pub(super) fn remember(&mut self, id: ProposalId, term: u64, reply: Option<ForwardReply>) {
+        self.is_condensed = false;
         if self.answers.insert(id, (term, reply)).is_none() {
             self.order.push_back(id);
         }

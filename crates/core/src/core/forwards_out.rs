@@ -45,6 +45,12 @@ impl Forwarded {
         self.sent.is_empty()
     }
 
+    pub(super) fn trim(&mut self) {
+        if self.is_empty() {
+            *self = Self::default();
+        }
+    }
+
     /// Whether some forwards have to be sent again.
     pub(super) fn has_overdue(&self) -> bool {
         !self.overdue.is_empty()

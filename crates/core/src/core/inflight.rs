@@ -215,6 +215,11 @@ impl Inflight {
             }
         }
         self.windows.0.sort_by_key(|(id, _)| *id);
+        self.windows.0.shrink_to_fit();
+    }
+
+    pub(super) fn trim(&mut self) {
+        self.windows.0.iter_mut().for_each(|(_, window)| window.sent.shrink_to_fit());
     }
 
     /// raft-rs's outgoing messages were taken out with a Ready.

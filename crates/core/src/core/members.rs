@@ -23,6 +23,12 @@ pub(super) struct PendingChanges {
     answers: VecDeque<PendingAnswer>,
 }
 
+impl PendingChanges {
+    pub(super) fn trim(&mut self) {
+        self.answers.shrink_to_fit();
+    }
+}
+
 #[derive(Debug)]
 struct PendingAnswer {
     index: u64,

@@ -453,6 +453,21 @@ impl Core {
         self.raw.mut_store().limit_cache(bytes);
     }
 
+    /// Frees the buffers that are kept for their capacity, for a node that is [idle](Self::is_idle).
+    pub fn trim(&mut self) {
+        let raft = &mut self.raw.raft;
+        raft.raft_log.unstable.entries.shrink_to_fit();
+        raft.read_only.pending_read_index.shrink_to_fit();
+        raft.read_only.read_index_queue.shrink_to_fit();
+        raft.maybe_free_inflight_buffers();
+        self.raw.mut_store().trim();
+        self.pipeline.trim();
+        self.inflight.trim();
+        self.proposals.trim();
+        self.changes.trim();
+        self.events.shrink_to_fit();
+    }
+
     /// The highest index known to be durable on each peer of a leader; empty on other nodes.
     #[must_use]
     pub fn matched_peers(&self) -> BTreeMap<u64, u64> {

@@ -68,6 +68,10 @@ impl Pipeline {
         self.durable_term
     }
 
+    pub(super) fn trim(&mut self) {
+        self.in_flight.shrink_to_fit();
+    }
+
     /// Whether every stage given out is durable.
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()

@@ -37,6 +37,12 @@ impl ProposalPositions {
         self.positions.is_empty()
     }
 
+    pub(super) fn trim(&mut self) {
+        if self.is_empty() {
+            *self = Self::default();
+        }
+    }
+
     /// Adds the position of a proposal.
     pub(super) fn insert(&mut self, position: ProposalPosition) {
         if self.positions.back().is_none_or(|last| last.index <= position.index) {

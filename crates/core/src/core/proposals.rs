@@ -110,6 +110,15 @@ impl Proposals {
         waiting.is_empty() && changes.is_empty() && forwarded.is_empty() && positions.is_empty()
     }
 
+    pub(super) fn trim(&mut self) {
+        self.waiting.shrink_to_fit();
+        self.batch.shrink_to_fit();
+        self.changes.shrink_to_fit();
+        self.forwarded.trim();
+        self.positions.trim();
+        self.seen.condense();
+    }
+
     pub(super) const fn seen_of(&mut self, kind: ForwardKind) -> &mut SeenForwards {
         if kind.is_change() { &mut self.seen_changes } else { &mut self.seen }
     }

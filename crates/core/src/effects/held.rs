@@ -47,6 +47,11 @@ impl Held {
         if due == 0 { Vec::new() } else { self.stages.drain(..due).collect() }
     }
 
+    /// Frees the memory that no stage uses.
+    pub fn trim(&mut self) {
+        self.stages.shrink_to_fit();
+    }
+
     /// How many stages wait.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -213,6 +213,12 @@ impl LogView {
         self.tail.shrink(self.durable);
     }
 
+    /// Frees all durable entries, and the list that held them.
+    pub(crate) fn trim(&mut self) {
+        self.free_through(self.durable);
+        self.tail.trim();
+    }
+
     /// Frees the memory of durable entries up to `index`, because no read of them is expected. The log still has them.
     pub(crate) fn free_through(&mut self, index: u64) {
         self.tail.free_through(index.min(self.durable));

@@ -110,6 +110,10 @@ impl Tail {
         }
     }
 
+    pub(super) fn trim(&mut self) {
+        self.batches.shrink_to_fit();
+    }
+
     /// Drops the first batch, unless it has an entry above `index`. Returns whether it did.
     fn drop_front(&mut self, index: u64) -> bool {
         let Some(first) = self.batches.front().filter(|first| first.held.end <= index + 1) else {

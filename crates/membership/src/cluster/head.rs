@@ -117,7 +117,7 @@ impl TryFrom<ClusterRecord> for Cluster {
             if cluster.is_removed(id) {
                 return Err(HeadError::MemberAndRemoved { id });
             }
-            if cluster.members.insert(id, member).is_some() {
+            if cluster.members.insert(id, Box::new(member)).is_some() {
                 return Err(HeadError::Twice { id });
             }
         }

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use bytes::Bytes;
@@ -331,7 +331,7 @@ impl NodeBuilder {
         if let Some(answerer) = answerer {
             shared.answers.start_hosted(answerer, Arc::clone(&shared.runtime));
         }
-        let (node, running, queue, _) = parts.assemble(core, log, (jobs, None), connect)?;
+        let (node, running, queue) = parts.assemble(core, log, (jobs, None, None), connect)?;
         let mut apply = ApplyLoop::new(queue, machine);
         let hosted =
             Hosted::new(shared, HostedLoop::new(node), writer, Box::new(move || apply.turn()));
@@ -449,8 +449,9 @@ impl PreparedNode {
         let answers = answerer.map(|answerer| shared.answers.start(answerer)).transpose();
         let answers = answers.map_err(StartError::Thread)?; // it ends with `shared`
 
-        let (node, running, queue, finished) =
-            parts.assemble(core, log, (writer, watcher), connect)?;
+        let (finished, apply_done) = channel();
+        let (node, running, queue) =
+            parts.assemble(core, log, (writer, watcher, Some(apply_done)), connect)?;
         let thread = thread::Builder::new().name("oarlock-node".into()).spawn(move || node.run());
         let thread = thread.map_err(|error| {
             // The closure, and with it the node, the log and the queues, is gone.
@@ -474,8 +475,8 @@ struct NodeParts {
     applied: u64,
 }
 
-/// The ready loop, the callers' side, the apply loop's queue, and the sender to drop when that loop has ended.
-type Assembled<R> = (Node, Running<R>, ApplyQueue<R>, Sender<()>);
+/// The ready loop, the callers' side, and the apply loop's queue.
+type Assembled<R> = (Node, Running<R>, ApplyQueue<R>);
 
 impl NodeParts {
     /// The snapshot to restore first, if the state machine is behind it.
@@ -508,7 +509,7 @@ impl NodeParts {
         self,
         core: Core,
         log: Arc<dyn LogReader>,
-        (writer, watcher): (WriterHandle, Option<Watcher>),
+        (writer, watcher, apply_done): (WriterHandle, Option<Watcher>, Option<Receiver<()>>),
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Assembled<R>, StartError> {
         let Self { shared, recovered, queries, applied } = self;
@@ -531,7 +532,6 @@ impl NodeParts {
         let stop = Arc::new(AtomicBool::new(false));
         let applier = Applier::new(&core, &recovered, applied, shared.gate.lock().own());
         let (jobs, pulled) = channel();
-        let (finished, apply_done) = channel::<()>();
         let queue = ApplyQueue::new(
             pulled,
             Arc::clone(&shared),
@@ -546,7 +546,7 @@ impl NodeParts {
         let table = Arc::clone(&waiters);
         let node =
             Node::new(core, Arc::clone(&shared), table, transport, threads, recovered.contacts);
-        Ok((node, Running { shared, waiters, threads: Mutex::default() }, queue, finished))
+        Ok((node, Running { shared, waiters, threads: Mutex::default() }, queue))
     }
 }
 

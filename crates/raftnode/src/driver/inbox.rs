@@ -272,6 +272,12 @@ impl Inbox {
         self.runtime.now()
     }
 
+    pub(crate) fn trim(&self) {
+        let mut queues = self.queues.lock();
+        queues.control.shrink_to_fit();
+        queues.data.shrink_to_fit();
+    }
+
     /// Waits until there is something or `deadline` has passed.
     pub(crate) fn sleep(&self, deadline: Instant) {
         let mut queues = self.queues.lock();

@@ -70,7 +70,8 @@ pub(super) struct Threads {
     pub(super) reader: Reader,
     /// `None` once the node is stopping.
     pub(super) apply: Option<Sender<ApplyJob>>,
-    pub(super) apply_done: Receiver<()>,
+    /// Disconnects when the apply loop has ended. `None` for a node without threads, which never waits for that.
+    pub(super) apply_done: Option<Receiver<()>>,
     pub(super) stop: Arc<AtomicBool>,
     /// Watches writes of the node thread.
     pub(super) _watcher: Option<Watcher>,

@@ -23,8 +23,8 @@ pub enum Verdict {
 /// Every member applies the same entries through the same window, which is part of each snapshot, and so comes to the
 /// same verdicts.
 ///
-/// For each origin it remembers one incarnation and the last [`SPAN`](Self::SPAN) sequence numbers, which takes 2 KiB;
-/// for a removed member, after [`close`](Self::close), only a few bytes.
+/// For each origin it remembers one incarnation and the last [`SPAN`](Self::SPAN) sequence numbers, which takes up to
+/// 2 KiB; for a removed member, after [`close`](Self::close), only a few bytes.
 ///
 /// ```
 /// use oarlock_raftnode::{Verdict, Window, membership::ProposalId};
@@ -46,7 +46,8 @@ struct Origin {
     highest: u64,
     /// Bit `sequence % SPAN` tells whether it was seen, for those in `(highest - SPAN, highest]`. Others are zero.
     /// `None` once closed: nothing of this incarnation is accepted any more.
-    seen: Option<Box<[u64; WORDS]>>,
+    /// It has the length that `resized` gives it for `highest`, so that equal windows compare equal.
+    seen: Option<Box<[u64]>>,
 }
 
 const WORDS: usize = 256;
@@ -152,12 +153,15 @@ impl Window {
 impl Origin {
     /// An origin just before it accepts `id`. All ids before its window count as seen.
     fn new(id: ProposalId) -> Self {
-        Self { incarnation: id.incarnation, highest: 0, seen: Some(Box::new([0; WORDS])) }
+        Self { incarnation: id.incarnation, highest: 0, seen: Some(Box::new([0])) }
     }
 
     fn accept(&mut self, sequence: u64) -> Verdict {
-        let Some(seen) = self.seen.as_deref_mut() else { return Verdict::Stale };
+        let Some(seen) = &mut self.seen else { return Verdict::Stale };
         if sequence > self.highest {
+            if seen.len() < WORDS && place(sequence.min(SPAN - 1)).0 >= seen.len() {
+                *seen = resized(seen, sequence);
+            }
             // Move the window up: clear the bits that the new numbers reuse.
             if sequence - self.highest >= SPAN {
                 seen.fill(0);
@@ -185,7 +189,14 @@ const fn place(sequence: u64) -> (usize, u64) {
     ((slot / 64) as usize, 1 << (slot % 64))
 }
 
-fn trimmed(seen: &[u64; WORDS]) -> Vec<u8> {
+/// A copy with room for the bits up to `highest`. The length doubles, so an origin with few proposals takes little.
+#[cold]
+fn resized(seen: &[u64], highest: u64) -> Box<[u64]> {
+    let words = (place(highest.min(SPAN - 1)).0 + 1).next_power_of_two();
+    (0..words).map(|word| seen.get(word).copied().unwrap_or(0)).collect()
+}
+
+fn trimmed(seen: &[u64]) -> Vec<u8> {
     let used = seen.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);
     seen[..used].iter().flat_map(|word| word.to_le_bytes()).collect()
 }
@@ -222,7 +233,7 @@ impl TryFrom<OriginRecord> for Origin {
         if !rest.is_empty() || words.len() > WORDS || words.last() == Some(&[0; 8]) {
             return Err(WindowError::Inconsistent("an origin's bits are cut off or padded"));
         }
-        let mut seen = Box::new([0; WORDS]);
+        let mut seen = [0; WORDS];
         for (into, word) in seen.iter_mut().zip(words) {
             *into = u64::from_le_bytes(*word);
         }
@@ -231,11 +242,12 @@ impl TryFrom<OriginRecord> for Origin {
             return Err(WindowError::Inconsistent("an origin's newest proposal was not seen"));
         }
         if highest < SPAN
-            && (highest + 1..SPAN).any(|later| seen[place(later).0] & place(later).1 != 0)
+            && (highest + 1..words.len() as u64 * 64)
+                .any(|later| seen[place(later).0] & place(later).1 != 0)
         {
             return Err(WindowError::Inconsistent("an origin saw proposals after its newest"));
         }
-        Ok(Self { incarnation, highest, seen: Some(seen) })
+        Ok(Self { incarnation, highest, seen: Some(resized(&seen, highest)) })
     }
 }
 

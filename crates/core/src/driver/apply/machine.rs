@@ -75,6 +75,11 @@ impl<S: StateMachine> Machine<S> {
         Ok(Some(self.outputs.drain(..)))
     }
 
+    /// Frees the buffer for the outputs of a batch.
+    pub fn trim(&mut self) {
+        self.outputs.shrink_to_fit();
+    }
+
     /// Makes the machine's own data durable up to `index`, if it has any, and then takes a view if `has_content`.
     ///
     /// # Errors

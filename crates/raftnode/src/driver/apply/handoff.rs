@@ -31,11 +31,11 @@ use crate::driver::state::NodeState;
 const FULL_BATCH_ENTRIES: usize = 4096;
 const FULL_BATCH_BYTES: u64 = 4 << 20;
 
-/// Messages of the node thread to the apply loop.
+/// Messages of the node thread to the apply loop. A restore is boxed, because a channel keeps room for 31.
 #[derive(Debug)]
 pub(crate) enum ApplyJob {
     Entries(Vec<Entry>),
-    Restore(Restore),
+    Restore(Box<Restore>),
     Snapshot(SnapshotNotice),
     /// A caller asks for a view of the state.
     Backup(Weak<BackupRequest>),
@@ -232,7 +232,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.work = Work::Entries { rest: entries.into_iter(), bytes, count };
                 self.commands = 0;
             }
-            Ok(ApplyJob::Restore(restore)) => self.work = Work::Restore(restore),
+            Ok(ApplyJob::Restore(restore)) => self.work = Work::Restore(*restore),
             Ok(ApplyJob::Snapshot(notice)) => self.schedule.handle(notice),
             Ok(ApplyJob::Backup(request)) => {
                 self.backups.retain(|earlier| earlier.strong_count() > 0);

@@ -41,6 +41,9 @@ impl<S: StateMachine> ApplyLoop<S> {
     pub(crate) fn turn(&mut self) -> bool {
         if (0..TURN_BATCHES).all(|_| self.batch(ApplyQueue::try_recv)) {
             self.queue.shared.runtime.wake(Work::Apply);
+        } else {
+            self.queue.answers.drop_spare();
+            self.machine.trim();
         }
         !self.queue.ended
     }

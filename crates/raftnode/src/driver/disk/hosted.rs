@@ -17,7 +17,7 @@ pub(crate) struct HostedWriter {
     /// `None` after a failure.
     writer: Option<Writer>,
     shared: Arc<NodeState>,
-    queue: Receiver<WriteJob>,
+    queue: Receiver<Box<WriteJob>>,
     /// What was appended and not reported, with the urgency of its reports.
     written: Option<(Unsynced, Urgency)>,
     /// Whether the node is stopping, and all its jobs were taken.
@@ -43,7 +43,7 @@ impl HostedWriter {
         let mut group = WriteGroup::default();
         while group.bytes < TURN_BYTES as u64 {
             match self.queue.try_recv() {
-                Ok(job) => group.add(job),
+                Ok(job) => group.add(*job),
                 Err(error) => {
                     self.is_drained = error == TryRecvError::Disconnected;
                     break;

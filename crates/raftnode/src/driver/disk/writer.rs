@@ -193,8 +193,8 @@ pub(crate) enum WriterHandle {
     Inline(Box<Writer>),
     /// The writer runs on a separate thread.
     Thread { jobs: Sender<WriteJob>, done: Receiver<()> },
-    /// The owner of a node without threads runs the writer.
-    Hosted(Sender<WriteJob>),
+    /// The owner of a node without threads runs the writer. Boxed, because a channel keeps room for 31 jobs.
+    Hosted(Sender<Box<WriteJob>>),
     /// The writer was closed, or its thread could not be started.
     Gone,
 }
@@ -210,8 +210,12 @@ impl WriterHandle {
                 shared.inline_write.ended();
                 done
             }
-            Self::Thread { jobs, .. } | Self::Hosted(jobs) => {
+            Self::Thread { jobs, .. } => {
                 let _ = jobs.send(job); // a writer that has gone has reported why
+                Ok(Vec::new())
+            }
+            Self::Hosted(jobs) => {
+                let _ = jobs.send(Box::new(job)); // likewise
                 Ok(Vec::new())
             }
             Self::Gone => Ok(Vec::new()),

@@ -35,6 +35,13 @@ pub(super) struct Arrivals {
     done: usize,
 }
 
+impl Arrivals {
+    pub(super) fn trim(&mut self) {
+        self.control.shrink_to_fit();
+        self.data.shrink_to_fit();
+    }
+}
+
 impl Node {
     /// Runs until the node ends. A panic, here or in raft-rs, ends the node and not the process.
     pub(crate) fn run(self) {

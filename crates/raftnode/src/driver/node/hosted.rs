@@ -8,6 +8,7 @@ use oarlock_core::NodeEnd;
 
 use super::Node;
 use super::event_loop::{LoopState, guard_stop};
+use crate::driver::requests::framer::Framer;
 use crate::driver::requests::waiters::WaiterTable;
 use crate::driver::runtime::{Memory, Work};
 use crate::driver::state::NodeState;
@@ -34,6 +35,10 @@ impl HostedLoop {
         let due = self.state.guarded(|node, arrivals| {
             node.iterate(arrivals)?;
             node.follow_liveness()?;
+            if node.sleep.is_asleep {
+                node.trim();
+                arrivals.trim();
+            }
             node.follow_budget();
             node.shared.is_asleep.store(node.sleep.is_asleep, Ordering::Relaxed);
             Ok(())
@@ -84,11 +89,19 @@ impl Node {
         self.shared.runtime.wake(Work::Apply);
     }
 
+    /// Frees the cache of entries, and the buffers that are kept for their capacity.
+    fn trim(&mut self) {
+        self.core.trim();
+        self.held.trim();
+        self.reads.trim();
+        self.waiters.trim();
+        self.shared.inbox.trim();
+        self.writes.shrink_to_fit();
+        self.proposals = Framer::default();
+    }
+
     /// Tells the runtime what the node holds, and takes over the limits that it returns.
     fn follow_budget(&mut self) {
-        if self.sleep.is_asleep {
-            self.core.limit_cache(0);
-        }
         let backlog = self.unsynced + self.unapplied + self.waiters.bytes() as u64;
         let allowed = self.shared.runtime.budget(Memory::new(self.core.cached_bytes(), backlog));
         self.core.limit_cache(allowed.cache.min(self.settings.tail_cache_bytes));

@@ -115,7 +115,7 @@ impl Driver for Node {
 
     fn restore(&mut self, restore: Restore) {
         self.restoring = true;
-        self.tell_apply(ApplyJob::Restore(restore));
+        self.tell_apply(ApplyJob::Restore(Box::new(restore)));
     }
 
     fn send_early(&mut self, messages: Vec<Message>) {

@@ -45,7 +45,9 @@ impl Node {
         let Threads { apply_done, reader, writer, .. } = &mut self.threads;
         let has_apply_ended = |within: Duration| {
             let left = within.saturating_sub(begun.elapsed());
-            apply_done.recv_timeout(left) == Err(RecvTimeoutError::Disconnected)
+            apply_done
+                .as_ref()
+                .is_none_or(|done| done.recv_timeout(left) == Err(RecvTimeoutError::Disconnected))
         };
         let applied = has_apply_ended(timeout / 2);
         let read = reader.close(timeout);

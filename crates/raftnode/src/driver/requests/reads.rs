@@ -56,6 +56,14 @@ impl Reads {
         self.waiting.is_empty()
     }
 
+    /// An emptied B-tree keeps its root.
+    pub(crate) fn trim(&mut self) {
+        if self.is_empty() {
+            self.waiting.clear();
+            self.confirmed.clear();
+        }
+    }
+
     pub(crate) fn confirm(&mut self, tokens: Vec<u64>, index: u64) {
         self.confirmed.entry(index).or_default().extend(tokens);
     }

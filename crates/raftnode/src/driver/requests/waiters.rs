@@ -177,6 +177,14 @@ impl<R> ResultBatcher<R> {
             self.waiters.applied(&mut self.spare);
         }
     }
+
+    /// Keeps only one buffer, in the place where [`WaiterTable::trim`] finds it.
+    pub(crate) fn drop_spare(&mut self) {
+        let (spare, mut buffered) = (std::mem::take(&mut self.spare), self.waiters.buffered.lock());
+        if buffered.answers.capacity() == 0 {
+            buffered.answers = spare;
+        }
+    }
 }
 
 impl<R> Drop for ResultBatcher<R> {
@@ -206,6 +214,8 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
     fn len(&self) -> usize;
     /// The memory of their proposals, in bytes.
     fn bytes(&self) -> usize;
+    /// Frees the tables, if no caller waits.
+    fn trim(&self);
     /// The node has ended. Resolves all remaining requests with *outcome unknown*, and refuses new ones.
     fn close(&self);
 }
@@ -420,6 +430,15 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
 
     fn bytes(&self) -> usize {
         self.table.lock().bytes
+    }
+
+    fn trim(&self) {
+        self.buffered.lock().answers.shrink_to_fit();
+        let mut table = self.table.lock();
+        if table.waiting.is_empty() {
+            (table.waiting, table.deadlines) = Default::default();
+            self.earliest.store(u64::MAX, Ordering::Relaxed);
+        }
     }
 
     fn close(&self) {

@@ -20,7 +20,7 @@ pub(crate) struct Links(Mutex<BTreeMap<u64, Link>>);
 
 #[derive(Debug, Default)]
 struct Link {
-    refused: Option<LastRefusal>,
+    refused: Option<Box<LastRefusal>>,
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
     /// Which start of the peer was admitted last:
@@ -81,7 +81,7 @@ impl Links {
             let (active, link) = (transport.active_since(id), links.get(&id));
             // A later connection has ended the reason for the refusal.
             let refused = link
-                .and_then(|link| link.refused.as_ref())
+                .and_then(|link| link.refused.as_deref())
                 .filter(|refused| active.is_none_or(|since| since <= refused.last));
             let refused = refused.map(|LastRefusal { by_peer, refusal, first, last }| {
                 let (kind, reason) = (refusal.label(), refusal.to_string());
@@ -106,7 +106,8 @@ impl NodeState {
                     && active.is_none_or(|since| since <= before.last)
             });
             let first = same.map_or(last, |before| before.first);
-            link.refused = Some(LastRefusal { by_peer, refusal: refusal.clone(), first, last });
+            link.refused =
+                Some(Box::new(LastRefusal { by_peer, refusal: refusal.clone(), first, last }));
         });
     }
 
