@@ -225,3 +225,28 @@ const fn error_of(reason: ForwardRefusal, asked: u64, bytes: usize) -> ProposeEr
         _ => ProposeError::Busy(Busy::Leader),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use oarlock_wire::ForwardKind;
+
+    use super::*;
+
+    #[test]
+    fn condensing_keeps_refusals_and_the_ids_of_what_was_appended() {
+        let id = |sequence| ProposalId { origin: 2, incarnation: 1, sequence };
+        let refusal = ForwardReply::Refused { id: id(4), term: 7, reason: ForwardRefusal::Busy };
+        let mut seen = SeenForwards::new(16);
+        seen.remember(id(4), 7, Some(refusal.clone()));
+        for index in [1, 2, 3, 6] {
+            let accepted = ForwardReply::Accepted { id: id(index), index, term: 7 };
+            seen.remember(id(index), 7, Some(accepted));
+            seen.condense();
+        }
+        assert_eq!((seen.answers.len(), seen.order.len(), seen.runs.len()), (1, 1, 2));
+        let (kind, data) = (ForwardKind::Normal, bytes::Bytes::new);
+        let get = |at, term| seen.get(&Forward { id: id(at), kind, data: data(), term }).cloned();
+        assert_eq!([get(1, 7), get(3, 7), get(6, 7)], [Some(None), Some(None), Some(None)]);
+        assert_eq!([get(4, 7), get(5, 7), get(1, 8)], [Some(Some(refusal)), None, None]);
+    }
+}

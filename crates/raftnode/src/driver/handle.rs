@@ -335,8 +335,9 @@ impl<R: Send + 'static> NodeHandle<R> {
         if let Ok(Ok(status)) = self.request_status().wait_timeout(Duration::from_secs(1)) {
             return status;
         }
-        let (mut status, vitals) =
-            self.shared().read(|published| (published.status.clone(), published.vitals));
+        let (mut status, vitals) = self.shared().read(|published| {
+            (published.status.as_deref().cloned().unwrap_or_default(), published.vitals)
+        });
         let Vitals { term, role, leader, commit, applied, .. } = vitals;
         (status.id, status.term, status.role) = (self.id(), term, role);
         (status.leader, status.commit, status.applied) = (leader, commit, applied);

@@ -136,7 +136,7 @@ pub(crate) struct Published {
     /// The last comparison of the members' states.
     pub(crate) comparison: Comparison,
     /// The last complete status that was requested.
-    pub(crate) status: Status,
+    pub(crate) status: Option<Box<Status>>,
     pub(crate) end: Option<NodeEnd>,
 }
 
@@ -210,7 +210,7 @@ impl NodeState {
                 cluster: Arc::new(recovered.cluster.clone()),
                 removed: BTreeSet::new(), // the node thread knows
                 comparison: Comparison::default(),
-                status: Status::default(),
+                status: None,
                 end: None,
             }),
             changed: Condvar::new(),

@@ -1,10 +1,11 @@
 //! The writer of a node without threads: its owner calls it, up to the sync and from there.
 
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use oarlock_logstore::{LogError, LogStore};
+use parking_lot::Mutex;
 
 use super::writer::{self, Unsynced, WriteGroup, WriteJob, Writer, WriterHandle};
 use crate::driver::inbox::input::Control;
@@ -17,7 +18,8 @@ pub(crate) struct HostedWriter {
     /// `None` after a failure.
     writer: Option<Writer>,
     shared: Arc<NodeState>,
-    queue: Receiver<Box<WriteJob>>,
+    /// The node holds the only weak reference, until it stops.
+    queue: Arc<Mutex<VecDeque<WriteJob>>>,
     /// What was appended and not reported, with the urgency of its reports.
     written: Option<(Unsynced, Urgency)>,
     /// Whether the node is stopping, and all its jobs were taken.
@@ -26,7 +28,8 @@ pub(crate) struct HostedWriter {
 
 impl HostedWriter {
     pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<NodeState>) -> (Self, WriterHandle) {
-        let (jobs, queue) = channel();
+        let queue = Arc::default();
+        let jobs = Arc::downgrade(&queue);
         let writer = Some(Writer::new(store, Arc::clone(&shared)));
         (
             Self { writer, shared, queue, written: None, is_drained: false },
@@ -41,15 +44,14 @@ impl HostedWriter {
             return 0;
         }
         let mut group = WriteGroup::default();
-        while group.bytes < TURN_BYTES as u64 {
-            match self.queue.try_recv() {
-                Ok(job) => group.add(*job),
-                Err(error) => {
-                    self.is_drained = error == TryRecvError::Disconnected;
-                    break;
-                }
-            }
+        let mut queue = self.queue.lock();
+        while group.bytes < TURN_BYTES as u64
+            && let Some(job) = queue.pop_front()
+        {
+            group.add(job);
         }
+        self.is_drained = queue.is_empty() && Arc::weak_count(&self.queue) == 0;
+        drop(queue);
         let WriteGroup { jobs, bytes, reports: urgency, .. } = group;
         if bytes >= TURN_BYTES as u64 {
             self.shared.runtime.wake(Work::Write);

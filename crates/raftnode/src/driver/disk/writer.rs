@@ -3,9 +3,10 @@
 //! The node thread of a sole member calls it directly. As soon as there is another member it moves to a thread of its
 //! own, `oarlock-writer`, for good. Either way no lock is held during a disk write.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,7 @@ use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_logstore::group_commit::GroupCommit;
 use oarlock_logstore::{LogBatch, LogError, LogStore, SnapshotMark};
+use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
 use crate::driver::inbox::Urgency;
@@ -193,8 +195,9 @@ pub(crate) enum WriterHandle {
     Inline(Box<Writer>),
     /// The writer runs on a separate thread.
     Thread { jobs: Sender<WriteJob>, done: Receiver<()> },
-    /// The owner of a node without threads runs the writer. Boxed, because a channel keeps room for 31 jobs.
-    Hosted(Sender<Box<WriteJob>>),
+    /// The owner of a node without threads runs the writer. It never waits for a job, and a channel would keep
+    /// room for 31.
+    Hosted(Weak<Mutex<VecDeque<WriteJob>>>),
     /// The writer was closed, or its thread could not be started.
     Gone,
 }
@@ -215,10 +218,20 @@ impl WriterHandle {
                 Ok(Vec::new())
             }
             Self::Hosted(jobs) => {
-                let _ = jobs.send(Box::new(job)); // likewise
+                if let Some(jobs) = jobs.upgrade() {
+                    jobs.lock().push_back(job);
+                }
                 Ok(Vec::new())
             }
             Self::Gone => Ok(Vec::new()),
+        }
+    }
+
+    pub(crate) fn trim(&self) {
+        if let Self::Hosted(jobs) = self
+            && let Some(jobs) = jobs.upgrade()
+        {
+            jobs.lock().shrink_to_fit();
         }
     }
 

@@ -68,7 +68,8 @@ impl Node {
                 }
                 Data::Status(reply) => {
                     let status = status(&self.core, &self.shared, &self.out, self.unapplied);
-                    self.shared.publish(|published| published.status = status.clone());
+                    self.shared
+                        .publish(|published| published.status = Some(Box::new(status.clone())));
                     reply.resolve(Ok(status));
                 }
             }

@@ -96,6 +96,7 @@ impl Node {
         self.reads.trim();
         self.waiters.trim();
         self.shared.inbox.trim();
+        self.threads.writer.trim();
         self.writes.shrink_to_fit();
         self.proposals = Framer::default();
     }

@@ -118,7 +118,7 @@ impl Node {
         self.shared.observer.ended(&end);
         let status = status(&self.core, &self.shared, &self.out, self.unapplied);
         self.shared.publish(|published| {
-            published.status = status;
+            published.status = Some(Box::new(status));
             (published.vitals.role, published.vitals.leader) = (Role::Follower, 0);
             published.end = Some(end);
         });

@@ -1,0 +1,104 @@
+//! The memory of groups that sleep. A process of its own, because it reads the memory of the whole process.
+
+#![cfg(target_os = "linux")]
+
+use std::io::{self, Read, Write};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView};
+use oarlock_host::{Group, Host, HostBuilder, Machines, StateMachine, group_config};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The target is 24 KB. The rest is for what the allocator keeps of the bursts, which few groups share here.
+const MAX_MEMBER_BYTES: u64 = 32_000;
+
+/// The writes to each group, all at once.
+const BURST: usize = 120;
+
+/// The groups that are awake together. Later ones reuse the memory that these free.
+const AT_ONCE: u64 = 10;
+
+struct Stateless;
+
+impl Machines for Stateless {
+    type Machine = Self;
+
+    fn open(&self, _: Group) -> Result<Self, ApplyError> {
+        Ok(Self)
+    }
+
+    fn destroy(&self, _: Group) -> Result<(), ApplyError> {
+        Ok(())
+    }
+}
+
+impl StateMachine for Stateless {
+    type Output = ();
+
+    fn apply(&mut self, _: &Committed<'_>) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Ok(Box::new(Self))
+    }
+
+    fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
+        Ok(())
+    }
+}
+
+impl SnapshotView for Stateless {
+    fn write_to(&mut self, _: &mut dyn Write) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn anonymous_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("since 4.5");
+    line.trim_end_matches("kB").trim().parse::<u64>().expect("a number") * 1024
+}
+
+/// Founds the groups, writes to each through all hosts, and waits until all sleep.
+fn found_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
+    let found = |group| hosts.iter().map(move |host| host.create(group, 1..=3).expect("it is new"));
+    let nodes: Vec<_> = groups.flat_map(found).collect();
+    for members in nodes.chunks(hosts.len()) {
+        let writes = members.iter().cycle().take(BURST).map(|node| node.propose(vec![0; 64]));
+        // A change of leaders may fail some.
+        let taken = writes.collect::<Vec<_>>().into_iter().filter_map(|write| write.wait().ok());
+        assert!(taken.count() > 0, "the group took no write");
+    }
+    let deadline = Instant::now() + PATIENCE;
+    while hosts.iter().map(Host::status).any(|status| status.asleep < status.groups) {
+        assert!(Instant::now() < deadline, "waited in vain until all groups sleep");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_group_that_sleeps_has_freed_the_buffers_of_its_writes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let port = || oarlock_tests::free_port().expect("a port");
+    let urls = [1, 2, 3].map(|host: u32| (host, format!("http://127.0.0.1:{}", port())));
+    let config = group_config().heartbeat_interval(Duration::from_millis(50));
+    let hosts = [1, 2, 3].map(|host| {
+        HostBuilder::new(host, dir.path().join(host.to_string()))
+            .hosts(urls.clone())
+            .config(config.clone().request_timeout(PATIENCE))
+            .workers(2)
+            .start(Stateless)
+            .expect("it starts")
+    });
+    let memory_after = |rounds: Range<u64>| {
+        rounds.for_each(|at| found_and_write(&hosts, 1 + at * AT_ONCE..1 + (at + 1) * AT_ONCE));
+        anonymous_bytes()
+    };
+    let before = memory_after(0..5); // by then the threads and connections have their buffers
+    let each = memory_after(5..25).saturating_sub(before) / (20 * AT_ONCE * hosts.len() as u64);
+    println!("a sleeping member takes {each} bytes");
+    assert!(each <= MAX_MEMBER_BYTES, "a sleeping member takes {each} bytes");
+}
