@@ -53,7 +53,7 @@ impl SeenForwards {
     }
 
     /// Keeps only the ids of the proposals that were appended. A copy of one gets no answer any more, and the log shows
-    /// its outcome. If it were forgotten, the copy could be refused, and the caller be told that it had no effect (O29).
+    /// its outcome. Were it forgotten, the copy could be refused, and the caller be told that it had no effect (O29).
     pub(super) fn condense(&mut self) {
         if std::mem::replace(&mut self.is_condensed, true) {
             return;
