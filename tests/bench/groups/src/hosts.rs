@@ -3,6 +3,7 @@
 use std::{
     io,
     net::TcpListener,
+    ops::RangeInclusive,
     path::Path,
     sync::{Arc, RwLock},
     time::{Duration, Instant},
@@ -10,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_host::{Group, HostBuilder, Machines};
+use oarlock_host::{Group, GroupStatus, HostBuilder, Machines};
 use oarlock_raftnode::{
     ApplyError, Committed, NodeHandle, NodeSetup, ProposeError, RestoreError, Role, SnapshotId,
     SnapshotView, StateMachine,
@@ -23,6 +24,9 @@ use crate::callers::{
 /// The command that a state machine does not finish while [`GATE`] is locked.
 pub(crate) const HANG: &[u8] = b"hang";
 pub(crate) static GATE: RwLock<()> = RwLock::new(());
+
+/// The threads that create idle groups, and share syncs.
+const CREATORS: usize = 64;
 
 pub(crate) type Node = NodeHandle<u64>;
 
@@ -58,7 +62,8 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        Ok(Box::new(View(self.tallies[self.at].get())))
+        let (count, sum) = self.tallies[self.at].get();
+        Ok(Box::new(View(format!("{count} {sum}").into())))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
@@ -75,15 +80,21 @@ impl Machines for Counters {
     type Machine = Machine;
 
     fn open(&self, group: Group) -> Result<Machine, ApplyError> {
-        Ok(Machine { tallies: Arc::clone(&self.0), at: group.id as usize - 1 })
+        let at = group.id as usize - 1;
+        let is_idle = at >= self.0.len();
+        Ok(if is_idle {
+            Machine { tallies: tallies(1), at: 0 }
+        } else {
+            Machine { tallies: Arc::clone(&self.0), at }
+        })
     }
 }
 
-struct View((u64, u64));
+pub(crate) struct View(pub(crate) Vec<u8>);
 
 impl SnapshotView for View {
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
-        write!(to, "{} {}", self.0.0, self.0.1)
+        to.write_all(&self.0)
     }
 }
 
@@ -142,6 +153,40 @@ impl Host {
         &self.nodes[group as usize - 1]
     }
 
+    /// Creates further groups, which get no callers.
+    pub(crate) fn create_idle(&self, groups: RangeInclusive<u64>) -> Result<()> {
+        let create = |group| self.host.create(group, HOSTS.map(|id| id as u32)).map(drop);
+        let share =
+            |first| Ok(groups.clone().skip(first).step_by(CREATORS).try_for_each(create)?);
+        in_parallel(0..CREATORS, share).map(drop)
+    }
+
+    /// Waits until all groups have a leader and sleep.
+    pub(crate) fn wait_asleep(&self) -> Result<()> {
+        self.wait_for_all("sleep", |it| it.is_asleep && it.vitals.leader != 0)
+    }
+
+    /// Waits until one visit of all groups finds that each `is_done`. Until then it polls only one group at a time,
+    /// which leaves the cores to the hosts.
+    pub(crate) fn wait_for_all(
+        &self,
+        what: &str,
+        is_done: impl Fn(&GroupStatus) -> bool,
+    ) -> Result<()> {
+        let (groups, mut has_waited) = (self.host.groups(), true);
+        while std::mem::take(&mut has_waited) {
+            for &group in &groups {
+                let waited = wait_for(what, || {
+                    let is_done = is_done(&self.host.group_status(group)?);
+                    has_waited |= !is_done;
+                    Ok(is_done)
+                });
+                waited.map_err(|error| format!("{error}: {:?}", self.host.group_status(group)))?;
+            }
+        }
+        Ok(())
+    }
+
     fn take_lead(&self) -> Result<()> {
         let mut next_attempt = Instant::now();
         wait_for("leaders at their homes", || {
@@ -179,9 +224,13 @@ pub(crate) fn start_hosts(
     in_parallel(HOSTS, |id| Host::start(id, dir, &urls, groups, &configure))
 }
 
-/// Three hosts at their defaults, with callers for all groups.
-pub(crate) fn start(dir: &Path, groups: u64) -> Result<Cluster<Node>> {
+/// Three hosts at their defaults, with callers for `groups`, beside `idle` ones that sleep.
+pub(crate) fn start(dir: &Path, groups: u64, idle: u64) -> Result<Cluster<Node>> {
     let hosts = start_hosts(dir, groups, |defaults| defaults)?;
+    if idle > 0 {
+        in_parallel(&hosts, |host| host.create_idle(groups + 1..=groups + idle))?;
+        hosts.iter().try_for_each(Host::wait_asleep)?;
+    }
     let leaders = (1..=groups).map(|group| hosts[home(group) as usize - 1].node(group).clone());
     let applied = hosts.iter().map(|host| Arc::clone(&host.applied)).collect();
     Ok(Cluster::new(leaders.collect(), applied, hosts))

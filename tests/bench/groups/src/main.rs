@@ -3,9 +3,13 @@
 mod callers;
 mod footprint;
 mod hosts;
+mod idle;
 mod isolation;
 mod looped;
 mod open;
+mod processes;
+mod ranges;
+mod split;
 mod sweeps;
 mod writes;
 
@@ -31,12 +35,18 @@ const GROUPS: Bench = Bench {
         writes::LOOPED,
         writes::SATURATED,
         isolation::ISOLATION,
+        idle::IDLE,
+        writes::AMONG_IDLE,
+        idle::DEATH,
+        idle::RETURN,
+        split::SPLIT,
     ],
     real_time: false,
     peer_version: |_| None,
-    child: |args| match args.child.as_deref().and_then(|task| task.strip_prefix(footprint::CHILD)) {
-        Some(task) => footprint::child(task, args),
-        None => open::child(args),
+    child: |args| match args.child.as_deref().and_then(|task| task.split_once(' ')) {
+        Some((footprint::CHILD, task)) => footprint::child(task, args),
+        Some((idle::CHILD, task)) => idle::child(task, args),
+        _ => open::child(args),
     },
 };
 

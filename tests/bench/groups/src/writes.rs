@@ -16,7 +16,9 @@ use tokio::runtime::Runtime;
 use crate::{
     LEN,
     callers::{Cluster, Leader, Load, Measured, lasting, runtime},
-    hosts, looped,
+    hosts,
+    idle::IDLE_GROUPS,
+    looped,
 };
 
 const OURS: &str = "oarlock-host";
@@ -32,10 +34,28 @@ pub(crate) const ALONE: Work = Work {
     title: "64 groups beside one node",
     notes: "Each group has one caller. *One node* is one group of three `NodeSetup` members.",
     run: |setting, report| {
-        let case = Case { work: ALONE.name, groups: 64, load: Load { callers: 1, len: LEN } };
+        let case =
+            Case { work: ALONE.name, groups: 64, idle: 0, load: Load { callers: 1, len: LEN } };
         let mut row = case.compare(setting, NODE, hosts::start_nodes)?;
         row.check("speed vs one node", row.p50(NODE) / row.p50(OURS), Bound::AtLeast(20.0));
         report.rows.push(row);
+        Ok(())
+    },
+};
+
+pub(crate) const AMONG_IDLE: Work = Work {
+    name: "host-busy",
+    title: "one busy group among 10,000 idle ones",
+    notes: "The idle groups sleep on the same three hosts.",
+    run: |setting, report| {
+        for callers in [1, 64] {
+            let (idle, load) =
+                (setting.args.scaled(IDLE_GROUPS) as u64, Load { callers, len: LEN });
+            let case = Case { work: AMONG_IDLE.name, groups: 1, idle, load };
+            let mut row = case.compare(setting, NODE, hosts::start_nodes)?;
+            row.check("speed vs one node", row.p50(NODE) / row.p50(OURS), Bound::AtLeast(0.9));
+            report.rows.push(row);
+        }
         Ok(())
     },
 };
@@ -47,7 +67,8 @@ pub(crate) const LOOPED: Work = Work {
     run: |setting, report| {
         for (groups, callers, least) in [(64, 16, 1.25), (setting.args.scaled(1000) as u64, 1, 1.0)]
         {
-            let case = Case { work: LOOPED.name, groups, load: Load { callers, len: LEN } };
+            let case =
+                Case { work: LOOPED.name, groups, idle: 0, load: Load { callers, len: LEN } };
             let mut row = case.beside_loop(setting)?;
             row.check("speed vs loop", row.p50(LOOP) / row.p50(OURS), Bound::AtLeast(least));
             report.rows.push(row);
@@ -63,7 +84,12 @@ pub(crate) const SATURATED: Work = Work {
             million such writes a second on three machines of 22 cores with Optane disks, or 136,000 for each core; \
             it does not run here.",
     run: |setting, report| {
-        let case = Case { work: SATURATED.name, groups: 48, load: Load { callers: 256, len: 16 } };
+        let case = Case {
+            work: SATURATED.name,
+            groups: 48,
+            idle: 0,
+            load: Load { callers: 256, len: 16 },
+        };
         let mut row = case.beside_loop(setting)?;
         let per_core = 1e9 / row.p50(OURS) / machine::cores() as f64;
         row.figure("speed vs loop", row.p50(LOOP) / row.p50(OURS), None);
@@ -78,6 +104,8 @@ pub(crate) const SATURATED: Work = Work {
 struct Case {
     work: &'static str,
     groups: u64,
+    /// Further groups on our hosts, without callers.
+    idle: u64,
     load: Load,
 }
 
@@ -97,7 +125,7 @@ impl Case {
         start: impl Fn(&Path) -> Result<Cluster<L>>,
     ) -> Result<Row> {
         let runtime = runtime()?;
-        let start_ours = |dir: &Path| hosts::start(dir, self.groups);
+        let start_ours = |dir: &Path| hosts::start(dir, self.groups, self.idle);
         let mut theirs = Contender { name, start: &start, running: None, turns: Vec::new() };
         let mut ours =
             Contender { name: OURS, start: &start_ours, running: None, turns: Vec::new() };
@@ -109,7 +137,10 @@ impl Case {
             setting.args.longer(if setting.args.quick { 5 } else { 9 }),
         )?;
         let callers = if self.load.callers == 1 { "caller" } else { "callers" };
-        let case = format!("{} groups, {} {callers} each", self.groups, self.load.callers);
+        let case = match self.groups {
+            1 => format!("{} {callers}", self.load.callers),
+            groups => format!("{groups} groups, {} {callers} each", self.load.callers),
+        };
         let mut row = Row::new(self.work, case, Unit::PerSecond);
         theirs.finish(&mut row, &samples[0]);
         ours.finish(&mut row, &samples[1]);

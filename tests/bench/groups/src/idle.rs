@@ -1,0 +1,192 @@
+//! Hosts with many idle groups: what those cost, and how soon they serve after a host's death and its return.
+
+use std::{io::stdin, time::Instant};
+
+use oarlock_bench_harness::{
+    Result,
+    args::Args,
+    data::Scratch,
+    report::{Bound, Report, Row, Unit},
+    turns::summary,
+    work::{Setting, Work},
+};
+use oarlock_host::{group_config, host_of};
+use tokio::{runtime::Builder, task::JoinSet};
+
+use crate::{
+    callers::{HOSTS, PATIENCE},
+    hosts::{Host, Node},
+    processes::{Process, Processes, Usage, identity},
+};
+
+/// The first word of a host's `--child`.
+pub(crate) const CHILD: &str = "idle";
+/// The idle groups of most workloads.
+pub(crate) const IDLE_GROUPS: usize = 10_000;
+
+pub(crate) const IDLE: Work = Work {
+    name: "host-idle",
+    title: "100,000 idle groups, for each host",
+    notes: "Each host is a process. The figures are those of the host with the highest, once all groups have a leader \
+            and sleep: after their creation, and after all hosts were killed and started again. Memory is all \
+            anonymous memory of the process. Times count from the start of the processes.",
+    run: |setting, report| {
+        let mut earlier: Option<[f64; 3]> = None;
+        for groups in [IDLE_GROUPS, 10 * IDLE_GROUPS].map(|it| setting.args.scaled(it)) {
+            let scratch = Scratch::new(setting.dir, "hosts")?;
+            let setting = Setting { dir: scratch.path(), ..*setting };
+            let (begun, mut hosts) = (Instant::now(), create(&setting, groups)?);
+            let mut created = Row::new(IDLE.name, format!("{groups}, created"), Unit::Milliseconds);
+            created.note(format!("created and asleep in {:.1?}", begun.elapsed()));
+            at_rest(&hosts, groups, setting.args, earlier.is_some(), &mut created)?;
+
+            hosts.running.clear();
+            let begun = Instant::now();
+            HOSTS.into_iter().try_for_each(|host| hosts.spawn(host))?;
+            let [started, asleep] = [hosts.answers()?.0, hosts.step("sleep")?.0].map(since(begun));
+            let mut row = Row::new(IDLE.name, format!("{groups}, restarted"), Unit::Milliseconds);
+            row.cell("`start` returns", summary(&[started]));
+            row.cell("all sleep", summary(&[asleep]));
+            let memory = at_rest(&hosts, groups, setting.args, earlier.is_some(), &mut row)?;
+            if let Some(tenth) = earlier.replace([memory, asleep, started]) {
+                row.check("memory vs a tenth", memory / tenth[0], Bound::AtMost(10.0));
+                row.check("time vs a tenth", asleep / tenth[1], Bound::AtMost(10.0));
+                row.figure("`start` vs a tenth", started / tenth[2], None);
+            }
+            report.rows.extend([created, row]);
+        }
+        Ok(())
+    },
+};
+
+pub(crate) const DEATH: Work = Work {
+    name: "host-death",
+    title: "a host with 10,000 idle groups is killed",
+    notes: "The time lasts until both other hosts know a new leader of each group that it led. The hosts are killed \
+            in turn, each after the one before has returned. The election timeout is a second.",
+    run: |setting, report| fail_in_turn(setting, report, DEATH.name),
+};
+
+pub(crate) const RETURN: Work = Work {
+    name: "host-return",
+    title: "that host starts again",
+    notes: "Times count from the start of its process, which asks all groups for a linearizable read at once.",
+    run: |setting, report| fail_in_turn(setting, report, RETURN.name),
+};
+
+/// Nanoseconds from `begun`.
+fn since(begun: Instant) -> impl Fn(Instant) -> f64 {
+    move |end| (end - begun).as_nanos() as f64
+}
+
+/// Three hosts whose groups all sleep.
+fn create<'a>(setting: &'a Setting<'a>, groups: usize) -> Result<Processes<'a>> {
+    let mut hosts = Processes::start(setting, CHILD)?;
+    hosts.answers()?;
+    hosts.step(&format!("create {groups}"))?;
+    hosts.step("sleep")?;
+    Ok(hosts)
+}
+
+/// Adds what the hosts take while nothing happens. Returns the bytes of memory.
+fn at_rest(
+    hosts: &Processes<'_>,
+    groups: usize,
+    args: &Args,
+    has_targets: bool,
+    row: &mut Row,
+) -> Result<f64> {
+    let times = || hosts.running.iter().map(Process::processor_time).collect::<Result<Vec<_>>>();
+    let (before, window) = (times()?, 2 * args.budget(0).time); // the times come in steps of 10 ms
+    std::thread::sleep(window);
+    let busy =
+        times()?.iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
+    let Usage { threads, files, memory } = hosts
+        .running
+        .iter()
+        .try_fold(Usage::default(), |most, it| it.usage().map(|it| it.max(most)))?;
+    for (what, measured, most) in [
+        ("KB a group", memory as f64 / 1e3 / groups as f64, 24.0),
+        ("% of a core", 100.0 * busy / window.as_nanos() as f64, 1.0),
+        ("threads", threads as f64, 24.0),
+        ("open files", files as f64, 100.0),
+    ] {
+        row.figure(what, measured, has_targets.then_some(Bound::AtMost(most)));
+    }
+    Ok(memory as f64)
+}
+
+/// Kills a host and starts it again, a few times, and reports the rows of `work`.
+fn fail_in_turn(setting: &Setting<'_>, report: &mut Report, work: &str) -> Result<()> {
+    let mut hosts = create(setting, setting.args.scaled(IDLE_GROUPS))?;
+    let timeout = group_config().election_timeout().as_nanos() as f64;
+    for _ in 0..setting.args.repeats() {
+        let (led, host) = (hosts.step("sleep")?.1.remove(0), hosts.running[0].host);
+        let killed = Instant::now();
+        hosts.running.remove(0);
+        let elected = since(killed)(hosts.step(&format!("replace {host}"))?.0);
+        let mut death =
+            Row::new(DEATH.name, format!("host {host}, which leads {led}"), Unit::Milliseconds);
+        death.cell("all have a leader", summary(&[elected]));
+        death.check("election timeouts", elected / timeout, Bound::AtMost(3.0));
+        hosts.step("sleep")?;
+
+        let (begun, last) = (Instant::now(), hosts.running.len());
+        hosts.spawn(host)?;
+        hosts.running[last].tell("read")?;
+        let mut next = || hosts.answer(last).map(|(at, _)| since(begun)(at));
+        let (started, first, all) = (next()?, next()?, next()?);
+        let mut back = Row::new(RETURN.name, format!("host {host}"), Unit::Milliseconds);
+        back.cell("`start` returns", summary(&[started]));
+        back.cell("the first serves", summary(&[first]));
+        back.cell("all serve", summary(&[all]));
+        back.check("the first, in election timeouts", first / timeout, Bound::AtMost(1.0));
+        back.check("all, in election timeouts", all / timeout, Bound::AtMost(3.0));
+        report.rows.extend([death, back].into_iter().filter(|row| row.work == work));
+    }
+    Ok(())
+}
+
+/// The process of one host. It answers each step with the number of groups that it leads.
+pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
+    let (id, urls) = identity(task)?;
+    let host = Host::start(id, &args.dir, &urls, 0, |defaults| defaults)?;
+    println!("started");
+    for line in stdin().lines() {
+        match line?.split_whitespace().collect::<Vec<_>>()[..] {
+            ["create", groups] => host.create_idle(1..=groups.parse()?)?,
+            ["sleep"] => host.wait_asleep()?,
+            ["replace", dead] => {
+                let absent = [0, dead.parse()?];
+                host.wait_for_all("new leader", |it| !absent.contains(&host_of(it.vitals.leader)))?;
+            }
+            ["read"] => read_all(&host)?,
+            _ => return Err("not a host's step".into()),
+        }
+        println!("{}", host.host.status().leading);
+    }
+    Ok(())
+}
+
+/// Reads in all groups at once, and prints a line when the first has served.
+fn read_all(Host { host, .. }: &Host) -> Result<()> {
+    Builder::new_current_thread().enable_time().build()?.block_on(async {
+        let mut reads = JoinSet::new();
+        for group in host.groups() {
+            reads.spawn(tokio::time::timeout(PATIENCE, read(host.group(group)?)));
+        }
+        reads.join_next().await.ok_or("the host has no groups")???;
+        println!("served");
+        while let Some(read) = reads.join_next().await {
+            read??;
+        }
+        Ok(())
+    })
+}
+
+async fn read(node: Node) {
+    while let Err(error) = node.read_index().await {
+        log::warn!("a read is repeated: {error}");
+        tokio::time::sleep(group_config().heartbeat_interval).await;
+    }
+}
