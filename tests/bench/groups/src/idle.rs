@@ -6,11 +6,12 @@ use oarlock_bench_harness::{
     Result,
     args::Args,
     data::Scratch,
-    report::{Bound, Report, Row, Unit},
+    machine,
+    report::{Bound, Report, Row, Unit, digits},
     turns::summary,
     work::{Setting, Work},
 };
-use oarlock_host::{group_config, host_of};
+use oarlock_host::{HostStatus, group_config, host_of};
 use tokio::{runtime::Builder, task::JoinSet};
 
 use crate::{
@@ -43,8 +44,10 @@ pub(crate) const IDLE: Work = Work {
             hosts.running.clear();
             let begun = Instant::now();
             HOSTS.into_iter().try_for_each(|host| hosts.spawn(host))?;
-            let [started, asleep] = [hosts.answers()?.0, hosts.step("sleep")?.0].map(since(begun));
+            let (started, (asleep, said)) = (hosts.answers()?.0, hosts.step("sleep")?);
+            let [started, asleep] = [started, asleep].map(since(begun));
             let mut row = Row::new(IDLE.name, format!("{groups}, restarted"), Unit::Milliseconds);
+            said.into_iter().for_each(|line| row.note(line));
             row.cell("`start` returns", summary(&[started]));
             row.cell("all sleep", summary(&[asleep]));
             let memory = at_rest(&hosts, groups, setting.args, earlier.is_some(), &mut row)?;
@@ -121,12 +124,14 @@ fn fail_in_turn(setting: &Setting<'_>, report: &mut Report, work: &str) -> Resul
     let mut hosts = create(setting, setting.args.scaled(IDLE_GROUPS))?;
     let timeout = group_config().election_timeout().as_nanos() as f64;
     for _ in 0..setting.args.repeats() {
-        let (led, host) = (hosts.step("sleep")?.1.remove(0), hosts.running[0].host);
+        let (said, host) = (hosts.step("sleep")?.1, hosts.running[0].host);
+        let (case, _) = said[0].split_once(':').ok_or("not a host's answer")?;
         let killed = Instant::now();
         hosts.running.remove(0);
-        let elected = since(killed)(hosts.step(&format!("replace {host}"))?.0);
-        let mut death =
-            Row::new(DEATH.name, format!("host {host}, which leads {led}"), Unit::Milliseconds);
+        let (elected, survivors) = hosts.step(&format!("replace {host}"))?;
+        let elected = since(killed)(elected);
+        let mut death = Row::new(DEATH.name, case, Unit::Milliseconds);
+        said.iter().chain(&survivors).for_each(|line| death.note(line));
         death.cell("all have a leader", summary(&[elected]));
         death.check("election timeouts", elected / timeout, Bound::AtMost(3.0));
         hosts.step("sleep")?;
@@ -134,9 +139,10 @@ fn fail_in_turn(setting: &Setting<'_>, report: &mut Report, work: &str) -> Resul
         let (begun, last) = (Instant::now(), hosts.running.len());
         hosts.spawn(host)?;
         hosts.running[last].tell("read")?;
-        let mut next = || hosts.answer(last).map(|(at, _)| since(begun)(at));
-        let (started, first, all) = (next()?, next()?, next()?);
+        let mut next = || hosts.answer(last).map(|(at, line)| (since(begun)(at), line));
+        let ((started, _), (first, _), (all, said)) = (next()?, next()?, next()?);
         let mut back = Row::new(RETURN.name, format!("host {host}"), Unit::Milliseconds);
+        back.note(said);
         back.cell("`start` returns", summary(&[started]));
         back.cell("the first serves", summary(&[first]));
         back.cell("all serve", summary(&[all]));
@@ -147,7 +153,7 @@ fn fail_in_turn(setting: &Setting<'_>, report: &mut Report, work: &str) -> Resul
     Ok(())
 }
 
-/// The process of one host. It answers each step with the number of groups that it leads.
+/// The process of one host. It answers each step with what it has done since its start.
 pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
     let (id, urls) = identity(task)?;
     let host = Host::start(id, &args.dir, &urls, 0, |defaults| defaults)?;
@@ -163,7 +169,13 @@ pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
             ["read"] => read_all(&host)?,
             _ => return Err("not a host's step".into()),
         }
-        println!("{}", host.host.status().leading);
+        let HostStatus { groups, leading, passes, rows_sent, .. } = host.host.status();
+        let each = |count: f64| digits(count / groups as f64);
+        let cpu = machine::processor_time(std::process::id())? / 1e3;
+        let [passes, rows, cpu] = [passes as f64, rows_sent as f64, cpu].map(each);
+        println!(
+            "host {id}, which leads {leading}: so far {passes} passes, {rows} rows and {cpu} us for each group"
+        );
     }
     Ok(())
 }

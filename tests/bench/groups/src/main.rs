@@ -86,7 +86,9 @@ impl log::Log for Warnings {
         // A thousand groups may all say the same, so warnings thin out.
         let number = self.0.fetch_add(1, Relaxed) + 1;
         if number < 8 || number.is_power_of_two() || record.level() == log::Level::Error {
-            eprintln!("{} {number}, {}: {}", record.level(), record.target(), record.args());
+            let line =
+                format!("{} {number}, {}: {}\n", record.level(), record.target(), record.args());
+            eprint!("{line}"); // in one write, since the hosts' processes share the stream
         }
     }
 
