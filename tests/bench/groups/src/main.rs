@@ -85,7 +85,9 @@ impl log::Log for Warnings {
         }
         // A thousand groups may all say the same, so warnings thin out.
         let number = self.0.fetch_add(1, Relaxed) + 1;
-        if number < 8 || number.is_power_of_two() || record.level() == log::Level::Error {
+        let is_rare =
+            record.level() == log::Level::Error || record.target() == "oarlock_host::peers::links";
+        if number < 8 || number.is_power_of_two() || is_rare {
             let line =
                 format!("{} {number}, {}: {}\n", record.level(), record.target(), record.args());
             eprint!("{line}"); // in one write, since the hosts' processes share the stream

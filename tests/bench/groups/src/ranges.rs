@@ -1,14 +1,6 @@
 //! A state machine that splits: ranges of keys, which share one redb database on each host.
 
-use std::{
-    io::Read,
-    ops::Range,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-};
+use std::{io::Read, ops::Range, path::Path, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use oarlock_bench_harness::{Result, data::Noise};
@@ -41,11 +33,7 @@ fn decode(bytes: &mut &[u8]) -> Result<Range<u64>> {
 }
 
 #[derive(Clone)]
-pub(crate) struct Store {
-    database: Arc<Database>,
-    /// With own data, a node takes a snapshot only to send it.
-    pub(crate) snapshots: Arc<AtomicU64>,
-}
+pub(crate) struct Store(Arc<Database>);
 
 impl Store {
     /// A database in which [`FIRST`] has so many keys, each with a value.
@@ -57,12 +45,12 @@ impl Store {
         (0..keys).try_for_each(|key| values.insert(key, &*noise.payload(key, LEN)).map(drop))?;
         drop(values);
         batch.commit()?;
-        Ok(Self { database: database.into(), snapshots: Arc::default() })
+        Ok(Self(database.into()))
     }
 
     fn overlaps(&self, group: u64, mut descriptor: &[u8]) -> Result<bool> {
         let keys = decode(&mut descriptor)?;
-        for range in self.database.begin_read()?.open_table(RANGES)?.iter()? {
+        for range in self.0.begin_read()?.open_table(RANGES)?.iter()? {
             let (other, (start, end, _)) = range.map(|(id, it)| (id.value(), it.value()))?;
             if other != group && start < keys.end && keys.start < end {
                 return Ok(true);
@@ -76,7 +64,7 @@ impl Machines for Store {
     type Machine = Machine;
 
     fn open(&self, group: Group) -> Result<Machine> {
-        let stored = self.database.begin_read()?.open_table(RANGES)?.get(group.id)?;
+        let stored = self.0.begin_read()?.open_table(RANGES)?.get(group.id)?;
         let (start, end, applied) = stored.map(|it| it.value()).unwrap_or_default();
         group.describe(encode(&(start..end)))?;
         Ok(Machine { store: self.clone(), group, keys: start..end, applied })
@@ -102,7 +90,7 @@ impl Machine {
         durability: Durability,
         change: impl FnOnce(&WriteTransaction) -> Result<()>,
     ) -> Result<()> {
-        let mut batch = self.store.database.begin_write()?;
+        let mut batch = self.store.0.begin_write()?;
         batch.set_durability(durability)?;
         change(&batch)?;
         self.store_range(&batch)?;
@@ -144,11 +132,8 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>> {
-        self.store.snapshots.fetch_add(1, Relaxed);
         let mut content = encode(&self.keys);
-        for pair in
-            self.store.database.begin_read()?.open_table(VALUES)?.range(self.keys.clone())?
-        {
+        for pair in self.store.0.begin_read()?.open_table(VALUES)?.range(self.keys.clone())? {
             content.extend(pair?.1.value());
         }
         Ok(Box::new(View(content)))

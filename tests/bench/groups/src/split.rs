@@ -1,7 +1,7 @@
 //! How long writes pause while their range splits.
 
 use std::{
-    sync::{OnceLock, atomic::Ordering::Relaxed},
+    sync::OnceLock,
     thread,
     time::{Duration, Instant},
 };
@@ -73,7 +73,13 @@ pub(crate) const SPLIT: Work = Work {
             row.check("worst vs usual", worst / usual.p50, Bound::AtMost(20.0));
             report.rows.push(row);
         }
-        let snapshots: u64 = hosts.iter().map(|host| host.machines().snapshots.load(Relaxed)).sum();
+        let mut snapshots = 0;
+        for host in &hosts {
+            for group in host.groups() {
+                let stats = host.group_status(group)?.stats;
+                snapshots += stats.snapshots_sent + stats.snapshots_send_failed;
+            }
+        }
         let mut row = Row::new(SPLIT.name, "all hosts", Unit::Milliseconds);
         row.check("snapshots sent", snapshots as f64, Bound::AtMost(0.0));
         report.rows.push(row);
