@@ -61,8 +61,7 @@ impl Core {
         let ApplyStall { handed: Some(handed), followers } = &self.apply_stall else { return };
         // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
         // it leads on for as long as it takes proposals.
-        let unapplied = self.applied + 1..self.raw.raft.raft_log.committed.max(self.applied) + 1;
-        if self.backpressure.is_none() && self.raw.store().last_change(unapplied).is_some() {
+        if self.backpressure.is_none() && self.has_unapplied_change() {
             return;
         }
         let needed = (*handed).max(self.applied + 1);

@@ -137,6 +137,13 @@ impl Core {
         self.changes.applied
     }
 
+    /// Whether a conf change is committed and not applied. Until it is, this node does not campaign.
+    #[must_use]
+    pub fn has_unapplied_change(&self) -> bool {
+        let committed = self.raw.raft.raft_log.committed.max(self.applied);
+        self.raw.store().last_change(self.applied + 1..committed + 1).is_some()
+    }
+
     pub(super) fn adopt_snapshot(&mut self, mark: &SnapshotMark, head: SnapshotHead) {
         self.changes.applied = self.changes.applied.max(mark.index);
         let head = head.inherit_max_learners(&self.cluster);

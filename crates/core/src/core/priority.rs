@@ -101,13 +101,12 @@ impl Core {
 
     fn could_lead(&self) -> bool {
         let raft = &self.raw.raft;
-        let unapplied = self.applied + 1..raft.raft_log.committed.max(self.applied) + 1;
         raft.promotable()
             && !self.installing()
             && !self.stall.is_stalled()
             && !self.apply_stall.is_stalled()
             && self.backpressure.is_none()
-            && self.raw.store().last_change(unapplied).is_none()
+            && !self.has_unapplied_change()
             && self.priorities.leaderless_ticks < PREFERRED_TIMEOUTS * raft.election_timeout()
     }
 

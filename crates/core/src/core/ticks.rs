@@ -128,6 +128,7 @@ impl Core {
             && !self.installing()
             && !self.must_not_campaign()
             && self.raw.raft.promotable()
+            && !self.has_unapplied_change() // raft-rs would refuse it too, with a warning
             && !self.would_win_too_early()
         {
             self.note_unstable_entries();

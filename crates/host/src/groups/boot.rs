@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use oarlock_grouplog::{Error as LogFault, GroupStore};
 use oarlock_raftnode::bootstrap::{Boot, BootError, Metadata, Recovered, boot, is_initialised};
@@ -85,6 +86,9 @@ impl<M: Machines> Groups<M> {
         for (booted, group, claim) in booted {
             let _ = claim.start(group, booted); // the table has the error
         }
+        // They get their first pass in turn, unless a caller or a message wakes them before.
+        self.has_reopened.store(true, Relaxed);
+        self.engine.router.wake_all();
         self.repeat_reservations();
         for child in self.engine.guard.record.forks() {
             self.claim(child)?.settle_fork();
@@ -288,7 +292,7 @@ impl<M: Machines> Claim<M> {
         // Before its first entry is applied, which may be a split.
         let state = State::Started { node, replica: Arc::clone(&replica) };
         self.groups.set(group.id, Some(Entry { group, state }));
-        replica.start(hosted);
+        replica.start(hosted, self.groups.has_reopened.load(Relaxed));
         Ok(())
     }
 }

@@ -58,6 +58,8 @@ pub(crate) struct Groups<M: Machines> {
     /// The groups for which a job is queued.
     with_job: Mutex<BTreeSet<u64>>,
     is_stopping: AtomicBool,
+    /// Whether the members of earlier starts are open.
+    pub(super) has_reopened: AtomicBool,
     /// `None` once the host stops.
     pub(super) upkeep: Mutex<Option<Upkeep<Output<M>>>>,
     /// The members for which the host's record has a reservation.
@@ -90,6 +92,7 @@ impl<M: Machines> Groups<M> {
             claim_ended,
             with_job,
             is_stopping,
+            has_reopened: AtomicBool::new(false),
             upkeep,
             reserved: Mutex::default(),
         })

@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::hosted::Work;
-
 use super::hand_over::HandOver;
 use super::moves::{Move, PendingChange};
 use super::table::Groups;
@@ -19,8 +17,6 @@ use crate::{Error, Machines};
 const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;
-/// The change of a link wakes groups until so many wait for a pass, and at least so many in a tick.
-const WAKES: (usize, usize) = (512, 64);
 
 /// Work that goes on from tick to tick.
 pub(super) struct Upkeep<R> {
@@ -57,8 +53,7 @@ impl<M: Machines> Groups<M> {
             return self.engine.guard.fail(error.into()); // by a sync that was no round's (H3)
         }
         engine.links.beat(now, engine.watchdog.is_stalled(now, timing.tick));
-        let wakes = WAKES.0.saturating_sub(engine.scheduler.queue(Work::Pass).len());
-        engine.router.wake_affected(&engine.links, wakes.max(WAKES.1));
+        engine.router.wake_affected(&engine.links, engine.scheduler.spare_wakes());
         engine.scheduler.elections.tick(now, timing.election_timeout());
         self.take_invitations();
 

@@ -47,7 +47,8 @@ pub(crate) struct Endpoint {
     pub(crate) jobs: MemberJobs,
     /// `None` before the node has started, and once it has stopped. Never called with a lock held.
     handler: RwLock<Option<Arc<dyn Handler>>>,
-    pub(super) sessions: Mutex<BTreeMap<u64, Session>>,
+    /// Boxed, because a B-tree has room for eleven.
+    pub(super) sessions: Mutex<BTreeMap<u64, Box<Session>>>,
     pub(super) is_paused: AtomicBool,
     /// The last member that has refused this one as removed; 0 for none.
     removed_by: AtomicU64,
@@ -244,7 +245,7 @@ impl Endpoint {
                 }
             });
         if let Err(refusal) = checked.and_then(|()| handler.admit(&peer)) {
-            self.sessions.lock().get_mut(&from).map(Session::refuse);
+            self.sessions.lock().get_mut(&from).map(|it| it.refuse());
             self.send_row(from, greeting.run, Body::Refused((&refusal).into()));
             return None;
         }
@@ -272,7 +273,7 @@ impl Endpoint {
             }
             Body::Refused(refused) if row.session == self.run => {
                 let refusal = Refusal::from(refused);
-                if self.sessions.lock().get_mut(&from).is_some_and(Session::note_refusal) {
+                if self.sessions.lock().get_mut(&from).is_some_and(|it| it.note_refusal()) {
                     let (group, host) = (self.group, host_of(from));
                     let level = if refusal == Refusal::Removed {
                         log::Level::Info
@@ -292,7 +293,7 @@ impl Endpoint {
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
             Body::Beat(_) | Body::RemovalQuery(_) => {} // the router's
             _ if !self.is_admitted(from, row.session) => {}
-            Body::Absent(()) => _ = self.sessions.lock().get_mut(&from).map(Session::refuse),
+            Body::Absent(()) => _ = self.sessions.lock().get_mut(&from).map(|it| it.refuse()),
             Body::Message(head) => return handler.receive(from, lane, head, payloads),
             Body::Snapshot(snapshot) => self.store_from_row(from, row.session, snapshot, payloads),
             Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),

@@ -83,6 +83,11 @@ impl Router {
             .then(|| Arc::clone(endpoint))
     }
 
+    /// Lets [`wake_affected`](Self::wake_affected) wake every group.
+    pub(crate) fn wake_all(&self) {
+        self.unwoken.lock().insert(self.host, 0);
+    }
+
     /// Wakes up to `most` of the groups with a member on a host whose link has changed. All at once would keep those
     /// with callers waiting.
     pub(crate) fn wake_affected(&self, links: &Links, most: usize) {
@@ -100,8 +105,8 @@ impl Router {
                     *next = *group;
                     return true;
                 }
-                let is_affected =
-                    endpoint.sessions.lock().keys().any(|member| host_of(*member) == *host);
+                let is_affected = *host == self.host
+                    || endpoint.sessions.lock().keys().any(|member| host_of(*member) == *host);
                 affected.extend(is_affected.then(|| Arc::clone(endpoint)));
             }
             false

@@ -102,8 +102,8 @@ impl Candidacy {
         let is_new_term =
             self.term.replace(standing.term).is_some_and(|term| term != standing.term);
         let (elections, timing) = (&replica.scheduler.elections, replica.endpoint.timing());
-        if standing.leader != 0 {
-            (self.next, self.is_eager) = (None, false);
+        if standing.leader != 0 || standing.has_unapplied_change {
+            (self.next, self.is_eager) = (None, self.is_eager && standing.leader == 0);
             self.release(replica, true);
             return false;
         }

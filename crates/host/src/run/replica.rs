@@ -18,6 +18,9 @@ use crate::queue::{Clock, Queue};
 
 const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
 
+/// One tick of the host wakes groups until so many wait for a turn, and at least so many.
+const WAKES: (usize, usize) = (512, 32);
+
 /// A deadline beyond this is that of a node that sleeps, and gets no timer.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
@@ -80,11 +83,18 @@ impl Scheduler {
         &self.queues[work as usize]
     }
 
-    /// Wakes the groups whose next pass is due.
+    /// How many groups the host's own schedule may wake now. Under overload, ticks and other such passes come late, and
+    /// leave the threads to messages and callers: on time, they would make so much work that no group got done.
+    pub(crate) fn spare_wakes(&self) -> usize {
+        let waiting: usize = self.queues.iter().map(Queue::len).sum();
+        WAKES.0.saturating_sub(waiting).max(WAKES.1)
+    }
+
+    /// Wakes the groups whose next pass is due, the longest overdue first.
     pub(crate) fn fire_timers(&self, now: Instant) {
-        let mut timers = self.timers.lock();
-        let later = timers.split_off(&(now, u64::MAX));
-        let due = std::mem::replace(&mut *timers, later);
+        let (most, mut timers) = (self.spare_wakes(), self.timers.lock());
+        let next = || Some(timers.first_entry().filter(|it| it.key().0 <= now)?.remove_entry());
+        let due: Vec<_> = std::iter::from_fn(next).take(most).collect();
         drop(timers);
         batch_wakes(&mut || {
             for ((deadline, _), replica) in &due {
@@ -149,10 +159,16 @@ impl Replica {
         })
     }
 
-    /// Queues the work that the node has had since it was built.
-    pub(crate) fn start(self: &Arc<Self>, node: Hosted) {
+    /// Queues the work that the node has had since it was built. Unless it `runs_at_once`, its first pass waits for the
+    /// next wake.
+    pub(crate) fn start(self: &Arc<Self>, node: Hosted, runs_at_once: bool) {
         let _ = self.node.set(node); // set here only
-        WORKS.into_iter().for_each(|work| self.end(work));
+        for work in WORKS {
+            match work {
+                Work::Pass if !runs_at_once => self.turns[work as usize].postpone(),
+                _ => self.end(work),
+            }
+        }
     }
 
     /// Lets the member campaign as soon as it reaches a majority.

@@ -20,6 +20,11 @@ impl Turn {
         self.0.fetch_or(WOKEN, AcqRel) == 0
     }
 
+    /// As [`end`](Self::end), but only a later wake queues it.
+    pub(super) fn postpone(&self) {
+        self.0.swap(0, AcqRel);
+    }
+
     /// It was taken from its queue.
     pub(super) fn begin(&self) {
         self.0.swap(RUNNING, AcqRel);

@@ -6,7 +6,9 @@ use std::path::Path;
 use oarlock_host::grouplog::LogStore;
 use oarlock_host::{Error, HostBuilder};
 
-use crate::support::{PATIENCE, Sites, append, leader, log_options, wait_for, wait_until};
+use crate::support::{
+    PATIENCE, Sites, append, leader, log_options, wait_asleep, wait_for, wait_until,
+};
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
@@ -78,8 +80,7 @@ fn a_member_that_has_lost_acknowledged_entries_is_refused_by_its_leader() {
         .expect("five");
     let has_all = || node.status().peers.iter().all(|peer| peer.matched >= last);
     wait_until("all have acknowledged", has_all);
-    let beats = hosts[0].status().passes;
-    wait_until("some ticks have passed", || hosts[0].status().passes > beats + 20);
+    wait_asleep(&hosts); // the leader publishes what was acknowledged with its last tick
     drop(hosts.remove(victim as usize - 1));
 
     let log = log_options().open(sites.path(victim).join("log")).expect("it opens");

@@ -71,6 +71,7 @@ impl World {
                 |own| network.transport(own.id, <_>::default()),
             )
             .expect("its log opens");
+        process.tick(); // wakes the groups
         // Without writes, nothing new is committed.
         while process.pass() | process.apply(|_| true) | process.job() {}
         swap_witnesses(&mut lists.0.lock(), &mut self.lists.0.lock());

@@ -71,6 +71,8 @@ pub struct Standing<'a> {
     pub cluster: &'a Cluster,
     /// Raft's configuration as applied.
     pub configuration: &'a Configuration,
+    /// Whether a change of both is committed and not applied, so that the node cannot campaign.
+    pub has_unapplied_change: bool,
     /// Whether proposals or reads wait.
     pub has_callers: bool,
 }

@@ -27,6 +27,7 @@ impl Node {
             leader: if core.is_driven() { vitals.leader } else { 0 },
             cluster: core.cluster(),
             configuration: core.configuration(),
+            has_unapplied_change: core.has_unapplied_change(),
             has_callers: self.waiters.bytes() > 0 || !self.reads.is_empty(),
         };
         let Some(liveness) = self.shared.runtime.liveness(&standing) else { return false };
