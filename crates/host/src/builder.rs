@@ -227,6 +227,7 @@ impl HostBuilder {
             config,
             log,
             snapshot_vfs,
+            workers,
             memory,
             log_bytes,
             trusts_directory,
@@ -260,7 +261,7 @@ impl HostBuilder {
             Arc::downgrade(&guard) as _,
             batch_wakes,
         ));
-        let scheduler = Arc::new(Scheduler::new(clock, Budgets::new(memory)));
+        let scheduler = Arc::new(Scheduler::new(clock, Budgets::new(memory), workers));
         let (watchdog, passes, syncs) = Default::default();
         let engine = Engine { guard, log, scheduler, jobs, links, router, watchdog, passes, syncs };
         let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: snapshot_vfs };

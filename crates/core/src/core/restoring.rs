@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
 use crate::{Config, SnapshotWish};
@@ -51,6 +52,22 @@ impl Core {
         let delivered = self.restoring.delivered.entry(id).or_default();
         // A member that crashes before its mark is durable needs the snapshot again.
         *delivered = if accepted { progress.pending_snapshot } else { 0 };
+    }
+
+    /// A member that joins by a snapshot asks for one in each answer until it has one. raft-rs forgets the request only
+    /// when a transfer ends, and would send another. Returns whether `answer` is such a request that came late.
+    pub(super) fn end_snapshot_request(&mut self, answer: &Message) -> bool {
+        let applies = self.restoring.join_by_snapshot
+            && answer.get_msg_type() == MessageType::MsgAppendResponse
+            && self.leads_in() == Some(answer.term);
+        let Some(progress) = self.raw.raft.mut_prs().get_mut(answer.from).filter(|_| applies)
+        else {
+            return false;
+        };
+        if !answer.reject {
+            progress.pending_request_snapshot = 0;
+        }
+        answer.request_snapshot > 0 && progress.matched > 0
     }
 
     /// A message to a member was lost. Silence alone does not count: the answers of a member that restores wait for

@@ -22,6 +22,8 @@ pub(super) struct HandOver {
     transfers: Vec<(Pending<(), TransferError>, Instant)>,
     rounds: u64,
     next_round: Instant,
+    /// When a round looks at all groups again, and not only at those that are left.
+    next_search: Instant,
     deadline: Instant,
     resolver: Resolver<(), Error>,
 }
@@ -37,6 +39,7 @@ impl<M: Machines> Groups<M> {
                 transfers,
                 rounds: 0,
                 next_round,
+                next_search: next_round,
                 deadline,
                 resolver,
             });
@@ -52,14 +55,17 @@ impl<M: Machines> Groups<M> {
 
     /// Begins further transfers, or answers the caller. Returns the hand-over if it goes on.
     pub(super) fn follow_hand_over(&self, mut pending: HandOver, now: Instant) -> Option<HandOver> {
-        let HandOver { waiting, round, transfers, rounds, next_round, deadline, .. } = &mut pending;
+        let HandOver {
+            waiting, round, transfers, rounds, next_round, next_search, deadline, ..
+        } = &mut pending;
         let (timing, is_over) = (self.engine.links.timing, now >= *deadline);
         transfers.retain(|(transfer, until)| !transfer.is_ready() && now < *until);
         if is_over || waiting.is_empty() && transfers.is_empty() && now >= *next_round {
             round.retain(|group| self.is_transferable(*group));
-            if round.is_empty() {
-                // Only the first and the last round look at all groups.
-                round.extend(self.ids().into_iter().filter(|group| self.is_transferable(*group)));
+            if round.is_empty() || is_over || now >= *next_search {
+                *round =
+                    self.ids().into_iter().filter(|group| self.is_transferable(*group)).collect();
+                *next_search = now + timing.election_timeout();
             }
             (*waiting, *rounds, *next_round) = (round.clone(), *rounds + 1, now + timing.tick);
             if is_over || waiting.is_empty() {

@@ -45,7 +45,8 @@ impl<M: Machines> Groups<M> {
     pub(crate) fn tick(self: &Arc<Self>) {
         let (engine, timing) = (&self.engine, self.engine.links.timing);
         let now = (engine.scheduler.clock)();
-        engine.scheduler.fire_timers(now);
+        let wakes = engine.scheduler.spare_wakes();
+        engine.scheduler.fire_timers(now, wakes);
         if self.check_running().is_err() {
             return self.stop_nodes(false);
         }
@@ -53,7 +54,7 @@ impl<M: Machines> Groups<M> {
             return self.engine.guard.fail(error.into()); // by a sync that was no round's (H3)
         }
         engine.links.beat(now, engine.watchdog.is_stalled(now, timing.tick));
-        engine.router.wake_affected(&engine.links, engine.scheduler.spare_wakes());
+        engine.router.wake_affected(&engine.links, wakes);
         engine.scheduler.elections.tick(now, timing.election_timeout());
         self.take_invitations();
 

@@ -185,8 +185,7 @@ impl Endpoint {
             lost.extend(session.take_loss(link.as_deref()).then_some(member));
             overdue.extend(session.snapshot.take_if(|sent| sent.deadline <= now));
             let outcome = session.snapshot.as_ref().map(|sent| sent.deadline);
-            session.slot.take_if(|(_, until)| *until <= now);
-            let slot = session.slot.as_ref().map(|(_, until)| *until);
+            let slot = self.follow_slot(session, now);
             due = [due, hello, outcome, slot].into_iter().flatten().min();
         }
         overdue.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));

@@ -31,8 +31,10 @@ pub(super) struct Session {
     pub(super) has_dropped: bool,
     /// The link's count of losses, as the node was last told.
     losses: u64,
-    /// The slot of a snapshot that is being taken for the member, and when it expires.
-    pub(super) slot: Option<(Arc<()>, Instant)>,
+    /// The slot of a snapshot that is being taken for the member.
+    pub(super) slot: Option<Arc<()>>,
+    /// When that was last used; without one, the time before which it gets none.
+    pub(super) slot_time: Option<Instant>,
     /// The snapshot that was sent in a row and has no outcome yet.
     pub(super) snapshot: Option<Box<SentSnapshot>>,
 }

@@ -4,7 +4,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_raftnode::hosted::JobKind;
@@ -25,23 +25,47 @@ const MAX_IN_ROW: u64 = 64 << 10;
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most snapshots that are being taken for one host, or wait to be sent to it. Each holds a view, and then a file.
 const SLOTS: usize = 16;
-/// For so many election timeouts a snapshot that is being taken keeps its slot.
-const SLOT_TIMEOUTS: u32 = 60;
+/// The same for a learner, so that voters find a slot: their groups are short of a copy.
+const LEARNER_SLOTS: usize = 12;
+/// A slot expires after so many election timeouts in which no snapshot is written, and its group then waits for so
+/// many. So state machines that hang or fail keep no others out.
+const SLOT_TIMEOUTS: (u32, u32) = (3, 10);
 
 impl Endpoint {
     /// Takes a slot for a new snapshot for `member`. Returns whether it has one.
     pub(crate) fn take_snapshot_slot(&self, member: u64) -> bool {
         let Some(link) = self.links.get(host_of(member)) else { return false };
-        let until = (self.clock)() + self.links.timing.election_timeout() * SLOT_TIMEOUTS;
+        let now = (self.clock)();
         let take = |session: &mut Session| {
-            if session.slot.is_none() {
+            if session.slot.is_none()
+                && session.slot_time.is_none_or(|barred_until| barred_until <= now)
+            {
                 // Counted after the clone, so that two at once cannot exceed the limit.
-                let slot = Arc::clone(&link.snapshot_slots);
-                session.slot = (Arc::strong_count(&slot) <= SLOTS + 1).then_some((slot, until));
+                let (slot, most) = (
+                    Arc::clone(&link.snapshot_slots),
+                    if session.is_voter { SLOTS } else { LEARNER_SLOTS },
+                );
+                session.slot = (Arc::strong_count(&slot) <= most + 1).then_some(slot);
+                session.slot_time = session.slot.as_ref().map(|_| now);
             }
             session.slot.is_some()
         };
         self.with_session(member, take) == Some(true)
+    }
+
+    /// Lets a slot expire that is not used. Returns when to call this again.
+    pub(super) fn follow_slot(&self, session: &mut Session, now: Instant) -> Option<Instant> {
+        let used = session.slot.as_ref().and(session.slot_time.as_mut())?;
+        if !self.jobs.is_idle() {
+            *used = now;
+        }
+        let timeout = self.links.timing.election_timeout();
+        let expires = *used + timeout * SLOT_TIMEOUTS.0;
+        if now < expires {
+            return Some(expires);
+        }
+        (session.slot, session.slot_time) = (None, Some(now + timeout * SLOT_TIMEOUTS.1));
+        None
     }
 
     pub(super) fn begin_snapshot(

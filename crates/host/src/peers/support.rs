@@ -33,8 +33,6 @@ impl Endpoint {
                 session.admitted(&link).filter(|_| is_related && !self.is_paused.load(Relaxed));
             let stance_on = |link| admitted.map(|it| Stance { session: it.session, term, link });
             let own = stance_on(link.beats.id);
-            // A snapshot that is being written holds its view, needed or not.
-            session.slot.take_if(|_| (own.is_none() || !link.beats.is_up()) && self.jobs.is_idle());
             if std::mem::replace(&mut session.announced, own) != own {
                 link.beats.announce(self.notice(member, own));
             }

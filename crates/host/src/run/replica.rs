@@ -18,8 +18,8 @@ use crate::queue::{Clock, Queue};
 
 const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
 
-/// One tick of the host wakes groups until so many wait for a turn, and at least so many.
-const WAKES: (usize, usize) = (512, 32);
+/// One tick of the host wakes groups until so many wait for a turn, and at least so many; for each worker.
+const WAKES: (usize, usize) = (256, 16);
 
 /// A deadline beyond this is that of a node that sleeps, and gets no timer.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
@@ -63,6 +63,7 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
 pub(crate) struct Scheduler {
     pub(crate) clock: Clock,
     pub(crate) budgets: Budgets,
+    workers: usize,
     pub(crate) elections: Elections,
     /// The groups whose removal or fork may need a step, so that no visit has to look at all.
     pub(crate) unsettled: Mutex<BTreeSet<u64>>,
@@ -74,9 +75,9 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(crate) fn new(clock: Clock, budgets: Budgets) -> Self {
+    pub(crate) fn new(clock: Clock, budgets: Budgets, workers: usize) -> Self {
         let (elections, unsettled, successors, queues, timers) = Default::default();
-        Self { clock, budgets, elections, unsettled, successors, queues, timers }
+        Self { clock, budgets, workers, elections, unsettled, successors, queues, timers }
     }
 
     pub(crate) const fn queue(&self, work: Work) -> &Queue<Arc<Replica>> {
@@ -87,12 +88,12 @@ impl Scheduler {
     /// leave the threads to messages and callers: on time, they would make so much work that no group got done.
     pub(crate) fn spare_wakes(&self) -> usize {
         let waiting: usize = self.queues.iter().map(Queue::len).sum();
-        WAKES.0.saturating_sub(waiting).max(WAKES.1)
+        (WAKES.0 * self.workers).saturating_sub(waiting).max(WAKES.1 * self.workers)
     }
 
-    /// Wakes the groups whose next pass is due, the longest overdue first.
-    pub(crate) fn fire_timers(&self, now: Instant) {
-        let (most, mut timers) = (self.spare_wakes(), self.timers.lock());
+    /// Wakes up to `most` of the groups whose next pass is due, the longest overdue first.
+    pub(crate) fn fire_timers(&self, now: Instant, most: usize) {
+        let mut timers = self.timers.lock();
         let next = || Some(timers.first_entry().filter(|it| it.key().0 <= now)?.remove_entry());
         let due: Vec<_> = std::iter::from_fn(next).take(most).collect();
         drop(timers);
@@ -222,9 +223,15 @@ impl Replica {
                 let others = [self.endpoint.maintain(now), self.candidacy.lock().due()];
                 let due = others.into_iter().flatten().fold(due, Instant::min);
                 let mut timer = self.timer.lock();
-                if due < timer.unwrap_or(now + NEVER) {
-                    *timer = Some(due);
-                    self.scheduler.timers.lock().insert((due, self.group.id), Arc::downgrade(self));
+                let due = Some(due).filter(|due| *due < now + NEVER);
+                // A timer that comes too early costs a pass. That is cheaper than moving it, unless the node sleeps.
+                if due.is_some_and(|due| timer.is_none_or(|it| due < it))
+                    || due.is_none() && timer.is_some()
+                {
+                    let (mut timers, id) = (self.scheduler.timers.lock(), self.group.id);
+                    std::mem::replace(&mut *timer, due)
+                        .inspect(|earlier| _ = timers.remove(&(*earlier, id)));
+                    timers.extend(due.map(|due| ((due, id), Arc::downgrade(self))));
                 }
             }
             None => _ = self.hold(Memory::default()),

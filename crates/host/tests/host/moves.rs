@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use oarlock_host::raftnode::membership::Change;
+use oarlock_host::raftnode::raft::eraftpb::{Message, MessageType};
 use oarlock_host::{Error, Host, NodeHandle, host_of};
 
 use crate::support::{Lists, PATIENCE, Quirk, Sites, append, wait_asleep, wait_for, wait_until};
@@ -85,14 +86,35 @@ fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
     let moves: Vec<_> = (1..=24).map(begin).collect();
     wait_until("all ask for a snapshot", || {
         let follows = |group| hosts[1].group(group).is_ok_and(|node| node.leader() != 0);
-        (1..=24).all(follows) && lists.viewed() >= 16
+        (1..=24).all(follows) && lists.viewed() >= 12
     });
     let passes = hosts[0].status().passes;
     wait_until("they ask again", || hosts[0].status().passes > passes + 500);
-    assert_eq!(lists.viewed(), 16, "(H10)");
+    assert_eq!(lists.viewed(), 12, "(H10)");
     (1..=24).for_each(|group| lists.set(group, Quirk::HangsInSnapshot, false));
     moves.into_iter().for_each(|moving| moving.wait().expect("it gets a slot"));
     wait_until("host 1 is empty", || hosts[0].groups().is_empty());
+}
+
+#[test]
+fn a_late_request_of_a_new_member_causes_no_second_snapshot() {
+    let sites = Sites::new(2);
+    let hosts = [1, 2].map(|host| sites.start(host));
+    let node = hosts[0].create(1, [1]).expect("it is founded");
+    append(&hosts[0], 1, 5);
+    let cluster = hosts[0].add_member(1, 2).expect("it runs").wait().expect("it is added");
+    let from = cluster.members().map(|member| member.id).max().expect("two members");
+    node.until_voter(from, PATIENCE).wait().expect("it catches up");
+    wait_asleep(&hosts);
+    let transfers = || node.stats().snapshots_sent + node.stats().snapshots_send_failed;
+    let (before, term) = (transfers(), node.vitals().term);
+    let mut request =
+        Message { from, to: 1, term, reject: true, request_snapshot: 1, ..Message::default() };
+    request.set_msg_type(MessageType::MsgAppendResponse);
+    node.step(from, request);
+    append(&hosts[0], 1, 6);
+    wait_asleep(&hosts);
+    assert_eq!(transfers(), before, "(O37)");
 }
 
 #[test]

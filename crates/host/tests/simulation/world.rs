@@ -207,6 +207,7 @@ impl World {
             .snapshot_catchup_entries(snapshot_count / 4);
         (HostBuilder::new(host, "/data").hosts((1..=HOSTS).map(|host| (host, ""))))
             .config(config)
+            .workers(1)
             .memory(memory)
             .log_bytes(log_bytes)
             .snapshot_vfs(Arc::new(disk.clone()))
