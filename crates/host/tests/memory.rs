@@ -99,6 +99,5 @@ fn a_group_that_sleeps_has_freed_the_buffers_of_its_writes() {
     };
     let before = memory_after(0..5); // by then the threads and connections have their buffers
     let each = memory_after(5..25).saturating_sub(before) / (20 * AT_ONCE * hosts.len() as u64);
-    println!("a sleeping member takes {each} bytes");
     assert!(each <= MAX_MEMBER_BYTES, "a sleeping member takes {each} bytes");
 }

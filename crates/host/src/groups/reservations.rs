@@ -57,8 +57,11 @@ impl<M: Machines> Groups<M> {
 
     /// Queues the job that drops the reservations which are not needed any more.
     pub(super) fn end_reservations(self: &Arc<Self>) {
+        let mut reserved = self.reserved.lock();
         let ended: Vec<_> =
-            self.reserved.lock().extract_if(.., |it| self.needs_no_reservation(*it)).collect();
+            reserved.iter().copied().filter(|it| self.needs_no_reservation(*it)).collect();
+        ended.iter().for_each(|group| _ = reserved.remove(group));
+        drop(reserved);
         if ended.is_empty() {
             return;
         }

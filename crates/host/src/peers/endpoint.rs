@@ -140,6 +140,12 @@ impl Endpoint {
         has_room.then(|| change(sessions.entry(member).or_default()))
     }
 
+    fn end_session(&self, member: u64) {
+        if let Some(session) = self.sessions.lock().get_mut(&member) {
+            session.refuse();
+        }
+    }
+
     /// The session for a row to `member`. Without one, the row counts as lost.
     pub(super) fn session_to(&self, member: u64) -> Option<u64> {
         let link = self.links.get(host_of(member));
@@ -244,7 +250,7 @@ impl Endpoint {
                 }
             });
         if let Err(refusal) = checked.and_then(|()| handler.admit(&peer)) {
-            self.sessions.lock().get_mut(&from).map(|it| it.refuse());
+            self.end_session(from);
             self.send_row(from, greeting.run, Body::Refused((&refusal).into()));
             return None;
         }
@@ -292,7 +298,7 @@ impl Endpoint {
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
             Body::Beat(_) | Body::RemovalQuery(_) => {} // the router's
             _ if !self.is_admitted(from, row.session) => {}
-            Body::Absent(()) => _ = self.sessions.lock().get_mut(&from).map(|it| it.refuse()),
+            Body::Absent(()) => self.end_session(from),
             Body::Message(head) => return handler.receive(from, lane, head, payloads),
             Body::Snapshot(snapshot) => self.store_from_row(from, row.session, snapshot, payloads),
             Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),

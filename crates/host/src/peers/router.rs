@@ -93,10 +93,11 @@ impl Router {
     pub(crate) fn wake_affected(&self, links: &Links, most: usize) {
         let mut unwoken = self.unwoken.lock();
         // A host that changes again waits for the end of its round, which a link that flaps would never reach.
-        let has_round = |host: &u32| unwoken.contains_key(host);
-        let changed: Vec<u32> =
-            links.changed.lock().extract_if(.., |host| !has_round(host)).collect();
-        unwoken.extend(changed.into_iter().map(|host| (host, 0)));
+        links.changed.lock().retain(|host| {
+            let has_round = unwoken.contains_key(host);
+            unwoken.entry(*host).or_insert(0);
+            has_round
+        });
         let (mut affected, share) = (Vec::new(), most.div_ceil(unwoken.len().max(1)));
         unwoken.retain(|host, next| {
             let (endpoints, enough) = (self.endpoints.read(), affected.len() + share);
