@@ -12,7 +12,7 @@ fn a_host_that_lags_behind_several_splits_makes_them_itself_and_nothing_is_sent(
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     (1..=3).for_each(|host| {
-        (2..=4).for_each(|it| sites.lists(host).set(it, Quirk::RefusesInvitation, true))
+        (2..=4).for_each(|it| sites.lists(host).set(it, Quirk::RefusesInvitation, true));
     });
     append(&hosts[0], 1, 5);
     hosts.pop();

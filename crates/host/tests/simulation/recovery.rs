@@ -126,10 +126,10 @@ impl World {
             (None, 0 | 1) => self.crash(host, Duration::MAX),
             (None, 2) => self.site(host).idle_until = Duration::MAX,
             (None, 3) => {
-                self.network.0.lock().cuts.extend(others.map(|other| (host.into(), other)))
+                self.network.0.lock().cuts.extend(others.map(|other| (host.into(), other)));
             }
             (None, _) => {
-                self.network.0.lock().cuts.extend(others.map(|other| (other, host.into())))
+                self.network.0.lock().cuts.extend(others.map(|other| (other, host.into())));
             }
         }
         let is_led = |world: &Self, group: u64| {
