@@ -106,7 +106,7 @@ pub enum Error {
     },
     /// The group's member on this host was removed, and never returns.
     #[error(
-        "group {group} was removed from this host: use a new group id, or `Host::add_member` on one of its hosts"
+        "group {group} was removed from this host: ask one of its other hosts, which can also add a member here"
     )]
     Removed {
         /// The group.
@@ -147,7 +147,7 @@ pub enum Error {
     /// A move was not complete in time.
     #[error(
         "the move in group {group} is not complete, and may go on: check that a majority and the new host run, and \
-         repeat the call"
+         that its `Machines::accept` takes the group; then repeat the call"
     )]
     MoveTimedOut {
         /// The group.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use oarlock_raftnode::{ApplyError, Committed, SnapshotView, StateMachine};
 
 use crate::Error;
-use crate::members::GroupMember;
+use crate::members::{GroupMember, generation_of};
 use crate::peers::Descriptor;
 
 /// A group's member on this host.
@@ -54,11 +54,18 @@ impl Group {
         Self { host: Some((host, descriptor)), ..place.into() }
     }
 
+    /// Whether [`Host::create`](crate::Host::create) has made this member, so that it begins with the group's first
+    /// state. Any other member covers nothing until it has restored a snapshot, or has own data from a fork.
+    #[must_use]
+    pub const fn is_founder(&self) -> bool {
+        generation_of(self.member) == 0
+    }
+
     /// Says what the state covers now, such as the bounds of its keys. Invitations and snapshots carry that to
     /// [`Machines::accept`](crate::Machines::accept) on other hosts.
     ///
-    /// Call it in `open`, in [`restore`](StateMachine::restore), and after each [`fork`](Self::fork). What a state
-    /// covers must change only by a fork, and never grow.
+    /// Call it in `open`, in [`restore`](StateMachine::restore), and after each [`fork`](Self::fork). Until then it is
+    /// empty. What a state covers must change only by a fork, and never grow.
     ///
     /// # Errors
     /// [`Error::LongDescriptor`].
@@ -73,7 +80,8 @@ impl Group {
 
     /// Founds the group `child` from a part of this group's state. Call it in [`StateMachine::apply`], for that
     /// `entry`, and give up the part afterwards. Each member does so on its own host, so nothing is sent. The child has
-    /// a member wherever this group has one at that entry, and its id must never have been used.
+    /// a member wherever this group has one at that entry, so it continues a move that is under way. Its id must never
+    /// have been used.
     ///
     /// `make` returns a state machine with the child's state. The host takes its snapshot, or flushes it if it
     /// [keeps its own data](StateMachine::keeps_own_data), drops it, and [opens](crate::Machines::open) the child as

@@ -144,7 +144,9 @@ impl<M: Machines> Host<M> {
     /// hears of that. `from` may be down, or lost for good.
     ///
     /// Once the learner is added, the group completes the move by itself, whichever member leads and whichever host
-    /// crashes, this one included. To wait for it again, repeat the call. To cancel it, remove the learner.
+    /// crashes, this one included. To wait for it again, repeat the call on a host that keeps its member. To cancel it,
+    /// find the learner in [`NodeHandle::cluster`], and remove it with [`NodeHandle::change_members`]. A child that is
+    /// [forked](crate::Group::fork) meanwhile has a move of its own.
     ///
     /// # Errors
     /// [`Error::UnknownHost`], [`Error::HasMember`], [`Error::NoVoter`], [`Error::MoveUnderWay`] and [`Error::Change`]
@@ -162,6 +164,8 @@ impl<M: Machines> Host<M> {
 
     /// Hands the leadership of all groups to other hosts, evenly, so that a [shutdown](Self::shutdown) causes no
     /// elections. Groups without another voter stay. Until the call resolves, the members here campaign last.
+    ///
+    /// Do it on one host at a time, and shut that down at once: another host's call may hand groups to this one.
     ///
     /// # Errors
     /// [`Error::StillLeads`] after `timeout`; [`Error::Stopped`].
@@ -185,7 +189,7 @@ impl<M: Machines> Host<M> {
     /// The state and the counters of one group. Never waits for its node.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::Removed`], [`Error::Down`].
+    /// [`Error::NotFound`], [`Error::Removed`], [`Error::Down`], [`Error::Stopped`].
     pub fn group_status(&self, group: u64) -> Result<GroupStatus, Error> {
         self.0.groups.status(group)
     }
@@ -205,6 +209,7 @@ impl<M: Machines> Host<M> {
             removals: groups.removals(),
             memory: engine.scheduler.budgets.held(),
             stuck_threads: threads.as_ref().map_or(0, Threads::stuck),
+            deferrals: groups.deferrals.load(Relaxed),
             passes: engine.passes.load(Relaxed),
             syncs: engine.syncs.load(Relaxed),
             rows_sent: engine.links.rows_sent.load(Relaxed),

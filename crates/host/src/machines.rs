@@ -16,8 +16,8 @@ pub trait Machines: Send + Sync + 'static {
     /// The state machine of one group. If groups are of several kinds, use an enum.
     type Machine: StateMachine;
 
-    /// Opens a group's state machine: when the group is created, and at each start. The one before has been dropped. A
-    /// member that was added has no state until it restores its first snapshot.
+    /// Opens a group's state machine: when the group is created, and at each start. The one before has been dropped.
+    /// Only a [founder](Group::is_founder) begins with the group's first state.
     ///
     /// # Errors
     /// The group is [down](crate::Error::Down), and the others run.

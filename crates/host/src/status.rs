@@ -27,6 +27,8 @@ pub struct HostStatus {
     pub memory: Memory,
     /// The threads that a state machine or a job has held for so long that a spare one was started.
     pub stuck_threads: usize,
+    /// How often [`Machines::accept`](crate::Machines::accept) has returned `false`.
+    pub deferrals: u64,
     /// Passes of all nodes.
     pub passes: u64,
     /// Syncs of the log, each for a round of groups.

@@ -72,8 +72,13 @@ impl Core {
         };
         if let Err(error) = &result {
             let index = entry.index;
-            log::warn!(
-                target: LOG_TARGET, index, error:%;
+            // A learner repeats its request if the answer is late.
+            let is_repeated = matches!(
+                error,
+                ChangeMembersError::Refused(ChangeError::PromotionNotAwaited { .. })
+            );
+            log::log!(
+                target: LOG_TARGET, if is_repeated { log::Level::Debug } else { log::Level::Warn }, index, error:%;
                 "the change of the members in entry {index} was refused: {error}"
             );
         }

@@ -63,7 +63,8 @@ impl Core {
             let FollowerProgress { matched, ticks } = before.remove(id).unwrap_or_default();
             // Sending a snapshot may take any time, and its end is reported.
             let lacks = progress.matched < raft.raft_log.last_index()
-                && progress.state != ProgressState::Snapshot;
+                && progress.state != ProgressState::Snapshot
+                && progress.pending_request_snapshot == 0;
             let has_no_progress = lacks && progress.matched == matched;
             let ticks =
                 if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };

@@ -166,7 +166,7 @@ impl<M: Machines> Claim<M> {
             Some(earlier) if cluster.is_removed(earlier) && self.is_of(&cluster) => {
                 self.begin_removal()
             }
-            None if self.groups.machines.accept(group.into(), &descriptor) => {
+            None if self.groups.accepts(group, &descriptor) => {
                 let booted = self
                     .empty_log(member)
                     .and_then(|log| self.boot(log, &Boot::Join { id: member, cluster }));

@@ -13,7 +13,7 @@ use oarlock_raftnode::{ChangeMembersError, NodeEnd, NodeHandle, Pending, Propose
 
 use super::table::Groups;
 use crate::machines::Output;
-use crate::members::{due_removal, member_on, next_member, replaced_by};
+use crate::members::{due_removal, host_of, member_on, next_member, replaced_by};
 use crate::{Error, Machines};
 
 pub(super) type PendingChange = Pending<Arc<Cluster>, ChangeMembersError>;
@@ -121,6 +121,7 @@ impl<R: Send + 'static> Move<R> {
         let is_replacing = |it: &Member| {
             replaced_by(&it.peer_urls).is_some_and(|old| cluster.member(old).is_some())
         };
+        let has_left = cluster.removed().iter().any(|id| host_of(*id) == from);
         let read_again = || Step::Reading(node.read_index());
         match &self.step {
             Step::Reading(read) if !read.is_ready() => return Ok(false),
@@ -158,9 +159,9 @@ impl<R: Send + 'static> Move<R> {
         };
         self.step = match (old.filter(|old| old.is_voter()), new) {
             _ if !is_current => read_again(),
-            (_, Some(new)) if old.is_none() && new.is_voter() => return Ok(true), // the call is a repetition
-            (_, Some(_)) => return Err(Error::HasMember { group, host: to }),
-            (None, None) => return Err(Error::NoVoter { group, host: from }),
+            (_, Some(new)) if old.is_none() && new.is_voter() && has_left => return Ok(true), // a repetition
+            (Some(_), Some(_)) => return Err(Error::HasMember { group, host: to }),
+            (None, _) => return Err(Error::NoVoter { group, host: from }),
             // The new member might remove a successor before that has removed its own predecessor.
             (Some(_), None) if cluster.members().any(is_replacing) => {
                 return Err(Error::MoveUnderWay { group });

@@ -5,15 +5,25 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::table::{Groups, State};
 use crate::members::GroupMember;
 use crate::{Error, Machines};
 
 impl<M: Machines> Groups<M> {
-    fn accepts(&self, group: GroupMember, descriptor: &[u8]) -> bool {
-        catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
-            .unwrap_or(false)
+    pub(super) fn accepts(&self, group: GroupMember, descriptor: &[u8]) -> bool {
+        let accepts =
+            catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
+                .unwrap_or(false);
+        if !accepts {
+            self.deferrals.fetch_add(1, Relaxed);
+            let (id, bytes) = (group.id, descriptor.len());
+            log::info!(
+                "`accept` defers the new member of group {id}, whose descriptor has {bytes} bytes"
+            );
+        }
+        accepts
     }
 
     /// Whether a member takes a snapshot. Those after its first cover no more than its state does.

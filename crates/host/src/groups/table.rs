@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use oarlock_raftnode::{Config, NodeHandle};
@@ -58,6 +58,8 @@ pub(crate) struct Groups<M: Machines> {
     /// The groups for which a job is queued.
     with_job: Mutex<BTreeSet<u64>>,
     is_stopping: AtomicBool,
+    /// How often the state machines have not accepted a new member.
+    pub(crate) deferrals: AtomicU64,
     /// Whether the members of earlier starts are open.
     pub(super) has_reopened: AtomicBool,
     /// `None` once the host stops.
@@ -92,6 +94,7 @@ impl<M: Machines> Groups<M> {
             claim_ended,
             with_job,
             is_stopping,
+            deferrals: AtomicU64::new(0),
             has_reopened: AtomicBool::new(false),
             upkeep,
             reserved: Mutex::default(),
@@ -163,7 +166,9 @@ impl<M: Machines> Groups<M> {
 
     pub(crate) fn status(&self, group: u64) -> Result<GroupStatus, Error> {
         let table = self.table.read();
-        let entry = table.get(&group).ok_or(Error::NotFound { group })?;
+        let entry = table
+            .get(&group)
+            .ok_or_else(|| self.check_running().err().unwrap_or(Error::NotFound { group }))?;
         match &entry.state {
             State::Started { node, replica } => Ok(GroupStatus {
                 group: entry.group.into(),

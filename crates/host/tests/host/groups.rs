@@ -130,6 +130,7 @@ fn a_member_moves_to_another_host_and_back_as_a_new_one() {
         if to == 4 {
             wait_until("host 4 is asked", || sites.lists(4).has_shown(1, Quirk::RefusesInvitation));
             assert!(hosts[3].groups().is_empty());
+            wait_until("it is counted", || hosts[3].status().deferrals > 0);
             sites.lists(4).set(1, Quirk::RefusesInvitation, false);
         }
         node.until_voter(added, PATIENCE).wait().expect("it catches up");

@@ -30,6 +30,7 @@ fn one_call_on_any_member_moves_a_voter_and_a_wrong_one_is_refused_by_name() {
     assert!(matches!(moved(1, 1, 3, 6), Err(Error::UnknownHost { host: 6 })));
     assert!(matches!(moved(1, 1, 3, 2), Err(Error::HasMember { host: 2, .. })));
     assert!(matches!(moved(1, 1, 5, 4), Err(Error::NoVoter { host: 5, .. })));
+    assert!(matches!(moved(1, 1, 99, 2), Err(Error::NoVoter { host: 99, .. })));
     moved(3, 1, 3, 4).expect("the old member's own host may ask");
     moved(1, 1, 3, 4).expect("a repetition");
     wait_until("the old data is destroyed", || sites.lists(3).has_destroyed(1));

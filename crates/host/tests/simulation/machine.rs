@@ -118,9 +118,8 @@ impl Machines for Lists {
         let keeps_own_data = observed.kinds.keeps_own_data(group.id);
         let stored =
             observed.store(place.0).current.get(&group.id).filter(|it| it.applied > 0).cloned();
-        let is_founder = group.member == u64::from(place.0);
-        let state =
-            stored.unwrap_or_else(|| if is_founder { State::whole() } else { State::default() });
+        let state = stored
+            .unwrap_or_else(|| if group.is_founder() { State::whole() } else { State::default() });
         if keeps_own_data && state.applied == 0 {
             observed.store(place.0).commit(vec![(group.id, Change::Replace(state.clone()))]);
         }

@@ -322,7 +322,16 @@ impl NodeState {
 
     /// The name of this member for log lines.
     pub(crate) fn own_label(&self) -> String {
-        self.member_label(self.id)
+        // On a host, only the name tells the group, and the cluster has none for a new or a removed member.
+        match self.attributes.get().0.filter(|_| self.is_hosted) {
+            Some(own) => format!("{} ({})", own.name, Hex(self.id)),
+            None => self.member_label(self.id),
+        }
+    }
+
+    /// The level for what is worth a warning in one node, and routine among the thousands of a host.
+    pub(crate) const fn warn_unless_hosted(&self) -> log::Level {
+        if self.is_hosted { log::Level::Info } else { log::Level::Warn }
     }
 
     pub(crate) fn vitals(&self) -> Vitals {

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 const USAGE: &str = "usage:
   oarlock-ranges serve ID DIR ID=ADDRESS,... [--max-keys KEYS] [--log-entries ENTRIES]
   oarlock-ranges ADDRESS [REQUEST]    without a request, one for each line of the input";
+
+const ADDRESS: &str = "an IP address with a port, such as 127.0.0.1:7010";
 
 const FOUNDERS: [u32; 3] = [1, 2, 3];
 /// The pause between two rounds of a background task.
@@ -45,21 +48,23 @@ fn main() -> ExitCode {
 }
 
 fn serve(id: &str, dir: &Path, hosts: &str, flags: &[&str]) -> Result<(), Failure> {
-    let (id, mut hosts) = (id.parse()?, parse_hosts(hosts)?);
+    let (id, mut hosts) = (parse(id, "a host's id")?, parse_hosts(hosts)?);
     let (mut max_keys, mut config) = (10_000, group_config());
     for flag in flags.chunks(2) {
         match *flag {
-            ["--max-keys", keys] => max_keys = keys.parse::<u64>()?.max(1),
+            ["--max-keys", keys] => max_keys = parse::<u64>(keys, "a number of keys")?.max(1),
             ["--log-entries", entries] => {
-                let entries = entries.parse()?;
+                let entries = parse(entries, "a number of entries")?;
                 config = config.snapshot_count(entries).snapshot_catchup_entries(entries);
             }
             _ => return Err(USAGE.into()),
         }
     }
+    let address = *hosts.get(&id).ok_or(format!("the list of hosts lacks host {id}"))?;
+    let listener = TcpListener::bind(address)
+        .map_err(|error| format!("cannot listen at {address}: {error}"))?;
     let host = start_host(id, dir, &hosts, config)?;
-    let address = hosts.remove(&id).ok_or(USAGE)?;
-    let listener = TcpListener::bind(address)?;
+    hosts.remove(&id);
     let server =
         Arc::new(Server { host, address, others: hosts.into(), is_stopping: Arc::default() });
     for signal in [SIGTERM, SIGINT] {
@@ -87,12 +92,16 @@ fn serve(id: &str, dir: &Path, hosts: &str, flags: &[&str]) -> Result<(), Failur
     Ok(())
 }
 
+fn parse<T: FromStr>(text: &str, what: &str) -> Result<T, Failure> {
+    text.parse().map_err(|_| format!("`{text}` is not {what}").into())
+}
+
 fn parse_hosts(list: &str) -> Result<BTreeMap<u32, SocketAddr>, Failure> {
-    let parse = |host: &str| {
+    let parse_host = |host: &str| {
         let (id, address) = host.split_once('=').ok_or(USAGE)?;
-        Ok((id.parse()?, address.parse()?))
+        Ok((parse(id, "a host's id")?, parse(address, ADDRESS)?))
     };
-    list.split(',').map(parse).collect()
+    list.split(',').map(parse_host).collect()
 }
 
 fn start_host(
@@ -141,11 +150,13 @@ fn watch(host: &Host<Ranges>) -> Result<(), Failure> {
 }
 
 fn call(address: &str, request: &[&str]) -> Result<(), Failure> {
-    let mut connection = Connection::open(address.parse()?)?;
-    let mut call = |request: &str| writeln!(io::stdout(), "{}", connection.call(request)?);
+    let mut connection = Connection::open(parse(address, ADDRESS)?)?;
+    let mut call = |request: &str| match connection.call(request)? {
+        answer if answer.starts_with("error ") => Err(answer.into()),
+        answer => Ok(writeln!(io::stdout(), "{answer}")?),
+    };
     match request {
-        [] => io::stdin().lines().try_for_each(|line| call(&line?))?,
-        words => call(&words.join(" "))?,
+        [] => io::stdin().lines().try_for_each(|line| call(&line?)),
+        words => call(&words.join(" ")),
     }
-    Ok(())
 }

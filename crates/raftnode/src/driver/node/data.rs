@@ -163,7 +163,8 @@ impl Node {
             && admission::must_stop(refusal, peer, &self.core, &self.shared.config)
         {
             let (me, witness) = (self.shared.own_label(), self.shared.member_label(peer));
-            log::warn!(
+            log::log!(
+                self.shared.warn_unless_hosted(),
                 id:% = Hex(self.shared.id), peer:% = Hex(peer);
                 "member {witness} reports that this member, {me}, was removed from the cluster, so this node stops"
             );

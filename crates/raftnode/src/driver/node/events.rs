@@ -64,7 +64,8 @@ impl Node {
                 }
                 Event::Removed => {
                     let me = self.shared.own_label();
-                    log::warn!(
+                    log::log!(
+                        self.shared.warn_unless_hosted(),
                         id:% = Hex(self.shared.id);
                         "this member, {me}, was removed from the cluster, so its node stops"
                     );

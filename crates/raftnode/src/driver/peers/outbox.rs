@@ -128,7 +128,8 @@ impl Outbox {
             self.shared.observer.heartbeat_late(to, late);
             if self.heartbeats.should_log(to, now) {
                 let name = self.shared.member_label(to);
-                log::warn!(
+                log::log!(
+                    self.shared.warn_unless_hosted(),
                     id:% = Hex(self.shared.id), to:% = Hex(to), interval:?, expected:?, late:?;
                     "a heartbeat to member {name} left {late:?} late: they are due every {interval:?} and expected \
                      within {expected:?}; this member is overloaded, or its disk is slow"
