@@ -78,9 +78,7 @@ impl Core {
         {
             return Err(StepError::Shed);
         }
-        if self.end_snapshot_request(&message) {
-            return Ok(());
-        }
+        self.end_snapshot_request(&message);
         self.keep_promise(&message)?;
         self.promise_heard(&message);
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.would_win_too_early() {

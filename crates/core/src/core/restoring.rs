@@ -55,19 +55,16 @@ impl Core {
     }
 
     /// A member that joins by a snapshot asks for one in each answer until it has one. raft-rs forgets the request only
-    /// when a transfer ends, and would send another. Returns whether `answer` is such a request that came late.
-    pub(super) fn end_snapshot_request(&mut self, answer: &Message) -> bool {
-        let applies = self.restoring.join_by_snapshot
+    /// when a transfer ends. If a last request comes after that, or the acknowledgement before, it would send another.
+    pub(super) fn end_snapshot_request(&mut self, answer: &Message) {
+        if self.restoring.join_by_snapshot
             && answer.get_msg_type() == MessageType::MsgAppendResponse
-            && self.leads_in() == Some(answer.term);
-        let Some(progress) = self.raw.raft.mut_prs().get_mut(answer.from).filter(|_| applies)
-        else {
-            return false;
-        };
-        if !answer.reject {
+            && !answer.reject
+            && self.leads_in() == Some(answer.term)
+            && let Some(progress) = self.raw.raft.mut_prs().get_mut(answer.from)
+        {
             progress.pending_request_snapshot = 0;
         }
-        answer.request_snapshot > 0 && progress.matched > 0
     }
 
     /// A message to a member was lost. Silence alone does not count: the answers of a member that restores wait for

@@ -98,7 +98,7 @@ fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
 }
 
 #[test]
-fn a_late_request_of_a_new_member_causes_no_second_snapshot() {
+fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
     let sites = Sites::new(2);
     let hosts = [1, 2].map(|host| sites.start(host));
     let node = hosts[0].create(1, [1]).expect("it is founded");
@@ -107,15 +107,19 @@ fn a_late_request_of_a_new_member_causes_no_second_snapshot() {
     let from = cluster.members().map(|member| member.id).max().expect("two members");
     node.until_voter(from, PATIENCE).wait().expect("it catches up");
     wait_asleep(&hosts);
-    let transfers = || node.stats().snapshots_sent + node.stats().snapshots_send_failed;
-    let (before, term) = (transfers(), node.vitals().term);
-    let mut request =
-        Message { from, to: 1, term, reject: true, request_snapshot: 1, ..Message::default() };
-    request.set_msg_type(MessageType::MsgAppendResponse);
-    node.step(from, request);
-    append(&hosts[0], 1, 6);
-    wait_asleep(&hosts);
-    assert_eq!(transfers(), before, "(O37)");
+    // No snapshot is as new as the one that is asked for, and the next one hangs.
+    sites.lists(1).set(1, Quirk::HangsInSnapshot, true);
+    let (term, index) = (node.vitals().term, node.vitals().commit);
+    for (reject, request_snapshot) in [(true, index), (false, 0)] {
+        let mut answer =
+            Message { from, to: 1, term, index, reject, request_snapshot, ..Message::default() };
+        answer.set_msg_type(MessageType::MsgAppendResponse);
+        node.step(from, answer);
+    }
+    let write = node.propose(vec![0; 8]);
+    wait_until("the member gets entries (O37)", || write.is_ready());
+    write.wait().expect("both have it");
+    sites.lists(1).set(1, Quirk::HangsInSnapshot, false);
 }
 
 #[test]
