@@ -83,6 +83,7 @@ impl Config {
             shared_passes: false,
             defer_commit_notices: false,
             join_by_snapshot: false,
+            learners_trail_leader: false,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -268,6 +269,13 @@ impl Config {
     /// no command from before its addition. Set it on all members or on none. Defaults to `false`.
     pub const fn join_by_snapshot(mut self, on: bool) -> Self {
         self.0.join_by_snapshot = on;
+        self
+    }
+
+    /// Whether a learner applies only entries that a leader has applied, up to a tick later. So whatever a command does
+    /// beyond the state, a voter has done first. Set it on all members or on none. Defaults to `false`.
+    pub const fn learners_trail_leader(mut self, on: bool) -> Self {
+        self.0.learners_trail_leader = on;
         self
     }
 

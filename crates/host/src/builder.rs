@@ -239,8 +239,10 @@ impl HostBuilder {
         if dir.as_os_str().is_empty() {
             return Err(Error::NoDirectory);
         }
-        // A member that replayed a split from before its addition would have keys of other groups (H9).
+        // A member that replayed a split from before its addition would have keys of other groups, and a child
+        // whose state only a learner had could elect no leader (H9).
         let config = config.join_by_snapshot(true);
+        let config = config.learners_trail_leader(true);
         config.validate()?;
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };

@@ -37,6 +37,7 @@ pub struct Settings {
     pub shared_passes: bool,
     pub defer_commit_notices: bool,
     pub join_by_snapshot: bool,
+    pub learners_trail_leader: bool,
     pub request_timeout: Option<Duration>,
     pub stop_timeout: Duration,
     pub write_mode: WriteMode,

@@ -4,8 +4,8 @@
 //! that lost the commit of a removal would need the vote of the removed member, which has stopped by then. So a commit
 //! index that covers a conf change is synced, and until then the node neither applies the change nor tells of it.
 
-use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use raft::{ReadState, StateRole};
 
 use super::Core;
 
@@ -34,6 +34,37 @@ impl Core {
             MessageType::MsgReadIndexResp => message.index > limit, // raft-rs commits up to it
             _ => message.commit > limit,
         }));
+    }
+
+    /// Lowers the commit index in a leader's messages to learners to its applied index, if they are to trail it.
+    pub(super) fn limit_learners(&self, messages: &mut [Message]) {
+        let is_limited = |it: &&mut Message| {
+            matches!(it.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat)
+                && self.configuration.learners().contains(&it.to)
+        };
+        if self.learners_trail_leader {
+            messages
+                .iter_mut()
+                .filter(is_limited)
+                .for_each(|it| it.commit = it.commit.min(self.applied));
+        }
+    }
+
+    /// Takes the answer to a read of a member without a vote, if it is to trail its leader: raft-rs would also commit
+    /// up to its index. Returns whether the message needs no further handling.
+    pub(super) fn take_learners_read(&mut self, answer: &Message) -> bool {
+        let raft = &mut self.raw.raft;
+        let is_taken = self.learners_trail_leader
+            && answer.get_msg_type() == MessageType::MsgReadIndexResp
+            && !raft.promotable();
+        if let [request] = answer.get_entries()
+            && is_taken
+            && answer.term == raft.term
+        {
+            raft.read_states
+                .push(ReadState { index: answer.index, request_ctx: request.data.to_vec() });
+        }
+        is_taken
     }
 
     /// Tells the followers a new commit index, except those that get it with an append of this Ready (O35). raft-rs

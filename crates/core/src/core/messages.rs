@@ -91,7 +91,7 @@ impl Core {
         self.note_applied(&message);
         self.repeat_transfer(&message);
         self.note_unstable_entries();
-        if self.answer_earlier_term(&message) {
+        if self.answer_earlier_term(&message) || self.take_learners_read(&message) {
             return Ok(());
         }
         if message.get_msg_type() == MessageType::MsgReadIndex {

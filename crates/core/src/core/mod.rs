@@ -171,6 +171,8 @@ pub struct Core {
     told_commit: u64,
     /// The last index whose commit a follower waits for; `u64::MAX` unless commit notices are deferred.
     awaited_commit: u64,
+    /// See [`Config::learners_trail_leader`].
+    learners_trail_leader: bool,
     /// Term, role and leader as last published by an effect.
     last_role: (u64, Role, u64),
     backpressure: Option<Busy>,
@@ -270,6 +272,7 @@ impl Core {
             applied,
             told_commit: 0,
             awaited_commit: if config.defer_commit_notices { 0 } else { u64::MAX },
+            learners_trail_leader: config.learners_trail_leader,
             last_role: (recovered.hard_state.term, Role::Follower, 0),
             backpressure: None,
             events: VecDeque::new(),

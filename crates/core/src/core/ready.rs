@@ -85,6 +85,8 @@ impl Core {
             persisted_messages.append(&mut ready.take_messages()); // O15
         }
         self.withhold_commit(&mut now.messages, &mut persisted_messages); // O44
+        self.limit_learners(&mut now.messages); // H9
+        self.limit_learners(&mut persisted_messages);
         self.lease.promise(&mut persisted_messages);
         self.report_applied(&mut persisted_messages); // O45
         self.report_cannot_lead(&mut persisted_messages); // M7

@@ -40,6 +40,36 @@ fn a_host_that_lags_behind_several_splits_makes_them_itself_and_nothing_is_sent(
     }
 }
 
+/// Otherwise the voters could skip the split by a snapshot of the learner, once it leads, and the child would have no
+/// voter with its state.
+#[test]
+fn a_learner_splits_only_after_a_voter_has() {
+    let sites = Sites::new(2);
+    let hosts = [1, 2].map(|host| sites.start(host));
+    let leader = hosts[0].create(1, [1]).expect("it is founded");
+    sites.lists(2).set(2, Quirk::RefusesInvitation, true);
+    append(&hosts[0], 1, 5);
+    let cluster = hosts[0].add_member(1, 2).expect("it runs").wait().expect("it is added");
+    let id = cluster.members().map(|member| member.id).max().expect("two members");
+    leader.until_voter(id, PATIENCE).wait().expect("it catches up");
+    wait_until("it is demoted", || leader.demote(id).wait().is_ok());
+    wait_asleep(&hosts);
+
+    let learner = hosts[1].group(1).expect("it runs");
+    let applied = learner.vitals().applied;
+    sites.lists(1).set(1, Quirk::HangsInApply, true);
+    let _writes = [leader.propose(vec![0; 8]), leader.propose(split(2))];
+    wait_until("both are committed", || leader.vitals().commit >= applied + 2);
+    let (read, passes) = (learner.read_index(), hosts[1].status().passes);
+    wait_until("some heartbeats have come", || {
+        hosts[1].status().passes > passes + 20 || read.is_ready()
+    });
+    assert_eq!((learner.vitals().commit, hosts[1].groups()), (applied, vec![1]), "(H9)");
+    sites.lists(1).set(1, Quirk::HangsInApply, false);
+    assert!(read.wait().expect("it catches up") >= applied + 2);
+    assert_eq!(hosts[1].groups(), [1, 2]);
+}
+
 #[test]
 fn a_split_into_an_id_that_is_taken_ends_the_parent_and_spares_the_other_group() {
     let sites = Sites::new(1);

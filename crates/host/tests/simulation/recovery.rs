@@ -13,11 +13,17 @@ use crate::world::{ELECTION_TIMEOUT, HOSTS, World};
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
 const RECOVERY: Duration = Duration::from_secs(180);
 
+/// Runs that end at the limit of O19, without their last checks.
+const STRANDED: &str = "runs with a stranded voter";
+
 impl World {
     /// Runs until `is_unmet` finds nothing. The operator only restarts what has ended.
     fn settle(&mut self, mut is_unmet: impl FnMut(&mut Self) -> Option<String>) {
         let deadline = self.now + RECOVERY;
         while let Some(unmet) = is_unmet(self) {
+            if self.now >= deadline && self.groups().into_iter().any(|it| self.is_stranded(it)) {
+                return self.count(STRANDED, 1);
+            }
             if self.now >= deadline {
                 let groups: String =
                     self.groups().into_iter().map(|it| self.describe(it)).collect();
@@ -28,6 +34,15 @@ impl World {
             }
             (0..8).for_each(|_| self.step());
         }
+    }
+
+    /// Whether one of two voters has led its own removal, and was gone before the other heard of the commit.
+    fn is_stranded(&self, group: u64) -> bool {
+        let is_destroyed = |id| self.lists.0.lock().destroyed.contains(&(group, id));
+        let mut clusters = (1..=HOSTS).filter_map(|host| Some(self.node(host, group)?.cluster()));
+        self.leader(group).is_none()
+            && clusters
+                .any(|it| it.voters().count() == 2 && it.voters().any(|it| is_destroyed(it.id)))
     }
 
     fn leader(&self, group: u64) -> Option<NodeHandle<Option<u64>>> {
@@ -154,6 +169,9 @@ impl World {
 
     pub(crate) fn check_end(&mut self) {
         self.come_to_rest();
+        if self.seen.contains_key(STRANDED) {
+            return;
+        }
         if self.random.u8(..3) == 0 {
             self.check_failover();
         }

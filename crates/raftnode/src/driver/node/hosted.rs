@@ -40,7 +40,9 @@ impl HostedLoop {
                 arrivals.trim();
             }
             node.follow_budget();
-            node.shared.is_asleep.store(node.sleep.is_asleep, Ordering::Relaxed);
+            node.shared
+                .is_asleep
+                .store(node.sleep.is_asleep && node.ending.is_none(), Ordering::Relaxed);
             Ok(())
         });
         if due.is_some() {
