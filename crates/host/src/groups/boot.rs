@@ -240,7 +240,7 @@ impl<M: Machines> Claim<M> {
             _ => false,
         };
         if let Err(error) = started {
-            if self.groups.check_running().is_ok() {
+            if self.groups.check_running().is_ok() && !is_removed {
                 log::error!("group {} is down: {error:?}", group.id);
             }
             self.groups.set(group.id, Some(Entry { group, state: State::Down(Arc::new(error)) }));
