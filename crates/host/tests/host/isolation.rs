@@ -138,8 +138,19 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
         .flat_map(compact)
         .for_each(|compacted| _ = compacted.wait().expect("spare threads write it (H6)"));
 
+    // One host sends them all, and the small ones are asked for while a large one is on its way.
+    for group in 3..=6 {
+        wait_until("host 1 leads", || leader(&hosts, group).transfer_leader(1).wait().is_ok());
+    }
+    (5..=6).for_each(|group| sites.lists(3).set(group, Quirk::FailsToOpen, true));
     let impatient = TcpOptions::new().snapshot_grace(Duration::ZERO); // the senders will stop
     let late = sites.builder(3).transport(impatient).start(sites.lists(3)).expect("it starts");
+    let is_received = |dir| sites.path(3).join("snapshots").join(dir).exists();
+    wait_until("a large one begins", || ["3-0", "4-0"].into_iter().any(is_received));
+    for group in 5..=6 {
+        sites.lists(3).set(group, Quirk::FailsToOpen, false);
+        late.restart(group).expect("it opens now");
+    }
     wait_until("the small snapshots arrive (H6)", || {
         (5..=6).all(|it| sites.lists(3).commands(it).first() == Some(&it))
     });
