@@ -67,16 +67,22 @@ fn each_call_is_counted_once_on_every_path() {
         let (client, before) = (Client::of(member)?, settled(member)?);
         let read = json!({"request_range": {"key": "k"}});
         for client in Via::ALL.map(|via| client.via(via)) {
-            client.must("Put", json!({"key": "k", "value": "v"}))?;
+            // Up to the status: a call that is dropped after its message may count as cancelled.
+            let must = |method, request| {
+                let mut call = client.open(method, &request);
+                call.next().expect("an answer");
+                call.next().expect_err("its end");
+            };
+            must("Put", json!({"key": "k", "value": "v"}));
             client.call("Put", json!({"value": "v"})).expect_err("no key");
             client.call("Put", json!({"key": "k", "lease": 7})).expect_err("no such lease");
-            client.must("Range", json!({"key": "k"}))?;
+            must("Range", json!({"key": "k"}));
             // The batch loop leaves the first to a worker, and passes the second on to tonic.
-            client.must(
+            must(
                 "Range",
                 json!({"key": "a", "range_end": "z", "sort_order": "DESCEND", "limit": 1}),
-            )?;
-            client.must("Txn", json!({"success": [read]}))?;
+            );
+            must("Txn", json!({"success": [read]}));
         }
         let page = settled(member)?;
         assert_eq!(page.handled(&["unary", "etcdserverpb.KV", "Put", "OK"]), 3.0);
