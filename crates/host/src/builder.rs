@@ -96,6 +96,9 @@ impl HostBuilder {
     }
 
     /// The settings of every group's node. Defaults to [`group_config`].
+    ///
+    /// The host always sets [`Config::join_by_snapshot`] and [`Config::learners_trail_leader`], which splits need. It
+    /// times all campaigns itself, so [`Config::initial_tick_advance`] has no effect.
     pub const fn config(mut self, config: Config) -> Self {
         self.config = config;
         self

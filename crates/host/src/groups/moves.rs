@@ -121,15 +121,14 @@ impl<R: Send + 'static> Move<R> {
         let is_replacing = |it: &Member| {
             replaced_by(&it.peer_urls).is_some_and(|old| cluster.member(old).is_some())
         };
-        let has_left = cluster.removed().iter().any(|id| host_of(*id) == from);
         let read_again = || Step::Reading(node.read_index());
         match &self.step {
             Step::Reading(read) if !read.is_ready() => return Ok(false),
             Step::Adding(change) if !change.is_ready() => return Ok(false),
             &Step::Replacing { old, successor } if cluster.member(successor).is_some() => {
                 // A member may be told of its removal, instead of applying it.
-                let has_left = node.id() == old && matches!(node.end(), Some(NodeEnd::Removed));
-                return Ok(has_left || cluster.is_removed(old));
+                let is_told = node.id() == old && matches!(node.end(), Some(NodeEnd::Removed));
+                return Ok(is_told || cluster.is_removed(old));
             }
             Step::Replacing { successor, .. } if cluster.is_removed(*successor) => {
                 return Err(Error::MoveCancelled { group });
@@ -157,9 +156,11 @@ impl<R: Send + 'static> Move<R> {
             },
             Step::Replacing { .. } => false,
         };
+        // Then the call is a repetition.
+        let has_left = || cluster.removed().iter().any(|id| host_of(*id) == from);
         self.step = match (old.filter(|old| old.is_voter()), new) {
             _ if !is_current => read_again(),
-            (_, Some(new)) if old.is_none() && new.is_voter() && has_left => return Ok(true), // a repetition
+            (_, Some(new)) if old.is_none() && new.is_voter() && has_left() => return Ok(true),
             (Some(_), Some(_)) => return Err(Error::HasMember { group, host: to }),
             (None, _) => return Err(Error::NoVoter { group, host: from }),
             // The new member might remove a successor before that has removed its own predecessor.

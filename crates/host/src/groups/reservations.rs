@@ -9,12 +9,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::table::{Groups, State};
 use crate::members::GroupMember;
-use crate::{Error, Machines};
+use crate::{Error, Group, Machines};
 
 impl<M: Machines> Groups<M> {
     pub(super) fn accepts(&self, group: GroupMember, descriptor: &[u8]) -> bool {
-        let accepts =
-            catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
+        // The limit holds for other hosts too, because the record stores what is accepted.
+        let accepts = descriptor.len() <= Group::MAX_DESCRIPTOR
+            && catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
                 .unwrap_or(false);
         if !accepts {
             self.deferrals.fetch_add(1, Relaxed);

@@ -8,7 +8,9 @@ use oarlock_host::raftnode::membership::{Change, Member};
 use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
 use oarlock_host::{Error, HostBuilder, host_of};
 
-use crate::support::{PATIENCE, Quirk, Sites, append, config, leader, wait_for, wait_until};
+use crate::support::{
+    PATIENCE, Quirk, Sites, add_voter, append, config, leader, wait_for, wait_until,
+};
 
 #[test]
 fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
@@ -236,9 +238,7 @@ fn a_removed_learner_that_missed_its_removal_is_destroyed() {
     let hosts = [1, 2].map(|host| sites.start(host));
     let leader = hosts[0].create(1, [1]).expect("it is founded");
     append(&hosts[0], 1, 5);
-    let cluster = hosts[0].add_member(1, 2).expect("it runs").wait().expect("it is added");
-    let id = cluster.members().map(|member| member.id).max().expect("two members");
-    leader.until_voter(id, PATIENCE).wait().expect("it catches up");
+    let id = add_voter(&hosts[0], 1, 2);
     wait_until("it is demoted", || leader.demote(id).wait().is_ok());
     let learner = hosts[1].group(1).expect("it runs");
     wait_until("it knows", || learner.cluster().learners().count() == 1);

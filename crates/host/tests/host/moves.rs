@@ -6,7 +6,9 @@ use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::raft::eraftpb::{Message, MessageType};
 use oarlock_host::{Error, Host, NodeHandle, host_of};
 
-use crate::support::{Lists, PATIENCE, Quirk, Sites, append, wait_asleep, wait_for, wait_until};
+use crate::support::{
+    Lists, PATIENCE, Quirk, Sites, add_voter, append, wait_asleep, wait_for, wait_until,
+};
 
 fn hosts_of(node: &NodeHandle<u64>) -> Vec<u32> {
     let mut hosts: Vec<_> = node.cluster().members().map(|it| host_of(it.id)).collect();
@@ -103,9 +105,7 @@ fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
     let hosts = [1, 2].map(|host| sites.start(host));
     let node = hosts[0].create(1, [1]).expect("it is founded");
     append(&hosts[0], 1, 5);
-    let cluster = hosts[0].add_member(1, 2).expect("it runs").wait().expect("it is added");
-    let from = cluster.members().map(|member| member.id).max().expect("two members");
-    node.until_voter(from, PATIENCE).wait().expect("it catches up");
+    let from = add_voter(&hosts[0], 1, 2);
     wait_asleep(&hosts);
     // No snapshot is as new as the one that is asked for, and the next one hangs.
     sites.lists(1).set(1, Quirk::HangsInSnapshot, true);

@@ -4,7 +4,7 @@ use oarlock_host::raftnode::{NodeEnd, NodeError};
 use oarlock_host::{Error, Group};
 
 use crate::support::{
-    PATIENCE, Quirk, Sites, append, leader, split, wait_asleep, wait_for, wait_until,
+    PATIENCE, Quirk, Sites, add_voter, append, leader, split, wait_asleep, wait_for, wait_until,
 };
 
 #[test]
@@ -49,9 +49,7 @@ fn a_learner_splits_only_after_a_voter_has() {
     let leader = hosts[0].create(1, [1]).expect("it is founded");
     sites.lists(2).set(2, Quirk::RefusesInvitation, true);
     append(&hosts[0], 1, 5);
-    let cluster = hosts[0].add_member(1, 2).expect("it runs").wait().expect("it is added");
-    let id = cluster.members().map(|member| member.id).max().expect("two members");
-    leader.until_voter(id, PATIENCE).wait().expect("it catches up");
+    let id = add_voter(&hosts[0], 1, 2);
     wait_until("it is demoted", || leader.demote(id).wait().is_ok());
     wait_asleep(&hosts);
 

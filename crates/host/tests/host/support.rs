@@ -288,6 +288,13 @@ pub(crate) fn leader(hosts: &[Host<Lists>], group: u64) -> NodeHandle<u64> {
     wait_for("the group has a leader", || nodes().find(|node| node.vitals().role == Role::Leader))
 }
 
+/// Adds a member on the host `to`, and returns its id when it votes.
+pub(crate) fn add_voter(host: &Host<Lists>, group: u64, to: u32) -> u64 {
+    let cluster = host.add_member(group, to).expect("it runs").wait().expect("it is added");
+    let id = cluster.members().map(|member| member.id).max().expect("it has members");
+    host.group(group).expect("it runs").until_voter(id, PATIENCE).wait().expect("it catches up")
+}
+
 /// Appends a command, and returns the length of the list. A change of leaders may repeat it.
 #[track_caller]
 pub(crate) fn append(host: &Host<Lists>, group: u64, command: u64) -> u64 {
