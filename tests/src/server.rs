@@ -113,6 +113,8 @@ pub struct Flags {
     /// The CA of clients' certificates. If it is set, clients with TLS need one, and only the URL with TLS is
     /// advertised.
     pub client_ca: Option<PathBuf>,
+    /// Whether a sole founder listens before it bootstraps, as it does outside the tests.
+    pub has_founding_delay: bool,
     /// Any others, as on the command line.
     pub extra: Vec<String>,
     /// The value of `FAILPOINTS`, for a server with failpoints. Not set if empty.
@@ -136,6 +138,7 @@ impl Flags {
             peer_tls: None,
             client_tls: None,
             client_ca: None,
+            has_founding_delay: false,
             extra: Vec::new(),
             failpoints: String::new(),
         };
@@ -210,6 +213,9 @@ impl Flags {
             &self.token,
         ]);
         command.args(&self.extra);
+        if !self.has_founding_delay {
+            command.env("ETCD_FOUNDING_DELAY", "0"); // etcd and earlier releases would refuse the flag
+        }
         if !self.failpoints.is_empty() {
             command.env("FAILPOINTS", &self.failpoints);
         }

@@ -84,6 +84,7 @@ impl Config {
             defer_commit_notices: false,
             join_by_snapshot: false,
             learners_trail_leader: false,
+            wait_for_founders: true,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -276,6 +277,14 @@ impl Config {
     /// beyond the state, a voter has done first. Set it on all members or on none. Defaults to `false`.
     pub const fn learners_trail_leader(mut self, on: bool) -> Self {
         self.0.learners_trail_leader = on;
+        self
+    }
+
+    /// Whether level upgrades wait for founders that have never run. With `false`, a majority of the founders rises to
+    /// the machine level that it reads, and up to library level 4; a late founder that reads less is refused until it
+    /// is upgraded. Higher library levels always wait for every member. Defaults to `true`; `NodeSetup` sets `false`.
+    pub const fn wait_for_founders(mut self, on: bool) -> Self {
+        self.0.wait_for_founders = on;
         self
     }
 

@@ -14,6 +14,9 @@ pub use agreement::Disagreement;
 mod head;
 pub use head::HeadError;
 
+mod history;
+pub use history::History;
+
 mod initial;
 use initial::founding_members;
 pub use initial::{InitialError, UrlFault, check_peer_url, parse_initial_cluster};
@@ -55,6 +58,7 @@ pub struct Cluster {
     pub(crate) profiles: BTreeMap<u64, Profile>,
     /// See [`Cluster::awaits_promotion`].
     pub(crate) future_voters: BTreeSet<u64>,
+    pub(crate) history: Option<History>,
 }
 
 /// Why a change is refused. Nothing was changed, and every member refuses it for the same reason.
@@ -188,6 +192,7 @@ impl Cluster {
             births: BTreeMap::new(),
             profiles: BTreeMap::new(),
             future_voters: BTreeSet::new(),
+            history: None,
         }
     }
 

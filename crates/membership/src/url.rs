@@ -38,6 +38,19 @@ pub fn same_urls(one: &[impl AsRef<str>], other: &[impl AsRef<str>]) -> bool {
     one.len() == other.len() && sorted(one) == sorted(other)
 }
 
+/// Whether the host of a URL is `0.0.0.0` or `[::]`. A process can listen there, but other machines cannot dial it.
+///
+/// ```
+/// use oarlock_membership::is_unspecified;
+/// assert!(is_unspecified("http://0.0.0.0:2380") && is_unspecified("https://[0::0]:2380"));
+/// assert!(!is_unspecified("http://10.0.0.0:2380"));
+/// ```
+#[must_use]
+pub fn is_unspecified(url: &str) -> bool {
+    let url = normal(url);
+    url.contains("://0.0.0.0:") || url.contains("://[::]:")
+}
+
 /// The URL in a normal form: equal for all spellings of an address.
 pub(crate) fn normal(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };

@@ -29,6 +29,7 @@ pub use waiter::{Abandoned, Pending};
 pub mod sessions;
 
 mod ask;
+mod survey;
 
 #[cfg(feature = "wal")]
 mod setup;
@@ -66,15 +67,19 @@ pub use oarlock_wire::{
 /// Call [`boot`](bootstrap::boot) once, before raft-rs sees the log. It writes everything that a new member needs in
 /// one synced batch, so a crash at any time leaves a log that can be booted. It also checks everything on which raft-rs
 /// would panic. Each fault is a [`BootError`](bootstrap::BootError) that says what to do.
+///
+/// Before a member bootstraps with an empty log, let a [`Survey`](bootstrap::Survey) ask its peers whether it has run
+/// before.
 pub mod bootstrap {
     pub use oarlock_core::bootstrap::{
-        Boot, BootError, FieldChanged, Metadata, MetadataError, Place, Recovered, Standalone,
-        Unwelcome, boot, boot_or_restart, check_not_bootstrapped, check_welcome, forget_promises,
-        found_from_backup, found_from_state, is_initialised, plan_standalone,
-        plan_standalone_with_data, record_own_data,
+        Admission, Answer, Boot, BootError, Decision, FieldChanged, Metadata, MetadataError, Place,
+        Recovered, Standalone, Unwelcome, boot, boot_or_restart, check_not_bootstrapped,
+        check_welcome, forget_promises, found_from_backup, found_from_state, is_initialised,
+        plan_standalone, plan_standalone_with_data, record_own_data,
     };
 
     pub use crate::ask::{ask_members, ask_members_with};
+    pub use crate::survey::{Survey, SurveyError};
 }
 
 /// A node without threads, for programs that run many: `oarlock-host` is one.
@@ -92,6 +97,8 @@ pub mod bootstrap {
 ///
 /// One thread can do all of it, as in a simulation. The handle's methods that block then have no place on that thread.
 pub mod hosted {
+    pub use oarlock_core::util::ids::{random_id, with_seeded_ids};
+
     pub use crate::driver::hosted::Hosted;
     pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
     pub use crate::waiter::{Resolver, pending};

@@ -48,7 +48,7 @@ impl MemberConfig {
     }
 
     /// Adds flags of `oarlock`, one word each, such as `--quota-backend-bytes=1000000`. Variables are not read, and
-    /// flags for the log have no effect: the member logs through the crate `log`.
+    /// flags for the log have no effect: the member logs through the crate `log`. `--founding-delay` defaults to 0.
     #[must_use]
     pub fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.flags.extend(flags.into_iter().map(Into::into));
@@ -94,6 +94,7 @@ impl MemberConfig {
                 FREE_PORT.clone_into(urls);
             }
         }
+        flags.founding_delay.get_or_insert(Duration::ZERO);
         flags.data_dir = self.data_dir.clone().or(flags.data_dir.take());
         let create = || tempfile::Builder::new().prefix("oarlock-").tempdir();
         let temporary = flags.data_dir.is_none().then(create).transpose().map_err(|error| {

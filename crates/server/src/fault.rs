@@ -191,10 +191,14 @@ pub(crate) fn start(error: &StartError) -> Failure {
         | StartError::StateMachineAhead { .. } => {
             Failure::from_error(Kind::Damaged, error).help(REPLACE)
         }
+        StartError::Duplicate { .. } => Failure::from_error(Kind::NotMember, error).help(JOIN_ANEW),
         StartError::Transport(_) | StartError::Thread(_) => Failure::from_error(Kind::Io, error),
         other => Failure::from_error(Kind::Internal, other),
     }
 }
+
+const JOIN_ANEW: &str = "to be a member of the others' cluster, remove this one there if it has run in it (etcdctl member \
+    remove), add it (etcdctl member add), and start it with an empty --data-dir and --initial-cluster-state existing";
 
 /// The end of the node: without an error, or a failure.
 pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
@@ -240,6 +244,12 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
             "check --data-dir: it belongs to the other member's place, or is a copy of its data; if the member has \
              moved, tell the cluster first (etcdctl member update), or name it in --moved-members"
         }
+        Unwelcome::OtherCluster { .. } => {
+            "to replace that cluster, start all its machines with an empty directory and the same new \
+             --initial-cluster-token; to be a member of it, add this member (etcdctl member add), and start it with \
+             --initial-cluster-state existing"
+        }
+        Unwelcome::OtherHistory { .. } | Unwelcome::NotJoined { .. } => JOIN_ANEW,
         _ => "see what the other members log",
     };
     Failure::from_error(Kind::NotMember, error).help(help)

@@ -31,7 +31,7 @@ pub(crate) fn write(path: &Path, mut backup: Backup) -> io::Result<()> {
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
 
     let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".{:08x}.part", fastrand::u32(..)));
+    temporary.push(format!(".{:08x}.part", oarlock_raftnode::hosted::random_id() as u32));
     let mut file = File::create_new(&temporary)?;
     let written = file.write_all(&bytes).and_then(|()| file.sync_all());
     if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {

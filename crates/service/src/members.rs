@@ -16,6 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 impl<S: Service> Node<S> {
     /// Lets a new member [join](crate::Setup::join) at `url`. Does nothing if the URL is a member's already.
+    /// While no leader can be reached, this member's own log decides whether it is.
     ///
     /// The new member is a learner, which does not count for the majority, until it has caught up. Up to eight can be
     /// learners at a time. One that never starts holds back new versions: [remove](Self::remove) it.
@@ -23,12 +24,13 @@ impl<S: Service> Node<S> {
         let url = url.into();
         self.spawn(move |node| {
             check_url(&url, node.has_tls())?;
+            let begun = Instant::now();
             node.retry(|| {
                 let is_listed = |cluster: &Cluster| cluster.member_by_peer_url(&url).is_some();
                 // After a restart, there may be no leader before the invited member runs.
                 if node.handle().leader() == 0 {
-                    let no_leader = Error::Read(ReadError::NoLeader);
-                    return is_listed(&node.handle().cluster()).then_some(()).ok_or(no_leader);
+                    let known = node.members_without_leader(begun).filter(|it| is_listed(it));
+                    return known.map(drop).ok_or(Error::Read(ReadError::NoLeader));
                 }
                 let cluster = node.current_members()?;
                 if is_listed(&cluster) {
@@ -111,6 +113,19 @@ impl<S: Service> Node<S> {
         Ok(self.handle().cluster())
     }
 
+    /// The members of this member's own log, once it is replayed and no leader is to be expected. A sole voter elects
+    /// itself. Among three or more, the others may have changed the members, so they get time to connect.
+    fn members_without_leader(&self, asked: Instant) -> Option<Arc<Cluster>> {
+        let (vitals, cluster) = (self.handle().vitals(), self.handle().cluster());
+        let is_voter = cluster.member(self.handle().id()).is_some_and(Member::is_voter);
+        let has_waited = match cluster.voters().count() {
+            1 if is_voter => false,
+            2 if is_voter => true,
+            _ => asked.elapsed() >= PATIENCE,
+        };
+        (vitals.applied >= vitals.commit && has_waited).then_some(cluster)
+    }
+
     /// Repeats `attempt` while its error may pass, until the timeout.
     fn retry<T>(&self, attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
         let deadline = self.deadline();
@@ -146,7 +161,7 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// A new cluster reaches the level for additions when all founders are connected.
+/// The level for additions waits for a founder that has run and is not connected.
 fn not_added(error: ChangeMembersError, cluster: &Cluster) -> Error {
     let ChangeMembersError::Level(level) = &error else { return Error::Members(error) };
     let absent = level.held_back_by.iter().filter(|member| member.reads.is_none());

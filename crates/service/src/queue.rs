@@ -145,7 +145,7 @@ impl<O> Queue<O> {
             Session::Opening | Session::Failed => return None,
             Session::Closed => {
                 self.session = Session::Opening;
-                return Some((OPEN, SessionCommand::Open(fastrand::u64(..))));
+                return Some((OPEN, SessionCommand::Open(oarlock_raftnode::hosted::random_id())));
             }
         };
         self.due.remove(&number);

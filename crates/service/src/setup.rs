@@ -45,8 +45,8 @@ impl<S: Service> Setup<S> {
     }
 
     /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
-    /// which includes their own URL. Commands of [version](Service::VERSION) 0 need a majority of the founders; later
-    /// versions wait until all of them have been connected once.
+    /// which includes their own URL. A majority of the founders is enough for commands of every
+    /// [version](Service::VERSION).
     ///
     /// A founder that has lost its directory is refused if another member knows it. To notice that, a sole founder
     /// listens for 2.5 s before its first start. That fails while the others are down or cut off, so once the cluster

@@ -119,3 +119,8 @@ impl PeerInfo {
         }
     }
 }
+
+/// A number from the system's randomness, which no generator of the program affects.
+pub(crate) fn random_id() -> u64 {
+    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ())
+}

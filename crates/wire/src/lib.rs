@@ -21,3 +21,6 @@ mod snapshot_head;
 pub use snapshot_head::{SnapshotHead, SnapshotHeadError};
 
 pub mod levels;
+
+#[doc(hidden)]
+pub mod history;

@@ -19,7 +19,7 @@ const EXCEPTIONS: &[(&str, Option<&str>)] = &[
     // The order in which watches are woken decides nothing.
     ("crates/kv/src/shared/hub/index.rs", None),
     // The id of a new data directory has to differ from that of every earlier one.
-    ("crates/core/src/bootstrap/start.rs", Some("fastrand::u64")),
+    ("crates/core/src/util/ids.rs", None),
     // Only with the feature `failpoints`.
     ("crates/core/src/util/failpoint.rs", Some("std::process::abort")),
 ];

@@ -11,12 +11,20 @@ const MAX_CRATE_LINES: usize = 9000;
 /// The same for the server, which only connects the other crates.
 const MAX_SERVER_LINES: usize = 3000;
 
+/// The same for the core. The admission of a start and the history ids are decisions that threads, hosts and simulators
+/// share, and they read the private state of the boot and of the log.
+const MAX_CORE_LINES: usize = 9800;
+
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {
     let mut report = tidy::long_files(root);
     for krate in source::crates(root, Support::Skip, &mut report) {
         let (name, lines) = (&krate.name, lines_of_code(&krate));
-        let limit = if name == "server" { MAX_SERVER_LINES } else { MAX_CRATE_LINES };
+        let limit = match name.as_str() {
+            "server" => MAX_SERVER_LINES,
+            "core" => MAX_CORE_LINES,
+            _ => MAX_CRATE_LINES,
+        };
         report.notes.push(format!("{name:<16}{lines:>6} lines of code"));
         if lines > limit {
             report.fault(format!(

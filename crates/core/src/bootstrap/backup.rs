@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use super::start::{check_founders, check_self, expect_empty, first_metadata, fresh, write};
 use super::{BootError, Recovered};
 use crate::SnapshotView;
-use crate::log_view::ConfChangeIndex;
+use crate::log_view::{ConfChangeIndex, LoggedIds};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::backup";
 
@@ -31,8 +31,8 @@ const TERM: u64 = 1;
 /// of the cluster from which the backup was taken. No member counts as removed, and no proposal as applied. Members
 /// that join later get the content by a snapshot.
 ///
-/// To found a cluster from the same backup a second time, choose another token. Members of the first one that still run
-/// would otherwise be taken for members of the second, and be refused only because their data directories differ.
+/// Two clusters from the same backup and list have the same id. Their history ids keep them apart from library level 5
+/// on; below it, choose another token for the second.
 ///
 /// `content` is written out twice, and has to give the same bytes each time, on every founder. It has to be of the
 /// state machine's level in `cluster` ([`Cluster::founded_at`]; level 0 if that is not called). Let a state machine
@@ -72,11 +72,7 @@ pub fn found_from_backup(
 ) -> Result<Recovered, BootError> {
     expect_empty(&store.state()?)?;
     check_founders(id, cluster)?;
-    let mut first = Hashed::new(io::sink());
-    content.write_to(&mut first).map_err(BootError::Backup)?;
-    let hash = first.finish();
-
-    let cluster = cluster.clone().founded_with(&hash);
+    let (cluster, hash) = cluster_of_backup(cluster, content)?;
     let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
         head.write_to(to).map_err(not_written)?;
         let mut hashed = Hashed::new(to);
@@ -94,12 +90,25 @@ pub fn found_from_backup(
     Ok(recovered.sealed())
 }
 
+/// The cluster that `founders` make of a backup, and the hash of its content. It draws a history id of its own.
+pub(super) fn cluster_of_backup(
+    founders: &Cluster,
+    content: &mut dyn SnapshotView,
+) -> Result<(Cluster, [u8; 32]), BootError> {
+    let mut hashed = Hashed::new(io::sink());
+    content.write_to(&mut hashed).map_err(BootError::Backup)?;
+    let hash = hashed.finish();
+    Ok((founders.clone().founded_with(&hash).with_history(None), hash))
+}
+
 /// Founds a cluster from a state that each founder has already, such as a part of another cluster's state at one entry.
 ///
 /// Unlike with [`found_from_backup`], `cluster` may have learners, its id stays, and the states are not compared: give
 /// different states different ids. Without `content`, the state machine [keeps its own
 /// data](crate::StateMachine::keeps_own_data), and has made it durable with the applied index 1; that needs library
 /// level 3.
+///
+/// A [history](Cluster::history) with the index 1 stays too. Without one, the cluster draws its own at library level 5.
 ///
 /// # Errors
 /// As for [`found_from_backup`].
@@ -126,7 +135,9 @@ pub fn found_from_state(
         };
         written.map_err(not_written)
     };
-    let recovered = found_at_snapshot(store, snapshots, id, cluster.clone(), write_content)?;
+    let history = cluster.history().filter(|it| it.index == INDEX && library >= levels::HISTORY);
+    let cluster = cluster.clone().with_history(history);
+    let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
     Ok(Recovered { is_bare, ..recovered }.sealed())
 }
 
@@ -165,7 +176,10 @@ fn found_at_snapshot(
         ..LogBatch::default()
     };
     write(id, store, &batch)?;
+    let mut ids = LoggedIds::default();
+    ids.install(cluster.history());
     Ok(Recovered {
+        ids,
         rises: Rises::after(cluster.levels()),
         changes: ConfChangeIndex::none_through(INDEX),
         kept_max_learners: head.max_learners(),

@@ -18,7 +18,7 @@ use oarlock_wire::levels::Rises;
 use oarlock_wire::{SnapshotHead, Window};
 use raft::eraftpb::HardState;
 
-use crate::log_view::ConfChangeIndex;
+use crate::log_view::{ConfChangeIndex, HistoryState, LoggedIds};
 use crate::{Config, LogView, StartError};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap";
@@ -29,9 +29,15 @@ pub use error::BootError;
 mod metadata;
 pub use metadata::{Metadata, MetadataError};
 
+mod admission;
+pub use admission::{Admission, Answer, Decision, check_not_bootstrapped};
+
 mod welcome;
-pub use welcome::{Place, check_not_bootstrapped, check_welcome};
-pub use welcome::{check_birth, check_max_learners};
+pub use welcome::{Place, check_birth, check_max_learners, check_welcome};
+
+mod objections;
+#[doc(hidden)]
+pub use objections::RunningMember;
 
 pub use crate::error::Unwelcome;
 
@@ -57,7 +63,7 @@ pub use standalone::{Standalone, plan_standalone, plan_standalone_with_data};
 pub enum Boot {
     /// Found a cluster together with the other founding members, which must all get the same list.
     ///
-    /// A founding member that lost its log must not do this again. Ask the others first ([`check_not_bootstrapped`]).
+    /// A founding member that lost its log must not do this again. Ask the others first ([`Admission`]).
     ///
     /// The state machines begin empty. [`found_from_backup`] lets them begin with a content.
     New {
@@ -158,6 +164,10 @@ pub struct Recovered {
     pub(crate) changes: ConfChangeIndex,
     /// The entries after the snapshot that raise the levels, and the levels at the snapshot.
     pub(crate) rises: Rises,
+    /// The history ids and the data directory ids in the log.
+    pub(crate) ids: LoggedIds,
+    /// A random number for each boot.
+    pub(crate) nonce: u64,
     /// The levels of the cluster that this boot has joined; zero after any other boot.
     pub(crate) joined_levels: Levels,
     /// Whether the snapshot is a head without content.
@@ -174,6 +184,29 @@ impl Recovered {
     #[must_use]
     pub const fn rises(&self) -> &Rises {
         &self.rises
+    }
+
+    /// Whether this member has bootstrapped an empty cluster alone, and has always been alone.
+    #[must_use]
+    pub fn is_sole_founder(&self) -> bool {
+        RunningMember::booted(self).is_sole_founder()
+    }
+
+    /// The data directory ids in the whole log, by member.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_births(&self) -> BTreeMap<u64, u64> {
+        self.births.clone().into_iter().chain(self.ids.births.iter().copied()).collect()
+    }
+
+    /// The history of the log. It is not final in a member that may still be joining.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history(&self) -> HistoryState {
+        let commit = self.hard_state.commit;
+        let is_settled =
+            self.ids.is_committed(commit) && self.known_births().contains_key(&self.id);
+        HistoryState { history: self.ids.history(), is_settled, commit }
     }
 
     /// Whether the snapshot is a head without content.

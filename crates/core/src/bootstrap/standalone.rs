@@ -4,7 +4,8 @@
 
 use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
 use oarlock_membership::{LogSpan, Member, PlanError, StandalonePlan, Survivor, UncommittedTail};
-use oarlock_wire::Payload;
+use oarlock_wire::levels::HISTORY;
+use oarlock_wire::{Payload, history};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::metadata::has_own_data;
@@ -128,11 +129,17 @@ pub(super) fn rescue(
     let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
     let planned = &plan.hard_state;
     let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
-    if entries.is_empty() && plan.discarded.is_some() {
-        // The end of a log can only be discarded by an entry that replaces it.
+    let levels =
+        recovered.rises.up_to(plan.discarded.as_ref().map_or(u64::MAX, |span| span.first - 1));
+    // Another copy of this directory may be rescued too, and would get the same cluster id (M11).
+    let new_history =
+        (levels.library >= HISTORY).then(|| history::entry_data(levels, recovered.nonce));
+    // The end of a log can only be discarded by an entry that replaces it.
+    let filler = (entries.is_empty() && plan.discarded.is_some()).then(|| Payload::Empty.encode());
+    if let Some(data) = new_history.or(filler) {
         hard_state.commit += 1;
         let (index, term) = (hard_state.commit, hard_state.term);
-        entries.push(convert::entry(index, term, EntryType::EntryNormal, Payload::Empty.encode()));
+        entries.push(convert::entry(index, term, EntryType::EntryNormal, data));
     }
     let metadata = Metadata {
         cluster_id: plan.cluster_id,
@@ -169,6 +176,7 @@ pub(super) fn rescue(
     );
     recovered.changes.append(&entries);
     recovered.rises.append(&entries); // those of the entries that are kept stay (L7)
+    recovered.ids.append(&entries);
     recovered.last_index = hard_state.commit;
     recovered.hard_state = hard_state;
     recovered.cluster.set_id(plan.cluster_id);

@@ -12,8 +12,9 @@ use raft::eraftpb::{Entry, EntryType, HardState};
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot};
 use super::metadata::{max_learners, with_max_learners};
 use super::{BootError, Metadata, Recovered};
-use crate::log_view::ConfChangeIndex;
+use crate::log_view::{ConfChangeIndex, LoggedIds};
 use crate::util::failpoint::fail_point;
+use crate::util::ids::random_id;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::start";
 
@@ -148,7 +149,10 @@ pub(super) fn recover(
     let mark = head.as_ref().map(|head| head.mark.clone());
     let bounds = Boundaries::of(state, mark.as_ref())?;
     let mut rises = Rises::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
+    let mut ids = LoggedIds::default();
+    ids.install(head.as_ref().and_then(|head| head.cluster.history()));
     let mut on_entry = |entry: Entry| {
+        ids.append(std::slice::from_ref(&entry));
         rises.append(std::slice::from_ref(&entry));
         on_entry(entry);
     };
@@ -186,6 +190,8 @@ pub(super) fn recover(
         head,
         changes,
         rises,
+        ids,
+        nonce: random_id(),
         joined_levels: Levels::ZERO,
         is_bare,
         seal: None,
@@ -265,7 +271,7 @@ pub(super) fn first_metadata(id: u64, cluster: &Cluster) -> Metadata {
     Metadata {
         id,
         cluster_id: cluster.id(),
-        birth: fastrand::u64(1..),
+        birth: random_id(),
         incarnation: 1,
         rescue_epoch: 0,
         contacts: cluster.members().cloned().collect(),
@@ -293,6 +299,8 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         rescued: None,
         changes: ConfChangeIndex::none_through(0),
         rises: Rises::default(),
+        ids: LoggedIds::default(),
+        nonce: random_id(),
         joined_levels: Levels::ZERO,
         is_bare: false,
         kept_max_learners: None,

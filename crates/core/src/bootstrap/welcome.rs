@@ -1,60 +1,8 @@
-//! Decides by the answers of the other members whether this one may start, or continue.
-//!
-//! A log cannot tell that an earlier one was lost. A member that founds its cluster a second time, with an empty log,
-//! would vote again where it has voted before. A member that was removed while it was down would wait for ever. The
-//! other members know about both, and answer queries for the member list.
+//! Single checks of the other members' answers, for a member that has data.
 
-use oarlock_membership::{Cluster, Member};
+use oarlock_membership::Cluster;
 
 use crate::error::Unwelcome;
-
-const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::welcome";
-
-/// Refuses to found a cluster that exists. Its members would treat this one as the member that it was before it lost
-/// its data, and it would vote a second time (etcd issue 12227; etcd has a check with this name). Also refuses to found
-/// a cluster if all other members belong to another one, because they would refuse every connection.
-///
-/// `answers` are those of the other founding members (`ask_members`). A missing answer is no objection, because members
-/// of a new cluster do not answer yet. A founding member has run before if the others know the id of its data
-/// directory, which each node publishes automatically. For members that read only library level 0, the others may know
-/// only client URLs.
-///
-/// # Errors
-/// [`Unwelcome`].
-///
-/// ```no_run
-/// use oarlock_raftnode::{bootstrap::{Boot, ask_members, check_not_bootstrapped}, membership::Cluster};
-/// # use std::time::Duration;
-/// let list = [("a", ["http://10.0.0.1:2380"]), ("b", ["http://10.0.0.2:2380"])];
-/// let cluster = Cluster::from_initial("token", &list)?;
-/// let id = cluster.member_by_name("a").expect("listed").id;
-/// let others: Vec<_> = cluster.members().filter(|m| m.id != id).map(|m| m.peer_urls.clone()).collect();
-/// check_not_bootstrapped(id, &cluster, &ask_members(&others, Duration::from_secs(1)))?;
-/// let how = Boot::New { id, cluster };
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-pub fn check_not_bootstrapped(
-    id: u64,
-    cluster: &Cluster,
-    answers: &[Option<Cluster>],
-) -> Result<(), Unwelcome> {
-    let own_urls = cluster.member(id).map_or(&[][..], |own| &own.peer_urls[..]);
-    for known in answers.iter().flatten() {
-        if known.is_removed(id) {
-            return Err(Unwelcome::Removed { id });
-        }
-        let has_urls = |member: &Member| !member.client_urls.is_empty();
-        let started = known.birth(id).is_some() || known.member(id).is_some_and(has_urls);
-        if known.id() == cluster.id() && started {
-            return Err(Unwelcome::AlreadyBootstrapped { id });
-        }
-        let listed = own_urls.iter().any(|url| known.member_by_peer_url(url).is_some());
-        if known.id() != cluster.id() && listed {
-            return Err(Unwelcome::ListedElsewhere { theirs: known.id() });
-        }
-    }
-    check_cluster_id(cluster.id(), answers)
-}
 
 /// Checks whether the other members know this one by another data directory. That directory is lost, or somewhere else,
 /// and this one does not have the votes and acknowledgements of the member.
@@ -108,8 +56,8 @@ impl<'a> Place<'a> {
 /// copy of one.
 ///
 /// The transport refuses these peers anyway ([`Status::links`](crate::Status::links) shows it). This check ends the
-/// member with a clear error, instead of letting it wait for ever. Make it while the node runs, and repeat it until a
-/// member answers.
+/// member with a clear error, instead of letting it wait for ever. It believes every answer. A node from
+/// `NodeBuilder` needs no such call: it asks by itself, and believes only members of its own history.
 ///
 /// # Errors
 /// An objection that is certain from these answers.
@@ -120,17 +68,11 @@ pub fn check_welcome(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), 
         return Err(Unwelcome::Removed { id });
     }
     check_peer_urls(own, answers)?;
-    check_cluster_id(cluster_id, answers)
-}
-
-/// Members of this cluster may be among those that did not answer.
-fn check_cluster_id(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
-    let other_clusters = || answers.iter().flatten().filter(|known| known.id() != ours);
-    for theirs in other_clusters() {
-        log::warn!(target: LOG_TARGET, "this member belongs to cluster {ours:x}, a peer to cluster {:x}", theirs.id());
-    }
-    if !answers.is_empty() && other_clusters().count() == answers.len() {
-        return Err(Unwelcome::Strangers { ours });
+    // Members of this cluster may be among those that did not answer.
+    let is_stranger =
+        |known: &Option<Cluster>| known.as_ref().is_some_and(|it| it.id() != cluster_id);
+    if !answers.is_empty() && answers.iter().all(is_stranger) {
+        return Err(Unwelcome::Strangers { ours: cluster_id });
     }
     Ok(())
 }

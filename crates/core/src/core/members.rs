@@ -115,6 +115,7 @@ impl Core {
         let mut cluster = Cluster::clone(&self.cluster);
         let updated = if let AttributeUpdate::Publish { member, name, client_urls, birth } = update
         {
+            self.ids.births.retain(|logged| *logged != (*member, *birth));
             cluster.update_attributes(*member, name, client_urls).inspect(|()| {
                 if *birth != 0 {
                     self.births.insert(*member, *birth);
@@ -211,6 +212,7 @@ impl Core {
             let mut message =
                 Message { from: raft.id, to, term: raft.term, commit, ..Message::default() };
             message.set_msg_type(MessageType::MsgHeartbeat);
+            self.stamp(&mut message);
             message
         };
         held.into_iter().map(heartbeat).collect()

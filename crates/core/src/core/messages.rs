@@ -1,6 +1,6 @@
 //! Messages from peers: validated, then given to raft-rs.
 
-use oarlock_wire::{Refused, View, validate};
+use oarlock_wire::{Refused, SnapshotHead, View, validate};
 use raft::SnapshotStatus;
 use raft::eraftpb::{Message, MessageType};
 
@@ -62,7 +62,8 @@ impl Core {
     ///
     /// # Errors
     /// Why it was not given to raft-rs. [`Refused::LogLost`] puts the node into quarantine.
-    pub fn handle_message(&mut self, from: u64, message: Message) -> Result<(), StepError> {
+    pub fn handle_message(&mut self, from: u64, mut message: Message) -> Result<(), StepError> {
+        let may_change_history = self.check_history(&mut message)?;
         self.check(from, &message)?;
         if message.get_msg_type() == MessageType::MsgSnapshot {
             return Err(StepError::Stale); // without its content on disk it must not be stepped (O25)
@@ -98,7 +99,12 @@ impl Core {
             self.awaited_commit = self.awaited_commit.max(self.raw.raft.raft_log.last_index());
             return Ok(self.step_read_request(message)?);
         }
-        Ok(self.raw.step(message)?)
+        self.raw.step(message)?;
+        if may_change_history {
+            // The next message may come before the next Ready.
+            self.ids.append(&self.raw.raft.raft_log.unstable.entries);
+        }
+        Ok(())
     }
 
     /// Tells the log view whether raft-rs holds entries that the view has not seen. Call it before anything that may
@@ -113,7 +119,8 @@ impl Core {
     ///
     /// # Errors
     /// Why it was not accepted; [`StepError::Stale`] if the log already has what it holds.
-    pub fn handle_snapshot(&mut self, from: u64, message: Message) -> Result<(), StepError> {
+    pub fn handle_snapshot(&mut self, from: u64, mut message: Message) -> Result<(), StepError> {
+        self.check_history(&mut message)?;
         self.check(from, &message)?;
         self.keep_promise(&message)?;
         let index = message.get_snapshot().get_metadata().index;
@@ -128,7 +135,10 @@ impl Core {
             return Err(Refused::NotNow("entries before the snapshot are being applied").into());
         }
         self.raw.step(message)?;
-        if self.raw.snap().is_some_and(|snapshot| snapshot.get_metadata().index == index) {
+        if let Some(snapshot) = self.raw.snap().filter(|it| it.get_metadata().index == index) {
+            // A head that cannot be read ends the node when it is restored.
+            let head = SnapshotHead::parse_announcement(snapshot.data.clone());
+            self.ids.install(head.ok().and_then(|(head, _)| head.cluster.history()));
             Ok(())
         } else if self.raw.raft.raft_log.committed >= index {
             Err(StepError::Stale) // the log holds its last entry already

@@ -16,6 +16,7 @@ use raft::{RawNode, StateRole};
 
 use crate::bootstrap::Recovered;
 use crate::effects::Event;
+use crate::log_view::LoggedIds;
 use crate::{Busy, Config, LogView, Quarantine, Role, StartError, TransferError};
 
 // From a Ready to its effects.
@@ -27,6 +28,7 @@ mod ready;
 pub use ready::{must_persist_before_apply, should_wait_wal_sync};
 
 // Inputs.
+mod history;
 mod messages;
 pub use messages::{Acknowledged, StepError};
 mod stale_terms;
@@ -165,6 +167,9 @@ pub struct Core {
     future_voter: future_voter::FutureVoter,
     restoring: restoring::Restoring,
     rises: Rises,
+    ids: LoggedIds,
+    /// A random number of this start, from which a leader derives a history id.
+    nonce: u64,
 
     applied: u64,
     /// The commit index that the followers were told last, if this node leads.
@@ -269,6 +274,8 @@ impl Core {
             future_voter: future_voter::FutureVoter::default(),
             restoring: restoring::Restoring::new(config),
             rises: recovered.rises.clone(),
+            ids: recovered.ids.clone(),
+            nonce: recovered.nonce,
             applied,
             told_commit: 0,
             awaited_commit: if config.defer_commit_notices { 0 } else { u64::MAX },
@@ -468,6 +475,7 @@ impl Core {
         self.inflight.trim();
         self.proposals.trim();
         self.changes.trim();
+        self.ids.births.shrink_to_fit();
         self.events.shrink_to_fit();
     }
 

@@ -298,6 +298,7 @@ impl Core {
                     return self.refuse_bound(&ProposeError::Transferring);
                 }
                 Err(error) => return self.refuse_waiting(&error),
+                Ok(()) if self.is_history_tentative() => return, // M11
                 Ok(()) => {}
             }
             let (mut bytes, mut count) = (0, 0);

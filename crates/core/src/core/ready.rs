@@ -43,6 +43,7 @@ impl Core {
             return Ok(None);
         }
         self.pace();
+        self.begin_missing_history();
         self.flush_proposals();
         self.tell_commit();
         self.flush_reads();
@@ -104,9 +105,11 @@ impl Core {
         }
         view.append_shared(&entries)?;
         self.rises.append(&entries);
+        self.ids.append(&entries);
         if let Some(hard_state) = &hard_state {
             view.set_hard_state(hard_state.clone());
         }
+        now.messages.iter_mut().chain(&mut persisted_messages).for_each(|it| self.stamp(it)); // M11
         let (commits_change, commit_before) = (self.has_committed_change(), self.pipeline.commit);
         // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
         // killed member would come back without entries that it had applied, until it has a leader again.

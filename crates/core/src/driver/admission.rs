@@ -10,6 +10,7 @@ use oarlock_wire::{Abilities, Hello, HelloExtension, WireError};
 
 use crate::bootstrap::Recovered;
 use crate::core::{Acknowledged, Core};
+use crate::log_view::HistoryState;
 use crate::{Config, Role, StartError, Vitals};
 
 const REMEDY: &str = "remove this member and add it as a new one, with an empty data directory";
@@ -54,6 +55,8 @@ pub struct LocalNode<'a> {
     pub start_nonce: u64,
     /// Its term and its commit index.
     pub vitals: Vitals,
+    /// Its history.
+    pub history: HistoryState,
     /// The last index known to be durable.
     pub durable: u64,
     /// The members as applied, for its peer URLs and the limit of learners.
@@ -75,8 +78,10 @@ impl LocalNode<'_> {
         let extension = HelloExtension {
             start_nonce: self.start_nonce,
             acknowledged,
-            commit: self.vitals.commit,
+            commit: self.history.commit,
             max_learners,
+            history: self.history.history,
+            is_settled: self.history.is_settled,
         };
         let own = self.cluster.member(self.id);
         let peer_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
@@ -105,6 +110,8 @@ pub struct KnownPeer {
     pub birth: Option<u64>,
     /// The last index that the peer has acknowledged to this leader.
     pub acknowledged: Option<Acknowledged>,
+    /// The history of this node, which the peer has to share.
+    pub history: HistoryState,
 }
 
 fn unreadable(error: &WireError) -> Refusal {
@@ -120,13 +127,26 @@ pub fn check_hello(
 ) -> Result<(Hello, HelloExtension), Refusal> {
     let extension = HelloExtension::of(hello.clone()).map_err(|error| unreadable(&error))?;
     let hello = Hello::decode(hello.clone()).map_err(|error| unreadable(&error))?;
-    if known.is_removed {
-        return Err(Refusal::Removed);
-    }
     if known.birth.is_some_and(|birth| hello.birth != 0 && hello.birth != birth) {
         return Err(Refusal::rejected(format!(
             "the data directory is not the one that was started: {REMEDY}"
         )));
+    }
+    let HelloExtension { history, is_settled, commit, .. } = extension;
+    let theirs = HistoryState { history, is_settled, commit };
+    // A removal ends the peer, so it counts only within the peer's own history (M14).
+    let is_foreign_removal = known.is_removed && is_settled && history != known.history.history;
+    if known.history.conflicts_with(theirs) || is_foreign_removal {
+        let name = |state: HistoryState| state.history.map_or("none".into(), |it| it.to_string());
+        return Err(Refusal::rejected(format!(
+            "the two data directories are of different histories ({} on the refused member, {} on the other), because \
+             the cluster was bootstrapped, restored or rescued twice: replace the member that differs from the majority",
+            name(theirs),
+            name(known.history)
+        )));
+    }
+    if known.is_removed {
+        return Err(Refusal::Removed);
     }
     if let Some(matched) = known.acknowledged.map(|known| known.must_reach(hello.term))
         && hello.last_index < matched
@@ -189,6 +209,7 @@ mod tests {
                 birth: 1,
                 start_nonce: 1,
                 vitals,
+                history: HistoryState::default(),
                 durable: 3,
                 cluster,
                 matched,

@@ -6,6 +6,7 @@
 pub mod admission;
 pub mod apply;
 pub mod heartbeats;
+pub mod levels;
 pub mod peer_discovery;
 pub mod publish;
 pub mod ready_loop;
@@ -16,6 +17,7 @@ pub mod ticker;
 pub use crate::config::Settings;
 pub use crate::core::{Acknowledged, has_caught_up};
 pub use crate::effects::entry_bytes;
+pub use crate::log_view::HistoryState;
 pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};

@@ -113,6 +113,16 @@ pub enum StartError {
         /// The limit of this start.
         given: u64,
     },
+    /// An earlier run found that this member had bootstrapped a second cluster beside its own.
+    #[error(
+        "this data directory holds a second cluster, which a founder began after it had lost its data: move the \
+         directory away, and replace the member; to read what was written to it, delete {} and start it at other URLs",
+        marker.display()
+    )]
+    Duplicate {
+        /// The file that marks the directory.
+        marker: std::path::PathBuf,
+    },
 }
 
 oarlock_logstore::debug_as_message!(StartError);

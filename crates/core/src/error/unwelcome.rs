@@ -60,6 +60,40 @@ pub enum Unwelcome {
         /// The limit of another one.
         theirs: u64,
     },
+    /// A listed founder belongs to another cluster, beside which no second one is bootstrapped.
+    #[error(
+        "a founder's address has answered for cluster {theirs:x}, and these machines are not replaced yet: {}; to grow \
+         that cluster, add this member there and let it join; to replace it, start all founders with empty directories",
+        .missing.join(", ")
+    )]
+    #[non_exhaustive]
+    OtherCluster {
+        /// The id of that cluster.
+        theirs: u64,
+        /// The URLs of the peers that have not answered as fellow founders.
+        missing: Vec<String>,
+    },
+    /// So many voters are of another history that this member cannot have a majority.
+    #[error(
+        "the data directory of member {id:x} is of another history than those of the other voters, because the cluster \
+         was bootstrapped, restored or rescued twice: if their data is wanted, move this directory away and replace the \
+         member; if this data is wanted, stop them and rescue this member"
+    )]
+    #[non_exhaustive]
+    OtherHistory {
+        /// The id of the member.
+        id: u64,
+    },
+    /// The member was told to join, and its directory holds another cluster than that of its contacts.
+    #[error(
+        "this member is to join cluster {theirs:x}, but its data directory holds a cluster of its own: move the \
+         directory away, and join with an empty one"
+    )]
+    #[non_exhaustive]
+    NotJoined {
+        /// The id of the contacts' cluster.
+        theirs: u64,
+    },
 }
 
 oarlock_logstore::debug_as_message!(Unwelcome);

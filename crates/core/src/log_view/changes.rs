@@ -49,7 +49,7 @@ impl ConfChangeIndex {
     }
 
     /// The changes in `[low, high)`.
-    pub(super) fn within(&self, low: u64, high: u64) -> impl DoubleEndedIterator<Item = u64> {
+    pub(crate) fn within(&self, low: u64, high: u64) -> impl DoubleEndedIterator<Item = u64> {
         let from_low = &self.indexes[self.count_before(low)..];
         from_low[..from_low.partition_point(|change| *change < high)].iter().copied()
     }

@@ -473,6 +473,10 @@ use fetch::Fetches;
 
 mod for_raft;
 
+mod identity;
+pub use identity::HistoryState;
+pub(crate) use identity::LoggedIds;
+
 mod tail;
 use tail::Tail;
 

@@ -3,4 +3,5 @@
 pub use oarlock_logstore::{chain, hex};
 
 pub mod failpoint;
+pub mod ids;
 pub mod random;

@@ -38,6 +38,7 @@ const KEEPALIVE: &str = "clients that vanish are noticed at intervals of the ser
 const ONLY_OURS: &[&str] = &[
     "client-cert-allowed-cn",
     "dry-run",
+    "founding-delay",
     "ignore-ca-limits",
     "keep-cluster-id",
     "max-levels",

@@ -160,6 +160,10 @@ pub struct ServeFlags {
     /// most members have moved, until `etcdctl member update` has told the cluster.
     #[arg(long, value_name = "MEMBERS")]
     pub moved_members: Option<String>,
+    /// How long the only member of a new cluster first listens for members that know it, in case it has lost its data.
+    /// Defaults to 2.5s with --initial-cluster or --initial-advertise-peer-urls, and otherwise to 0.
+    #[arg(long, value_parser = go::duration, value_name = "TIME")]
+    pub founding_delay: Option<Duration>,
     /// Milliseconds between heartbeats.
     #[arg(long, value_parser = go::number::<u64>, value_name = "MS", default_value_t = 100)]
     pub heartbeat_interval: u64,

@@ -108,6 +108,8 @@ pub struct Config {
     pub discovery: Option<Discovery>,
     /// The name or id, and the new peer URLs, of each member that has moved.
     pub moved_members: Vec<(String, Vec<String>)>,
+    /// How long a sole founder listens for a cluster that knows it; `None` for the usual time.
+    pub founding_delay: Option<Duration>,
     /// What a member without data does.
     pub initial_state: InitialState,
     /// Part of the ids of a new cluster and its members.
@@ -249,6 +251,12 @@ impl Config {
             advertise_peer,
             initial_cluster,
             discovery,
+            // With the default addresses, a member is for a first try, and no other machine could have joined it.
+            founding_delay: flags.founding_delay.or_else(|| {
+                let may_have_grown =
+                    given("initial-cluster") || given("initial-advertise-peer-urls");
+                (!may_have_grown).then_some(Duration::ZERO)
+            }),
             moved_members: moved_members(flags, peer_certificates.is_some())?,
             initial_state: match flags.initial_cluster_state.as_str() {
                 "new" => InitialState::New,

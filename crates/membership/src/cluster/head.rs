@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::record::{self, ClusterRecord};
-use crate::{Cluster, Member, Profile};
+use crate::{Cluster, History, Member, Profile};
 
 /// Why the bytes of a snapshot's head cannot be read as a cluster.
 ///
@@ -57,11 +57,14 @@ struct Extension {
     profiles: BTreeMap<u64, Profile>,
     #[prost(fixed64, repeated, tag = "18")]
     future_voters: Vec<u64>,
+    #[prost(message, optional, tag = "19")]
+    history: Option<History>,
 }
 
 impl Cluster {
     /// This cluster as the head of a snapshot stores it: a [`ClusterRecord`]. Equal clusters give equal bytes.
-    /// Profiles and awaited promotions follow the record, and in reports the [ids of data directories](Self::birth).
+    /// Profiles, awaited promotions and the history follow the record, and in reports the
+    /// [ids of data directories](Self::birth).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = ClusterRecord::from(self).encode_to_vec();
@@ -69,6 +72,7 @@ impl Cluster {
             births: self.births.clone(),
             profiles: self.profiles.clone(),
             future_voters: self.future_voters.iter().copied().collect(),
+            history: self.history,
         };
         bytes.extend(extension.encode_to_vec());
         bytes
@@ -80,8 +84,9 @@ impl Cluster {
     /// [`HeadError`]. No input causes a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
         let cluster: Self = ClusterRecord::decode(bytes)?.try_into()?;
-        let Extension { births, profiles, future_voters } = Extension::decode(bytes)?;
-        Ok(Self { births, profiles, future_voters: future_voters.into_iter().collect(), ..cluster })
+        let Extension { births, profiles, future_voters, history } = Extension::decode(bytes)?;
+        let future_voters = future_voters.into_iter().collect();
+        Ok(Self { births, profiles, future_voters, history, ..cluster })
     }
 }
 

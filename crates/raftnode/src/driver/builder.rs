@@ -19,7 +19,7 @@ use oarlock_core::{
     Config, ConfigError, Core, NoObserver, NodeEnd, Observer, StartError, StateMachine, WriteMode,
 };
 use oarlock_logstore::{LogBatch, LogReader, LogStore, SnapshotId, SnapshotStore};
-use oarlock_membership::{Levels, Member, Profile};
+use oarlock_membership::{Levels, Member, Profile, is_unspecified};
 use oarlock_transport::{Handler, Transport};
 use oarlock_wire::{Payload, SnapshotHead};
 use parking_lot::Mutex;
@@ -34,12 +34,12 @@ use super::handle::{NodeHandle, Running};
 use super::hosted::Hosted;
 use super::node::{HostedLoop, Node, Threads};
 use super::peers::handler::{PeerHandler, Queries};
-use super::peers::membership_check::MembershipCheck;
 use super::requests::timing::Timing;
 use super::requests::waiters::Waiters;
 use super::runtime::Runtime;
 use super::state::NodeState;
 use super::state::answers::{Answerer, Question};
+use super::state::membership_check::MembershipCheck;
 use super::state::url_overrides::UrlOverrides;
 use super::state::watchdog::Watcher;
 use super::{panicked, snapshots};
@@ -93,7 +93,7 @@ pub struct NodeBuilder {
     attributes: Option<Attributes>,
     configured_urls: Vec<String>,
     url_overrides: UrlOverrides,
-    duplicate_marker: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for NodeBuilder {
@@ -126,7 +126,7 @@ impl NodeBuilder {
             attributes: None,
             configured_urls: Vec::new(),
             url_overrides: UrlOverrides::default(),
-            duplicate_marker: None,
+            data_dir: None,
         }
     }
 
@@ -229,10 +229,14 @@ impl NodeBuilder {
         )
     }
 
-    /// Ends a sole voter, and makes this file, if a peer that it does not list knows it by another data directory (M9).
-    #[cfg(feature = "wal")]
-    pub(crate) fn duplicate_marker(mut self, path: PathBuf) -> Self {
-        self.duplicate_marker = Some(path);
+    /// The directory of this member's data, which log lines name if it differs from the other members'.
+    ///
+    /// A sole founder that has lost its data and bootstrapped again ends when its real cluster reaches it. It then
+    /// makes the file `duplicate` here, and later starts fail with [`StartError::Duplicate`]. Defaults to none, with
+    /// which such a member accepts writes after each start until it is reached again.
+    #[must_use]
+    pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.data_dir = Some(dir.into());
         self
     }
 
@@ -383,7 +387,7 @@ impl NodeBuilder {
             attributes,
             configured_urls,
             url_overrides,
-            duplicate_marker,
+            data_dir,
         } = self;
         config.validate()?;
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
@@ -411,10 +415,20 @@ impl NodeBuilder {
             NodeState::new(config, &recovered, snapshots, observer, gate, attributes, host);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
         (shared.configured_urls, shared.url_overrides) = (configured_urls, url_overrides);
-        shared.duplicate_marker = duplicate_marker;
-        let membership_check = MembershipCheck::of(&recovered, &shared);
+        if !shared.is_hosted {
+            shared.membership_check = Some(Box::new(MembershipCheck::new(&recovered, data_dir)?));
+            let listed = recovered.identity().urls;
+            let urls =
+                if shared.configured_urls.is_empty() { &listed } else { &shared.configured_urls };
+            for url in urls.iter().filter(|url| is_unspecified(url)) {
+                log::warn!(
+                    "this member advertises {url}, which other machines cannot dial: listen on that address, and \
+                     advertise one by which they reach this machine"
+                );
+            }
+        }
         let parts = NodeParts { shared: Arc::new(shared), recovered, queries, applied };
-        Ok(PreparedNode { parts, store, answerer, membership_check })
+        Ok(PreparedNode { parts, store, answerer })
     }
 }
 
@@ -423,7 +437,6 @@ struct PreparedNode {
     parts: NodeParts,
     store: Box<dyn LogStore>,
     answerer: Option<Answerer>,
-    membership_check: MembershipCheck,
 }
 
 impl PreparedNode {
@@ -432,7 +445,7 @@ impl PreparedNode {
         self,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Launched<R>, StartError> {
-        let Self { mut parts, mut store, answerer, membership_check } = self;
+        let Self { mut parts, mut store, answerer } = self;
         let (shared, log) = (Arc::clone(&parts.shared), store.reader());
         let core = parts.core(&mut *store)?;
 
@@ -461,7 +474,7 @@ impl PreparedNode {
         })?;
         *running.threads.lock() = answers.into_iter().chain([thread]).collect();
         let handle = NodeHandle::new(running);
-        membership_check.ask(shared).map_err(StartError::Thread)?; // an error drops the handle, and so stops the node
+        shared.check_membership(None).map_err(StartError::Thread)?; // an error drops the handle, and so stops the node
         Ok(Launched { handle, queue, finished })
     }
 }

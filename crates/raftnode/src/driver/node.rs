@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
+use oarlock_core::driver::HistoryState;
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_core::driver::ready_loop::Driver;
 use oarlock_core::driver::snapshot::Compactor;
@@ -135,7 +136,7 @@ pub(super) struct Node {
     refused_logged: Option<Instant>,
     ending: Option<NodeEnd>,
     /// The values that were published last.
-    last_published: Option<(Vitals, u64, bool)>,
+    last_published: Option<(Vitals, u64, bool, HistoryState)>,
     peer_discovery: PeerDiscovery,
     /// The published entries that raise the levels.
     rises: Rises,

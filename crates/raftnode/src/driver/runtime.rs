@@ -157,7 +157,7 @@ impl Runtime for OwnThreads {
     }
 
     fn random(&self) -> u64 {
-        fastrand::u64(..)
+        oarlock_core::util::ids::random_id()
     }
 
     fn wake(&self, _: Work) {} // each thread waits on its own queue

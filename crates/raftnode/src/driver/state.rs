@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::publish::Attributes;
-use oarlock_core::driver::{Counters, Subscribers, after};
+use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Comparison, Config, NodeEnd, Observer, Status, Vitals, WaitError};
 use oarlock_logstore::{SnapshotId, SnapshotStore};
@@ -31,6 +31,7 @@ pub(super) mod answers;
 mod attributes;
 mod levels;
 mod links;
+pub(super) mod membership_check;
 pub(super) mod questions;
 pub(super) mod stalls;
 pub(super) mod url_overrides;
@@ -57,8 +58,8 @@ pub(crate) struct NodeState {
     pub(crate) max_request_bytes: AtomicUsize,
     /// See [`StateMachine::keeps_own_data`](crate::StateMachine::keeps_own_data).
     pub(crate) keeps_own_data: bool,
-    /// If set, a sole voter asks unlisted peers why they refuse it, and makes this file if it is a duplicate (M9).
-    pub(crate) duplicate_marker: Option<std::path::PathBuf>,
+    /// `None` for a node without threads, which asks nobody.
+    pub(super) membership_check: Option<Box<membership_check::MembershipCheck>>,
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
     pub(crate) session_level: AtomicU32,
     pub(crate) subscribers: Subscribers,
@@ -128,7 +129,8 @@ pub(crate) struct Published {
     pub(crate) matched_term: u64,
     /// Followers that answer this leader but accept no entries, and since when.
     pub(crate) stuck: BTreeMap<u64, Instant>,
-    /// The data directory ids that members have published.
+    pub(crate) history: HistoryState,
+    /// The data directory ids in the whole log.
     pub(crate) births: BTreeMap<u64, u64>,
     pub(crate) cluster: Arc<Cluster>,
     /// Removed members, whose connections are refused.
@@ -138,6 +140,15 @@ pub(crate) struct Published {
     /// The last complete status that was requested.
     pub(crate) status: Option<Box<Status>>,
     pub(crate) end: Option<NodeEnd>,
+}
+
+impl Published {
+    /// The members as this node reports them to others.
+    pub(crate) fn report(&self) -> Cluster {
+        Cluster::clone(&self.cluster)
+            .with_births(self.births.clone())
+            .with_history(self.history.settled())
+    }
 }
 
 impl NodeState {
@@ -169,7 +180,7 @@ impl NodeState {
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
-            duplicate_marker: None,
+            membership_check: None,
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
             handshake_seen: AtomicBool::new(false),
@@ -206,7 +217,8 @@ impl NodeState {
                 matched: BTreeMap::new(),
                 matched_term: 0,
                 stuck: BTreeMap::new(),
-                births: recovered.births.clone(),
+                history: recovered.history(),
+                births: recovered.known_births(),
                 cluster: Arc::new(recovered.cluster.clone()),
                 removed: BTreeSet::new(), // the node thread knows
                 comparison: Comparison::default(),
@@ -310,6 +322,15 @@ impl NodeState {
             }
             self.ended.wait(&mut published);
         }
+    }
+
+    /// Sleeps for this long, or until the node has ended.
+    fn pause_unless_ended(&self, pause: Duration) {
+        self.ended.wait_while_for(
+            &mut self.published.lock(),
+            |published| published.end.is_none(),
+            pause,
+        );
     }
 
     /// The name of a member for log lines: its name and id, if they are known.

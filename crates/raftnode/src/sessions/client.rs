@@ -76,12 +76,13 @@ fn result<O, T>(applied: Applied<Outcome<O>>, extract: Extract<O, T>) -> Result<
 impl<O: Send + 'static> NodeHandle<Outcome<O>> {
     /// Opens a session. After an error, open another one: a session that is never used is forgotten in time.
     pub fn open_session(&self) -> SessionPending<O, Session> {
-        self.propose_command(&SessionCommand::Open(fastrand::u64(..)), |applied| {
-            match applied.output {
+        self.propose_command(
+            &SessionCommand::Open(oarlock_core::util::ids::random_id()),
+            |applied| match applied.output {
                 Outcome::Opened(client) => Some(Session::new(client)),
                 _ => None,
-            }
-        })
+            },
+        )
     }
 
     /// Makes one attempt at a request. However many attempts are made, on whichever members, the request takes effect

@@ -141,13 +141,13 @@ pub(super) fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), St
 }
 
 /// Answers joiners, on the transport's threads.
-pub(super) struct Admission<R> {
+pub(super) struct JoinHandler<R> {
     /// Weak, because the node owns this value.
     node: OnceLock<WeakHandle<R>>,
     is_open: bool,
 }
 
-impl<R: Send + 'static> Admission<R> {
+impl<R: Send + 'static> JoinHandler<R> {
     pub(super) const fn new(is_open: bool) -> Self {
         Self { node: OnceLock::new(), is_open }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_core::bootstrap::{
-    Boot, Recovered, boot, check_not_bootstrapped, found_from_backup, is_initialised,
+    Admission, Boot, BootError, Recovered, Unwelcome, boot, found_from_backup, is_initialised,
 };
 use oarlock_core::driver::admission::supported_levels;
 use oarlock_core::{Config, SnapshotView, StartError, StateMachine};
@@ -14,22 +14,14 @@ use oarlock_logstore::{WalOptions, WalStore};
 use oarlock_membership::{Cluster, Levels, check_peer_url, same_url};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
-use crate::ask::ask_members_with;
+use crate::survey::{Survey, SurveyError};
 use crate::{NodeBuilder, NodeHandle};
 
 mod error;
 pub use error::SetupError;
 
 mod join;
-use join::{Admission, JoinRequest};
-
-mod probe;
-
-/// How long another member may take to list the members.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The file in the directory of a member that was found to exist in another cluster with the same id.
-const DUPLICATE_MARKER: &str = "duplicate";
+use join::{JoinHandler, JoinRequest};
 
 type Customize = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder + Send>;
 
@@ -81,7 +73,7 @@ impl NodeSetup {
             transport: TcpOptions::new(),
             has_open_joins: false,
             join_timeout: Duration::from_secs(10),
-            founding_delay: Duration::from_millis(2500),
+            founding_delay: Survey::FOUNDING_DELAY,
             customize: Box::new(|builder| builder),
         }
     }
@@ -118,7 +110,8 @@ impl NodeSetup {
         self
     }
 
-    /// How long a joiner keeps asking while no member answers, or it is not invited. Defaults to 10 s.
+    /// How long a joiner keeps asking while no member answers, or it is not invited, and how long a founder waits
+    /// for other founders to leave another cluster. Defaults to 10 s.
     pub const fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = timeout;
         self
@@ -155,8 +148,7 @@ impl NodeSetup {
         let mut log = self.open()?;
         let first = || {
             let (id, cluster) = self.founders(&founders)?;
-            let answers = self.ask_others(&founders);
-            check_not_bootstrapped(id, &cluster, &answers).map_err(SetupError::Unwelcome)?;
+            self.admit(Admission::found(id, &cluster), founders.len() == 1)?;
             Ok(Boot::New { id, cluster })
         };
         let recovered = self.boot(&mut log, first)?;
@@ -179,21 +171,16 @@ impl NodeSetup {
         let first = || {
             // A member that cannot run must not be added.
             self.config.validate().map_err(StartError::from)?;
-            self.bind_anonymous()?;
+            self.check_port()?;
             let reads = supported_levels(machine.max_level()).lower(self.max_levels());
             JoinRequest::new(&self.url, reads).send(&members, &self.transport, self.join_timeout)
         };
         let recovered = self.boot(&mut log, first)?;
-        // A wiped founder may have founded again after its removal. A new invitation does not mean that directory (M9).
-        let is_superseded = |known: &Cluster| {
-            let listed = known.member_by_peer_url(&self.url);
-            known.is_removed(recovered.id) && known.id() == recovered.cluster.id()
-                || listed.is_some_and(|listed| listed.id != recovered.id && !listed.is_started())
-        };
-        if recovered.incarnation > 1
-            && self.ask_others(&members).iter().flatten().any(is_superseded)
-        {
-            return Err(SetupError::Superseded { dir: self.dir });
+        if recovered.incarnation > 1 {
+            self.admit(
+                Admission::rejoin(&recovered, std::slice::from_ref(&self.url), &members),
+                false,
+            )?;
         }
         let (is_new, url) = (recovered.incarnation == 1, self.url.clone());
         let node = self.start(log, recovered, machine)?;
@@ -228,20 +215,34 @@ impl NodeSetup {
             return Err(StartError::Level { needed, reads }.into());
         }
         let (id, cluster) = self.founders(&founders)?;
-        if self.ask_others(&founders).iter().flatten().any(|known| known.birth(id).is_some()) {
-            return Err(SetupError::InUse { url: self.url }); // M1
-        }
         let (snapshots, cluster) = (log.snapshots(), cluster.founded_at(needed));
+        let admission =
+            Admission::restore(id, &cluster, backup).map_err(|error| self.not_booted(error))?;
+        self.admit(admission, true)?;
         let recovered = found_from_backup(&mut log, &*snapshots, id, &cluster, backup)
-            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source: source.into() })?;
+            .map_err(|error| self.not_booted(error))?;
         self.start(log, recovered, machine)
     }
 
-    /// The members that each of the others at these URLs knows.
-    fn ask_others(&self, urls: &[String]) -> Vec<Option<Cluster>> {
-        let others = urls.iter().filter(|url| !same_url(url, &self.url));
-        let others: Vec<_> = others.map(|url| vec![url.clone()]).collect();
-        ask_members_with(&self.transport, &others, QUERY_TIMEOUT)
+    /// Asks the peers (M13). If the caller `expects_new_url`, a cluster that has it is reported as using it.
+    fn admit(&self, mut admission: Admission, expects_new_url: bool) -> Result<(), SetupError> {
+        let survey = Survey::new(self.transport.clone())
+            .timeout(self.join_timeout)
+            .founding_delay(self.founding_delay);
+        survey.run(&mut admission, |identity| self.bind(identity)).map_err(|error| match error {
+            SurveyError::Listen(error) => error.into(),
+            SurveyError::Unwelcome(_) if admission.planned().is_none() => {
+                SetupError::Superseded { dir: self.dir.clone() }
+            }
+            SurveyError::Unwelcome(
+                Unwelcome::AlreadyBootstrapped { .. } | Unwelcome::ListedElsewhere { .. },
+            ) if expects_new_url => SetupError::InUse { url: self.url.clone() },
+            SurveyError::Unwelcome(reason) => SetupError::Unwelcome(reason),
+        })
+    }
+
+    fn not_booted(&self, source: BootError) -> SetupError {
+        SetupError::Boot { dir: self.dir.clone(), source: source.into() }
     }
 
     fn max_levels(&self) -> Levels {
@@ -252,9 +253,6 @@ impl NodeSetup {
         checked_urls(&[&self.url])?;
         if self.dir.as_os_str().is_empty() {
             return Err(SetupError::NoDirectory);
-        }
-        if self.dir.join(DUPLICATE_MARKER).exists() {
-            return Err(SetupError::Superseded { dir: self.dir.clone() }); // M9
         }
         let opened = WalOptions::new(&self.dir).open_or_create();
         opened.map_err(|source| SetupError::Open { dir: self.dir.clone(), source })
@@ -271,8 +269,7 @@ impl NodeSetup {
     ) -> Result<Recovered, SetupError> {
         let how = if self.holds_member(log)? { Boot::Restart } else { first()? };
         let snapshots = log.snapshots();
-        boot(log, &*snapshots, &how)
-            .map_err(|source| SetupError::Boot { dir: self.dir.clone(), source: source.into() })
+        boot(log, &*snapshots, &how).map_err(|error| self.not_booted(error))
     }
 
     /// This member's id, and the cluster that it may found. Nothing is founded at a URL that cannot be served, because
@@ -282,16 +279,12 @@ impl NodeSetup {
         let cluster = Cluster::from_initial(&self.token, &listed).map_err(SetupError::Founders)?;
         let own = cluster.member_by_peer_url(&self.url);
         let id = own.ok_or_else(|| SetupError::NotAFounder { url: self.url.clone() })?.id;
-        let transport = self.bind_anonymous()?;
-        if urls.len() == 1 && probe::is_dialled(&transport, self.founding_delay)? {
-            return Err(SetupError::InUse { url: self.url.clone() });
-        }
+        self.check_port()?;
         Ok((id, cluster))
     }
 
-    /// A transport that belongs to no cluster, since none has the id 0.
-    fn bind_anonymous(&self) -> Result<TcpTransport, TcpError> {
-        self.bind(Identity::new(1, 0))
+    fn check_port(&self) -> Result<(), TcpError> {
+        self.bind(Identity::new(1, 0)).map(drop)
     }
 
     fn bind(&self, identity: Identity) -> Result<TcpTransport, TcpError> {
@@ -309,20 +302,24 @@ impl NodeSetup {
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
         let transport = self.bind(recovered.identity())?;
-        let config = self.config.clone().max_levels(self.max_levels());
+        let config = self.config.clone().max_levels(self.max_levels()).wait_for_founders(false);
         let snapshots = log.snapshots();
         let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
         let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);
-        let admission = Arc::new(Admission::new(self.has_open_joins));
-        let answering = Arc::clone(&admission);
+        let joins = Arc::new(JoinHandler::new(self.has_open_joins));
+        let answering = Arc::clone(&joins);
         let node = (self.customize)(builder)
             .answer_query(join::QUERY, move |request| answering.answer(&request))
-            .duplicate_marker(self.dir.join(DUPLICATE_MARKER))
+            .data_dir(&self.dir)
             .start(machine, |handler| {
                 transport.start(handler)?;
                 Ok(Arc::new(transport))
+            })
+            .map_err(|error| match error {
+                StartError::Duplicate { .. } => SetupError::Superseded { dir: self.dir },
+                error => error.into(),
             })?;
-        admission.serve(&node);
+        joins.serve(&node);
         Ok(node)
     }
 }

@@ -1,12 +1,9 @@
 //! Decides at which levels a member founds its cluster (L11).
 
 use oarlock_membership::{Cluster, Levels};
-use oarlock_raftnode::bootstrap::check_not_bootstrapped;
+use oarlock_raftnode::bootstrap::Admission;
 
-use crate::{
-    exit::{Failure, Kind},
-    fault::unwelcome,
-};
+use crate::exit::{Failure, Kind};
 
 /// The levels of a new cluster, empty or from a backup: the lowest with history and leases. It rises by itself to what
 /// its members read.
@@ -18,7 +15,7 @@ pub(crate) const LEVELS: Levels = Levels::new(1, 1);
 /// of [`LEVELS`]. Library level 0 has no entry that could name a machine level.
 const POSSIBLE: [Levels; 3] = [Levels::ZERO, Levels::new(1, 0), LEVELS];
 
-/// The cluster that the member `id` founds with `founders`, given the `answers` of the others. If some of them have
+/// The cluster that the member `id` founds with `founders`, once `admit` has asked the others. If some of them have
 /// begun, it takes their levels.
 ///
 /// # Errors
@@ -27,18 +24,14 @@ pub(crate) fn cluster(
     founders: &Cluster,
     id: u64,
     max_levels: Levels,
-    mut answers: Vec<Option<Cluster>>,
+    admit: impl FnOnce(&mut Admission) -> Result<(), Failure>,
 ) -> Result<Cluster, Failure> {
-    let possible = POSSIBLE.map(|levels| founders.clone().founded_at(levels));
-    let own = POSSIBLE.into_iter().rfind(|levels| max_levels.covers(*levels)).unwrap_or_default();
-    let cluster = begun(&possible, &answers).unwrap_or_else(|| founders.clone().founded_at(own));
-    // A member that has run under any of these ids has lost its data (M1).
-    for known in answers.iter_mut().flatten() {
-        if possible.iter().any(|ours| ours.id() == known.id()) {
-            known.set_id(cluster.id());
-        }
-    }
-    check_not_bootstrapped(id, &cluster, &answers).map_err(|error| unwelcome(&error))?;
+    let at = |levels| founders.clone().founded_at(levels);
+    let own =
+        at(POSSIBLE.into_iter().rfind(|levels| max_levels.covers(*levels)).unwrap_or_default());
+    let mut admission = Admission::found(id, &own).or_any_of(POSSIBLE.map(at));
+    admit(&mut admission)?;
+    let cluster = admission.planned().map_or(own, |(_, begun)| begun.clone());
     let levels = cluster.levels();
     if !max_levels.covers(levels) {
         let error = format_args!(
@@ -51,20 +44,10 @@ pub(crate) fn cluster(
     Ok(cluster)
 }
 
-/// The cluster that other founders run. If they run different ones, that which has had a leader, then that of more
-/// founders, then the lowest.
-fn begun(possible: &[Cluster], answers: &[Option<Cluster>]) -> Option<Cluster> {
-    let has_served = |known: &Cluster| known.members().any(|member| !member.client_urls.is_empty());
-    let weigh = |cluster: &Cluster| {
-        let theirs = answers.iter().flatten().filter(|known| known.id() == cluster.id());
-        (theirs.clone().any(has_served), theirs.count())
-    };
-    let running = possible.iter().rev().filter(|cluster| weigh(cluster).1 > 0);
-    running.max_by_key(|cluster| weigh(cluster)).cloned()
-}
-
 #[cfg(test)]
 mod tests {
+    use oarlock_raftnode::bootstrap::{Answer, Decision};
+
     use super::*;
 
     const OLD: Levels = Levels::ZERO;
@@ -88,7 +71,13 @@ mod tests {
     }
 
     fn found(max_levels: Levels, answers: [Option<Cluster>; 2]) -> Result<Cluster, Failure> {
-        cluster(&founders("t"), id("a"), max_levels, answers.into())
+        let answers = answers.map(|known| known.map_or(Answer::Silent, Answer::Member));
+        cluster(&founders("t"), id("a"), max_levels, |admission| {
+            let decision =
+                admission.decide(&answers).map_err(|error| crate::fault::unwelcome(&error))?;
+            assert_eq!(decision, Decision::Start);
+            Ok(())
+        })
     }
 
     #[test]

@@ -3,4 +3,3 @@
 pub(crate) mod founding;
 pub(crate) mod moved_members;
 pub(crate) mod peers;
-pub(crate) mod succession;

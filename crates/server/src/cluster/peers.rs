@@ -1,24 +1,20 @@
 //! The connections to the other members, and what they are asked before this one starts.
 
 use std::{
-    io::Read,
     net::TcpListener,
-    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use oarlock_etcd_config::Config;
 use oarlock_membership::{Cluster, JoinError, Member, match_peers};
-use oarlock_raftnode::bootstrap::ask_members_with;
-use oarlock_transport::{
-    Accepts, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, TcpOptions, TcpTransport,
-    query_with,
-};
+use oarlock_raftnode::bootstrap::{Admission, Survey, SurveyError, ask_members_with};
+use oarlock_transport::{Accepts, Identity, TcpError, TcpOptions, TcpTransport};
 
-use super::succession::Answers;
-use crate::exit::{Failure, Kind};
+use crate::{
+    exit::{Failure, Kind},
+    fault,
+};
 
 /// How long one member may take to answer. It may be starting too, and then it accepts connections without answering.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,9 +22,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// same time.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The query for the cluster that a founder waits to found. It is not that for the members, since a joiner would join
-/// that cluster, and a member with data would take itself for the stranger (M1).
-const QUERY_PLAN: &str = "oarlock.planned";
+/// How long a founder waits while the machines of an old cluster are replaced one by one.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// How members connect. Reads the certificates.
 ///
@@ -43,76 +38,30 @@ pub(crate) fn options(config: &Config) -> Result<TcpOptions, Failure> {
     })
 }
 
-/// The clusters that the other founders report; `None` for each that does not answer. Founders that wait for a
-/// predecessor are asked only if this one `is_waiting` too.
-pub(crate) fn ask_founders(config: &Config, network: &TcpOptions, is_waiting: bool) -> Answers {
-    let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
-    let (names, urls): (Vec<_>, Vec<_>) = others.cloned().unzip();
-    let mut answers = ask_members_with(network, &urls, ANSWER_TIMEOUT);
-    for (answer, urls) in answers.iter_mut().zip(&urls).filter(|it| is_waiting && it.0.is_none()) {
-        let planned = query_with(network, urls, QUERY_PLAN, Bytes::new(), ANSWER_TIMEOUT);
-        *answer = planned.ok().and_then(|planned| Cluster::decode(&planned).ok());
-    }
-    names.into_iter().zip(answers).collect()
-}
-
-/// Reports `cluster` to waiting founders on `ports`, as its member `id`, until the result is dropped.
+/// Asks the peers whether this member may start (M13).
 ///
 /// # Errors
-/// A port or a certificate cannot be used.
-pub(crate) fn announce(
-    cluster: &Cluster,
-    id: u64,
-    ports: &[(TcpListener, Accepts)],
+/// They object (exit 78), or a port or a certificate cannot be used.
+pub(crate) fn admit(
+    admission: &mut Admission,
+    config: &Config,
     network: &TcpOptions,
-) -> Result<TcpTransport, Failure> {
-    let start = || -> Result<_, Box<dyn std::error::Error>> {
-        let ports =
-            ports.iter().map(|(listener, accepts)| listener.try_clone().map(|it| (it, *accepts)));
-        let urls = cluster.member(id).into_iter().flat_map(|own| own.peer_urls.clone());
-        let identity = Identity::new(id, cluster.id()).urls(urls);
-        let transport = TcpTransport::with_listeners(
-            identity,
-            ports.collect::<Result<_, _>>()?,
-            network.clone(),
-        )?;
-        transport.start(Arc::new(Waiting(cluster.encode().into())))?;
-        Ok(transport)
+    ports: &[(TcpListener, Accepts)],
+) -> Result<(), Failure> {
+    let bind = |identity: Identity| {
+        let ports = ports.iter().map(|(listener, accepts)| Ok((listener.try_clone()?, *accepts)));
+        let address = config.advertise_peer.join(",");
+        let ports = ports
+            .collect::<Result<_, _>>()
+            .map_err(|source| TcpError::Listen { address, source })?;
+        TcpTransport::with_listeners(identity.urls(&config.advertise_peer), ports, network.clone())
     };
-    start().map_err(|error| Failure::from_error(Kind::Io, &*error))
-}
-
-/// A founder without a node, and the encoded cluster that it waits to found.
-struct Waiting(Bytes);
-
-impl Handler for Waiting {
-    fn hello(&self, _: u64) -> Bytes {
-        Bytes::new()
-    }
-
-    fn admit(&self, _: &PeerInfo) -> Result<(), Refusal> {
-        Err(Refusal::Busy)
-    }
-
-    fn receive(&self, _: u64, _: Lane, _: Bytes, _: Vec<Bytes>) -> Result<(), FrameFault> {
-        Ok(())
-    }
-
-    fn receive_snapshot(&self, _: u64, _: Bytes, _: u64, _: &mut dyn Read) -> Result<(), Refusal> {
-        Err(Refusal::Busy)
-    }
-
-    fn unreachable(&self, _: u64) {}
-
-    fn refused(&self, _: u64, _: &Refusal) {}
-
-    fn members(&self) -> Option<Bytes> {
-        None
-    }
-
-    fn query(&self, kind: &str, _: Bytes) -> Option<Bytes> {
-        (kind == QUERY_PLAN).then(|| self.0.clone())
-    }
+    let delay = config.founding_delay.unwrap_or(Survey::FOUNDING_DELAY);
+    let survey = Survey::new(network.clone()).timeout(REPLACEMENT_TIMEOUT).founding_delay(delay);
+    survey.run(admission, bind).map_err(|error| match error {
+        SurveyError::Unwelcome(reason) => fault::unwelcome(&reason).at(&config.data_dir, None),
+        error => Failure::from_error(Kind::Io, &error),
+    })
 }
 
 /// Finds this process in the member list of the running cluster to which its peers belong.

@@ -10,10 +10,10 @@ use std::{
 
 use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens};
 use oarlock_etcd_config::{Config, InitialState, wal_dir};
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, Levels};
 use oarlock_raftnode::{
     NodeBuilder, WalOptions, WalStore, WalView,
-    bootstrap::{Boot, Recovered, boot, is_initialised},
+    bootstrap::{Admission, Boot, Recovered, boot, is_initialised},
 };
 use oarlock_transport::{Identity, TcpOptions, TcpTransport};
 use oarlock_wal::{PacedVfs, Vfs, Wal};
@@ -21,10 +21,7 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use super::ports::PeerPorts;
 use crate::{
-    cluster::{
-        founding, moved_members, peers,
-        succession::{self, Founder},
-    },
+    cluster::{founding, moved_members, peers},
     exit::{Failure, Kind},
     fault, tools,
 };
@@ -106,6 +103,15 @@ pub(crate) fn start(
     report_recovery(store.wal());
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &boot_as).map_err(|error| fault::boot(&error))?;
+    // Other members ask their own peers while they run.
+    if matches!(config.initial_state, InitialState::Existing)
+        && initialised
+        && recovered.is_sole_founder()
+    {
+        let mut admission =
+            Admission::rejoin(&recovered, &config.advertise_peer, &config.other_peer_urls());
+        peers::admit(&mut admission, config, &network, &peer_listeners)?;
+    }
     let machine = KvMachine::with_preload(preload.filter(|_| recovered.snapshot.is_some()));
     let machine = machine.with_tokens(Tokens::new(tokens, recovered.last_index));
     run(config, machine, recovered, store, (peer_listeners, network), metrics).map(Some)
@@ -141,11 +147,8 @@ fn boot_first(config: &Config, network: &TcpOptions, ports: &PeerPorts) -> Resul
                     Failure::new(Kind::Internal, "a listed member is not in the cluster")
                 })?
                 .id;
-            let judge = |answers| founding::cluster(&cluster, id, config.max_levels, answers);
-            let ask = |is_waiting| peers::ask_founders(config, network, is_waiting);
-            let announce = |cluster: &Cluster| peers::announce(cluster, id, ports, network);
-            let cluster = Founder { founders: &cluster, id, patience: succession::PATIENCE }
-                .wait(ask, judge, announce)?;
+            let admit = |admission: &mut _| peers::admit(admission, config, network, ports);
+            let cluster = founding::cluster(&cluster, id, config.max_levels, admit)?;
             Ok(Boot::New { id, cluster })
         }
         InitialState::Existing => {
@@ -226,7 +229,8 @@ fn run(
         .map_err(|error| Failure::from_error(Kind::Io, &error))?;
     let transport = Arc::new(transport);
 
-    let node_config = node_config(config);
+    // A cluster at 0.0 may have founders of the first release.
+    let node_config = node_config(config).wait_for_founders(recovered.levels() == Levels::ZERO);
     let request_timeout = node_config.effective_request_timeout();
     let commit = recovered.hard_state.commit;
     let builder = NodeBuilder::new(node_config, recovered, Box::new(store), snapshots);
@@ -235,6 +239,7 @@ fn run(
     let moved = config.moved_members.clone();
     let started = builder
         .publish(&config.name, config.advertise_client.clone())
+        .data_dir(config.member_dir())
         .peer_urls(&config.claimed_peer)
         .moved_members(move |member| moved_members::new_urls(&moved, member))
         .observer(Arc::new(moved_members::Advice))

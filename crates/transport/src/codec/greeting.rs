@@ -153,7 +153,7 @@ impl Greeting {
             from: us.id,
             to,
             incarnation: us.incarnation,
-            nonce: fastrand::u64(..),
+            nonce: crate::identity::random_id(),
             urls: us.urls.iter().take(MAX_URLS).cloned().collect(),
             hello,
             opens_reverse: true,

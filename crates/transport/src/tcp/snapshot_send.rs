@@ -33,7 +33,7 @@ pub(super) fn send(
 ) -> Result<(), SnapshotSendError> {
     let mut connector = Connector::new(shared, peer);
     let result = connector.connect().and_then(|connection| {
-        let transfer_id = connection.link.resumes_snapshots.then(|| fastrand::u64(..));
+        let transfer_id = connection.link.resumes_snapshots.then(crate::identity::random_id);
         if transfer_id.is_none() && envelope.len == SnapshotEnvelope::UNKNOWN_LEN {
             return Err(SnapshotSendError::LengthRequired);
         }

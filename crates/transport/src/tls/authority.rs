@@ -94,7 +94,7 @@ impl Request {
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages.clone_from(&self.purposes);
-        let serial = fastrand::u64(1..=u64::MAX >> 1);
+        let serial = (crate::identity::random_id() >> 1).max(1);
         params.serial_number = Some(SerialNumber::from(serial));
         Ok((params, serial))
     }

@@ -12,6 +12,7 @@
 //! | 2 | entries by which members compare their states (payload of kind 4) |
 //! | 3 | profiles of members, conditions on changes, awaited promotions, demotions, heads without content |
 //! | 4 | changes of the members that carry their limit of learners |
+//! | 5 | the history id, in the entry that raises the levels, in heads of snapshots, and in every Raft message |
 //!
 //! When a build can reach a level, the level is final. Later additions need the next one.
 //!
@@ -28,7 +29,7 @@ mod hello;
 pub use hello::Readable;
 
 /// The highest library level that this version reads and writes.
-pub const LIBRARY: u32 = 4;
+pub const LIBRARY: u32 = 5;
 
 /// The library level from which the log may hold a [`Profile`](oarlock_membership::Profile), or a
 /// [`ChangeRequest`](oarlock_membership::ChangeRequest) that is not plain.
@@ -41,3 +42,6 @@ pub const BARE_HEADS: u32 = 3;
 /// The library level from which a change of the members
 /// [carries its limit of learners](oarlock_membership::ChangeRequest::with_max_learners).
 pub const LEARNER_LIMITS: u32 = 4;
+
+/// The library level from which a cluster has a [`History`](oarlock_membership::History).
+pub const HISTORY: u32 = 5;

@@ -1,7 +1,8 @@
-//! Additional fields of a hello: the sender's start nonce, the receiver's last acknowledged entry, and its limit of
-//! learners.
+//! Additional fields of a hello: the sender's start nonce, the receiver's last acknowledged entry, its limit of
+//! learners, and its history.
 
 use bytes::Bytes;
+use oarlock_membership::History;
 use prost::Message;
 
 use super::WireError;
@@ -24,6 +25,12 @@ pub struct HelloExtension {
     /// The limit of learners in the sender's cluster. Members that read less than library level 4 do not name it.
     #[prost(uint64, optional, tag = "20")]
     pub max_learners: Option<u64>,
+    /// The last history id in the sender's log.
+    #[prost(message, optional, tag = "21")]
+    pub history: Option<History>,
+    /// Whether that id is final.
+    #[prost(bool, tag = "22")]
+    pub is_settled: bool,
 }
 
 impl HelloExtension {

@@ -42,6 +42,9 @@ pub(super) struct Head {
     commit_term: u64,
     #[prost(int64, tag = "16")]
     priority: i64,
+    /// The sender's history id, from library level 5 on.
+    #[prost(fixed64, tag = "17")]
+    history: u64,
 }
 
 /// The entries, with one column for each field. All columns have the same length.
@@ -106,6 +109,7 @@ pub(super) fn split(message: &Message) -> Result<(Head, Vec<Bytes>), WireError> 
         request_snapshot: message.request_snapshot,
         commit_term: message.commit_term,
         priority: message.priority,
+        history: crate::history::id_in(message),
     };
     Ok((head, payloads))
 }
@@ -154,6 +158,7 @@ pub(super) fn join(head: Head, payloads: Vec<Bytes>) -> Result<Message, WireErro
     message.request_snapshot = head.request_snapshot;
     message.commit_term = head.commit_term;
     message.priority = head.priority;
+    message.deprecated_priority = head.history;
     let entries = join_entries(head.entries.unwrap_or_default(), payloads)?;
     message.set_entries(convert::list_to_raft(entries));
     if let Some(snapshot) = head.snapshot {

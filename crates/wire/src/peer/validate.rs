@@ -164,6 +164,12 @@ pub enum Refused {
     /// repeated.
     #[error("not now: {0}")]
     NotNow(&'static str),
+    /// The sender's log is of another history than this one, although indexes and terms in them are equal.
+    #[error(
+        "its log is of another history, because the cluster was bootstrapped, restored or rescued twice: replace the \
+         members whose data is not wanted"
+    )]
+    OtherHistory,
 }
 
 impl Refused {

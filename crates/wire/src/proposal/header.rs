@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use oarlock_logstore::{HeaderError, convert};
 use oarlock_membership::{ChangeError, Cluster, Levels, Profile, ProposalId};
 use prost::Message as _;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, EntryType};
 
 use super::levels;
 
@@ -295,6 +295,11 @@ impl AttributeUpdate {
 /// Whether the data of a normal entry raises the levels. Reads only its kind.
 pub(crate) fn is_levels(data: &[u8]) -> bool {
     data.first() == Some(&LEVELS)
+}
+
+/// Whether an entry changes a member's attributes. Reads only its kind.
+pub(crate) fn is_attributes(entry: &Entry) -> bool {
+    entry.data.first() == Some(&ATTRIBUTES) && entry.get_entry_type() == EntryType::EntryNormal
 }
 
 fn framed(kind: u8, id: ProposalId, body: &[u8]) -> Bytes {

@@ -1,9 +1,9 @@
 //! Makes sure that a proposal takes effect at most once, by an id in front of its data, and a window of applied ids.
 
 mod header;
-pub(crate) use header::is_levels;
 pub use header::{APPLICATION, framed_len, put_framed};
 pub use header::{AttributeUpdate, ComparisonStep, Payload};
+pub(crate) use header::{is_attributes, is_levels};
 
 pub(crate) mod levels;
 

@@ -140,10 +140,25 @@ impl Node {
         Ok(())
     }
 
+    /// Publishes the data directory ids of the log, and checks the peers again that were admitted with others (M1). The
+    /// leader stays connected: the rest of its log may name its present directory.
+    pub(super) fn follow_births(&self) {
+        let births = self.core.known_births();
+        if self.shared.read(|published| published.births == births) {
+            return;
+        }
+        self.shared.publish(|published| published.births.clone_from(&births));
+        for (peer, birth) in births {
+            if peer != self.core.vitals().leader && self.shared.links.has_other_birth(peer, birth) {
+                self.out.peers.reconnect(&**self.out.transport(), peer);
+            }
+        }
+    }
+
     pub(super) fn follow_members(&mut self) {
         let cluster = Arc::clone(self.core.cluster());
         let transport = Arc::clone(self.out.transport());
-        let births = self.core.births().clone();
+        self.follow_births();
         let removed = self.core.gone().clone();
         self.out.peers.follow(self.shared.id, &*transport, &cluster, &removed);
         self.shared.links.keep(|id| self.out.peers.contains(id));
@@ -152,7 +167,6 @@ impl Node {
         self.shared.publish(|published| {
             published.removed = removed;
             published.cluster = cluster;
-            published.births = births;
         });
         self.shared.subscribers.update(|now| now.cluster = Some(Arc::clone(self.core.cluster())));
     }

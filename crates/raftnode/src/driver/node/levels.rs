@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use oarlock_core::driver::levels;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{ChangeMembersError, LevelError};
 use oarlock_membership::Levels;
@@ -42,22 +43,21 @@ impl Node {
 
     /// Proposes the next levels, on a leader whose members are all connected and can read them (L1).
     pub(super) fn raise_levels(&mut self) {
-        if !self.core.could_rise() {
+        if !levels::may_raise(&self.core) {
             return;
         }
-        let members = self.core.configuration().ids();
-        let connected = self.shared.connected(&members);
-        let to =
-            self.shared.gate.lock().rise(self.shared.id, &members, |id| connected.contains(&id));
-        let Some(to) = to else { return };
-        let from = self.core.rises().applied();
-        if self.core.handle_rise(to) {
+        let Self { core, shared, .. } = self;
+        let (from, connected) =
+            (core.rises().applied(), shared.connected(&core.configuration().ids()));
+        let to = levels::raise(core, &mut shared.gate.lock(), &shared.config, |id| {
+            connected.contains(&id)
+        });
+        if let Some(to) = to {
             log::info!(
-                id:% = Hex(self.shared.id), from:%, to:%;
+                id:% = Hex(shared.id), from:%, to:%;
                 "every member reads level {to}: the cluster rises to it from {from}"
             );
         }
-        self.shared.gate.lock().follow(self.core.rises());
     }
 
     /// Publishes the levels if the log or its applied part has reached others. From then on, they decide which peers
@@ -76,6 +76,8 @@ impl Node {
                 id:% = Hex(self.shared.id), from:% = before, to:% = levels;
                 "the cluster is at level {levels}: a version that does not read it can no longer start on this data"
             );
+        }
+        if levels != before || cluster.history() != self.shared.cluster().history() {
             self.shared.publish(|published| published.cluster = cluster);
         }
     }

@@ -31,6 +31,9 @@ impl Node {
     pub(super) fn poll(&mut self) -> Result<(), NodeError> {
         let backpressure = self.backpressure();
         self.core.set_pressure(backpressure);
+        if self.core.could_begin_history() {
+            self.raise_levels(); // before the first proposal (M11)
+        }
         ready_loop::drain(self)?;
         if std::mem::take(&mut self.is_compaction_due) {
             self.compactor.drop_unneeded_content(&mut self.core, self.out.snapshots.oldest());
@@ -65,6 +68,9 @@ impl Driver for Node {
 
     fn prepare(&mut self, effects: &mut Effects) -> WriteHint {
         self.follow_levels(); // before anything is sent
+        if !self.core.unapplied_births().is_empty() {
+            self.follow_births();
+        }
         if !self.ticker.is_inert() {
             self.delayed_ack.withhold(effects);
         }
@@ -87,11 +93,11 @@ impl Driver for Node {
         let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
         let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
         let leads_alone = leadership.0.is_some() && self.core.is_alone();
-        let current = (vitals, self.core.durable_index(), leads_alone);
+        let current = (vitals, self.core.durable_index(), leads_alone, self.core.history());
         if self.last_published != Some(current) {
             self.last_published = Some(current);
             self.waiters.note_progress(&vitals);
-            self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone) = current);
+            self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone, it.history) = current);
         }
         if std::mem::replace(&mut self.leadership, leadership) != leadership {
             self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41

@@ -13,11 +13,11 @@ use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport}
 use oarlock_wire::{self as wire, Abilities, HelloExtension, Inbound};
 use parking_lot::Mutex;
 
-use super::{membership_check, readiness};
+use super::readiness;
 use crate::driver::inbox::input::{Control, Data};
 use crate::driver::snapshots;
-use crate::driver::state::NodeState;
 use crate::driver::state::url_overrides::UrlOverrides;
+use crate::driver::state::{NodeState, Published};
 
 /// Answers queries of kinds that the node does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
 pub(crate) type Queries = Arc<dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync>;
@@ -30,14 +30,11 @@ pub(crate) struct PeerHandler {
     receiving: Mutex<()>,
     /// The URLs of peers that connected while the transport was being started, and are no known members.
     unlisted: Mutex<BTreeMap<u64, Vec<String>>>,
-    /// The last peer that connected and is no known member, with its URLs.
-    last_unlisted: Mutex<Option<(u64, Vec<String>)>>,
 }
 
 impl PeerHandler {
     pub(crate) fn new(shared: Arc<NodeState>, queries: Option<Queries>) -> Self {
-        let (unlisted, last_unlisted) = Default::default();
-        Self { shared, queries, receiving: Mutex::new(()), unlisted, last_unlisted }
+        Self { shared, queries, receiving: Mutex::new(()), unlisted: Mutex::default() }
     }
 
     /// Gives the unlisted peers to the transport, if it is known by now. A member that is behind must be able to answer
@@ -60,6 +57,7 @@ impl PeerHandler {
         let (cluster, known) = self.shared.read(|published| {
             let known = admission::KnownPeer {
                 is_removed: published.removed.contains(&peer.id),
+                history: published.history,
                 birth: published.births.get(&peer.id).copied(),
                 acknowledged: published.matched.get(&peer.id).map(|index| Acknowledged {
                     term: published.matched_term,
@@ -81,7 +79,6 @@ impl PeerHandler {
         admission::check_max_learners(&extension, &cluster)?;
         if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
             self.unlisted.lock().insert(peer.id, peer.urls.clone());
-            *self.last_unlisted.lock() = Some((peer.id, peer.urls.clone()));
             self.add_unlisted();
         }
         let is_member = cluster.member(peer.id).is_some();
@@ -89,6 +86,7 @@ impl PeerHandler {
         self.shared
             .links
             .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
+        self.shared.links.record_birth(peer.id, hello.birth);
         self.check_for_lost_entries(hello.term, extension);
         Ok(extension)
     }
@@ -163,6 +161,7 @@ impl Handler for PeerHandler {
                 birth: shared.birth,
                 start_nonce: shared.start_nonce,
                 vitals: published.vitals,
+                history: published.history,
                 durable: published.durable,
                 cluster: &published.cluster,
                 matched: &published.matched,
@@ -180,6 +179,10 @@ impl Handler for PeerHandler {
                 self.shared.link_admitted(peer.id, peer.max_frame, extension.start_nonce);
             }
             Err(refusal) => self.shared.link_refused(peer.id, false, refusal),
+        }
+        let is_alone = self.shared.cluster().members().all(|member| member.id == self.shared.id);
+        if is_alone || matches!(checked, Err(Refusal::Rejected { .. })) {
+            let _ = self.shared.check_membership(is_alone.then_some(peer)); // the next handshake tries again
         }
         checked.map(drop)
     }
@@ -231,21 +234,15 @@ impl Handler for PeerHandler {
 
     fn refused(&self, peer: u64, refusal: &Refusal) {
         self.shared.link_refused(peer, true, refusal);
-        if let Some(marker) = &self.shared.duplicate_marker
-            && self.shared.cluster().voters().count() == 1
-            && let Some((_, urls)) = self.last_unlisted.lock().take_if(|(id, _)| *id == peer)
-        {
-            membership_check::ask_unlisted(Arc::clone(&self.shared), peer, urls, marker.clone());
+        if matches!(refusal, Refusal::Rejected { .. }) {
+            let _ = self.shared.check_membership(None); // the next refusal tries again
         }
         let _ = self.shared.inbox.data(Data::Refused { peer, refusal: refusal.clone() }); // will be reported again
     }
 
     fn members(&self) -> Option<Bytes> {
-        let (cluster, births) = self
-            .shared
-            .read(|published| (Arc::clone(&published.cluster), published.births.clone()));
-        let has_any = cluster.members().len() > 0;
-        has_any.then(|| Cluster::clone(&cluster).with_births(births).encode().into())
+        let cluster = self.shared.read(Published::report);
+        (cluster.members().len() > 0).then(|| cluster.encode().into())
     }
 
     fn query(&self, kind: &str, payload: Bytes) -> Option<Bytes> {
@@ -309,6 +306,14 @@ impl TransportPeers {
                     );
                 }
             }
+        }
+    }
+
+    /// Closes the connections with a peer, so that it has to pass a handshake again.
+    pub(crate) fn reconnect(&self, transport: &dyn Transport, id: u64) {
+        transport.remove_peer(id);
+        if let Some(urls) = self.peers.get(&id) {
+            let _ = transport.add_peer(id, urls); // it has accepted these URLs before
         }
     }
 

@@ -1,6 +1,5 @@
 //! The node's side of the transport: messages in and out, and the admission of peers.
 
 pub(super) mod handler;
-pub(super) mod membership_check;
 pub(super) mod outbox;
 mod readiness;

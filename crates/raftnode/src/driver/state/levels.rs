@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use oarlock_core::driver::levels::{absent_founder_reads, absent_founders};
 use oarlock_core::{HeldBack, LevelStatus};
 use oarlock_membership::Levels;
 
@@ -24,9 +25,14 @@ impl NodeState {
     /// The members that do not read these levels, or are not connected.
     pub(crate) fn held_back_by(&self, needed: Levels) -> Vec<HeldBack> {
         let cluster = self.cluster();
-        let members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
+        let mut members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
         let connected = self.connected(&members);
+        let is_present = |id| id == self.id || connected.contains(&id);
+        let absent =
+            self.read(|it| absent_founders(&self.config, &cluster, &it.births, is_present));
         let gate = self.gate.lock();
+        members
+            .retain(|id| !(absent.contains(id) && absent_founder_reads(&gate, *id).covers(needed)));
         let lacking = gate.lacking(needed, self.id, members, |id| connected.contains(&id));
         lacking.into_iter().map(|(id, reads)| HeldBack::new(id, reads)).collect()
     }

@@ -26,6 +26,8 @@ struct Link {
     /// Which start of the peer was admitted last:
     /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
     start_nonce: u64,
+    /// The data directory id with which the peer was admitted; 0 if none.
+    birth: u64,
     /// The peer's newest incarnation, and whether its hello says that it reads questions.
     questions: Option<(u64, bool)>,
 }
@@ -53,6 +55,15 @@ impl Links {
                 link.questions = Some((peer.incarnation, abilities.questions));
             }
         });
+    }
+
+    pub(crate) fn record_birth(&self, peer: u64, birth: u64) {
+        self.with(peer, |link| link.birth = birth);
+    }
+
+    /// Whether a peer was admitted with another data directory id than this one.
+    pub(crate) fn has_other_birth(&self, peer: u64, birth: u64) -> bool {
+        self.0.lock().get(&peer).is_some_and(|link| ![0, birth].contains(&link.birth))
     }
 
     /// Whether a peer reads questions; `None` if it was never connected.

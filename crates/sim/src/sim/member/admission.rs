@@ -61,6 +61,7 @@ impl Admission {
             birth: self.birth,
             start_nonce: self.start,
             vitals: core.vitals(),
+            history: core.history(),
             durable: core.durable_index(),
             cluster: core.cluster(),
             matched: &self.matched,
@@ -86,7 +87,8 @@ impl Admission {
     ) -> Result<(), Refusal> {
         let known = KnownPeer {
             is_removed: core.gone().contains(&peer.id),
-            birth: core.births().get(&peer.id).copied(),
+            history: core.history(),
+            birth: core.known_births().get(&peer.id).copied(),
             acknowledged: self.matched.get(&peer.id).map(|index| Acknowledged {
                 term: self.matched_term,
                 index: *index,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use oarlock_core::StateMachine;
+use oarlock_core::util::ids::with_seeded_ids;
 
 use super::World;
 use crate::sim::case::Case;
@@ -24,7 +25,7 @@ pub(crate) fn run<M: StateMachine>(
     // values.
     let before = fastrand::get_seed();
     fastrand::seed(world.case.seed);
-    let done = panics::catch(|| run_to_end(&mut world));
+    let done = panics::catch(|| with_seeded_ids(|| run_to_end(&mut world)));
     fastrand::seed(before);
     let result = done.map(|()| world.outcome).map_err(|mut reason| {
         if let Some(applying) = &world.env.trace.applying {

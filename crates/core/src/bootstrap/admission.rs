@@ -1,0 +1,306 @@
+//! The one decision that admits a start (M13).
+//!
+//! An empty directory cannot tell that an earlier one was lost. A member that bootstraps a second time would vote again
+//! where it has voted before, or acknowledge writes that its cluster never gets. Only its peers know.
+
+use oarlock_membership::{Cluster, Member};
+
+use super::backup::cluster_of_backup;
+use super::objections::RunningMember;
+use super::{BootError, Recovered};
+use crate::SnapshotView;
+use crate::error::Unwelcome;
+
+/// What a starting member has learned from one peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Answer {
+    /// The peer has not been tried yet.
+    Pending,
+    /// The peer cannot be reached, or knows no members. That is no objection: a founder starts before the others.
+    Silent,
+    /// The peer has accepted this data directory in a handshake, and reports no members.
+    Admits,
+    /// The peer knows an earlier member in this one's place: it dials this address, or refuses this directory.
+    Remembers,
+    /// The peer waits to bootstrap this cluster.
+    Planned(Cluster),
+    /// The peer is a member of this cluster.
+    Member(Cluster),
+}
+
+/// What a member does if no peer objects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Decision {
+    /// Start the member.
+    Start,
+    /// Ask again after a pause.
+    #[non_exhaustive]
+    Wait {
+        /// The error to report if the wait takes too long; `None` if it is only for [pending](Answer::Pending) peers.
+        reason: Option<Unwelcome>,
+    },
+}
+
+/// Decides from a member's intent and its peers' answers whether it may start. It does no I/O: `Survey` gets the
+/// answers over TCP.
+///
+/// ```
+/// use oarlock_raftnode::bootstrap::{Admission, Answer, Decision};
+/// # use oarlock_raftnode::membership::Cluster;
+/// let founders = Cluster::from_initial("token", &[("a", ["http://a:1"]), ("b", ["http://b:1"])])?;
+/// let id = founders.member_by_name("a").expect("listed").id;
+/// let mut admission = Admission::found(id, &founders);
+/// assert_eq!(admission.decide(&[Answer::Silent])?, Decision::Start);
+/// // The peer knows a data directory of this member, so that was lost.
+/// assert!(admission.decide(&[Answer::Member(founders.with_births([(id, 7)].into()))]).is_err());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Admission {
+    peers: Vec<Vec<String>>,
+    intent: Intent,
+}
+
+#[derive(Clone, Debug)]
+enum Intent {
+    Found(Founder),
+    Rejoin { member: RunningMember, urls: Vec<String> },
+}
+
+#[derive(Clone, Debug)]
+struct Founder {
+    id: u64,
+    cluster: Cluster,
+    /// The clusters that the same founders make at other levels.
+    variants: Vec<Cluster>,
+    can_wait: bool,
+    /// Another cluster that has answered at a founder's address. A peer that is silent later may be its member.
+    other_cluster: Option<u64>,
+}
+
+impl Admission {
+    /// For the member `id`, whose directory is empty, and which is to bootstrap `cluster`.
+    #[must_use]
+    pub fn found(id: u64, cluster: &Cluster) -> Self {
+        let others = cluster.members().filter(|member| member.id != id);
+        let peers = others.map(|member| member.peer_urls.clone()).collect();
+        Self { peers, intent: Intent::Found(Founder::new(id, cluster)) }
+    }
+
+    /// As [`found`](Self::found), before [`found_from_backup`](super::found_from_backup) with the same arguments.
+    ///
+    /// # Errors
+    /// [`BootError::Backup`]: the content cannot be written out to compute its hash.
+    pub fn restore(
+        id: u64,
+        founders: &Cluster,
+        content: &mut dyn SnapshotView,
+    ) -> Result<Self, BootError> {
+        Ok(Self::found(id, &cluster_of_backup(founders, content)?.0))
+    }
+
+    /// For a member at `urls` that was told to join the members at `contacts`, and has restarted from its directory
+    /// instead. It needs no answer, but is refused if the answers show that the directory is not of their cluster.
+    #[must_use]
+    pub fn rejoin(recovered: &Recovered, urls: &[String], contacts: &[String]) -> Self {
+        let peers = contacts.iter().map(|url| vec![url.clone()]).collect();
+        Self {
+            peers,
+            intent: Intent::Rejoin {
+                member: RunningMember::booted(recovered),
+                urls: urls.to_vec(),
+            },
+        }
+    }
+
+    /// Lets a founder take one of these clusters instead, if other founders have begun it: the same founders at other
+    /// [levels](Cluster::founded_at), lowest first.
+    #[must_use]
+    pub fn or_any_of(mut self, variants: impl IntoIterator<Item = Cluster>) -> Self {
+        if let Intent::Found(founder) = &mut self.intent {
+            founder.variants = variants.into_iter().collect();
+        }
+        self
+    }
+
+    /// The URLs of each peer to ask. A sole founder has none: it listens for members that dial it instead.
+    #[must_use]
+    pub fn peers(&self) -> &[Vec<String>] {
+        &self.peers
+    }
+
+    /// A founder's id, and the cluster to bootstrap as of the last decision; `None` for a restart.
+    #[must_use]
+    pub const fn planned(&self) -> Option<(u64, &Cluster)> {
+        match &self.intent {
+            Intent::Found(founder) => Some((founder.id, &founder.cluster)),
+            Intent::Rejoin { .. } => None,
+        }
+    }
+
+    /// Judges one round of answers, in the order of [`peers`](Self::peers).
+    ///
+    /// # Errors
+    /// The member must not start.
+    pub fn decide(&mut self, answers: &[Answer]) -> Result<Decision, Unwelcome> {
+        let reason = match &mut self.intent {
+            Intent::Found(founder) => founder.judge(answers, &self.peers)?,
+            Intent::Rejoin { member, urls } => {
+                let clusters: Vec<_> =
+                    answers.iter().filter_map(|answer| answer.cluster(false)).collect();
+                member.check_rejoin(urls, &clusters)?;
+                None
+            }
+        };
+        let must_wait = reason.is_some() || answers.contains(&Answer::Pending);
+        Ok(if must_wait { Decision::Wait { reason } } else { Decision::Start })
+    }
+}
+
+impl Answer {
+    const fn cluster(&self, or_planned: bool) -> Option<&Cluster> {
+        match self {
+            Self::Member(cluster) => Some(cluster),
+            Self::Planned(cluster) if or_planned => Some(cluster),
+            _ => None,
+        }
+    }
+}
+
+impl Founder {
+    fn new(id: u64, cluster: &Cluster) -> Self {
+        Self {
+            id,
+            cluster: cluster.clone(),
+            variants: Vec::new(),
+            can_wait: true,
+            other_cluster: None,
+        }
+    }
+
+    /// Returns the reason to wait, if there is one.
+    fn judge(
+        &mut self,
+        answers: &[Answer],
+        peers: &[Vec<String>],
+    ) -> Result<Option<Unwelcome>, Unwelcome> {
+        let (id, is_waiting) = (self.id, self.other_cluster.is_some());
+        if answers.contains(&Answer::Remembers) {
+            return Err(Unwelcome::AlreadyBootstrapped { id });
+        }
+        let clusters: Vec<_> =
+            answers.iter().filter_map(|answer| answer.cluster(is_waiting)).collect();
+        self.adopt_begun_variant(&clusters);
+        let mut strangers = 0;
+        for known in clusters {
+            let (is_ours, is_predecessor) = (self.is_ours(known), self.is_predecessor(known));
+            if known.is_removed(id) {
+                return Err(Unwelcome::Removed { id });
+            }
+            if !is_ours && !is_predecessor && self.at_own_address(known).is_some() {
+                return Err(Unwelcome::ListedElsewhere { theirs: known.id() });
+            }
+            if is_ours && has_run(known, id) {
+                return Err(Unwelcome::AlreadyBootstrapped { id });
+            }
+            if !is_ours {
+                self.other_cluster = Some(known.id());
+                strangers += usize::from(!is_predecessor);
+            }
+        }
+        if strangers > 0 && strangers == answers.len() {
+            return Err(Unwelcome::Strangers { ours: self.cluster.id() });
+        }
+        let is_fellow =
+            |answer: &Answer| answer.cluster(true).is_some_and(|known| self.is_ours(known));
+        let Some(theirs) = self.other_cluster.filter(|_| !answers.iter().all(is_fellow)) else {
+            return Ok(None);
+        };
+        let missing = answers.iter().zip(peers).filter(|(answer, _)| !is_fellow(answer));
+        Ok(Some(Unwelcome::OtherCluster {
+            theirs,
+            missing: missing.flat_map(|(_, urls)| urls.clone()).collect(),
+        }))
+    }
+
+    fn is_ours(&self, known: &Cluster) -> bool {
+        known.id() == self.cluster.id()
+            || self.variants.iter().any(|variant| variant.id() == known.id())
+    }
+
+    /// Takes the variant that other founders run (L11). If they run different ones, it takes that which has had a
+    /// leader, then that of more founders, then the lowest.
+    fn adopt_begun_variant(&mut self, clusters: &[&Cluster]) {
+        let weigh = |variant: &&Cluster| {
+            let theirs = clusters.iter().filter(|known| known.id() == variant.id());
+            (
+                theirs.clone().any(|known| known.members().any(|it| has_run(known, it.id))),
+                theirs.count(),
+            )
+        };
+        let running = self.variants.iter().rev().filter(|variant| weigh(variant).1 > 0);
+        if let Some(begun) = running.max_by_key(weigh) {
+            self.cluster = begun.clone();
+        }
+    }
+
+    fn at_own_address<'a>(&self, known: &'a Cluster) -> Option<&'a Member> {
+        self.cluster.member(self.id)?.peer_urls.iter().find_map(|url| known.member_by_peer_url(url))
+    }
+
+    /// Whether the founders are replacing this cluster machine by machine: it has run at this member's address, lies on
+    /// their addresses alone, and has another token. Member ids come from the token, so a common one shows the same.
+    fn is_predecessor(&self, known: &Cluster) -> bool {
+        let is_replaced = |old: &Member| {
+            old.peer_urls.iter().any(|url| self.cluster.member_by_peer_url(url).is_some())
+        };
+        let is_common = |new: &Member| known.member(new.id).is_some() || known.is_removed(new.id);
+        self.can_wait
+            && self.at_own_address(known).is_some_and(|old| has_run(known, old.id))
+            && known.members().all(is_replaced)
+            && !self.cluster.members().any(is_common)
+    }
+}
+
+/// Members that read only library level 0 may have published client URLs without a data directory id.
+fn has_run(known: &Cluster, id: u64) -> bool {
+    known.birth(id).is_some()
+        || known.member(id).is_some_and(|member| !member.client_urls.is_empty())
+}
+
+/// Refuses to found a cluster that exists. Its members would treat this one as the member that it was before it lost
+/// its data, and it would vote a second time (etcd issue 12227; etcd has a check with this name). Also refuses to found
+/// a cluster if all other members belong to another one, because they would refuse every connection.
+///
+/// `answers` are those of the other founding members (`ask_members`). A missing answer is no objection, because members
+/// of a new cluster do not answer yet. A founding member has run before if the others know the id of its data
+/// directory, which each node publishes automatically. For members that read only library level 0, the others may know
+/// only client URLs.
+///
+/// This is one round of an [`Admission`], for a caller that cannot wait.
+///
+/// # Errors
+/// [`Unwelcome`].
+///
+/// ```no_run
+/// use oarlock_raftnode::{bootstrap::{Boot, ask_members, check_not_bootstrapped}, membership::Cluster};
+/// # use std::time::Duration;
+/// let list = [("a", ["http://10.0.0.1:2380"]), ("b", ["http://10.0.0.2:2380"])];
+/// let cluster = Cluster::from_initial("token", &list)?;
+/// let id = cluster.member_by_name("a").expect("listed").id;
+/// let others: Vec<_> = cluster.members().filter(|m| m.id != id).map(|m| m.peer_urls.clone()).collect();
+/// check_not_bootstrapped(id, &cluster, &ask_members(&others, Duration::from_secs(1)))?;
+/// let how = Boot::New { id, cluster };
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn check_not_bootstrapped(
+    id: u64,
+    cluster: &Cluster,
+    answers: &[Option<Cluster>],
+) -> Result<(), Unwelcome> {
+    let answers: Vec<_> =
+        answers.iter().map(|known| known.clone().map_or(Answer::Silent, Answer::Member)).collect();
+    Founder { can_wait: false, ..Founder::new(id, cluster) }.judge(&answers, &[]).map(drop)
+}

@@ -1,0 +1,214 @@
+//! Decides who gives way when a member that has data and its peers disagree (M14).
+//!
+//! The handshake keeps the two sides apart in any case. Ending one of them tells the operator which directory is the
+//! odd one, and must never cost a sound cluster a member.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oarlock_membership::{Cluster, Levels, cluster_id};
+
+use super::Recovered;
+use crate::error::Unwelcome;
+use crate::log_view::HistoryState;
+
+/// The levels at which later versions of a program found the cluster that an earlier version founded at 0.0, as the
+/// server does (L11).
+const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
+
+/// What a member with data knows of itself, to judge the member lists that its peers report.
+#[derive(Clone, Debug)]
+pub struct RunningMember {
+    /// Its member id.
+    id: u64,
+    /// The id of its data directory.
+    birth: u64,
+    /// Its applied members, with the data directory ids of its whole log.
+    cluster: Cluster,
+    /// The voters: those of `cluster`, or for a joiner those that it was told.
+    voters: BTreeSet<u64>,
+    /// Its history.
+    history: HistoryState,
+    /// Whether it knows a leader.
+    has_leader: bool,
+    /// Whether it was rescued, or its log had a change of the members after the first entry at its start.
+    has_changed: bool,
+}
+
+impl RunningMember {
+    /// A member that has not replayed its log yet.
+    #[must_use]
+    pub fn booted(recovered: &Recovered) -> Self {
+        Self {
+            id: recovered.id,
+            birth: recovered.birth,
+            cluster: recovered.cluster.clone().with_births(recovered.known_births()),
+            voters: recovered.contacts.iter().filter(|it| it.is_voter()).map(|it| it.id).collect(),
+            history: recovered.history(),
+            has_leader: false,
+            has_changed: recovered.rescue_epoch > 0
+                || recovered.changes.within(2, u64::MAX).next().is_some(),
+        }
+    }
+
+    /// The same member at a later time. `cluster` is its own answer to the query for the members.
+    #[must_use]
+    pub fn updated(&self, cluster: Cluster, history: HistoryState, has_leader: bool) -> Self {
+        let voters = match cluster.member(self.id) {
+            Some(_) => cluster.voters().map(|voter| voter.id).collect(),
+            None => self.voters.clone(),
+        };
+        Self { cluster, voters, history, has_leader, ..*self }
+    }
+
+    /// Whether this member has bootstrapped an empty cluster alone, and has always been alone. A restored cluster has
+    /// another id.
+    #[must_use]
+    pub fn is_sole_founder(&self) -> bool {
+        let (cluster, base) = (&self.cluster, cluster_id([self.id]));
+        cluster.members().len() <= 1
+            && cluster.removed().is_empty()
+            && !self.has_changed
+            && (cluster.id() == base || is_variant(cluster.id(), base))
+    }
+
+    fn shares_history(&self, known: &Cluster) -> bool {
+        known.id() == self.cluster.id()
+            && known.history().is_some()
+            && known.history() == self.history.history
+    }
+
+    fn is_other_directory(&self, known: &Cluster) -> bool {
+        known.birth(self.id).is_some_and(|birth| birth != self.birth)
+    }
+
+    /// Whether an answer certainly comes from another cluster or another history.
+    fn is_foreign(&self, known: &Cluster) -> bool {
+        let theirs = HistoryState {
+            history: known.history(),
+            is_settled: known.history().is_some(),
+            commit: 0,
+        };
+        known.id() != self.cluster.id() || self.history.conflicts_with(theirs)
+    }
+
+    /// Whether this member's own history has removed it. Below library level 5, every answer of its cluster counts.
+    fn is_removed_by(&self, known: &Cluster) -> bool {
+        let may_be_ours =
+            !self.history.is_settled && !self.is_foreign(known) && !self.is_other_directory(known);
+        known.is_removed(self.id) && (may_be_ours || self.shares_history(known))
+    }
+
+    /// Why the member at the address of `peer` and this one refuse each other, if they do.
+    fn objection(&self, peer: u64, known: &Cluster) -> Option<Unwelcome> {
+        let is_peer_replaced =
+            self.cluster.birth(peer).zip(known.birth(peer)).is_some_and(|(was, is)| was != is);
+        if known.id() != self.cluster.id() {
+            Some(Unwelcome::Strangers { ours: self.cluster.id() })
+        } else if self.shares_history(known) {
+            None
+        } else if self.is_other_directory(known) {
+            Some(Unwelcome::AlreadyBootstrapped { id: self.id })
+        } else {
+            let is_other = self.is_foreign(known) || is_peer_replaced || known.is_removed(self.id);
+            is_other.then_some(Unwelcome::OtherHistory { id: self.id })
+        }
+    }
+
+    /// Judges the answers of the peers, by the id of the member that was asked. Returns the peers that object, if this
+    /// member goes on all the same.
+    ///
+    /// # Errors
+    /// The member has to end.
+    pub fn check(&self, answers: &BTreeMap<u64, Cluster>) -> Result<BTreeSet<u64>, Unwelcome> {
+        let Self { id, cluster, voters, .. } = self;
+        let objections: BTreeMap<_, _> = answers
+            .iter()
+            .filter_map(|(peer, known)| Some((*peer, self.objection(*peer, known)?)))
+            .collect();
+        let is_majority = |counts: &dyn Fn(&u64) -> bool| {
+            2 * voters.iter().filter(|it| counts(it)).count() > voters.len()
+        };
+        // A learner never forgets its leader.
+        let has_leader = self.has_leader && voters.contains(id);
+        let has_majority = has_leader
+            || is_majority(&|voter| {
+                voter == id || answers.contains_key(voter) && !objections.contains_key(voter)
+            });
+        let has_published = cluster.birth(*id) == Some(self.birth);
+        for known in answers.values() {
+            let is_same_cluster =
+                known.id() == cluster.id() || is_variant(cluster.id(), known.id());
+            let is_credible = self.shares_history(known)
+                || is_same_cluster && !self.has_leader && !self.history.is_settled;
+            if is_credible && !has_published && self.is_other_directory(known) {
+                return Err(Unwelcome::AlreadyBootstrapped { id: *id });
+            }
+            let is_left_out_of_rescue = known.epoch() > cluster.epoch() && known.is_removed(*id);
+            if self.is_removed_by(known) || is_left_out_of_rescue && !has_majority {
+                return Err(Unwelcome::Removed { id: *id });
+            }
+        }
+        // Founders at higher levels may be wiped members of this cluster, which end when they ask this one (L11).
+        let counted = |voter: &u64| {
+            objections.get(voter).filter(|_| !is_variant(answers[voter].id(), cluster.id()))
+        };
+        match voters.iter().find_map(counted) {
+            Some(reason) if !has_majority && !is_majority(&|voter| counted(voter).is_none()) => {
+                Err(reason.clone())
+            }
+            _ => Ok(objections.into_keys().collect()),
+        }
+    }
+
+    /// Judges the answers of the members of a cluster that has dialled this one (M9).
+    ///
+    /// # Errors
+    /// This is a sole founder, and a majority of that cluster's voters runs and knows it by another directory.
+    pub fn check_duplicate(&self, answers: &BTreeMap<u64, Cluster>) -> Result<(), Unwelcome> {
+        let lists_another = |known: &Cluster| {
+            known.id() == self.cluster.id()
+                && known.member(self.id).is_some()
+                && self.is_other_directory(known)
+        };
+        let has_majority = |known: &Cluster| {
+            let agree =
+                known.voters().filter(|voter| answers.get(&voter.id).is_some_and(lists_another));
+            lists_another(known) && 2 * agree.count() > known.voters().count()
+        };
+        if self.is_sole_founder() && answers.values().any(has_majority) {
+            return Err(Unwelcome::AlreadyBootstrapped { id: self.id });
+        }
+        Ok(())
+    }
+
+    /// Judges the answers of the members that this one, at `urls`, was told to join.
+    pub(super) fn check_rejoin(
+        &self,
+        urls: &[String],
+        answers: &[&Cluster],
+    ) -> Result<(), Unwelcome> {
+        if answers.iter().any(|known| self.is_removed_by(known)) {
+            return Err(Unwelcome::Removed { id: self.id });
+        }
+        let is_other = |known: &&Cluster| {
+            !self.shares_history(known)
+                && (self.is_foreign(known) || self.is_other_directory(known))
+        };
+        let expects_new_member = |known: &&Cluster| {
+            let mut listed = urls.iter().filter_map(|url| known.member_by_peer_url(url));
+            listed.any(|listed| listed.id != self.id && !listed.is_started())
+        };
+        let is_odd = self.is_sole_founder() || answers.iter().any(expects_new_member);
+        match answers.first() {
+            Some(known) if is_odd && answers.iter().all(is_other) => {
+                Err(Unwelcome::NotJoined { theirs: known.id() })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether `id` is that of the cluster `base` at higher founding levels.
+fn is_variant(id: u64, base: u64) -> bool {
+    FOUNDING_LEVELS.iter().any(|levels| Cluster::new(base).founded_at(*levels).id() == id)
+}

@@ -1,0 +1,112 @@
+//! Keeps members of different histories from exchanging entries and votes (M11).
+//!
+//! Raft takes two entries with the same index and term for the same entry. That is false between two clusters that were
+//! bootstrapped from one configuration. So each message names the last history id in its sender's log.
+
+use std::collections::BTreeMap;
+
+use oarlock_membership::History;
+use oarlock_wire::{Refused, history};
+use raft::eraftpb::{Message, MessageType};
+
+use super::Core;
+use crate::log_view::HistoryState;
+
+impl Core {
+    /// The history of this log, for a hello.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history(&self) -> HistoryState {
+        let commit = self.raw.raft.raft_log.committed;
+        let is_settled = self.ids.is_committed(commit) && !self.is_joining();
+        HistoryState { history: self.ids.history(), is_settled, commit }
+    }
+
+    /// The data directory ids in the whole log, by member (M1).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_births(&self) -> BTreeMap<u64, u64> {
+        self.births.clone().into_iter().chain(self.ids.births.iter().copied()).collect()
+    }
+
+    /// Those of the [known](Self::known_births) ids that are not applied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unapplied_births(&self) -> &[(u64, u64)] {
+        &self.ids.births
+    }
+
+    /// Whether this member has yet to reach its own addition. A rescue before that may have begun another history.
+    fn is_joining(&self) -> bool {
+        let id = self.id();
+        !self.present
+            && !self.births.contains_key(&id)
+            && self.ids.births.iter().all(|(member, _)| *member != id)
+    }
+
+    /// Whether the log has a history id that may still be overwritten. Proposals wait meanwhile, so a member that holds
+    /// one of them knows that the id is committed, even if a power cut took its commit index.
+    pub(super) fn is_history_tentative(&self) -> bool {
+        self.ids.history().is_some() && !self.ids.is_committed(self.raw.raft.raft_log.committed)
+    }
+
+    /// Names this log's history in a message that leaves.
+    pub(super) fn stamp(&self, message: &mut Message) {
+        history::stamp(message, self.ids.history());
+    }
+
+    /// Takes the history out of a message, and checks it. Returns whether it is another one than this log's, so that
+    /// the message may change that.
+    pub(super) fn check_history(&self, message: &mut Message) -> Result<bool, Refused> {
+        let (own, theirs) = (self.ids.history(), history::take(message));
+        if own.map(|own| own.id) == theirs.map(|theirs| theirs.id) {
+            return Ok(false);
+        }
+        let index = |history: Option<History>| history.map_or(u64::MAX, |history| history.index);
+        if !history::is_request(message) {
+            // A member that lags answers without the id. It then has nothing from the id's entry on.
+            let is_acknowledgement =
+                message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
+            let reached = message.commit.max(if is_acknowledgement { message.index } else { 0 });
+            return if reached < index(own) { Ok(false) } else { Err(OUTDATED) };
+        }
+        let is_rescued = |own: &History| {
+            self.is_joining() && theirs.is_some_and(|theirs| theirs.index > own.index)
+        };
+        let (own, commit) = (own.filter(|own| !is_rescued(own)), self.raw.raft.raft_log.committed);
+        if own.is_some() && self.ids.is_committed(commit) || index(theirs) <= commit {
+            return Err(OUTDATED);
+        }
+        if self.matches_from(index(own).min(index(theirs)), message) {
+            return Err(Refused::OtherHistory);
+        }
+        Ok(true)
+    }
+
+    /// Whether raft-rs would conclude from a request that both logs have the same entry at `first` or beyond.
+    fn matches_from(&self, first: u64, request: &Message) -> bool {
+        let log = &self.raw.raft.raft_log;
+        let shared = first..=log.last_index();
+        let matches = |index, term| shared.contains(&index) && log.match_term(index, term);
+        match request.get_msg_type() {
+            MessageType::MsgAppend => {
+                matches(request.index, request.log_term)
+                    || request.entries.iter().any(|entry| matches(entry.index, entry.term))
+            }
+            MessageType::MsgSnapshot => {
+                let snapshot = request.get_snapshot().get_metadata();
+                matches(snapshot.index, snapshot.term)
+            }
+            MessageType::MsgHeartbeat => shared.contains(&request.commit),
+            MessageType::MsgReadIndexResp => matches(request.index, request.term),
+            _ => {
+                matches(request.index, request.log_term)
+                    || matches(request.commit, request.commit_term)
+            }
+        }
+    }
+}
+
+/// One of the two logs lacks an entry that the other has committed. That is no fault in a member that lags, or in a
+/// late message; the handshake reports members of another history.
+const OUTDATED: Refused = Refused::NotNow("the sender has another history id");

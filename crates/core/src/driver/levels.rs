@@ -1,0 +1,60 @@
+//! Decides when a leader raises the levels, and to which (L1).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oarlock_membership::{Cluster, Levels, Member};
+use oarlock_wire::levels::{Gate, HISTORY};
+
+use crate::{Config, Core};
+
+/// The levels that an [absent founder](absent_founders) is taken to read: those of the last release without history
+/// ids, unless it has said that it reads less.
+pub fn absent_founder_reads(gate: &Gate, id: u64) -> Levels {
+    gate.reads(id).unwrap_or(Levels::ALL).lower(Levels::new(HISTORY - 1, u32::MAX))
+}
+
+/// Whether it is worth calling [`raise`].
+pub fn may_raise(core: &Core) -> bool {
+    core.could_rise() || core.could_begin_history()
+}
+
+/// Appends the entry that raises the levels to those that all members read, if these are higher, and returns them.
+pub fn raise(
+    core: &mut Core,
+    gate: &mut Gate,
+    config: &Config,
+    is_connected: impl Fn(u64) -> bool,
+) -> Option<Levels> {
+    if gate.rises().in_log().covers(gate.own()) {
+        return None;
+    }
+    let is_present = |id| id == core.id() || is_connected(id);
+    let absent = absent_founders(config, core.cluster(), &core.known_births(), is_present);
+    let cap =
+        absent.iter().map(|id| absent_founder_reads(gate, *id)).fold(Levels::ALL, Levels::lower);
+    let (members, now) = (&core.configuration().ids() - &absent, core.rises().in_log());
+    let to = gate.rise(core.id(), &members, is_connected)?.lower(cap).higher(now);
+    let has_risen = to != now && to.library > 0 && core.handle_rise(to);
+    gate.follow(core.rises());
+    has_risen.then_some(to)
+}
+
+/// The founders for which a level upgrade does not wait: those that are not present and have published nothing, if they
+/// are a minority. Only a founder has a name before it publishes one.
+pub fn absent_founders(
+    config: &Config,
+    cluster: &Cluster,
+    births: &BTreeMap<u64, u64>,
+    is_present: impl Fn(u64) -> bool,
+) -> BTreeSet<u64> {
+    let voters = cluster.voters();
+    let is_absent = |voter: &&Member| {
+        let has_published = births.contains_key(&voter.id) || !voter.client_urls.is_empty();
+        !config.wait_for_founders
+            && !voter.name.is_empty()
+            && !has_published
+            && !is_present(voter.id)
+    };
+    let absent: BTreeSet<_> = voters.clone().filter(is_absent).map(|voter| voter.id).collect();
+    if 2 * absent.len() < voters.count() { absent } else { BTreeSet::new() }
+}

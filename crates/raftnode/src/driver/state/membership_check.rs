@@ -1,0 +1,263 @@
+//! Asks the other members whether this one belongs to the cluster: at its start, and after a refused handshake.
+//!
+//! The transport refuses the same peers anyway. This ends the odd member with a clear error, instead of letting it wait
+//! for ever (M14).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+
+use bytes::Bytes;
+use oarlock_core::StartError;
+use oarlock_core::bootstrap::{
+    Place, Recovered, RunningMember, Unwelcome, check_max_learners, check_welcome,
+};
+use oarlock_membership::{Cluster, Member, same_url, same_urls};
+use oarlock_transport::{PeerInfo, QUERY_MEMBERS, QueryError};
+use parking_lot::Mutex;
+
+use super::NodeState;
+use crate::ask::ask_all;
+use crate::driver::inbox::input::Control;
+
+/// How long one member may take to answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two rounds of questions, at first and at most.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// The most voters of another cluster that a sole founder asks, each on a thread. Any process can claim such a cluster.
+const MAX_UNLISTED: usize = 16;
+/// The file in the directory of a founder that has begun a second cluster beside its own (M9).
+const DUPLICATE_MARKER: &str = "duplicate";
+
+/// The member that is checked, as of its start.
+#[derive(Debug)]
+pub(crate) struct MembershipCheck {
+    booted: RunningMember,
+    commit: u64,
+    /// The members to ask until the log lists this one.
+    contacts: Vec<Member>,
+    dir: Option<PathBuf>,
+    /// Whether the transport has no queries.
+    is_unsupported: AtomicBool,
+    requests: Mutex<Requests>,
+}
+
+#[derive(Debug, Default)]
+struct Requests {
+    is_running: bool,
+    is_due: bool,
+    /// The last peer that has dialled this member while it was alone.
+    unlisted: Option<Member>,
+}
+
+impl NodeState {
+    /// Asks the other members on a thread, unless one does that already. `unlisted` has dialled a member that is alone.
+    pub(crate) fn check_membership(
+        self: &Arc<Self>,
+        unlisted: Option<&PeerInfo>,
+    ) -> io::Result<()> {
+        let Some(check) = &self.membership_check else { return Ok(()) };
+        let mut requests = check.requests.lock();
+        requests.is_due = true;
+        if let Some(peer) = unlisted {
+            requests.unlisted =
+                Some(Member { id: peer.id, peer_urls: peer.urls.clone(), ..Member::default() });
+        }
+        if !requests.is_running && self.transport.get().is_some() {
+            let shared = Arc::clone(self);
+            let run = move || shared.membership_check.iter().for_each(|check| check.run(&shared));
+            thread::Builder::new().name("oarlock-welcome".into()).spawn(run)?;
+            requests.is_running = true;
+        }
+        Ok(())
+    }
+}
+
+impl MembershipCheck {
+    pub(crate) fn new(recovered: &Recovered, dir: Option<PathBuf>) -> Result<Self, StartError> {
+        if let Some(marker) =
+            dir.iter().map(|dir| dir.join(DUPLICATE_MARKER)).find(|it| it.exists())
+        {
+            return Err(StartError::Duplicate { marker });
+        }
+        Ok(Self {
+            booted: RunningMember::booted(recovered),
+            commit: recovered.hard_state.commit,
+            contacts: recovered.others().cloned().collect(),
+            dir,
+            is_unsupported: AtomicBool::new(false),
+            requests: Mutex::default(),
+        })
+    }
+
+    /// Asks until the members that answer have no objection, or the node has ended.
+    fn run(&self, shared: &NodeState) {
+        // A member in the middle of its replay would judge by members that it had long ago.
+        shared
+            .wait(None, |it| (it.vitals.applied >= self.commit || it.end.is_some()).then_some(()));
+        let ((mut pause, longest), mut objectors) = (RETRY_PAUSES, BTreeSet::new());
+        while shared.read(|it| it.end.is_none()) && !self.is_unsupported.load(Ordering::Relaxed) {
+            let running = Requests { is_running: true, ..Requests::default() };
+            let Requests { unlisted, .. } = std::mem::replace(&mut *self.requests.lock(), running);
+            let checked = unlisted.map_or(Ok(()), |peer| self.check_duplicate(shared, peer));
+            let is_final = match checked.and_then(|()| self.check(shared, &mut objectors)) {
+                Ok(is_final) => is_final,
+                Err(reason) => {
+                    if let Some(dir) = &self.dir {
+                        log::warn!(
+                            "the other members do not accept the data directory {}",
+                            dir.display()
+                        );
+                    }
+                    return shared.inbox.control(Control::Unwelcome(reason));
+                }
+            };
+            let mut requests = self.requests.lock();
+            if is_final && !requests.is_due {
+                requests.is_running = false;
+                return;
+            }
+            drop(requests);
+            shared.pause_unless_ended(pause);
+            pause = if is_final { pause } else { longest.min(2 * pause) };
+        }
+    }
+
+    fn own(&self, shared: &NodeState) -> RunningMember {
+        shared.read(|it| self.booted.updated(it.report(), it.history, it.vitals.leader != 0))
+    }
+
+    /// The answers of these members, by their ids.
+    fn ask(&self, shared: &NodeState, members: &[Member]) -> BTreeMap<u64, Cluster> {
+        let Some(transport) = shared.transport.get() else { return BTreeMap::new() };
+        let answers = ask_all(members, |member| {
+            let urls = shared.url_overrides.urls_to_dial(member);
+            let answer =
+                transport.query(member.id, &urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT);
+            self.is_unsupported
+                .fetch_or(matches!(answer, Err(QueryError::Unsupported)), Ordering::Relaxed);
+            answer
+        });
+        members
+            .iter()
+            .zip(answers)
+            .filter_map(|(member, known)| Some((member.id, known?)))
+            .collect()
+    }
+
+    /// Asks once, and returns whether the result is final. `objectors` are those of the last round.
+    fn check(&self, shared: &NodeState, objectors: &mut BTreeSet<u64>) -> Result<bool, Unwelcome> {
+        let (id, cluster) = (shared.id, shared.cluster());
+        let listed = cluster.member(id);
+        let mut others =
+            listed.map_or_else(|| self.contacts.clone(), |_| cluster.members().cloned().collect());
+        others.retain(|member| member.id != id && !is_configured(shared, &member.peer_urls));
+        let mut answers = self.ask(shared, &others);
+        let earlier = std::mem::replace(objectors, self.own(shared).check(&answers)?);
+        for peer in objectors.difference(&earlier) {
+            log::warn!(
+                "the data directory at the address of member {} is of another cluster or history than this member's, \
+                 which goes on: give that member its own directory back, or remove it and add it as a new one",
+                shared.member_label(*peer)
+            );
+        }
+        answers.retain(|peer, known| !objectors.contains(peer) && !known.is_removed(id));
+        let answers: Vec<_> = others.iter().map(|member| answers.remove(&member.id)).collect();
+        check_url_overrides(shared, &answers)?;
+        let place =
+            check_welcome(Place::new(cluster.id(), id, exclusive_urls(shared, &answers)), &answers);
+        // A peer may not have applied the update that this member's own log has (M8).
+        if !listed.is_some_and(|own| same_urls(&own.peer_urls, &shared.configured_urls)) {
+            place.clone()?;
+        }
+        if shared.vitals().leader != id {
+            check_max_learners(cluster.max_learners(), &answers)?;
+        }
+        let is_answered =
+            others.is_empty() || answers.iter().flatten().any(|known| is_whole(known, id, &others));
+        Ok(is_answered && place.is_ok() && objectors.is_empty())
+    }
+
+    /// Asks a peer that has dialled this member, and then that peer's voters. A sole founder that has lost its
+    /// directory has nobody else to ask (M9).
+    fn check_duplicate(&self, shared: &NodeState, peer: Member) -> Result<(), Unwelcome> {
+        if !self.own(shared).is_sole_founder() {
+            return Ok(());
+        }
+        let Some((_, theirs)) = self.ask(shared, &[peer]).pop_first() else { return Ok(()) };
+        let voters: Vec<_> =
+            theirs.voters().filter(|it| it.id != shared.id).take(MAX_UNLISTED).cloned().collect();
+        let answers = self.ask(shared, &voters);
+        self.own(shared).check_duplicate(&answers).inspect_err(|_| self.mark_duplicate())
+    }
+
+    /// Without the file, each restart would acknowledge writes until a peer dials again.
+    fn mark_duplicate(&self) {
+        let Some(dir) = &self.dir else { return };
+        let marker = dir.join(DUPLICATE_MARKER);
+        if let Err(error) = File::create(&marker).and_then(|_| File::open(dir)?.sync_all()) {
+            log::error!(
+                "cannot make {}: {error}; do not start this directory again",
+                marker.display()
+            );
+        }
+    }
+}
+
+/// Whether an answer is final. A member that has just started and still applies its log knows only some members.
+fn is_whole(known: &Cluster, id: u64, others: &[Member]) -> bool {
+    let knows = |id| known.member(id).is_some() || known.is_removed(id);
+    others.iter().all(|member| knows(member.id)) && knows(id)
+}
+
+fn is_configured(shared: &NodeState, urls: &[String]) -> bool {
+    urls.iter().any(|url| shared.configured_urls.iter().any(|own| same_url(url, own)))
+}
+
+/// Refuses to serve at the URLs to which another member is said to have moved (M8).
+fn check_url_overrides(shared: &NodeState, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
+    for known in answers.iter().flatten() {
+        let Some(own) = known.member(shared.id) else { continue };
+        if !is_configured(shared, &shared.url_overrides.urls_to_dial(own))
+            && let Some(other) =
+                known.members().find(|it| is_configured(shared, &shared.url_overrides.new_urls(it)))
+        {
+            let (own, other) = (Box::new(own.clone()), Box::new(other.clone()));
+            return Err(Unwelcome::NotItsPlace { own, other });
+        }
+    }
+    Ok(())
+}
+
+/// The URLs that no other member may have: those of the configuration, unless this member is said to have moved to
+/// them. The log may then still list them for a member that has moved as well (M8).
+fn exclusive_urls<'a>(shared: &'a NodeState, answers: &[Option<Cluster>]) -> &'a [String] {
+    let mut listed = answers.iter().flatten().filter_map(|known| known.member(shared.id));
+    let has_moved =
+        listed.any(|own| same_urls(&shared.url_overrides.new_urls(own), &shared.configured_urls));
+    if has_moved { &[] } else { &shared.configured_urls }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_from_the_middle_of_a_replay_is_not_final() {
+        let founders = [("a", ["http://a:1"]), ("b", ["http://b:1"])];
+        let whole = Cluster::from_initial("token", &founders).expect("valid founders");
+        let members: Vec<_> = whole.members().cloned().collect();
+        let mut known = Cluster::new(whole.id());
+        for member in whole.members() {
+            assert!(!is_whole(&known, members[0].id, &members[1..]));
+            known
+                .apply(&oarlock_membership::Change::AddVoter(member.clone()))
+                .expect("a new member");
+        }
+        assert!(is_whole(&known, members[0].id, &members[1..]));
+    }
+}
