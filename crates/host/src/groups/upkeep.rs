@@ -125,7 +125,9 @@ impl<M: Machines> Groups<M> {
         if excess == 0 {
             return;
         }
-        groups.retain(|(_, node)| node.end().is_none());
+        // Logs within an equal share fit the budget together, so they do not pay for a long one that cannot shrink yet.
+        let share = self.settings.log_bytes / groups.len() as u64;
+        groups.retain(|(bytes, node)| *bytes > share && node.end().is_none());
         groups.sort_by_key(|(bytes, _)| Reverse(*bytes));
         for (bytes, node) in groups.into_iter().take(MAX_COMPACTIONS) {
             let vitals = node.vitals();

@@ -113,6 +113,25 @@ fn caches_and_logs_stay_within_the_hosts_budgets() {
 }
 
 #[test]
+fn a_short_log_is_not_compacted_for_a_long_one_that_cannot_shrink() {
+    let sites = Sites::new(1);
+    let lists = sites.lists(1);
+    let host = sites.builder(1).log_bytes(30 << 10).start(lists.clone()).expect("it starts");
+    let [hung, long, short] =
+        [1, 2, 3].map(|group| host.create(group, [1]).expect("it is founded"));
+    append(&host, 3, 5);
+    lists.set(1, Quirk::HangsInApply, true);
+    drop(hung.propose(vec![0; 60 << 10]));
+    wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInApply));
+    for round in 1..=2 {
+        long.propose(vec![0; 16 << 10]).wait().expect("it leads");
+        wait_until("the long log is compacted", || long.stats().snapshots_taken >= round);
+    }
+    lists.set(1, Quirk::HangsInApply, false);
+    assert_eq!(short.stats().snapshots_taken, 0, "it is within its share (H5)");
+}
+
+#[test]
 fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
     let sites = Sites::new(3);
     let slow = TcpOptions::new().snapshot_bandwidth(NonZeroU64::new(10_000));
