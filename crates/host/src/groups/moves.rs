@@ -26,6 +26,8 @@ pub(super) struct Move<R> {
     /// The group's last node here.
     node: NodeHandle<R>,
     step: Step,
+    /// The old member and its successor in the last request, whose answer may be lost.
+    requested: Option<(u64, u64)>,
     deadline: Instant,
     resolver: Resolver<(), Error>,
 }
@@ -56,7 +58,16 @@ impl<M: Machines> Groups<M> {
             Ok(node) => {
                 let (step, deadline) = (Step::Reading(node.read_index()), self.after(timeout));
                 if let Some(upkeep) = &mut *self.upkeep.lock() {
-                    upkeep.moves.push(Move { group, from, to, node, step, deadline, resolver });
+                    upkeep.moves.push(Move {
+                        group,
+                        from,
+                        to,
+                        node,
+                        step,
+                        requested: None,
+                        deadline,
+                        resolver,
+                    });
                 }
             }
             Err(error) => resolver.resolve(Err(error)),
@@ -142,6 +153,16 @@ impl<R: Send + 'static> Move<R> {
             self.step = Step::Replacing { old: old.id, successor: new.id };
             return Ok(false);
         }
+        // The move may have been cancelled or completed since the last tick.
+        if let Some((old, successor)) = self.requested
+            && (cluster.is_removed(successor)
+                || new.is_some_and(|new| {
+                    replaced_by(&new.peer_urls) == Some(old) && new.id == successor
+                }))
+        {
+            self.step = Step::Replacing { old, successor };
+            return self.advance();
+        }
         // A placeholder that is ready: the step is replaced below, or the move ends.
         let is_current = match std::mem::replace(&mut self.step, Step::Reading(pending().1)) {
             Step::Reading(read) => {
@@ -168,8 +189,9 @@ impl<R: Send + 'static> Move<R> {
                 return Err(Error::MoveUnderWay { group });
             }
             (Some(old), None) => {
-                let request =
-                    ChangeRequest::add_future_voter(next_member(&cluster, to, Some(old.id)));
+                let successor = next_member(&cluster, to, Some(old.id));
+                self.requested = Some((old.id, successor.id));
+                let request = ChangeRequest::add_future_voter(successor);
                 Step::Adding(node.request_change(request.expecting(&cluster)))
             }
         };

@@ -1,10 +1,13 @@
 //! Moving members and leaderships to other hosts.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::raft::eraftpb::{Message, MessageType};
+use oarlock_host::raftnode::transport::MemNetwork;
 use oarlock_host::{Error, Host, NodeHandle, host_of};
+use parking_lot::Mutex;
 
 use crate::support::{
     Lists, PATIENCE, Quirk, Sites, add_voter, append, wait_asleep, wait_for, wait_until,
@@ -54,6 +57,36 @@ fn one_call_on_any_member_moves_a_voter_and_a_wrong_one_is_refused_by_name() {
     });
     assert!(matches!(stuck.wait(), Err(Error::MoveCancelled { group: 1 })));
     assert_eq!(hosts_of(&node), [1, 2, 4]);
+}
+
+#[test]
+fn a_move_whose_learner_is_removed_between_two_ticks_is_cancelled() {
+    let (sites, now) = (Sites::new(2), Arc::new(Mutex::new(Instant::now())));
+    let (clock, connect) = (Arc::clone(&now), |own| Arc::new(MemNetwork::new(1).endpoint(own)));
+    let mut manual =
+        (sites.builder(1).start_manual(sites.lists(1), move || *clock.lock(), connect))
+            .expect("it starts");
+    let node = manual.host().create(1, [1]).expect("it is founded");
+    let moving = manual.host().move_member(1, 1, 2, PATIENCE);
+    for _ in 0..20 {
+        *now.lock() += Duration::from_millis(50);
+        manual.tick();
+        for _ in 0..2 {
+            let _removal = node
+                .cluster()
+                .learners()
+                .next()
+                .map(|it| node.change_members(Change::Remove(it.id)));
+            while manual.pass()
+                | manual.write()
+                | manual.sync()
+                | manual.job()
+                | manual.apply(|_| true)
+            {}
+        }
+    }
+    assert_eq!(node.cluster().removed().len(), 1, "it has added another learner (H10)");
+    assert!(moving.is_ready() && matches!(moving.wait(), Err(Error::MoveCancelled { group: 1 })));
 }
 
 #[test]
