@@ -66,13 +66,17 @@ fn anonymous_bytes() -> u64 {
 fn found_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
     let found = |group| hosts.iter().map(move |host| host.create(group, 1..=3).expect("it is new"));
     let nodes: Vec<_> = groups.flat_map(found).collect();
-    for members in nodes.chunks(hosts.len()) {
-        let writes = members.iter().cycle().take(BURST).map(|node| node.propose(vec![0; 64]));
-        // A change of leaders may fail some.
-        let taken = writes.collect::<Vec<_>>().into_iter().filter_map(|write| write.wait().ok());
-        assert!(taken.count() > 0, "the group took no write");
-    }
     let deadline = Instant::now() + PATIENCE;
+    for members in nodes.chunks(hosts.len()) {
+        let burst = || {
+            let writes = members.iter().cycle().take(BURST).map(|node| node.propose(vec![0; 64]));
+            writes.collect::<Vec<_>>().into_iter().filter_map(|write| write.wait().ok()).count()
+        };
+        // A change of leaders may fail them all.
+        while burst() == 0 {
+            assert!(Instant::now() < deadline, "the group takes no write");
+        }
+    }
     while hosts.iter().map(Host::status).any(|status| status.asleep < status.groups) {
         assert!(Instant::now() < deadline, "waited in vain until all groups sleep");
         std::thread::sleep(Duration::from_millis(10));

@@ -239,7 +239,9 @@ fn a_removed_learner_that_missed_its_removal_is_destroyed() {
     let leader = hosts[0].create(1, [1]).expect("it is founded");
     append(&hosts[0], 1, 5);
     let id = add_voter(&hosts[0], 1, 2);
-    wait_until("it is demoted", || leader.demote(id).wait().is_ok());
+    wait_until("it is demoted", || {
+        leader.demote(id).wait().is_ok() || leader.cluster().learners().count() == 1
+    });
     let learner = hosts[1].group(1).expect("it runs");
     wait_until("it knows", || learner.cluster().learners().count() == 1);
     learner.pause();

@@ -7,7 +7,7 @@ use oarlock_host::grouplog::LogStore;
 use oarlock_host::{Error, HostBuilder};
 
 use crate::support::{
-    PATIENCE, Sites, append, leader, log_options, wait_asleep, wait_for, wait_until,
+    PATIENCE, Sites, append, leader, log_options, steady, wait_asleep, wait_for, wait_until,
 };
 
 fn copy(from: &Path, to: &Path) {
@@ -28,6 +28,7 @@ fn a_wiped_host_is_refused_and_ends_and_the_right_directory_is_welcome_again() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[2], 1, 5);
+    wait_until("both others have met it", || hosts[2].status().linked == [1, 2]);
     drop(hosts.pop());
     let aside = sites.dir.path().join("aside");
     fs::rename(sites.path(3), &aside).expect("it exists");
@@ -49,7 +50,10 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
     drop(hosts.pop());
     let old = sites.dir.path().join("old");
     copy(&sites.path(3), &old);
-    append(&sites.start(3), 1, 5);
+    let later = sites.start(3);
+    append(&later, 1, 5);
+    wait_until("both others have met it", || later.status().linked == [1, 2]);
+    drop(later);
     replace(&sites.path(3), &old);
     let alone =
         HostBuilder::new(3, sites.path(3)).hosts([sites.urls[2].clone()]).log(log_options());
@@ -67,11 +71,8 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
 #[test]
 fn a_member_that_has_lost_acknowledged_entries_is_refused_by_its_leader() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=2, |it| it.config(crate::support::config().election_ticks(60)));
-    wait_until("host 1 leads", || {
-        hosts[0].group(1).expect("it runs").campaign();
-        hosts.iter().all(|host| host.group(1).expect("it runs").leader() != 0)
-    });
+    let mut hosts = sites.found(1..=2, steady);
+    wait_asleep(&hosts);
     let node = leader(&hosts, 1);
     let victim = if node.id() == 3 { 2 } else { 3 };
     let last = (0..5)

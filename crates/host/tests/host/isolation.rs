@@ -174,7 +174,9 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
         (5..=6).all(|it| sites.lists(3).commands(it).first() == Some(&it))
     });
     assert!(sites.lists(3).commands(3).is_empty(), "it takes minutes");
-    assert_eq!(late.group_status(5).expect("it runs").stats.snapshots_installed, 1);
+    let installed = || late.group_status(5).expect("it runs").stats.snapshots_installed;
+    wait_until("the restore is counted", || installed() > 0);
+    assert_eq!(installed(), 1);
     for host in [1, 2] {
         [1, 2]
             .into_iter()

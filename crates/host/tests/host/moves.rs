@@ -10,7 +10,7 @@ use oarlock_host::{Error, Host, NodeHandle, host_of};
 use parking_lot::Mutex;
 
 use crate::support::{
-    Lists, PATIENCE, Quirk, Sites, add_voter, append, wait_asleep, wait_for, wait_until,
+    Lists, PATIENCE, Quirk, Sites, add_voter, append, steady, wait_asleep, wait_for, wait_until,
 };
 
 fn hosts_of(node: &NodeHandle<u64>) -> Vec<u32> {
@@ -113,7 +113,7 @@ fn a_move_goes_on_without_its_caller_and_the_old_host_learns_of_it_from_stranger
 #[test]
 fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
     let sites = Sites::new(2);
-    let (hosts, lists) = ([1, 2].map(|host| sites.start(host)), sites.lists(1));
+    let (hosts, lists) = ([1, 2].map(|host| sites.start_steady(host)), sites.lists(1));
     let begin = |group| {
         hosts[0].create(group, [1]).expect("it is founded");
         lists.set(group, Quirk::HangsInSnapshot, true);
@@ -135,7 +135,7 @@ fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
 #[test]
 fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
     let sites = Sites::new(2);
-    let hosts = [1, 2].map(|host| sites.start(host));
+    let hosts = [1, 2].map(|host| sites.start_steady(host));
     let node = hosts[0].create(1, [1]).expect("it is founded");
     append(&hosts[0], 1, 5);
     let from = add_voter(&hosts[0], 1, 2);
@@ -158,7 +158,7 @@ fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
 #[test]
 fn a_host_hands_its_leaderships_to_the_others_and_names_those_that_nobody_takes() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=60, |it| it);
+    let hosts = sites.found(1..=60, steady);
     hosts[0].create(61, [1]).expect("it is founded");
     wait_asleep(&hosts);
     hosts[0].hand_over(PATIENCE).wait().expect("the others run");

@@ -9,12 +9,14 @@ use oarlock_host::raftnode::transport::MemNetwork;
 use oarlock_host::raftnode::wal::{self, testing::SimDisk};
 use oarlock_host::raftnode::{AskError, Role};
 
-use crate::support::{Lists, Quirk, Sites, append, leader, log_options, wait_asleep, wait_until};
+use crate::support::{
+    Lists, Quirk, Sites, append, leader, log_options, steady, wait_asleep, wait_until,
+};
 
 #[test]
 fn idle_groups_get_no_pass_and_hold_no_entries_and_a_call_wakes_them() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=30, |it| it);
+    let hosts = sites.found(1..=30, steady);
     for round in 1..=2 {
         (1..=30).for_each(|group| assert!(append(&hosts[round], group, 5) >= round as u64));
         wait_asleep(&hosts);

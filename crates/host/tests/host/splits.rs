@@ -18,10 +18,11 @@ fn a_host_that_lags_behind_several_splits_makes_them_itself_and_nothing_is_sent(
     hosts.pop();
     for parent in 1..=3 {
         wait_until("it splits", || {
-            let proposed = leader(&hosts, parent).propose(split(parent + 1)).wait();
-            !proposed.is_err_and(|error| error.is_definite())
+            // Its outcome may be unknown, but a later read on host 1 shows it.
+            let _ = leader(&hosts, parent).propose(split(parent + 1)).wait();
+            hosts[0].group(parent).expect("it runs").read_index().wait().expect("a majority runs");
+            hosts[0].group(parent + 1).is_ok()
         });
-        wait_until("host 1 has split", || hosts[0].group(parent + 1).is_ok());
         append(&hosts[0], parent + 1, parent);
     }
     hosts.push(sites.start(3));
@@ -45,7 +46,7 @@ fn a_host_that_lags_behind_several_splits_makes_them_itself_and_nothing_is_sent(
 #[test]
 fn a_learner_splits_only_after_a_voter_has() {
     let sites = Sites::new(2);
-    let hosts = [1, 2].map(|host| sites.start(host));
+    let hosts = [1, 2].map(|host| sites.start_steady(host));
     let leader = hosts[0].create(1, [1]).expect("it is founded");
     sites.lists(2).set(2, Quirk::RefusesInvitation, true);
     append(&hosts[0], 1, 5);

@@ -200,6 +200,11 @@ pub(crate) fn config() -> Config {
         .request_timeout(PATIENCE)
 }
 
+/// For tests that need their leaders to stay: a busy machine can hold a host for longer than the usual election timeout.
+pub(crate) fn steady(builder: HostBuilder) -> HostBuilder {
+    builder.config(config().election_ticks(100))
+}
+
 pub(crate) fn log_options() -> Options {
     Options::new().wal(wal::Options::new().segment_size(1 << 20)).sweep_bytes(0)
 }
@@ -238,6 +243,10 @@ impl Sites {
 
     pub(crate) fn start(&self, host: u32) -> Host<Lists> {
         self.builder(host).start(self.lists(host)).expect("it starts")
+    }
+
+    pub(crate) fn start_steady(&self, host: u32) -> Host<Lists> {
+        steady(self.builder(host)).start(self.lists(host)).expect("it starts")
     }
 
     /// Starts the hosts 1 to 3, with these groups.
