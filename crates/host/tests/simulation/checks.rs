@@ -25,8 +25,9 @@ impl World {
                 assert_eq!(*leader, status.group.member, "group {group} has two leaders in a term");
             }
             match status.end.as_ref().and_then(|end| end.error()) {
-                None
-                | Some(NodeError::Log(_) | NodeError::Snapshot(_) | NodeError::Restore { .. }) => {}
+                None => {}
+                Some(NodeError::Log(_) | NodeError::Snapshot(_) | NodeError::Restore { .. })
+                    if self.sites[&host].had_disk_fault => {}
                 Some(NodeError::Panicked { message, .. }) if message == "doomed" => {}
                 // A fork fails with the disk, and when its host or its parent stops.
                 Some(NodeError::Apply { source, .. })
@@ -36,7 +37,15 @@ impl World {
                 Some(error) => panic!("group {group} has ended on host {host}: {error:?}"),
             }
         }
-        for (group, witness) in &mut self.lists.0.lock().witnesses {
+        let observed = &mut *self.lists.0.lock();
+        for (group, member) in observed.destroyed.difference(&observed.removed) {
+            assert_eq!(
+                self.deleted,
+                Some(*group),
+                "member {member:x} was destroyed without a removal (H4)"
+            );
+        }
+        for (group, witness) in &mut observed.witnesses {
             assert_eq!(witness.take_violations(), [""; 0], "group {group}");
         }
     }

@@ -53,7 +53,8 @@ impl World {
                 node.propose(id.to_le_bytes().into_iter().cycle().take(len).collect::<Vec<_>>()),
             )
         } else {
-            Answer::Read(node.read_index(), self.sites[&host].start)
+            let read = if self.random.u8(..4) > 0 { node.read_lease() } else { node.read_index() };
+            Answer::Read(read, self.sites[&host].start)
         };
         let call = ListCall {
             client: id,

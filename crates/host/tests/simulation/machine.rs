@@ -60,6 +60,10 @@ pub(crate) struct Observed {
     pub(crate) with_data: BTreeSet<(u64, u64)>,
     started: BTreeSet<(u64, u64)>,
     pub(crate) destroyed: BTreeSet<(u64, u64)>,
+    /// The members whose removal some member has applied, so that it is committed.
+    pub(crate) removed: BTreeSet<(u64, u64)>,
+    /// The newest state of each group among the machines that were closed.
+    closed: BTreeMap<u64, State>,
     pub(crate) fails_to_destroy: bool,
     pub(crate) seen: BTreeMap<&'static str, u64>,
 }
@@ -71,6 +75,12 @@ impl Observed {
 
     pub(crate) fn witness(&mut self, group: u64) -> &mut Witness {
         self.witnesses.entry(group).or_default()
+    }
+
+    /// The newest state that any member of the group has had.
+    pub(crate) fn newest_state(&self, group: u64) -> Option<&State> {
+        let open = self.states.iter().filter(|(place, _)| place.1 == group).map(|(_, state)| state);
+        open.chain(self.closed.get(&group)).max_by_key(|state| state.applied)
     }
 
     fn count(&mut self, what: &'static str) {
@@ -187,7 +197,9 @@ struct Publisher(Lists, Place);
 
 impl Observer for Publisher {
     fn members_changed(&self, cluster: &Cluster) {
-        self.0.0.lock().published.insert(self.1, ids(cluster));
+        let (observed, place @ (_, group)) = (&mut *self.0.0.lock(), self.1);
+        observed.published.insert(place, ids(cluster));
+        observed.removed.extend(cluster.removed().iter().map(|member| (group, *member)));
     }
 }
 
@@ -362,7 +374,13 @@ impl StateMachine for List {
 
 impl Drop for List {
     fn drop(&mut self) {
-        self.lists.0.lock().states.remove(&self.place);
+        let observed = &mut *self.lists.0.lock();
+        let newest = observed.closed.entry(self.group.id).or_default();
+        if let Some(state) =
+            observed.states.remove(&self.place).filter(|it| it.applied >= newest.applied)
+        {
+            *newest = state;
+        }
     }
 }
 

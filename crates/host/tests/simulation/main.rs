@@ -43,6 +43,8 @@ fn hosts_lose_nothing_whatever_fails() {
     {
         println!("{seen:#?}");
     }
+    let stranded = seen.get(recovery::STRANDED).copied().unwrap_or(0);
+    assert!(stranded <= 1 + seeds().count() as u64 / 500, "{stranded} groups are stranded (O19)");
     let expected = [
         "acknowledged writes",
         "answered reads",
@@ -59,10 +61,13 @@ fn hosts_lose_nothing_whatever_fails() {
         "forks that were cut short",
         "hand-overs",
         "harmless damage",
+        "joint changes",
         "large snapshots",
         "lost commits",
         "members destroyed",
         "moves",
+        "priorities",
+        "reads under a lease",
         "refused as busy",
         "restarted groups",
         "rolled-back hosts that ended",

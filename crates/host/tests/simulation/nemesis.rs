@@ -23,10 +23,10 @@ impl World {
         match self.random.u8(..25) {
             0 | 1 => self.crash(host, until),
             2 => (1..=HOSTS).for_each(|host| self.crash(host, self.now)),
-            3 | 4 => self.site(host).disk.cut_power_after(few),
-            5 => self.site(host).disk.fail_nth(Op::Sync, few, Fault::Io),
+            3 | 4 => self.site(host).faulty_disk().cut_power_after(few),
+            5 => self.site(host).faulty_disk().fail_nth(Op::Sync, few, Fault::Io),
             6 => {
-                let disk = &self.site(host).disk;
+                let disk = self.site(host).faulty_disk();
                 disk.set_capacity(Some(disk.used()));
             }
             7 => self.site(host).idle_until = until,
@@ -123,7 +123,7 @@ impl World {
         let Some(process) = &site.process else {
             match self.start(host) {
                 Ok(()) => {}
-                Err(Error::Log(_) | Error::Record(_)) => {
+                Err(Error::Log(_) | Error::Record(_)) if self.sites[&host].had_disk_fault => {
                     self.crash(host, self.now);
                     self.start(host).expect("a host starts on its own disk, once that works");
                 }
@@ -135,7 +135,7 @@ impl World {
         let what = match process.host().wait_failure(Duration::ZERO).as_deref() {
             Some(Error::Wiped { .. }) if is_wrong => "wiped hosts that ended",
             Some(Error::RolledBack { .. }) if is_wrong => "rolled-back hosts that ended",
-            Some(Error::Log(_) | Error::Record(_)) => "failed hosts",
+            Some(Error::Log(_) | Error::Record(_)) if site.had_disk_fault => "failed hosts",
             Some(error) => panic!("host {host} has failed: {error:?}"),
             None if is_off => "power cuts within a write",
             None => return,

@@ -1,13 +1,27 @@
 //! The operator, who creates, splits, moves and restarts groups.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_host::raftnode::ChangeMembersError;
-use oarlock_host::raftnode::membership::Change;
+use oarlock_host::raftnode::membership::{Change, ChangeRequest, Cluster, Member, Profile};
+use oarlock_host::raftnode::{ChangeMembersError, Pending, ProposeError};
 use oarlock_host::{Error, host_of};
 
 use crate::state::KEYS;
 use crate::world::{HOSTS, World};
+
+pub(crate) type PendingChange = Pending<Arc<Cluster>, ChangeMembersError>;
+
+/// Replaces one of three voters by a new one on the fourth host, through a joint configuration.
+fn joint_replacement(cluster: &Cluster, old: u64) -> Option<ChangeRequest> {
+    let is_free = |host: &u32| cluster.members().all(|it| host_of(it.id) != *host);
+    let host = (1..=HOSTS).find(is_free).filter(|_| cluster.voters().count() == 3)?;
+    let newest =
+        cluster.members().map(|it| it.id).chain(cluster.removed().iter().copied()).max()?;
+    let id = ((newest >> 32) + 1) << 32 | u64::from(host);
+    let new = Member::new(id, [format!("http://{host}.host.invalid:1")]);
+    Some(ChangeRequest::joint(vec![Change::AddVoter(new), Change::Remove(old)]).expecting(cluster))
+}
 
 impl World {
     /// One call of the operator, now and then.
@@ -40,24 +54,47 @@ impl World {
                 drop(node.propose(self.random.u64(1..KEYS).to_le_bytes().to_vec()));
                 if what == 9 {
                     let operations = self.random.u64(1..24);
-                    self.site(other).disk.cut_power_after(operations); // often within the fork
+                    self.site(other).faulty_disk().cut_power_after(operations); // often within the fork
                 }
+            }
+            13 | 14 => {
+                let profile = Profile::new().with_priority(self.random.u32(..4));
+                self.changes.push(("priorities", node.publish_profile(profile)));
+            }
+            15 => drop(node.transfer_to_preferred()),
+            16..=21 => drop(node.compact_log(node.vitals().applied, timeout)),
+            22 | 23 if !is_last => {
+                let request = joint_replacement(&node.cluster(), member);
+                self.changes.extend(request.map(|it| ("joint changes", node.request_change(it))));
             }
             _ => {}
         }
     }
 
     pub(crate) fn collect_operations(&mut self) {
+        let changed: Vec<_> = self.changes.extract_if(.., |(_, it)| it.is_ready()).collect();
+        changed.into_iter().for_each(|(what, it)| self.count(what, it.wait().is_ok().into()));
         let ended: Vec<_> =
             self.operations.extract_if(.., |(_, pending)| pending.is_ready()).collect();
         for (what, pending) in ended {
             match pending.wait() {
                 Ok(()) => self.count(what, 1),
-                Err(Error::Change { source: ChangeMembersError::Propose(_), .. }) => {} // it was removed
-                Err(error @ (Error::UnknownHost { .. } | Error::Change { .. })) => {
-                    panic!("{error:?}")
-                }
-                Err(_) => {}
+                // The operator calls at random, and faults cut the calls short.
+                Err(
+                    Error::Change {
+                        source: ChangeMembersError::Propose(ProposeError::NotMember),
+                        ..
+                    }
+                    | Error::HasMember { .. }
+                    | Error::NoVoter { .. }
+                    | Error::MoveUnderWay { .. }
+                    | Error::MoveCancelled { .. }
+                    | Error::MoveTimedOut { .. }
+                    | Error::StillLeads { .. }
+                    | Error::Removed { .. }
+                    | Error::Stopped,
+                ) => {}
+                Err(error) => panic!("{error:?}"),
             }
         }
     }

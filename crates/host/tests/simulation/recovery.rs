@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oarlock_host::raftnode::Role;
-use oarlock_host::{Error, NodeHandle, host_of};
+use oarlock_host::{Error, Memory, NodeHandle, host_of};
 
 use crate::history::check_history;
 use crate::state::{KEYS, family_of};
@@ -13,16 +13,21 @@ use crate::world::{ELECTION_TIMEOUT, HOSTS, World};
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
 const RECOVERY: Duration = Duration::from_secs(180);
 
-/// Runs that end at the limit of O19, without their last checks.
-const STRANDED: &str = "runs with a stranded voter";
+/// Groups that end at the limit of O19. Their histories are checked like all others.
+pub(crate) const STRANDED: &str = "stranded groups";
 
 impl World {
     /// Runs until `is_unmet` finds nothing. The operator only restarts what has ended.
     fn settle(&mut self, mut is_unmet: impl FnMut(&mut Self) -> Option<String>) {
         let deadline = self.now + RECOVERY;
         while let Some(unmet) = is_unmet(self) {
-            if self.now >= deadline && self.groups().into_iter().any(|it| self.is_stranded(it)) {
-                return self.count(STRANDED, 1);
+            if self.now >= deadline
+                && let Some(group) =
+                    self.serving_groups().into_iter().find(|it| self.is_stranded(*it))
+            {
+                self.stranded.insert(group);
+                self.count(STRANDED, 1);
+                return self.settle(is_unmet);
             }
             if self.now >= deadline {
                 let groups: String =
@@ -36,13 +41,17 @@ impl World {
         }
     }
 
-    /// Whether one of two voters has led its own removal, and was gone before the other heard of the commit.
+    /// Whether one of two voters was removed by a committed change, and was gone before the other heard of the commit.
     fn is_stranded(&self, group: u64) -> bool {
-        let is_destroyed = |id| self.lists.0.lock().destroyed.contains(&(group, id));
-        let mut clusters = (1..=HOSTS).filter_map(|host| Some(self.node(host, group)?.cluster()));
-        self.leader(group).is_none()
-            && clusters
-                .any(|it| it.voters().count() == 2 && it.voters().any(|it| is_destroyed(it.id)))
+        let observed = self.lists.0.lock();
+        let is_gone = |id| {
+            observed.removed.contains(&(group, id)) && observed.destroyed.contains(&(group, id))
+        };
+        let nodes = (1..=HOSTS).filter_map(|host| self.node(host, group));
+        let is_voter = |node: &NodeHandle<_>| node.cluster().voters().any(|it| it.id == node.id());
+        let mut clusters = nodes.filter(is_voter).map(|it| it.cluster()).peekable();
+        clusters.peek().is_some()
+            && clusters.all(|it| it.voters().count() == 2 && it.voters().any(|it| is_gone(it.id)))
     }
 
     fn leader(&self, group: u64) -> Option<NodeHandle<Option<u64>>> {
@@ -109,13 +118,19 @@ impl World {
     pub(crate) fn come_to_rest(&mut self) {
         self.settle(|world| {
             let is_busy = |host: &u32| {
-                let status = world.host(*host).map(|it| it.status());
-                status.is_none_or(|it| it.removals > 0 || it.memory.backlog + it.memory.cache > 0)
+                let Some(host) = world.host(*host) else { return true };
+                let bytes = |memory: Memory| memory.backlog + memory.cache;
+                let stranded = world.stranded.iter().filter_map(|it| host.group_status(*it).ok());
+                let status = host.status();
+                status.removals > 0
+                    || bytes(status.memory) > stranded.map(|it| bytes(it.memory)).sum()
             };
             let unrest = |group| Some(format!("group {group} {}", world.unrest(group)?));
-            (!world.clients.is_idle() || !world.operations.is_empty())
+            (!world.clients.is_idle() || !world.operations.is_empty() || !world.changes.is_empty())
                 .then(|| "a caller has no answer".to_owned())
-                .or_else(|| world.groups().into_iter().find_map(unrest))
+                .or_else(|| {
+                    world.serving_groups().into_iter().chain(world.deleted).find_map(unrest)
+                })
                 .or_else(|| (1..=HOSTS).find(is_busy).map(|host| format!("host {host} is busy")))
         });
     }
@@ -169,9 +184,6 @@ impl World {
 
     pub(crate) fn check_end(&mut self) {
         self.come_to_rest();
-        if self.seen.contains_key(STRANDED) {
-            return;
-        }
         if self.random.u8(..3) == 0 {
             self.check_failover();
         }
@@ -181,7 +193,8 @@ impl World {
                 let calls = world.clients.histories.get(&(family_of(*group), group / KEYS));
                 !calls.into_iter().flatten().any(|it| it.called >= healed && it.answered.is_some())
             };
-            let waiting: Vec<u64> = world.live_groups().into_iter().filter(is_unwritten).collect();
+            let waiting: Vec<u64> =
+                world.serving_groups().into_iter().filter(is_unwritten).collect();
             for &group in &waiting {
                 let hosts: Vec<_> =
                     (1..=HOSTS).filter(|host| world.node(*host, group).is_some()).collect();
@@ -204,12 +217,20 @@ impl World {
         self.groups().into_iter().filter(|it| Some(*it) != self.deleted).collect()
     }
 
+    fn serving_groups(&self) -> Vec<u64> {
+        self.live_groups().into_iter().filter(|it| !self.stranded.contains(it)).collect()
+    }
+
     /// Each key has one owner, whose list fits what the callers of all its ranges were told.
     fn check_histories(&mut self) {
         let mut owned = BTreeSet::new();
         for group in self.live_groups() {
-            let leader = self.leader(group).expect("it has settled");
-            let state = self.lists.0.lock().states[&(host_of(leader.id()), group)].clone();
+            let state = if self.stranded.contains(&group) {
+                self.lists.0.lock().newest_state(group).expect("it has run").clone()
+            } else {
+                let leader = self.leader(group).expect("it has settled");
+                self.lists.0.lock().states[&(host_of(leader.id()), group)].clone()
+            };
             for key in state.keys.clone() {
                 assert!(
                     owned.insert((family_of(group), key)),

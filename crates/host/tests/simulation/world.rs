@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use crate::clients::Clients;
 use crate::machine::{Kinds, Lists};
 use crate::network::Network;
+use crate::operator::PendingChange;
 use crate::promises::{Dirty, Promises, Sender};
 use crate::state::State;
 use crate::store::Change;
@@ -46,6 +47,16 @@ pub(crate) struct Site {
     pub(crate) backup: Option<(SimDisk, u64)>,
     /// The right disk, while the host runs on a wiped or an old one.
     pub(crate) set_aside: Option<SimDisk>,
+    /// Without a fault, an error of the disk fails the run.
+    pub(crate) had_disk_fault: bool,
+}
+
+impl Site {
+    /// The disk, for a fault to be set on it.
+    pub(crate) const fn faulty_disk(&mut self) -> &SimDisk {
+        self.had_disk_fault = true;
+        &self.disk
+    }
 }
 
 pub(crate) struct World {
@@ -62,6 +73,10 @@ pub(crate) struct World {
     pub(crate) operations: Vec<(&'static str, Pending<(), Error>)>,
     /// The group that is being removed from all hosts, if one is.
     pub(crate) deleted: Option<u64>,
+    /// The operator's changes of members that wait, with what they count as.
+    pub(crate) changes: Vec<(&'static str, PendingChange)>,
+    /// The groups that have met the limit of O19, and never serve again.
+    pub(crate) stranded: BTreeSet<u64>,
     pub(crate) clients: Clients,
     pub(crate) leaders: BTreeMap<(u64, u64), u64>,
     pub(crate) seen: BTreeMap<&'static str, u64>,
@@ -77,6 +92,7 @@ struct Settings {
     turns: usize,
     /// The state machines run in one of so many steps, so that batches queue up.
     apply_every: u32,
+    has_leases: bool,
 }
 
 pub(crate) fn log_options(disk: &SimDisk, dirty: Option<Arc<Dirty>>) -> Options {
@@ -139,6 +155,7 @@ impl World {
             log_bytes: if random.bool() { 8 << 10 } else { u64::MAX },
             turns: random.usize(8..60),
             apply_every: [1, 1, 1, 6][random.usize(..4)],
+            has_leases: random.u8(..3) == 0,
         };
         let lists = Lists::new(Kinds { large: random.u64(..), own_data: random.u64(..) });
         // Own data covers the keys of a group from before its creation, so that `accept` takes no child first.
@@ -163,6 +180,8 @@ impl World {
             max_splits,
             operations,
             deleted,
+            changes: Vec::new(),
+            stranded: BTreeSet::new(),
             clients,
             leaders,
             seen,
@@ -197,8 +216,15 @@ impl World {
 
     /// All settings but those of the log.
     pub(crate) fn builder(&self, host: u32, disk: &SimDisk) -> HostBuilder {
-        let Settings { snapshot_count, memory, log_bytes, .. } = self.settings;
-        let config = (group_config().heartbeat_interval(HEARTBEAT).election_ticks(5))
+        let Settings { snapshot_count, memory, log_bytes, has_leases, .. } = self.settings;
+        let timed = match has_leases {
+            // A lease needs more than five ticks. The fastest clock is half as fast again as the slowest.
+            true => {
+                group_config().heartbeat_interval(HEARTBEAT / 2).election_ticks(10).lease_reads(50)
+            }
+            false => group_config().heartbeat_interval(HEARTBEAT).election_ticks(5),
+        };
+        let config = timed
             .request_timeout(20 * HEARTBEAT)
             .stop_timeout(10 * HEARTBEAT)
             .max_request_bytes(2 << 10)
@@ -252,6 +278,9 @@ impl World {
         self.count("checked messages", checked);
         if let Some(process) = self.site(host).process.take() {
             self.count("sweeps", process.log().stats().sweeps);
+            let host = process.host();
+            let groups = host.groups().into_iter().filter_map(|it| host.group_status(it).ok());
+            self.count("reads under a lease", groups.map(|it| it.stats.reads_by_lease).sum());
         }
     }
 
