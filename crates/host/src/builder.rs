@@ -10,13 +10,14 @@ use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport, Transport,
 use oarlock_raftnode::wal::vfs::{RealVfs, Vfs};
 use oarlock_raftnode::{Config, Levels};
 
-use crate::engine::{Engine, Guard};
+use crate::engine::{Engine, warn_if_unspecified};
 use crate::groups::{Groups, Settings, SnapshotDirs};
+use crate::guard::Guard;
 use crate::members::token_id;
 use crate::peers::{Links, Router, Timing};
 use crate::queue::{Clock, Jobs};
 use crate::record::Record;
-use crate::run::{Budgets, Scheduler, batch_wakes};
+use crate::run::{Budgets, Mode, Scheduler, batch_wakes};
 use crate::threads::Threads;
 use crate::{Error, Host, Machines, ManualHost};
 
@@ -98,7 +99,8 @@ impl HostBuilder {
     /// The settings of every group's node. Defaults to [`group_config`].
     ///
     /// The host always sets [`Config::join_by_snapshot`] and [`Config::learners_trail_leader`], which splits need. It
-    /// times all campaigns itself, so [`Config::initial_tick_advance`] has no effect.
+    /// times all campaigns itself, so [`Config::initial_tick_advance`] has no effect. It clears
+    /// [`Config::wait_for_founders`], so that a majority of the founders reaches its levels.
     pub const fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
@@ -145,7 +147,8 @@ impl HostBuilder {
         self
     }
 
-    /// Starts also a directory that was refused as [rolled back](Error::RolledBack), for one start by hand.
+    /// Starts also a directory that was refused as [rolled back](Error::RolledBack) or [wiped](Error::Wiped), for one
+    /// start by hand.
     ///
     /// If it is an old copy, acknowledged writes may be lost. Use it when the *right* directory is refused, because
     /// some host has met a copy of it. That host goes on refusing this one, so leave it out of [`hosts`](Self::hosts).
@@ -171,15 +174,17 @@ impl HostBuilder {
                 return Err(Error::SameUrl { hosts: [first, second], url: url.clone() });
             }
         }
+        warn_if_unspecified(self.id, &urls[0]);
         let (workers, grain) = (self.workers, self.config.election_timeout() / 100);
         let (listen, options) =
             (self.listen.clone(), self.transport.clone().concurrent_snapshots(true));
-        let (groups, transport) = self.open(machines, Arc::new(Instant::now), |identity| {
-            Ok(Arc::new(match listen {
-                Some(address) => TcpTransport::bind(identity.urls(&urls), address, options)?,
-                None => TcpTransport::bind_urls(identity.urls(&urls), &urls, options)?,
-            }))
-        })?;
+        let (groups, transport) =
+            self.open(machines, Mode::Threads, Arc::new(Instant::now), |identity| {
+                Ok(Arc::new(match listen {
+                    Some(address) => TcpTransport::bind(identity.urls(&urls), address, options)?,
+                    None => TcpTransport::bind_urls(identity.urls(&urls), &urls, options)?,
+                }))
+            })?;
         let (threads, grain) =
             (Threads::default(), grain.clamp(Duration::from_millis(1), Duration::from_millis(10)));
         let started = threads.start(&groups, workers, grain);
@@ -197,6 +202,7 @@ impl HostBuilder {
     ///
     /// `connect` returns the transport for an identity; let it deliver to [`ManualHost::handler`]. The log gets no
     /// threads. Random numbers come from `fastrand`'s generator of the calling thread, which you can seed.
+    /// [`Host::create`] cannot wait for other hosts here: see [`ManualHost::is_probing`].
     ///
     /// # Errors
     /// As for [`start`](Self::start).
@@ -207,7 +213,8 @@ impl HostBuilder {
         connect: impl FnOnce(Identity) -> Arc<T>,
     ) -> Result<ManualHost<M>, Error> {
         self.log = self.log.threads(false);
-        let (groups, _) = self.open(machines, Arc::new(clock), |identity| Ok(connect(identity)))?;
+        let (groups, _) =
+            self.open(machines, Mode::Manual, Arc::new(clock), |identity| Ok(connect(identity)))?;
         Ok(ManualHost::new(groups))
     }
 
@@ -219,6 +226,7 @@ impl HostBuilder {
     fn open<M: Machines, T: Transport>(
         self,
         machines: M,
+        mode: Mode,
         clock: Clock,
         connect: impl FnOnce(Identity) -> Result<Arc<T>, Error>,
     ) -> Result<(Arc<Groups<M>>, Arc<T>), Error> {
@@ -246,11 +254,14 @@ impl HostBuilder {
         // whose state only a learner had could elect no leader (H9).
         let config = config.join_by_snapshot(true);
         let config = config.learners_trail_leader(true);
+        let config = config.wait_for_founders(false);
         config.validate()?;
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };
         let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
-        let guard = Arc::new(Guard::new(id, Record::open(&log, id, token_id, trusts_directory)?));
+        let record = mode.with_ids(|| Record::open(&log, id, token_id, trusts_directory))?;
+        let has_members = log.groups().len() > 1; // the record is a group too
+        let guard = Arc::new(Guard::new(id, dir.clone(), record, has_members));
         let transport =
             connect(Identity::new(id.into(), token_id).incarnation(guard.record.start_number()))?;
         let jobs = Arc::<Jobs>::default();
@@ -266,18 +277,15 @@ impl HostBuilder {
             Arc::downgrade(&guard) as _,
             batch_wakes,
         ));
-        let scheduler = Arc::new(Scheduler::new(clock, Budgets::new(memory), workers));
+        let scheduler = Arc::new(Scheduler::new(mode, clock, Budgets::new(memory), workers));
         let (watchdog, passes, syncs) = Default::default();
         let engine = Engine { guard, log, scheduler, jobs, links, router, watchdog, passes, syncs };
         let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: snapshot_vfs };
         let groups =
             Groups::new(engine, machines, Settings { config, token_id, snapshots, log_bytes });
         let mut others = hosts.iter().filter(|(host, _)| **host != id);
-        let added = others.try_for_each(|(host, url)| groups.engine.links.add(*host, url));
-        added
-            .map_err(Error::from)
-            .and_then(|()| groups.reopen())
-            .inspect_err(|_| groups.clear())?;
+        let added = others.try_for_each(|(host, url)| groups.engine.add_host(*host, url));
+        added.and_then(|()| groups.reopen()).inspect_err(|_| groups.clear())?;
         Ok((groups, transport))
     }
 }

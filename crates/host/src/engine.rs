@@ -2,99 +2,22 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use bytes::Bytes;
 use oarlock_grouplog::GroupLog;
 use oarlock_raftnode::hosted::{Job, Work};
-use oarlock_raftnode::transport::Refusal;
-use parking_lot::{Condvar, Mutex};
+use oarlock_raftnode::membership::is_unspecified;
 
 use crate::Error;
-use crate::peers::{Admission, Links, Router};
+use crate::guard::Guard;
+use crate::peers::{Links, Router};
 use crate::queue::{Jobs, Queue};
-use crate::record::{NotAdmitted, Record};
 use crate::run::{Replica, Scheduler, Watchdog, batch_wakes};
 
 /// The most passes whose messages share bundles. A worker that finds no more sends at once.
 pub(crate) const PASSES_PER_TURN: usize = 64;
 /// No further group is added to a round that has written this many bytes.
 const ROUND_BYTES: u64 = 1 << 20;
-
-/// The host's record, and the first error after which the host must not go on.
-pub(crate) struct Guard {
-    pub(crate) host: u32,
-    pub(crate) record: Record,
-    failure: Mutex<Option<Arc<Error>>>,
-    /// Set with the lock of `failure`.
-    is_stopped: AtomicBool,
-    ended: Condvar,
-}
-
-impl Guard {
-    pub(crate) const fn new(host: u32, record: Record) -> Self {
-        Self {
-            host,
-            record,
-            failure: Mutex::new(None),
-            is_stopped: AtomicBool::new(false),
-            ended: Condvar::new(),
-        }
-    }
-
-    /// The host is shut down, so that errors of its last work are no failure.
-    fn stop(&self) {
-        let _failure = self.failure.lock();
-        self.is_stopped.store(true, Relaxed);
-        self.ended.notify_all();
-    }
-
-    pub(crate) fn fail(&self, error: Error) {
-        let mut failure = self.failure.lock();
-        if self.is_stopped.load(Relaxed) {
-            return;
-        }
-        failure.get_or_insert_with(|| {
-            log::error!("host {} has failed, and stops its groups: {error:?}", self.host);
-            Arc::new(error)
-        });
-        self.ended.notify_all();
-    }
-
-    pub(crate) fn failure(&self) -> Option<Arc<Error>> {
-        self.failure.lock().clone()
-    }
-
-    pub(crate) fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
-        let mut failure = self.failure.lock();
-        self.ended.wait_while_for(
-            &mut failure,
-            |failure| failure.is_none() && !self.is_stopped.load(Relaxed),
-            timeout,
-        );
-        failure.clone()
-    }
-}
-
-impl Admission for Guard {
-    fn hello(&self, peer: u32) -> Bytes {
-        self.record.hello(peer)
-    }
-
-    fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal> {
-        if self.failure().is_some() {
-            return Err(Refusal::Stopping);
-        }
-        self.record.admit(peer, hello).map_err(|not_admitted| match not_admitted {
-            NotAdmitted::Peer(refusal) => refusal,
-            NotAdmitted::Own(error) => {
-                self.fail(error);
-                Refusal::Stopping
-            }
-        })
-    }
-}
 
 pub(crate) struct Engine {
     pub(crate) guard: Arc<Guard>,
@@ -118,6 +41,18 @@ pub(crate) struct Round {
 }
 
 impl Engine {
+    /// Lists another host, or replaces its URL.
+    pub(crate) fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
+        let is_new = self.guard.verdicts.lock().add(host); // before its first handshake
+        self.links.add(host, url).inspect_err(|_| {
+            if is_new {
+                self.guard.forget(host);
+            }
+        })?;
+        warn_if_unspecified(host, url);
+        Ok(())
+    }
+
     /// Runs some passes, and sends their messages together. Returns whether there was one.
     pub(crate) fn pass(&self) -> bool {
         let mut passes = 0;
@@ -175,6 +110,15 @@ impl Engine {
         self.jobs.long.close();
         let endpoints = std::mem::take(&mut *self.router.endpoints.write());
         drop(endpoints);
+    }
+}
+
+pub(crate) fn warn_if_unspecified(host: u32, url: &str) {
+    if is_unspecified(url) {
+        log::warn!(
+            "host {host} is listed at {url}, which other machines cannot dial: list an address by which they reach \
+             it, and give this one to `HostBuilder::listen`"
+        );
     }
 }
 

@@ -63,7 +63,9 @@ pub enum Error {
     /// The directory was first used with another token. Nothing was changed.
     #[error("the directory was first used with another token")]
     OtherToken,
-    /// Another host knows this one by another directory. Votes and acknowledgements were lost with that one.
+    /// Another host knows this one by another directory. Votes and acknowledgements were lost with that one. A
+    /// directory whose host has ended for this is refused from then on, like one that was
+    /// [rolled back](Self::RolledBack).
     #[error(
         "host {by} knows this host by another directory: put the right one back, or start with a new host id and an \
          empty directory, and replace this host's members"

@@ -69,16 +69,25 @@ impl<M: Machines> Host<M> {
     /// exists here, this returns its node, so a program can make the same calls at every start. Calls on several
     /// threads share their syncs.
     ///
+    /// A directory without members may replace one that was lost. So its first call waits until each listed host has
+    /// answered or could not be reached, for up to seven seconds from when it was listed.
+    ///
     /// # Errors
     /// [`Error::ZeroId`], [`Error::NotAFounder`], [`Error::UnknownHost`] and [`Error::OtherFounders`] change nothing.
     /// [`Error::Removed`]: a founder never returns, also if it has moved away. [`Error::Down`]: the group exists, and
-    /// did not start.
+    /// did not start. [`Error::Wiped`], [`Error::RolledBack`]: another host knows this one by another directory.
     pub fn create(
         &self,
         group: u64,
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
-        self.0.groups.create(group, &founders.into_iter().collect())
+        let created = self.0.groups.create(group, &founders.into_iter().collect());
+        // The same error, whether the objection came before this call or during it.
+        created.map_err(|error| match (error, self.0.groups.engine.guard.failure().as_deref()) {
+            (Error::Stopped, Some(&Error::Wiped { by })) => Error::Wiped { by },
+            (Error::Stopped, Some(&Error::RolledBack { by })) => Error::RolledBack { by },
+            (error, _) => error,
+        })
     }
 
     /// This host's node of a group. It may have [ended](NodeHandle::end), for example by a panic of its state machine.
@@ -178,12 +187,13 @@ impl<M: Machines> Host<M> {
     /// # Errors
     /// [`Error::Url`], also for 0 and for this host's own id.
     pub fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
-        Ok(self.0.groups.engine.links.add(host, url)?)
+        self.0.groups.engine.add_host(host, url)
     }
 
     /// Stops dialling and hearing another host. Its members count as failed.
     pub fn remove_host(&self, host: u32) {
         self.0.groups.engine.links.remove(host);
+        self.0.groups.engine.guard.forget(host);
     }
 
     /// The state and the counters of one group. Never waits for its node.

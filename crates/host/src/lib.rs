@@ -22,6 +22,8 @@ pub use group::Group;
 
 mod groups;
 
+mod guard;
+
 mod host;
 pub use host::Host;
 
@@ -43,3 +45,4 @@ mod status;
 pub use status::{GroupStatus, HostStatus};
 
 mod threads;
+mod verdicts;

@@ -49,6 +49,14 @@ impl<M: Machines> ManualHost<M> {
         &self.groups.engine.log
     }
 
+    /// Whether the directory has no member yet, and the transport has still to admit, refuse or report as unreachable
+    /// one of the listed hosts. With threads, [`Host::create`] waits for that. Here it heeds only the answers so far,
+    /// so call it afterwards if your simulation wipes directories.
+    #[must_use]
+    pub fn is_probing(&self) -> bool {
+        self.groups.engine.guard.verdicts.lock().is_probing()
+    }
+
     /// Follows the clock. Call it about ten times in a heartbeat interval.
     pub fn tick(&self) {
         self.groups.tick();

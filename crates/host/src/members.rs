@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use oarlock_raftnode::Levels;
-use oarlock_raftnode::membership::{Change, ChangeRequest, Cluster, Configuration, Member};
+use oarlock_raftnode::membership::{
+    Change, ChangeRequest, Cluster, Configuration, History, Member,
+};
 
 /// The levels at which groups are founded. They are part of a group's cluster id, so they never change.
 const FOUNDING_LEVELS: Levels = Levels::new(4, 0);
@@ -140,5 +142,8 @@ pub(crate) fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
         debug_assert!(added.is_ok(), "ids and URLs differ, as those of the parent do");
         configuration = added.unwrap_or(configuration);
     }
-    cluster.founded_at(parent.levels())
+    let derive = |of: History| {
+        History::new(derive_id(&format!("{:x}/{index}/{child}", of.id), &[1].into()), 1)
+    };
+    cluster.founded_at(parent.levels()).with_history(parent.history().map(derive))
 }

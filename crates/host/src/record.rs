@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogError, LogStore};
+use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogStore};
 use oarlock_raftnode::Levels;
+use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::Refusal;
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use prost::Message;
 
 use crate::Error;
 use crate::members::GroupMember;
+use crate::verdicts::Break;
 
 const RECORD_VERSION: u32 = 1;
 const PROTOCOL_VERSION: u32 = 1;
@@ -65,6 +67,9 @@ struct Stored {
     /// The first snapshots that were accepted, and may not be restored.
     #[prost(message, repeated, tag = "10")]
     reservations: Vec<Reservation>,
+    /// The host to which this one has given way as wiped. Each further start would serve until that is reached again.
+    #[prost(uint32, tag = "11")]
+    wiped_by: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -96,7 +101,7 @@ struct StoredFork {
 
 /// A host's part of the handshake.
 #[derive(Clone, PartialEq, Message)]
-struct Hello {
+pub(crate) struct Hello {
     #[prost(uint32, tag = "1")]
     version: u32,
     #[prost(message, required, tag = "2")]
@@ -108,11 +113,13 @@ struct Hello {
     lineage: Vec<u64>,
 }
 
-/// Why a start cannot follow one that is known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Break {
-    Wiped,
-    RolledBack,
+impl Hello {
+    pub(crate) fn read(bytes: Bytes) -> Result<Self, Refusal> {
+        let hello = Self::decode(bytes).ok().filter(|hello| hello.version == PROTOCOL_VERSION);
+        hello.ok_or_else(|| Refusal::Protocol {
+            reason: format!("only hosts of protocol {PROTOCOL_VERSION} are heard here"),
+        })
+    }
 }
 
 impl Start {
@@ -131,11 +138,11 @@ impl Start {
     }
 }
 
-/// Why a peer is not admitted.
-pub(crate) enum NotAdmitted {
-    Peer(Refusal),
-    /// This host must end.
-    Own(Error),
+/// Whether each of two hosts continues the start that the other has met.
+pub(crate) struct Checked {
+    pub(crate) own: Result<(), Break>,
+    /// The number of the peer's start.
+    pub(crate) theirs: Result<u64, Break>,
 }
 
 pub(crate) struct Record(Mutex<(GroupStore, Stored)>);
@@ -156,7 +163,7 @@ impl Record {
         };
         let metadata = store.state()?.metadata;
         let stored = if metadata.is_empty() && groups.len() <= 1 {
-            let start = Start { birth: fastrand::u64(..), ..Start::default() };
+            let start = Start { birth: random_id(), ..Start::default() };
             Stored { version: RECORD_VERSION, host, token_id, start, ..Stored::default() }
         } else {
             Stored::decode(metadata).map_err(|_| Error::Foreign)?
@@ -168,14 +175,15 @@ impl Record {
             Stored { outdated_by: by @ 1.., .. } if !is_trusted => {
                 return Err(Error::RolledBack { by });
             }
+            Stored { wiped_by: by @ 1.., .. } if !is_trusted => return Err(Error::Wiped { by }),
             _ => {}
         }
         let record = Self(Mutex::new((store, stored)));
-        record.update(|Stored { start, lineage, outdated_by, .. }| {
-            *outdated_by = 0;
+        record.update(|Stored { start, lineage, outdated_by, wiped_by, .. }| {
+            (*outdated_by, *wiped_by) = (0, 0);
             lineage.truncate(LINEAGE - 1);
             lineage.insert(0, start.nonce);
-            (start.number, start.nonce) = (start.number.saturating_add(1), fastrand::u64(..));
+            (start.number, start.nonce) = (start.number.saturating_add(1), random_id());
         })?;
         Ok(record)
     }
@@ -210,38 +218,30 @@ impl Record {
         hello.encode_to_vec().into()
     }
 
-    /// Checks both hosts against what the other knows, and records the peer's start. Returns its number.
-    pub(crate) fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, NotAdmitted> {
-        let hello = Hello::decode(hello).ok().filter(|hello| hello.version == PROTOCOL_VERSION);
-        let Some(Hello { start: theirs, yours, lineage, .. }) = hello else {
-            let reason = format!("only hosts of protocol {PROTOCOL_VERSION} are heard here");
-            return Err(NotAdmitted::Peer(Refusal::Protocol { reason }));
-        };
-        // The peer first: one that has lost its own data is not believed about this host.
-        let checked = self.update(|stored| {
-            let known = stored.peers.get(&peer);
-            known.map_or(Ok(()), |known| theirs.follows(&lineage, *known)).map_err(|found| {
-                let how = if found == Break::Wiped { "not the one it had" } else { "an old copy" };
-                NotAdmitted::Peer(Refusal::rejected(format!(
-                    "the directory of host {peer} is {how}: put the right one back, or use a new host id"
-                )))
-            })?;
-            match yours.map_or(Ok(()), |known| stored.start.follows(&stored.lineage, known)) {
-                Ok(()) => {
-                    stored.peers.insert(peer, theirs);
-                    Ok(theirs.number)
-                }
-                Err(Break::Wiped) => Err(NotAdmitted::Own(Error::Wiped { by: peer })),
-                Err(Break::RolledBack) => {
-                    stored.outdated_by = peer;
-                    Err(NotAdmitted::Own(Error::RolledBack { by: peer }))
-                }
+    pub(crate) fn has_met(&self, peer: u32) -> bool {
+        self.0.lock().1.peers.contains_key(&peer)
+    }
+
+    /// Checks both hosts against what the other knows. If both pass, the peer's start is recorded.
+    pub(crate) fn check(&self, peer: u32, hello: &Hello) -> Result<Checked, Error> {
+        self.update(|Stored { start, lineage, peers, .. }| {
+            let own = hello.yours.map_or(Ok(()), |known| start.follows(lineage, known));
+            let theirs = peers
+                .get(&peer)
+                .map_or(Ok(()), |known| hello.start.follows(&hello.lineage, *known));
+            if own.and(theirs).is_ok() {
+                peers.insert(peer, hello.start);
             }
-        });
-        match checked {
-            Err(Error::Record(LogError::NoSpace { .. })) => Err(NotAdmitted::Peer(Refusal::Busy)),
-            checked => checked.map_err(NotAdmitted::Own)?,
-        }
+            Checked { own, theirs: theirs.map(|()| hello.start.number) }
+        })
+    }
+
+    /// Records durably that this host has given way to `peer`, so that the directory does not start again.
+    pub(crate) fn mark(&self, found: Break, peer: u32) -> Result<(), Error> {
+        self.update(|stored| match found {
+            Break::Wiped => stored.wiped_by = peer,
+            Break::RolledBack => stored.outdated_by = peer,
+        })
     }
 
     /// Records durably that the removals of some members are decided, and those of others complete (H4).

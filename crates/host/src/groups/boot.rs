@@ -18,7 +18,7 @@ use crate::machines::Output;
 use crate::members::{GroupMember, founders, name_of};
 use crate::peers::{Descriptor, Endpoint, Invitation};
 use crate::record::RECORD_GROUP;
-use crate::run::Replica;
+use crate::run::{Mode, Replica};
 use crate::{Error, Group, Machines};
 
 /// A member whose boot is written, and may not be durable.
@@ -121,6 +121,7 @@ impl<M: Machines> Groups<M> {
         {
             return Err(Error::UnknownHost { host });
         }
+        self.engine.guard.admit_founder(&cluster, self.engine.scheduler.mode == Mode::Threads)?;
         let group = GroupMember { id, member: own.into() };
         let booted =
             claim.boot(claim.empty_log(group.member)?, &Boot::New { id: group.member, cluster })?;
@@ -163,7 +164,11 @@ impl<M: Machines> Claim<M> {
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
         match known {
             // Its successor's next hello finds the place free.
-            Some(earlier) if cluster.is_removed(earlier) && self.is_of(&cluster) => {
+            Some(earlier)
+                if cluster.is_removed(earlier)
+                    && self.is_of(&cluster)
+                    && self.shares_history(&cluster) =>
+            {
                 self.begin_removal()
             }
             None if self.groups.accepts(group, &descriptor) => {
@@ -188,8 +193,16 @@ impl<M: Machines> Claim<M> {
         id == Some(cluster.id())
     }
 
+    /// Whether the member here is of this cluster's history, or knows none (H12).
+    fn shares_history(&self, cluster: &Cluster) -> bool {
+        let logged = self.groups.replica(self.id).and_then(|it| it.endpoint.history());
+        let own = logged.or_else(|| self.groups.node(self.id).ok()?.cluster().history());
+        own.is_none() || own == cluster.history()
+    }
+
     /// The log for a member that this host has never started. The table has no entry for the group.
     pub(super) fn empty_log(&self, member: u64) -> Result<GroupStore, Error> {
+        self.groups.engine.guard.verdicts.lock().has_members = true;
         let log = &self.groups.engine.log;
         match log.create_group(self.id, member) {
             // A creation that was cut short. If it was of another member, that one is given up.
@@ -219,8 +232,9 @@ impl<M: Machines> Claim<M> {
         let group = GroupMember { id: self.id, member: store.member() };
         let (mut log, snapshots) =
             (DeferredSync(store), self.groups.settings.snapshots.store(group));
-        let recovered = boot(&mut log, &*snapshots)
-            .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
+        let recovered =
+            (self.groups.engine.scheduler.mode.with_ids(|| boot(&mut log, &*snapshots)))
+                .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
         Ok(Booted { store: log.0, snapshots, recovered })
     }
 
@@ -231,7 +245,9 @@ impl<M: Machines> Claim<M> {
         booted: Result<Booted, Error>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let started = booted.and_then(|booted| {
-            catch_unwind(AssertUnwindSafe(|| self.start_node(group, booted))).unwrap_or_else(|_| {
+            let start =
+                || self.groups.engine.scheduler.mode.with_ids(|| self.start_node(group, booted));
+            catch_unwind(AssertUnwindSafe(start)).unwrap_or_else(|_| {
                 Err(Error::Machine { group: group.id, source: "it panicked".into() })
             })
         });

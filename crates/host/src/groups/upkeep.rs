@@ -56,7 +56,9 @@ impl<M: Machines> Groups<M> {
         engine.links.beat(now, engine.watchdog.is_stalled(now, timing.tick));
         engine.router.wake_affected(&engine.links, wakes);
         engine.scheduler.elections.tick(now, timing.election_timeout());
-        self.take_invitations();
+        if !engine.guard.follow_probe(now) {
+            self.take_invitations();
+        }
 
         // Without the lock, because a caller's waker may call the host.
         let Some(mut due) =

@@ -10,7 +10,8 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
-use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::hosted::random_id;
+use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::transport::{
     Envelope, FrameFault, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, Shed,
     SnapshotDone, SnapshotEnvelope, SnapshotSendError, Stats, Transport,
@@ -20,13 +21,16 @@ use parking_lot::{Mutex, RwLock};
 use super::beats::Timing;
 use super::descriptor::Descriptor;
 use super::links::{Links, ROW_OVERHEAD};
-use super::row::{Body, Greeting, Row};
+use super::row::{Body, Greeting, Refused, Row};
 use super::session::Session;
 use crate::members::{generation_of, has_own_urls, host_of};
 use crate::queue::{Clock, MemberJobs};
 
 /// The most sessions with members that the node has not added as peers.
 const MAX_SESSIONS: usize = 256;
+
+const OTHER_HISTORY: &str = "the group was founded twice, and the member there is of the other history: call \
+    `Host::remove` on the hosts of the later one";
 
 /// The member to which an endpoint belongs.
 pub(crate) trait Owner: Send + Sync {
@@ -73,7 +77,7 @@ impl Endpoint {
             identity,
             owner,
             descriptor,
-            run: fastrand::u64(..),
+            run: random_id(),
             links: Arc::clone(links),
             clock: Arc::clone(clock),
             jobs: MemberJobs::new(&links.jobs),
@@ -224,8 +228,30 @@ impl Endpoint {
             self.handler().filter(|_| cluster == self.identity.cluster).and_then(|it| it.members());
         if members.is_some_and(|it| Cluster::decode(&it).is_ok_and(|known| known.is_removed(from)))
         {
-            self.send_row(from, run, Body::Refused((&Refusal::Removed).into()));
+            self.refuse(from, run, &Refusal::Removed);
         }
+    }
+
+    /// The history that the running node knows to be committed.
+    pub(crate) fn history(&self) -> Option<History> {
+        let handler = self.handler.read().clone()?;
+        Cluster::decode(&handler.members()?).ok()?.history()
+    }
+
+    fn refuse(&self, member: u64, run: u64, refusal: &Refusal) {
+        let mut refused = Refused::from(refusal);
+        if refused.is_removed {
+            refused.history = self.history().map_or(0, |history| history.id);
+        }
+        self.send_row(member, run, Body::Refused(refused));
+    }
+
+    /// A group that was founded twice has the same member ids twice, so a removal counts only in its history (H12).
+    fn read_refusal(&self, refused: Refused) -> Refusal {
+        if refused.is_removed && self.history().is_some_and(|own| own.id != refused.history) {
+            return Refusal::rejected(OTHER_HISTORY);
+        }
+        refused.into()
     }
 
     fn greeting(&self, handler: &dyn Handler, to: u64) -> Greeting {
@@ -251,7 +277,7 @@ impl Endpoint {
             });
         if let Err(refusal) = checked.and_then(|()| handler.admit(&peer)) {
             self.end_session(from);
-            self.send_row(from, greeting.run, Body::Refused((&refusal).into()));
+            self.refuse(from, greeting.run, &refusal);
             return None;
         }
         let (id, now) = (self.run ^ greeting.run, (self.clock)());
@@ -277,7 +303,7 @@ impl Endpoint {
                 self.admit(&*handler, from, greeting);
             }
             Body::Refused(refused) if row.session == self.run => {
-                let refusal = Refusal::from(refused);
+                let refusal = self.read_refusal(refused);
                 if self.sessions.lock().get_mut(&from).is_some_and(|it| it.note_refusal()) {
                     let (group, host) = (self.group, host_of(from));
                     let level = if refusal == Refusal::Removed {

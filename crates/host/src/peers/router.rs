@@ -29,6 +29,9 @@ pub(crate) trait Admission: Send + Sync + 'static {
     fn hello(&self, peer: u32) -> Bytes;
     /// Returns the number of the peer's start.
     fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal>;
+    /// The peer has refused this host's dial.
+    fn refused(&self, peer: u32, refusal: &Refusal);
+    fn unreachable(&self, peer: u32);
 }
 
 /// A hello to a member that is no founder, and that this host does not run.
@@ -257,9 +260,12 @@ impl Handler for Router {
         if let Some(link) = self.links.upgrade().and_then(|links| links.get(host(peer))) {
             link.losses.fetch_add(1, Relaxed);
         }
+        self.admission.upgrade().inspect(|it| it.unreachable(host(peer)));
     }
 
-    fn refused(&self, _: u64, _: &Refusal) {} // the transport logs and counts it
+    fn refused(&self, peer: u64, refusal: &Refusal) {
+        self.admission.upgrade().inspect(|it| it.refused(host(peer), refusal));
+    }
 
     fn members(&self) -> Option<Bytes> {
         None

@@ -127,9 +127,12 @@ pub(super) struct Greeting {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Refused {
     #[prost(bool, tag = "1")]
-    is_removed: bool,
+    pub(super) is_removed: bool,
     #[prost(string, tag = "2")]
     reason: String,
+    /// With a removal, the id of the history that holds it; 0 for none.
+    #[prost(fixed64, tag = "3")]
+    pub(super) history: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -155,12 +158,12 @@ pub(super) struct SnapshotOutcome {
 impl From<&Refusal> for Refused {
     fn from(refusal: &Refusal) -> Self {
         let reason = refusal.to_string().chars().take(MAX_REASON).collect();
-        Self { is_removed: *refusal == Refusal::Removed, reason }
+        Self { is_removed: *refusal == Refusal::Removed, reason, history: 0 }
     }
 }
 
 impl From<Refused> for Refusal {
-    fn from(Refused { is_removed, reason }: Refused) -> Self {
+    fn from(Refused { is_removed, reason, .. }: Refused) -> Self {
         // The reason goes into log lines.
         let reason =
             reason.chars().take(MAX_REASON).map(|it| if it.is_control() { ' ' } else { it });

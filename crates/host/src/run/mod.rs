@@ -5,6 +5,9 @@ pub(crate) use budget::Budgets;
 
 mod elections;
 
+mod mode;
+pub(crate) use mode::Mode;
+
 mod replica;
 pub(crate) use replica::{Replica, Scheduler, batch_wakes};
 

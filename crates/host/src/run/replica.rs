@@ -6,11 +6,14 @@ use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::hosted::{Hosted, Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
+use oarlock_raftnode::hosted::{
+    Hosted, Job, JobKind, Liveness, Memory, Runtime, Standing, Work, random_id,
+};
 use parking_lot::Mutex;
 
 use super::budget::Budgets;
 use super::elections::{Candidacy, Elections};
+use super::mode::Mode;
 use super::turn::Turn;
 use crate::members::{GroupMember, due_removal};
 use crate::peers::{Endpoint, Owner};
@@ -61,6 +64,7 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
 
 /// The groups that have work, in the order in which they got it. A group that has more after its turn queues again.
 pub(crate) struct Scheduler {
+    pub(crate) mode: Mode,
     pub(crate) clock: Clock,
     pub(crate) budgets: Budgets,
     workers: usize,
@@ -75,9 +79,9 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(crate) fn new(clock: Clock, budgets: Budgets, workers: usize) -> Self {
+    pub(crate) fn new(mode: Mode, clock: Clock, budgets: Budgets, workers: usize) -> Self {
         let (elections, unsettled, successors, queues, timers) = Default::default();
-        Self { clock, budgets, workers, elections, unsettled, successors, queues, timers }
+        Self { mode, clock, budgets, workers, elections, unsettled, successors, queues, timers }
     }
 
     pub(crate) const fn queue(&self, work: Work) -> &Queue<Arc<Replica>> {
@@ -156,6 +160,7 @@ impl Replica {
     pub(crate) fn runtime(self: &Arc<Self>) -> Arc<dyn Runtime> {
         Arc::new(NodeRuntime {
             replica: Arc::downgrade(self),
+            mode: self.scheduler.mode,
             clock: Arc::clone(&self.scheduler.clock),
         })
     }
@@ -299,6 +304,7 @@ impl Drop for Replica {
 /// Weak, because the replica owns the node, and the node its runtime.
 struct NodeRuntime {
     replica: Weak<Replica>,
+    mode: Mode,
     clock: Clock,
 }
 
@@ -308,7 +314,7 @@ impl Runtime for NodeRuntime {
     }
 
     fn random(&self) -> u64 {
-        fastrand::u64(..)
+        self.mode.with_ids(random_id)
     }
 
     fn wake(&self, work: Work) {

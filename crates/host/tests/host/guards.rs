@@ -1,9 +1,12 @@
 //! Directories that are wiped, old, or another host's.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
+use std::time::Instant;
 
 use oarlock_host::grouplog::LogStore;
+use oarlock_host::raftnode::transport::TcpOptions;
 use oarlock_host::{Error, HostBuilder};
 
 use crate::support::{
@@ -33,14 +36,39 @@ fn a_wiped_host_is_refused_and_ends_and_the_right_directory_is_welcome_again() {
     let aside = sites.dir.path().join("aside");
     fs::rename(sites.path(3), &aside).expect("it exists");
     let wiped = sites.start(3);
-    let founded = wiped.create(1, 1..=3);
+    assert!(matches!(wiped.create(1, 1..=3), Err(Error::Wiped { .. })));
     let failure = wait_for("it ends (H2)", || wiped.wait_failure(PATIENCE / 100));
     assert!(matches!(*failure, Error::Wiped { .. }), "{failure}");
-    founded.iter().for_each(|node| _ = node.wait_end());
     assert!(matches!(wiped.group(1), Err(Error::Stopped)));
     drop(wiped);
     replace(&sites.path(3), &aside);
     assert!(append(&sites.start(3), 1, 6) >= 2);
+}
+
+#[test]
+fn a_wiped_founder_is_refused_at_another_address_although_the_program_seeds_fastrand() {
+    let sites = Sites::new(2);
+    fastrand::seed(1);
+    let (first, _second) = (sites.start(1), sites.start(2));
+    wait_until("they have met", || first.status().linked == [2]);
+    drop(first);
+    fs::remove_dir_all(sites.path(1)).expect("it exists");
+    fastrand::seed(1);
+    let wiped = sites.builder(1).listen("127.0.0.1:0").start(sites.lists(1)).expect("it starts");
+    let created = wiped.create(1, [1]);
+    assert!(matches!(created, Err(Error::Wiped { by: 2 })), "{created:?} (H2)");
+}
+
+#[test]
+fn the_first_creation_waits_until_a_listed_host_that_does_not_answer_is_given_up() {
+    let (sites, mute) = (Sites::new(1), TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let url = format!("http://{}", mute.local_addr().expect("it is bound"));
+    let (timeout, began) = (PATIENCE / 30, Instant::now());
+    let builder =
+        sites.builder(1).hosts([(2, url)]).transport(TcpOptions::new().handshake_timeout(timeout));
+    let host = builder.start(sites.lists(1)).expect("it starts");
+    host.create(1, [1]).expect("silence is no objection");
+    assert!(began.elapsed() >= timeout, "it has not waited (H11)");
 }
 
 #[test]

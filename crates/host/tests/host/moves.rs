@@ -147,6 +147,8 @@ fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
         let mut answer =
             Message { from, to: 1, term, index, reject, request_snapshot, ..Message::default() };
         answer.set_msg_type(MessageType::MsgAppendResponse);
+        // This field carries the sender's history id.
+        answer.deprecated_priority = node.cluster().history().expect("it is at level 5").id;
         node.step(from, answer);
     }
     let write = node.propose(vec![0; 8]);

@@ -2,12 +2,16 @@
 //!
 //! `OARLOCK_SEEDS` is a number of seeds, or a range such as `100..200`.
 
+mod admission;
 mod checks;
 mod clients;
 mod damage;
+mod fleet;
 #[path = "../host/history.rs"]
 mod history;
+mod ledger;
 mod machine;
+mod mistakes;
 mod nemesis;
 mod network;
 mod operator;
@@ -23,18 +27,24 @@ use std::panic::catch_unwind;
 
 use world::World;
 
-fn seeds() -> Range<u64> {
-    let default = if std::env::var_os("OARLOCK_LONG").is_some() { "2000" } else { "100" };
-    let text = std::env::var("OARLOCK_SEEDS").unwrap_or_else(|_| default.into());
+const FAULT_SEEDS: u64 = 100;
+const MISTAKE_SEEDS: u64 = 30;
+
+type Seen = BTreeMap<&'static str, u64>;
+
+/// `usual` is their number in the ordinary tests.
+fn seeds(usual: u64) -> Range<u64> {
+    let default = if std::env::var_os("OARLOCK_LONG").is_some() { 2000 } else { usual };
+    let text = std::env::var("OARLOCK_SEEDS").unwrap_or_else(|_| default.to_string());
     let (first, end) = text.split_once("..").unwrap_or(("0", &text));
     first.parse().expect("a seed")..end.parse().expect("a seed")
 }
 
-#[test]
-fn hosts_lose_nothing_whatever_fails() {
-    let mut seen = BTreeMap::<&str, u64>::new();
-    for seed in seeds() {
-        let Ok(run) = catch_unwind(|| World::run(seed)) else {
+/// Runs all seeds, and returns how often each thing was seen.
+fn run_seeds(seeds: Range<u64>, run: fn(u64) -> Seen) -> Seen {
+    let mut seen = Seen::new();
+    for seed in seeds {
+        let Ok(run) = catch_unwind(|| run(seed)) else {
             panic!("repeat it with OARLOCK_SEEDS={seed}..{}", seed + 1);
         };
         run.into_iter().for_each(|(what, count)| *seen.entry(what).or_default() += count);
@@ -43,8 +53,23 @@ fn hosts_lose_nothing_whatever_fails() {
     {
         println!("{seen:#?}");
     }
+    seen
+}
+
+fn assert_covers(usual: u64, seen: &Seen, expected: &[&str]) {
+    for what in expected.iter().filter(|_| seeds(usual).count() as u64 >= usual) {
+        assert!(seen.get(what).is_some_and(|count| *count > 0), "no seed has {what}");
+    }
+}
+
+#[test]
+fn hosts_lose_nothing_whatever_fails() {
+    let seen = run_seeds(seeds(FAULT_SEEDS), World::run);
     let stranded = seen.get(recovery::STRANDED).copied().unwrap_or(0);
-    assert!(stranded <= 1 + seeds().count() as u64 / 500, "{stranded} groups are stranded (O19)");
+    assert!(
+        stranded <= 1 + seeds(FAULT_SEEDS).count() as u64 / 500,
+        "{stranded} groups are stranded (O19)"
+    );
     let expected = [
         "acknowledged writes",
         "answered reads",
@@ -77,14 +102,26 @@ fn hosts_lose_nothing_whatever_fails() {
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
-    for what in expected.into_iter().filter(|_| seeds().count() >= 100) {
-        assert!(seen.get(what).is_some_and(|count| *count > 0), "no seed has {what}");
-    }
+    assert_covers(FAULT_SEEDS, &seen, &expected);
+}
+
+#[test]
+fn hosts_keep_their_history_whatever_the_operator_mistakes() {
+    let expected = [
+        "changed lists of founders",
+        "later histories with writes",
+        "old copies that ended",
+        "swapped disks",
+        "wiped hosts that ended",
+        "wiped majorities",
+    ];
+    assert_covers(MISTAKE_SEEDS, &run_seeds(seeds(MISTAKE_SEEDS), mistakes::run), &expected);
 }
 
 #[test]
 fn a_seed_repeats_its_run() {
     for seed in 0..3 {
         assert_eq!(World::run(seed), World::run(seed), "seed {seed}");
+        assert_eq!(mistakes::run(seed), mistakes::run(seed), "seed {seed}");
     }
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use oarlock_host::raftnode::transport::{
-    Envelope, Handler, Identity, Lane, PeerError, PeerInfo, SnapshotDone, SnapshotEnvelope,
-    SnapshotSendError, Stats, Transport,
+    Envelope, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, SnapshotDone,
+    SnapshotEnvelope, SnapshotSendError, Stats, Transport,
 };
 use parking_lot::Mutex;
 
@@ -83,16 +83,25 @@ impl Network {
         handler: Arc<dyn Handler>,
         clock: Arc<dyn Fn() -> Instant + Send + Sync>,
     ) {
-        self.0
-            .lock()
-            .processes
-            .insert(identity.id, Process { identity, has_wrong_disk, handler, clock });
+        let state = &mut *self.0.lock();
+        // The first handshakes come in any order.
+        for (_, connection) in
+            state.connections.iter_mut().filter(|(pair, _)| pair.0 == identity.id)
+        {
+            connection.redial_at = state.now + Duration::from_millis(state.random.u64(..100));
+        }
+        state.processes.insert(identity.id, Process { identity, has_wrong_disk, handler, clock });
     }
 
     pub(crate) fn detach(&self, host: u64) {
         let process = self.0.lock().processes.remove(&host);
         self.break_connections(|(from, to)| from == host || to == host);
         drop(process);
+    }
+
+    /// The next dial neither succeeds nor fails.
+    pub(crate) fn hang_dial(&self, pair: Pair) {
+        self.0.lock().connections.get_mut(&pair).expect("a known host").redial_at = Duration::MAX;
     }
 
     pub(crate) fn break_connections(&self, which: impl Fn(Pair) -> bool) {
@@ -128,8 +137,10 @@ impl Network {
             let (sender, receiver) = (handler(from), handler(to));
             let is_cut = state.cuts.contains(&pair) || state.cuts.contains(&(to, from));
             let connection = state.connections.get_mut(&pair).expect("none is removed");
-            let has_lost = sender.is_some() && std::mem::take(&mut connection.has_lost);
-            let dials = connection.since.is_none() && connection.redial_at <= now && !is_cut;
+            let dials = connection.since.is_none() && connection.redial_at <= now;
+            let has_lost = sender.is_some()
+                && (dials || connection.since.is_some())
+                && std::mem::take(&mut connection.has_lost);
             let mut due = Vec::new();
             for lane in connection.lanes.iter_mut().filter(|_| receiver.is_some()) {
                 let count = lane.iter().take_while(|(at, _)| *at <= now).count();
@@ -137,6 +148,13 @@ impl Network {
             }
             let snapshot = connection.snapshot.take_if(|it| it.0 <= now && receiver.is_some());
             drop(state);
+            // As over TCP, a refusal is reported before the loss.
+            if let (Some(sender), Some(receiver)) = (&sender, &receiver)
+                && dials
+                && !is_cut
+            {
+                self.dial(pair, &**sender, &**receiver);
+            }
             sender.as_ref().filter(|_| has_lost).inspect(|sender| sender.unreachable(to));
             let Some(receiver) = receiver else { continue };
             for (_, Envelope { lane, head, payloads, .. }) in due {
@@ -147,30 +165,35 @@ impl Network {
                     receiver.receive_snapshot(from, envelope.head, envelope.len, &mut content);
                 done(stored.map_err(SnapshotSendError::Refused));
             }
-            if let Some(sender) = sender.filter(|_| dials) {
-                let is_admitted = self.greet(pair, &*sender, &*receiver)
-                    && self.greet((to, from), &*receiver, &*sender);
-                let state = &mut *self.0.lock();
-                let connection = state.connections.get_mut(&pair).expect("none is removed");
-                connection.since = is_admitted.then(&*state.processes[&from].clock);
-                connection.redial_at = now + REDIAL;
-            }
         }
     }
 
-    fn greet(&self, (from, to): Pair, sender: &dyn Handler, receiver: &dyn Handler) -> bool {
+    fn dial(&self, pair @ (from, to): Pair, sender: &dyn Handler, receiver: &dyn Handler) {
+        let welcomed = self.greet(pair, sender, receiver).inspect_err(|it| sender.refused(to, it));
+        let is_admitted = welcomed.and_then(|()| self.greet((to, from), receiver, sender)).is_ok();
+        let state = &mut *self.0.lock();
+        let connection = state.connections.get_mut(&pair).expect("none is removed");
+        connection.since = is_admitted.then(&*state.processes[&from].clock);
+        connection.redial_at = state.now + REDIAL;
+    }
+
+    fn greet(
+        &self,
+        (from, to): Pair,
+        sender: &dyn Handler,
+        receiver: &dyn Handler,
+    ) -> Result<(), Refusal> {
         let identity = self.0.lock().processes[&from].identity.clone();
-        let is_admitted =
-            receiver.admit(&PeerInfo::from_identity(&identity, sender.hello(to))).is_ok();
+        receiver.admit(&PeerInfo::from_identity(&identity, sender.hello(to)))?;
         let mut state = self.0.lock();
-        if is_admitted && !state.processes[&to].has_wrong_disk {
+        if !state.processes[&to].has_wrong_disk {
             assert!(
                 !state.processes[&from].has_wrong_disk,
                 "host {from} is heard with a wrong disk (H2)"
             );
             state.met.insert((to, from), identity.incarnation);
         }
-        is_admitted
+        Ok(())
     }
 }
 

@@ -78,7 +78,7 @@ pub(crate) struct Promises {
 
 impl Promises {
     pub(crate) fn check_bundle(&mut self, mut head: Bytes, mut payloads: &[Bytes]) {
-        while !head.is_empty() {
+        while self.sender.is_some() && !head.is_empty() {
             let row = Row::decode_length_delimited(&mut head).expect("a row");
             let own = payloads.split_off(..row.payloads as usize).expect("its payloads");
             self.check_row(row, own);

@@ -1,0 +1,183 @@
+//! [`Guard`]: admits other hosts and the first member, and ends the host (H2, H11).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use oarlock_grouplog::LogError;
+use oarlock_raftnode::bootstrap::{self, Decision};
+use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::transport::Refusal;
+use parking_lot::{Condvar, Mutex};
+
+use crate::Error;
+use crate::peers::Admission;
+use crate::record::{Checked, Hello, Record};
+use crate::verdicts::{PROBE_TIMEOUT, Verdict, Verdicts};
+
+/// The host's record, and the first error after which the host must not go on.
+pub(crate) struct Guard {
+    pub(crate) host: u32,
+    dir: PathBuf,
+    pub(crate) record: Record,
+    /// Locked before the record and the failure.
+    pub(crate) verdicts: Mutex<Verdicts>,
+    verdicts_changed: Condvar,
+    failure: Mutex<Option<Arc<Error>>>,
+    /// Set with the lock of `failure`.
+    is_stopped: AtomicBool,
+    ended: Condvar,
+}
+
+impl Guard {
+    pub(crate) const fn new(host: u32, dir: PathBuf, record: Record, has_members: bool) -> Self {
+        Self {
+            host,
+            dir,
+            record,
+            verdicts: Mutex::new(Verdicts::new(has_members)),
+            verdicts_changed: Condvar::new(),
+            failure: Mutex::new(None),
+            is_stopped: AtomicBool::new(false),
+            ended: Condvar::new(),
+        }
+    }
+
+    /// The host is shut down, so that errors of its last work are no failure.
+    pub(crate) fn stop(&self) {
+        let _verdicts = self.verdicts.lock();
+        self.verdicts_changed.notify_all();
+        let _failure = self.failure.lock();
+        self.is_stopped.store(true, Relaxed);
+        self.ended.notify_all();
+    }
+
+    pub(crate) fn fail(&self, error: Error) {
+        let mut failure = self.failure.lock();
+        if self.is_stopped.load(Relaxed) {
+            return;
+        }
+        failure.get_or_insert_with(|| {
+            let (host, dir) = (self.host, self.dir.display());
+            log::error!("host {host} in {dir} has failed, and stops its groups: {error:?}");
+            Arc::new(error)
+        });
+        self.ended.notify_all();
+    }
+
+    pub(crate) fn failure(&self) -> Option<Arc<Error>> {
+        self.failure.lock().clone()
+    }
+
+    pub(crate) fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
+        let mut failure = self.failure.lock();
+        self.ended.wait_while_for(
+            &mut failure,
+            |failure| failure.is_none() && !self.is_stopped.load(Relaxed),
+            timeout,
+        );
+        failure.clone()
+    }
+
+    /// The host is not listed any more.
+    pub(crate) fn forget(&self, host: u32) {
+        self.verdicts.lock().remove(host);
+        self.verdicts_changed.notify_all();
+    }
+
+    /// Follows the clock. Returns whether the first member still has to wait for other hosts.
+    pub(crate) fn follow_probe(&self, now: Instant) -> bool {
+        let mut verdicts = self.verdicts.lock();
+        if verdicts.expire(now) {
+            self.verdicts_changed.notify_all();
+        }
+        verdicts.is_probing()
+    }
+
+    /// Decides whether this host may found `cluster`. Unless it `may_wait`, hosts that were not tried count as silent.
+    pub(crate) fn admit_founder(&self, cluster: &Cluster, mut may_wait: bool) -> Result<(), Error> {
+        let mut admission = bootstrap::Admission::found(self.host.into(), cluster);
+        let mut verdicts = self.verdicts.lock();
+        while !self.is_stopped.load(Relaxed) {
+            let (answers, objection) = verdicts.answers(may_wait);
+            match admission.decide(&answers) {
+                Ok(Decision::Start) => return Ok(()),
+                // The timer ends the wait, unless the caller runs on its thread.
+                Ok(_) => {
+                    may_wait =
+                        !self.verdicts_changed.wait_for(&mut verdicts, PROBE_TIMEOUT).timed_out()
+                }
+                Err(_) => return Err(objection.unwrap_or(Error::Stopped)),
+            }
+        }
+        Err(Error::Stopped)
+    }
+
+    /// Takes a peer's verdict, and ends this host if it has to give way.
+    fn heed(&self, peer: u32, verdict: Verdict) {
+        let mut verdicts = self.verdicts.lock();
+        if !verdicts.record(peer, verdict) {
+            return;
+        }
+        self.verdicts_changed.notify_all();
+        let (host, dir) = (self.host, self.dir.display());
+        match verdict {
+            Verdict::Objects(found) if verdicts.must_give_way(peer, found) => {
+                if let Err(error) = self.record.mark(found, peer) {
+                    log::error!("cannot mark {dir} as refused; do not start it again: {error:?}");
+                }
+                self.fail(found.error(peer));
+            }
+            Verdict::Objects(_) | Verdict::Disputes(_) => log::warn!(
+                "host {peer} knows host {host} by another directory than {dir}, so the two do not connect. If the \
+                 other hosts admit host {host}, the directory of host {peer} is the odd one, and otherwise this one: \
+                 put the right one back, or replace that host by one with a new id"
+            ),
+            Verdict::Silent | Verdict::Admits => {}
+        }
+    }
+}
+
+impl Admission for Guard {
+    fn hello(&self, peer: u32) -> Bytes {
+        self.record.hello(peer)
+    }
+
+    fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal> {
+        if self.failure().is_some() {
+            return Err(Refusal::Stopping);
+        }
+        let hello = Hello::read(hello)?;
+        let Checked { own, theirs } = self.record.check(peer, &hello).map_err(|error| {
+            if matches!(error, Error::Record(LogError::NoSpace { .. })) {
+                return Refusal::Busy;
+            }
+            self.fail(error);
+            Refusal::Stopping
+        })?;
+        match (own, theirs) {
+            (Ok(()), Ok(_)) => self.heed(peer, Verdict::Admits),
+            (Ok(()), Err(_)) => {} // the right host may still answer at its URL
+            (Err(found), Ok(_)) => self.heed(peer, Verdict::Objects(found)),
+            (Err(found), Err(_)) => self.heed(peer, Verdict::Disputes(found)),
+        }
+        let start = theirs.map_err(|found| found.refusal(peer, own.is_ok()))?;
+        let host = self.host;
+        own.map(|()| start).map_err(|_| {
+            Refusal::rejected(format!(
+                "host {host} runs on another directory than host {peer} has met: put the right one back, or use a \
+                 new host id"
+            ))
+        })
+    }
+
+    fn refused(&self, peer: u32, refusal: &Refusal) {
+        self.heed(peer, Verdict::of_refusal(refusal, self.host, self.record.has_met(peer)));
+    }
+
+    fn unreachable(&self, peer: u32) {
+        self.heed(peer, Verdict::Silent);
+    }
+}

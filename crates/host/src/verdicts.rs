@@ -1,0 +1,175 @@
+//! What the other hosts say about this host's directory, and what follows from it (H2, H11). It does no I/O.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::bootstrap::Answer;
+use oarlock_raftnode::transport::Refusal;
+
+use crate::Error;
+
+/// After this time, a host about which the transport has reported nothing counts as silent. It is longer than a dial
+/// and a handshake may take by default.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Ends the reason of a refusal whose sender has found no objection to its own directory in the hello.
+const UNDISPUTED: &str = " (undisputed)";
+
+/// Why a start cannot follow one that is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Break {
+    Wiped,
+    RolledBack,
+}
+
+impl Break {
+    pub(crate) const fn error(self, by: u32) -> Error {
+        match self {
+            Self::Wiped => Error::Wiped { by },
+            Self::RolledBack => Error::RolledBack { by },
+        }
+    }
+
+    /// The text is part of the protocol, because a refusal carries nothing else.
+    fn reason(self, host: u32) -> String {
+        let how = if self == Self::Wiped { "not the one it had" } else { "an old copy" };
+        format!(
+            "the directory of host {host} is {how}: put the right one back, or use a new host id"
+        )
+    }
+
+    pub(crate) fn refusal(self, host: u32, is_undisputed: bool) -> Refusal {
+        Refusal::rejected(self.reason(host) + if is_undisputed { UNDISPUTED } else { "" })
+    }
+}
+
+/// The outcome of a handshake for this host's directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The peer was not reached, or has said nothing about the directory.
+    Silent,
+    Admits,
+    /// The peer objects, and its own directory may be the wrong one.
+    Disputes(Break),
+    /// The peer objects, and passes this host's check.
+    Objects(Break),
+}
+
+impl Verdict {
+    /// The verdict in a refusal of `host`. A peer that it has never met cannot fail its check.
+    pub(crate) fn of_refusal(refusal: &Refusal, host: u32, has_met: bool) -> Self {
+        let Refusal::Rejected { reason } = refusal else { return Self::Silent };
+        let verdict = |found: Break| {
+            let is_believed = reason.strip_prefix(&found.reason(host))? == UNDISPUTED || !has_met;
+            Some(if is_believed { Self::Objects(found) } else { Self::Disputes(found) })
+        };
+        verdict(Break::Wiped).or_else(|| verdict(Break::RolledBack)).unwrap_or(Self::Silent)
+    }
+
+    pub(crate) const fn objection(self) -> Option<Break> {
+        match self {
+            Self::Disputes(found) | Self::Objects(found) => Some(found),
+            Self::Silent | Self::Admits => None,
+        }
+    }
+}
+
+/// Another listed host, during this start.
+#[derive(Default)]
+struct Peer {
+    /// `None` until it was tried.
+    verdict: Option<Verdict>,
+    /// Whether its first verdict was an objection, which it has not withdrawn.
+    has_always_objected: bool,
+    has_admitted: bool,
+    /// When it counts as silent.
+    deadline: Option<Instant>,
+}
+
+pub(crate) struct Verdicts {
+    peers: BTreeMap<u32, Peer>,
+    /// Whether the directory held a member at this start, or has got one since.
+    pub(crate) has_members: bool,
+}
+
+impl Verdicts {
+    pub(crate) const fn new(has_members: bool) -> Self {
+        Self { peers: BTreeMap::new(), has_members }
+    }
+
+    /// Returns whether the host is new.
+    pub(crate) fn add(&mut self, host: u32) -> bool {
+        let is_new = !self.peers.contains_key(&host);
+        self.peers.entry(host).or_default();
+        is_new
+    }
+
+    pub(crate) fn remove(&mut self, host: u32) {
+        self.peers.remove(&host);
+    }
+
+    /// Returns whether the verdict is news.
+    pub(crate) fn record(&mut self, host: u32, verdict: Verdict) -> bool {
+        let Some(peer) = self.peers.get_mut(&host) else { return false };
+        if let (Some(_), Verdict::Silent) | (Some(Verdict::Objects(_)), Verdict::Disputes(_)) =
+            (peer.verdict, verdict)
+        {
+            return false;
+        }
+        peer.has_always_objected =
+            verdict.objection().is_some() && (peer.verdict.is_none() || peer.has_always_objected);
+        peer.has_admitted |= verdict == Verdict::Admits;
+        peer.verdict.replace(verdict) != Some(verdict)
+    }
+
+    /// Gives up the hosts that have not been tried in time. Returns whether there was one.
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        let mut has_expired = false;
+        for peer in self.peers.values_mut().filter(|peer| peer.verdict.is_none()) {
+            if now >= *peer.deadline.get_or_insert(now + PROBE_TIMEOUT) {
+                (peer.verdict, has_expired) = (Some(Verdict::Silent), true);
+            }
+        }
+        has_expired
+    }
+
+    /// Whether the first member has to wait.
+    pub(crate) fn is_probing(&self) -> bool {
+        !self.has_members && self.peers.values().any(|peer| peer.verdict.is_none())
+    }
+
+    /// Whether this host and those that have admitted this start are a majority of the listed ones.
+    fn has_majority(&self) -> bool {
+        let admitted = self.peers.values().filter(|peer| peer.has_admitted).count();
+        2 * (admitted + 1) > self.peers.len() + 1
+    }
+
+    /// Whether this host ends, now that the host `by` objects.
+    pub(crate) fn must_give_way(&self, by: u32, found: Break) -> bool {
+        let objectors =
+            self.peers.values().filter(|it| matches!(it.verdict, Some(Verdict::Objects(_))));
+        let is_outvoted = 2 * objectors.count() > self.peers.len();
+        // A directory without members has nothing to lose, and a peer that knows this very directory is no stranger.
+        let one_suffices = !self.has_members || found == Break::RolledBack;
+        // A peer's first verdict counts the same before and after the other handshakes.
+        let is_first = self.peers.get(&by).is_some_and(|peer| peer.has_always_objected);
+        is_outvoted || one_suffices && (is_first || !self.has_majority())
+    }
+
+    /// The answers for the admission of a founder, and the first objection among them.
+    pub(crate) fn answers(&self, may_wait: bool) -> (Vec<Answer>, Option<Error>) {
+        let (mut objection, has_majority) = (None, self.has_majority());
+        let answer = |(&host, peer): (&u32, &Peer)| match peer.verdict {
+            None if may_wait && !self.has_members => Answer::Pending,
+            None | Some(Verdict::Silent) => Answer::Silent,
+            Some(Verdict::Admits) => Answer::Admits,
+            Some(Verdict::Disputes(_)) if self.has_members => Answer::Silent,
+            Some(Verdict::Objects(_)) if self.has_members && has_majority => Answer::Silent,
+            Some(Verdict::Disputes(found) | Verdict::Objects(found)) => {
+                objection.get_or_insert_with(|| found.error(host));
+                Answer::Remembers
+            }
+        };
+        (self.peers.iter().map(answer).collect(), objection)
+    }
+}

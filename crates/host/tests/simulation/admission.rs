@@ -1,0 +1,176 @@
+//! Who founds and who gives way, one situation at a time.
+
+use oarlock_host::Error;
+use oarlock_host::raftnode::Levels;
+use oarlock_host::raftnode::membership::Change;
+use oarlock_host::raftnode::transport::Refusal;
+
+use crate::fleet::Fleet;
+use crate::ledger::{CHILD, ORIGINAL, encode};
+
+/// Three listed hosts, of which these have met, and have founded group 1.
+fn founded(hosts: &[u32], seed: u64) -> Fleet {
+    let mut fleet = Fleet::new(3, seed);
+    fleet.start(hosts);
+    fleet.meet();
+    fleet.found(1, hosts);
+    fleet
+}
+
+#[test]
+fn an_empty_directory_heeds_one_refusal_also_after_a_crash_and_does_not_start_again() {
+    let mut fleet = Fleet::new(3, 1);
+    fleet.start(&[1, 2]);
+    fleet.meet();
+    fleet.start(&[1]);
+    assert!(fleet.processes[&1].is_probing(), "it still has no member (H11)");
+    let reason = "the directory of host 1 is not the one it had: put the right one back, or use a new host id";
+    fleet.processes[&1].handler().refused(3, &Refusal::rejected(reason));
+    assert!(matches!(fleet.host(1).create(1, [1]), Err(Error::Wiped { by: 3 })), "(H11)");
+    assert!(matches!(fleet.try_start(1), Err(Error::Wiped { by: 3 })), "it is not marked (H2)");
+}
+
+#[test]
+fn an_empty_directory_joins_only_when_all_hosts_are_tried_or_overdue() {
+    let mut fleet = founded(&[1], 1);
+    fleet.start(&[2]);
+    fleet.network.hang_dial((2, 3));
+    fleet.add(1, 1, 2);
+    fleet.steps(100);
+    assert!(fleet.node(2, 1).is_none(), "it joins during its probe (H11)");
+    fleet.until("it joins", |it| it.node(2, 1).is_some());
+    fleet.start(&[2]);
+    assert!(!fleet.processes[&2].is_probing(), "a restart needs no answer");
+}
+
+#[test]
+fn a_wiped_majority_founds_nothing_once_a_survivor_has_answered() {
+    let mut fleet = founded(&[1, 2, 3], 1);
+    fleet.partition(&[3]);
+    let _right = [1, 2].map(|host| fleet.wipe(host));
+    fleet.start(&[1, 2]);
+    fleet.steps(10);
+    fleet.partition(&[]);
+    fleet.steps(10);
+    assert!(matches!(fleet.create(1, 1, &[1, 2, 3]), Err(Error::Wiped { by: 3 })), "(H11)");
+    assert!(fleet.failure(3).is_none());
+}
+
+#[test]
+fn a_wiped_host_that_has_founded_ends_when_most_others_object() {
+    let mut fleet = founded(&[1, 2, 3], 1);
+    fleet.partition(&[1]);
+    fleet.wipe(1);
+    fleet.start(&[1]);
+    fleet.found(2, &[1]);
+    fleet.partition(&[3]);
+    fleet.steps(10);
+    assert!(fleet.failure(1).is_none());
+    assert!(matches!(fleet.create(1, 3, &[1]), Err(Error::Wiped { by: 2 })));
+    fleet.partition(&[]);
+    fleet.until("it ends (H2)", |it| it.failure(1).is_some());
+}
+
+#[test]
+fn a_stranger_ends_no_host_whichever_handshake_comes_first() {
+    for cut_off_first in [2, 3] {
+        let mut fleet = founded(&[1, 2], 1);
+        fleet.mount(3, founded(&[1, 2, 3], 2).copy(3));
+        fleet.partition(&[cut_off_first]);
+        fleet.start(&[1, 3]);
+        fleet.steps(10);
+        fleet.partition(&[]);
+        fleet.steps(10);
+        assert!(fleet.failure(1).or_else(|| fleet.failure(2)).is_none(), "(H2)");
+        assert_eq!(fleet.host(1).status().linked, [2]);
+        fleet.found(2, &[1, 2]);
+    }
+}
+
+#[test]
+fn hosts_on_wrong_directories_do_not_outvote_one_that_knows_the_right_ones() {
+    let (mut fleet, other) = (founded(&[1, 2, 3], 1), founded(&[1, 2, 3], 2));
+    let _right = [2, 3].map(|host| fleet.mount(host, other.copy(host)));
+    fleet.start(&[2, 3]);
+    fleet.steps(10);
+    assert!(fleet.failure(1).is_none(), "(H2)");
+}
+
+/// Host 3 has met a start of host 1 that its directory lacks, and host 2 has not. Host 1 has just started.
+fn with_two_copies() -> Fleet {
+    let mut fleet = founded(&[1, 2, 3], 1);
+    let copy = fleet.copy(1);
+    fleet.partition(&[2]);
+    fleet.start(&[1]);
+    fleet.steps(10);
+    fleet.mount(1, copy);
+    fleet.partition(&[3]);
+    fleet.start(&[1]);
+    fleet
+}
+
+#[test]
+fn one_host_ends_an_old_copy_at_its_start_also_if_its_handshake_comes_last() {
+    let mut fleet = with_two_copies();
+    fleet.network.hang_dial((1, 3));
+    fleet.until("it has a majority", |it| it.host(1).status().linked == [2]);
+    fleet.partition(&[]);
+    fleet.steps(10);
+    assert!(matches!(fleet.failure(1).as_deref(), Some(Error::RolledBack { by: 3 })), "(H2)");
+}
+
+#[test]
+fn a_host_that_has_met_a_copy_does_not_end_one_that_runs_with_a_majority() {
+    let mut fleet = with_two_copies();
+    fleet.steps(10);
+    fleet.partition(&[]);
+    fleet.steps(10);
+    assert!(fleet.failure(1).is_none(), "(H2)");
+    assert_eq!(fleet.host(1).status().linked, [2]);
+}
+
+#[test]
+fn a_removal_in_another_history_destroys_no_member() {
+    let mut fleet = founded(&[1], 1);
+    fleet.start(&[2]);
+    fleet.add_voter(1, 1, 2);
+    fleet.partition(&[2]);
+    fleet.wipe(1);
+    fleet.start(&[1, 3]);
+    fleet.found(1, &[1]);
+    let namesake = fleet.add(1, 1, 2);
+    let removed = fleet.node(1, 1).expect("it runs").change_members(Change::Remove(namesake));
+    fleet.until("it is removed", |_| removed.is_ready());
+    fleet.add_voter(1, 1, 3);
+    // Host 3 invites a successor, and answers the original member's question whether it was removed.
+    fleet.add(1, 1, 2);
+    fleet.partition(&[]);
+    fleet.steps(500);
+    assert!(fleet.node(2, 1).is_some_and(|it| it.id() == namesake && it.end().is_none()), "(H12)");
+}
+
+#[test]
+fn the_members_of_a_child_derive_one_history_from_their_parents() {
+    let [one, other] = [1, 2].map(|seed| {
+        let mut fleet = founded(&[1, 2], seed);
+        let parent = fleet.node(1, 1).expect("it runs");
+        let _split = parent.propose(encode(ORIGINAL, CHILD));
+        fleet.until("the child is led", |it| it.leader(&[1, 2], CHILD).is_some());
+        let [first, second] = [1, 2].map(|host| fleet.node(host, CHILD)?.cluster().history());
+        assert!(first == second && first.is_some_and(|it| it.index == 1), "(H12)");
+        assert_ne!(first.map(|it| it.id), parent.cluster().history().map(|it| it.id));
+        first
+    });
+    assert_ne!(one, other, "(H12)");
+}
+
+#[test]
+fn two_of_three_founders_reach_their_machine_level_and_the_third_brings_the_history() {
+    let mut fleet = Fleet::new(3, 1);
+    fleet.start(&[1, 2]);
+    let [node, _] = [1, 2].map(|host| fleet.create(host, 1, &[1, 2, 3]).expect("it is admitted"));
+    fleet.until("the level rises", |_| node.cluster().levels() == Levels::new(4, 1));
+    fleet.steps(40);
+    fleet.start(&[3]);
+    fleet.found(1, &[1, 2, 3]);
+}
