@@ -5,14 +5,14 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use oarlock_core::bootstrap::{Recovered, forget_promises, record_own_data};
-use oarlock_core::driver::admission;
 use oarlock_core::driver::apply::{Applier, Machine};
 use oarlock_core::driver::snapshot::{Compactor, SnapshotSchedule};
+use oarlock_core::driver::{admission, levels};
 use oarlock_core::{
     Config, Core, Event, Fetch, Held, ProposeError, Role, StateMachine, StepError, prune_messages,
 };
 use oarlock_logstore::{LogError, LogStore, SnapshotStore};
-use oarlock_membership::Levels;
+use oarlock_membership::{Cluster, Levels};
 use oarlock_wire::{self as wire, levels::Gate};
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -266,11 +266,21 @@ impl<P: Process> Node<P> {
 
     /// Proposes the next levels if all members read them, as the node thread does with each tick.
     pub fn raise_levels(&mut self, is_connected: impl Fn(u64) -> bool) -> Option<Levels> {
-        let members = self.core.could_rise().then(|| self.core.configuration().ids())?;
-        let to = self.gate.rise(self.id, &members, is_connected)?;
-        let has_risen = self.core.handle_rise(to);
-        self.gate.follow(self.core.rises());
-        has_risen.then_some(to)
+        if !levels::may_raise(&self.core) {
+            return None;
+        }
+        levels::raise(&mut self.core, &mut self.gate, &self.compactor.settings, is_connected)
+    }
+
+    /// Lets a first leader raise the levels ahead of its proposals, as the node thread does before each poll (M11).
+    pub fn begin_history(&mut self, is_connected: impl Fn(u64) -> bool) -> Option<Levels> {
+        self.core.could_begin_history().then(|| self.raise_levels(is_connected))?
+    }
+
+    /// The node's answer to the query for the members.
+    pub fn reported_members(&self) -> Cluster {
+        let cluster = Cluster::clone(self.core.cluster()).with_births(self.core.known_births());
+        cluster.with_history(self.core.history().settled())
     }
 
     /// The last step of an orderly stop: refuses what waits, and finishes the writes in hand. Sends nothing.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use oarlock_core::{Core, MembersApplied, Role};
 use oarlock_logstore::{LogReader, MemStore, convert};
 use oarlock_membership::{ChangeEntry, ChangeRequest, Cluster, Configuration, ProposalId};
-use oarlock_wire::{AttributeUpdate, Payload, Verdict, Window};
+use oarlock_wire::{AttributeUpdate, Payload, Verdict, Window, history};
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
 
 mod shadow;
@@ -109,7 +109,8 @@ fn after(
             Ok(Payload::Attributes { update, .. }) => update,
             Ok(Payload::Levels(to)) => {
                 cluster.raise_levels(to);
-                return Some((cluster, configuration.clone()));
+                let history = history::begun_by(entry).or(cluster.history());
+                return Some((cluster.with_history(history), configuration.clone()));
             }
             _ => return None,
         };

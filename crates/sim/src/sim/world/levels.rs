@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use oarlock_core::StateMachine;
+use oarlock_core::driver::levels::may_raise;
 use oarlock_core::util::random::Random;
 use oarlock_membership::Levels;
 
@@ -24,7 +25,7 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A leader proposes the next levels, as the node thread does with each tick (L1).
     pub(super) fn raise_levels(&mut self, pid: ProcessId) {
-        let Some(node) = self.cluster.node(pid.0).filter(|node| node.core.could_rise()) else {
+        let Some(node) = self.cluster.node(pid.0).filter(|node| may_raise(&node.core)) else {
             return;
         };
         let (id, mut connected) = (pid.0, node.core.configuration().ids());
@@ -32,9 +33,13 @@ impl<M: StateMachine> World<'_, M> {
         if let Some(Some(to)) =
             self.act(pid, |node, _| Ok(node.raise_levels(|peer| connected.contains(&peer))))
         {
-            self.env.trace.log(id, || format!("raises the levels to {to}"));
-            self.outcome.rises += 1;
+            self.count_rise(id, to);
         }
+    }
+
+    pub(super) fn count_rise(&mut self, id: u64, to: Levels) {
+        self.env.trace.log(id, || format!("raises the levels to {to}"));
+        self.outcome.rises += 1;
     }
 
     /// Checks that the receiver has announced the levels that a packet needs (L2).

@@ -17,9 +17,9 @@ use super::World;
 use super::event::SimEvent;
 use crate::harness::Loss;
 use crate::sim::case::Fault;
-use crate::sim::member::Member;
 use crate::sim::member::process::Caller;
 use crate::sim::member::refusal::StartRefusal;
+use crate::sim::member::{Member, Node};
 
 impl<M: StateMachine> World<'_, M> {
     pub(super) fn has_lost(&self, id: u64) -> bool {
@@ -32,9 +32,7 @@ impl<M: StateMachine> World<'_, M> {
             return Vec::new();
         }
         let others = self.cluster.nodes().filter(|node| node.id != id);
-        let cores = others.map(|node| &node.core);
-        let answers =
-            cores.map(|core| Cluster::clone(core.cluster()).with_births(core.births().clone()));
+        let answers = others.map(Node::reported_members);
         answers.filter(|cluster| cluster.members().len() > 0).collect()
     }
 

@@ -32,11 +32,16 @@ impl<M: StateMachine> World<'_, M> {
         }
         let (shown, mut done) = (self.clocks.shows(id, self.env.trace.now), None);
         clock::show(shown);
+        let mut raised = None;
         let polled = self.cluster.step(id, &mut self.env, |node, cx| {
             node.core.set_time(shown);
             done = Some(step(node, cx)?);
+            raised = node.begin_history(|peer| self.connections.is_open(pid, peer));
             node.poll(cx)
         });
+        if let Some(to) = raised {
+            self.count_rise(id, to);
+        }
         if let Some(Err(error)) = polled {
             self.fail(id, &error);
         }
