@@ -193,7 +193,8 @@ impl<P: Process> Cluster<P> {
     /// of the removal's commit was lost.
     ///
     /// Only the committed log decides whether a member was removed. A removed member that does not know it still votes,
-    /// but cannot win.
+    /// but cannot win. A remaining member that is down with an intact disk, or has not applied what it knows to be
+    /// committed, may have the news, so the cluster is not stranded then.
     pub fn is_stranded(&self) -> bool {
         let is_active = |id: u64| self.node(id).is_some_and(|node| node.core.is_driven());
         let is_there = |id: &&u64| is_active(**id) || !self.witness.was_removed(**id);
@@ -203,7 +204,16 @@ impl<P: Process> Cluster<P> {
         let left =
             self.nodes().filter(|node| is_active(node.id) && !self.witness.was_removed(node.id));
         let mut left = left.map(|node| node.core.configuration()).peekable();
+        let may_have_news = |(id, member): (&u64, &Member<P>)| {
+            self.witness.configuration().is_some_and(|committed| committed.contains(*id))
+                && member.loss.is_none()
+                && member
+                    .node
+                    .as_ref()
+                    .is_none_or(|node| !node.core.is_driven() || node.core.has_unapplied_change())
+        };
         left.peek().is_some()
+            && !self.members.iter().any(may_have_news)
             && left.all(|known| lacks(known.voters()) || lacks(known.voters_outgoing()))
     }
 }

@@ -48,6 +48,12 @@ impl Admission {
         (self.matched, self.matched_term) = (core.matched_peers(), core.vitals().term);
     }
 
+    /// The last index that this member has to tell `peer` that it acknowledged.
+    pub(crate) fn remembered(&self, core: &Core, peer: u64) -> u64 {
+        let is_told = !self.is_first_release && self.matched_term == core.vitals().term;
+        self.matched.get(&peer).copied().filter(|_| is_told).unwrap_or(0)
+    }
+
     /// This member's side of a handshake with `peer`.
     pub(crate) fn introduce(
         &self,

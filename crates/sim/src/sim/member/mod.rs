@@ -82,7 +82,7 @@ impl Host {
 
     /// Whether the disk has a fault that explains an error.
     pub(crate) fn may_fail(&self, loss: Option<Loss>) -> bool {
-        self.disk_fails || self.disk_is_full || loss.is_some() || self.disk.is_off()
+        self.disk_fails || self.disk_is_full || loss == Some(Loss::Rot) || self.disk.is_off()
     }
 }
 

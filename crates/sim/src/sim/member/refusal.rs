@@ -25,6 +25,9 @@ pub(crate) enum StartRefusal {
     /// The simulator, and not the product, keeps the member from taking part: M1 does not cover this case.
     #[error("nobody who can be asked remembers what the member has lost")]
     Forgotten,
+    /// The simulator stops a founder that the product should have refused.
+    #[error("it may bootstrap again, although a peer reports its lost data directory (M1)")]
+    Overlooked,
 }
 
 impl From<Error> for StartRefusal {
@@ -55,6 +58,14 @@ impl StartRefusal {
             }
             _ => false,
         }
+    }
+
+    /// Whether the error says that the member was removed.
+    pub(crate) const fn is_removal(&self) -> bool {
+        matches!(
+            self,
+            Self::Boot(BootError::Removed { .. }) | Self::Unwelcome(Unwelcome::Removed { .. })
+        )
     }
 
     /// Whether a member may refuse to start in this way after such a loss.

@@ -10,7 +10,6 @@ use oarlock_core::util::random::Random;
 use oarlock_logstore::{LogReader, LogStore};
 use oarlock_membership::{Cluster, Configuration};
 use oarlock_wal::testing::{SimDisk, Unsynced};
-use oarlock_wire::HelloExtension;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::World;
@@ -167,7 +166,8 @@ impl<M: StateMachine> World<'_, M> {
         let hello = leader.and_then(|leader| self.introduce(leader, id));
         let remembers = hello.is_some_and(|peer| {
             let _ = self.admit(id, &peer, true); // quarantined, a member still lets others in
-            HelloExtension::of(peer.hello).is_ok_and(|extension| extension.acknowledged > last)
+            let leader = self.cluster.node(peer.id);
+            leader.is_some_and(|node| node.process.admission.remembered(&node.core, id) > last)
         });
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
         if member.node.as_ref().is_none_or(|node| !node.core.is_driven()) {

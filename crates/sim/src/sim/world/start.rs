@@ -39,9 +39,10 @@ fn first_boot(how: &Boot, loss: Option<Loss>, answers: &[Cluster]) -> Result<Boo
         // The directory exists and has no readable log. No operator would found or join a cluster with it.
         (_, Some(Loss::Rot)) => Ok(Boot::Restart),
         (Boot::New { id, cluster }, Some(_)) => {
+            let is_known = answers.iter().any(|known| known.birth(*id).is_some());
             let answers: Vec<_> = answers.iter().cloned().map(Some).collect();
             check_not_bootstrapped(*id, cluster, &answers)?;
-            Err(StartRefusal::Forgotten)
+            Err(if is_known { StartRefusal::Overlooked } else { StartRefusal::Forgotten })
         }
         (Boot::Join { id, .. }, Some(_)) => {
             let knows = |cluster: &&Cluster| cluster.birth(*id).is_some();
@@ -161,7 +162,7 @@ impl<M: StateMachine> World<'_, M> {
         {
             self.env.features.coverage.count(Situation::DataRefused);
         } else if !is_too_old {
-            if !self.cluster.witness.was_removed(id) {
+            if !(refusal.is_removal() && self.cluster.witness.was_removed(id)) {
                 return self.cluster.witness.violation(format!("{id} does not start: {refusal}"));
             }
             host.is_retired = true;

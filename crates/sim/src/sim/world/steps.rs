@@ -19,8 +19,8 @@ const QUICK_TASK: Range<u64> = 1..20;
 const SLOW_TASK: Range<u64> = 20..800;
 
 impl<M: StateMachine> World<'_, M> {
-    /// Lets a process take a step and poll its core, unless it has ended or is paused. An error ends the member if its
-    /// disk has a fault, and otherwise the run.
+    /// Lets a process take a step and poll its core, unless it has ended or is paused. An error ends the member if a
+    /// fault of its disk explains it, and otherwise the run.
     pub(super) fn act<T>(
         &mut self,
         pid: ProcessId,
@@ -60,7 +60,8 @@ impl<M: StateMachine> World<'_, M> {
 
     fn fail(&mut self, id: u64, error: &Error) {
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
-        if !member.host.may_fail(member.loss) {
+        let is_bug = matches!(error, Error::Violation(_) | Error::Wire(_) | Error::Apply { .. });
+        if is_bug || !member.host.may_fail(member.loss) {
             return self.cluster.witness.violation(format!("{id}: {error}"));
         }
         self.env.trace.log(id, || format!("ends: {error}"));
