@@ -116,7 +116,10 @@ impl<M: StateMachine> World<'_, M> {
                 .witness
                 .violation(format!("a rescue of {id} discards without the applied index (O38)"));
         }
+        // The real rescue has to draw the same history id.
+        let seed = fastrand::get_seed();
         let recovered = boot(&mut store, &*snapshots, &how)?;
+        fastrand::seed(seed);
         if recovered.rescued.is_none() {
             return Ok(how);
         }
