@@ -12,16 +12,22 @@ const TOOL: &str = "cargo-semver-checks";
 /// The libraries of that release, with the features they had then. Each crate is also compared without optional
 /// features, since an item that moves behind a feature breaks its users.
 ///
-/// The tool takes a re-export from another crate for a removal, so `oarlock-raftnode` and `oarlock-server` are left to
-/// `tests/api`, which names every item of the release.
+/// The tool takes a re-export from another crate for a removal, so `oarlock-raftnode`, `oarlock-server` and their inner
+/// crates are left to `tests/api`, which names every item of the release.
 const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-wal", &[]),
     ("oarlock-wal", &["testing"]),
     ("oarlock-membership", &[]),
+    ("oarlock-auth", &[]),
     ("oarlock-kv", &[]),
     ("oarlock-transport", &[]),
     ("oarlock-transport", &["tls"]),
     ("oarlock-transport", &["testing", "tls", "certificates"]),
+    ("oarlock-grouplog", &["protobuf-codec"]),
+    ("oarlock-host", &[]),
+    ("oarlock-host", &["tls"]),
+    ("oarlock-service", &[]),
+    ("oarlock-service", &["testing", "tls"]),
 ];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {

@@ -1,7 +1,8 @@
 //! Compiles only while the public API of the latest release holds. Nothing in it runs.
 //!
-//! `cargo xtask api COMMIT` writes the modules, one for each crate. An error in one of them means that a change breaks
-//! programs that were written against the release: mend the change, not the module. See `docs/releasing.md`.
+//! `cargo xtask api COMMIT` writes the modules, one for each crate with the inner crates that it re-exports. An error
+//! in one of them means that a change breaks programs that were written against the release: mend the change, not the
+//! module. See `docs/releasing.md`.
 #![forbid(unsafe_code)]
 #![allow(
     unused,
@@ -30,6 +31,15 @@ const fn any<T>() -> T {
     panic!("no check is ever called")
 }
 
+#[cfg(feature = "auth")]
+#[rustfmt::skip]
+mod auth;
+#[cfg(feature = "grouplog")]
+#[rustfmt::skip]
+mod grouplog;
+#[cfg(feature = "host")]
+#[rustfmt::skip]
+mod host;
 #[cfg(feature = "kv")]
 #[rustfmt::skip]
 mod kv;
@@ -42,6 +52,9 @@ mod raftnode;
 #[cfg(feature = "server")]
 #[rustfmt::skip]
 mod server;
+#[cfg(feature = "service")]
+#[rustfmt::skip]
+mod service;
 #[cfg(feature = "transport")]
 #[rustfmt::skip]
 mod transport;

@@ -3,7 +3,8 @@
 //! A check is one item of Rust, mostly a function `f` that is never called. `tests/api/src/lib.rs` gives each a scope
 //! of its own, and defines `is` and `any`.
 
-use super::docs::{Docs, identifier};
+use super::docs::{Docs, definition, identifier};
+use super::is_unstable;
 use super::spell::{Params, Speller, angled};
 use rustdoc_types::{
     Attribute, Enum, Function, GenericBound, GenericParamDefKind, Generics, Id, Impl, Item,
@@ -32,12 +33,11 @@ pub(super) struct Check {
     pub(super) kind: &'static str,
 }
 
-/// The checks of every path into the crate, and of every item and implementation that it defines.
+/// The checks of every path into the crate and its inner crates, and of every item and implementation in them.
 pub(super) fn all(docs: &Docs) -> BTreeSet<Check> {
     let checks = RefCell::default();
-    let prefix = format!("{}::", docs.name);
     for (definition, paths) in &docs.paths {
-        for path in paths.iter().filter(|path| path.starts_with(&prefix)) {
+        for path in paths.iter().filter(|path| docs.covers(path)) {
             let (krate, item) = docs.item(definition).unzip();
             let spell = Speller::new(docs, krate.unwrap_or(&docs.crates[&docs.name]));
             let writer = Writer { spell, subject: path, checks: &checks };
@@ -49,18 +49,22 @@ pub(super) fn all(docs: &Docs) -> BTreeSet<Check> {
             }
         }
     }
-    let spell = Speller::new(docs, &docs.crates[&docs.name]);
-    for item in spell.krate.index.values() {
+    let crates = docs.crates.iter().filter(|(name, _)| docs.covers(name));
+    for (krate, item) in crates.flat_map(|(_, it)| it.index.values().map(move |item| (it, item))) {
+        let spell = Speller::new(docs, krate);
         // Rustdoc copies each blanket implementation to every type that it covers.
         if let ItemEnum::Impl(block @ Impl { blanket_impl: None, is_negative: false, .. }) =
             &item.inner
+            && !docs.is_internal(krate, &block.for_)
         {
             let this = Speller { elided: Some(ELIDED), ..spell }.ty(&block.for_);
             let spell = Speller { this: &this, ..spell };
             Writer { spell, subject: &this, checks: &checks }.implementation(block);
         }
     }
-    checks.into_inner()
+    let mut checks: BTreeSet<Check> = checks.into_inner();
+    checks.retain(|check| !is_unstable(&check.code) && !is_unstable(&check.bound));
+    checks
 }
 
 /// Writes the checks of one subject.
@@ -85,10 +89,21 @@ impl<'a> Writer<'a> {
             ItemEnum::Module(_) | ItemEnum::Macro(_) => {} // their paths are all there is to name
             ItemEnum::Function(function) => self.function("functions", path, &none, function),
             ItemEnum::Constant { type_, .. } => self.constant(path, &none, type_),
+            ItemEnum::Static(inner) => {
+                let body = format!("is::<&{}>(&{path})", self.spell.ty(&inner.type_));
+                self.push("statics", function(&none, "()", &body));
+            }
             ItemEnum::TypeAlias(alias) => {
-                let params = self.generic_type(&alias.generics);
+                let mut params = self.generic_type(&alias.generics);
+                let ty = self.spell.ty(&alias.type_);
+                // An alias may use `<T as Trait>::Name` without the bound that a function needs for it.
+                for name in params.types.clone() {
+                    for rest in ty.split(&format!("<{name} as ")).skip(1) {
+                        params.bound(&name, rest.split(">::").next().unwrap_or_default());
+                    }
+                }
                 let own = format!("{path}{}", params.list());
-                self.same_type("aliases", &params, &own, &self.spell.ty(&alias.type_));
+                self.same_type("aliases", &params, &own, &ty);
             }
             ItemEnum::Struct(inner) => {
                 let fields = match &inner.kind {
@@ -340,15 +355,17 @@ impl<'a> Writer<'a> {
         let mut arguments = [&params.lifetimes[..], &params.types].concat();
         let supertraits = inner.bounds.iter().filter_map(|bound| {
             let GenericBound::TraitBound { trait_, .. } = bound else { return None };
-            let ItemEnum::Trait(it) = &self.spell.krate.index.get(&trait_.id)?.inner else {
-                return None;
-            };
-            Some(it)
+            let summary = self.spell.krate.paths.get(&trait_.id)?;
+            let (krate, item) = self.spell.docs.item(&definition(summary))?;
+            let ItemEnum::Trait(it) = &item.inner else { return None };
+            Some((Speller { krate, ..self.spell }, it))
         });
-        for (name, item) in self.items(supertraits.chain([inner]).flat_map(|it| &it.items)) {
-            if let ItemEnum::AssocType { bounds, .. } = item {
-                params.add(&name, &self.spell.bounds(bounds));
-                arguments.push(format!("{name} = {name}"));
+        for (spell, it) in supertraits.chain([(self.spell, inner)]) {
+            for (name, item) in (Writer { spell, ..self }).items(&it.items) {
+                if let ItemEnum::AssocType { bounds, .. } = item {
+                    params.add(&name, &spell.bounds(bounds));
+                    arguments.push(format!("{name} = {name}"));
+                }
             }
         }
         let signature = format!("(x: &dyn {}{})", self.subject, angled(&arguments));

@@ -1,11 +1,14 @@
 //! Runs rustdoc, and finds every public path of a crate in its JSON.
 
+use super::{facade, is_unstable};
 use crate::sh;
-use rustdoc_types::{Crate, FORMAT_VERSION, Id, Item, ItemEnum, ItemKind, ItemSummary};
+use rustdoc_types::{
+    Crate, FORMAT_VERSION, Id, Item, ItemEnum, ItemKind, ItemSummary, Type, Visibility,
+};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Where an item is defined, private modules included. Unlike an [`Id`], it is the same in the JSON of every crate.
 pub(super) type Definition = (Vec<String>, ItemKind);
@@ -15,7 +18,8 @@ pub(super) struct Docs {
     /// The name of the crate in a path.
     pub(super) name: String,
     pub(super) crates: BTreeMap<String, Crate>,
-    /// The public paths of each item. The first is the shortest in the item's own crate.
+    /// The public paths of each item. The first is the shortest stable one in the [`facade`] of the item's crate, or
+    /// else in that crate.
     pub(super) paths: HashMap<Definition, Vec<String>>,
     /// Everything that could not be spelled.
     pub(super) faults: RefCell<BTreeSet<String>>,
@@ -25,15 +29,21 @@ pub(super) struct Docs {
 impl Docs {
     /// Reads the crate `oarlock-{name}` of the workspace at `sources`.
     pub(super) fn read(sources: &Path, name: &str, features: &[&str]) -> Result<Self, String> {
+        let selection = selection(name, features);
         let mut tree = sh::cargo(sources);
         tree.args(["tree", "--locked", "--edges", "normal", "--prefix", "none", "--no-dedupe"]);
-        tree.args(["--format", "{lib} {f}"]).args(selection(name, &features.join(",")));
-        let mut crates = BTreeMap::new();
-        for line in BTreeSet::from_iter(sh::capture(&mut tree)?.lines()) {
+        tree.args(["--format", "{lib} {f}"]).args(&selection);
+        let tree = sh::capture(&mut tree)?;
+        // The JSON is kept beside the sources, since a commit does not change.
+        let files = tree.lines().filter(|line| line.starts_with("oarlock_")).map(|line| {
             let (library, features) = line.split_once(' ').unwrap_or((line, ""));
-            if let Some(name) = library.strip_prefix("oarlock_") {
-                crates.insert(library.to_owned(), json(sources, name, features)?);
-            }
+            (library, sources.with_file_name(format!("{library}+{features}.json")))
+        });
+        let files = BTreeMap::from_iter(files);
+        write_missing(sources, &selection, &files)?;
+        let mut crates = BTreeMap::new();
+        for (library, file) in files {
+            crates.insert(library.to_owned(), parse(&file)?);
         }
         let summaries = crates.values().flat_map(|krate| &krate.paths);
         let local = summaries.filter(|(_, summary)| summary.crate_id == 0);
@@ -47,11 +57,25 @@ impl Docs {
         }
         for ((defined, _), paths) in &mut paths {
             paths.sort_by_key(|path| {
-                (!path.starts_with(&defined[0]), path.matches("::").count(), path.clone())
+                let elsewhere = [facade(&defined[0]), &defined[0]].map(|it| !path.starts_with(it));
+                (is_unstable(path), elsewhere, path.matches("::").count(), path.clone())
             });
         }
         docs.paths = paths;
         Ok(docs)
+    }
+
+    /// Whether the checks of this crate cover `path`, which begins with the name of a crate.
+    pub(super) fn covers(&self, path: &str) -> bool {
+        path.split("::").next().is_some_and(|name| facade(name) == self.name) && !is_unstable(path)
+    }
+
+    /// Whether `ty` is a type of `krate` to which no stable path leads.
+    pub(super) fn is_internal(&self, krate: &Crate, ty: &Type) -> bool {
+        let Type::ResolvedPath(path) = ty else { return false };
+        krate.paths.get(&path.id).filter(|summary| summary.crate_id == 0).is_some_and(|summary| {
+            self.paths.get(&definition(summary)).is_none_or(|paths| is_unstable(&paths[0]))
+        })
     }
 
     /// An item of the workspace, and the crate that defines it.
@@ -96,6 +120,8 @@ impl Docs {
                     }
                     paths.entry(defined).or_default().push(path);
                 }
+                // The import of a function also lists a private module of the same name.
+                (_, _, Some((_, item))) if item.visibility != Visibility::Public => {}
                 _ => drop(self.fault((prefix, &item.inner))),
             }
         }
@@ -111,27 +137,39 @@ pub(super) fn identifier(name: &str) -> String {
     if ["type", "match", "ref"].contains(&name) { format!("r#{name}") } else { name.to_owned() }
 }
 
-fn selection(name: &str, features: &str) -> [String; 3] {
+fn selection(name: &str, features: &[&str]) -> [String; 3] {
     let package = format!("--package=oarlock-{name}");
-    [package, "--no-default-features".to_owned(), format!("--features={features}")]
+    [package, "--no-default-features".to_owned(), format!("--features={}", features.join(","))]
 }
 
-/// The JSON of one crate. It is kept beside the sources, since a commit does not change.
-fn json(sources: &Path, name: &str, features: &str) -> Result<Crate, String> {
-    let file = sources.with_file_name(format!("{name}+{features}.json"));
-    if !file.is_file() {
-        println!("rustdoc: {name} [{features}]");
-        let build = sources.with_file_name("rustdoc");
-        let mut cargo = sh::cargo(sources);
-        // The JSON is unstable, and this variable lets a stable toolchain write it.
-        cargo.env("RUSTC_BOOTSTRAP", "1").env("CARGO_TARGET_DIR", &build);
-        cargo.args(["rustdoc", "--quiet", "--locked", "--lib"]).args(selection(name, features));
-        cargo.args(["-Zunstable-options", "--output-format=json"]);
-        sh::run(cargo.args(["--", "--document-hidden-items", "--cap-lints=allow"]))?;
-        let written = build.join(format!("doc/oarlock_{name}.json"));
-        fs::rename(&written, &file).map_err(sh::io_error(&written))?;
+/// Writes the JSON of each library whose file is missing. They are built together with the selected crate, which
+/// chooses raft-rs's codec for all of them.
+fn write_missing(
+    sources: &Path,
+    selection: &[String],
+    files: &BTreeMap<&str, PathBuf>,
+) -> Result<(), String> {
+    let missing: Vec<_> = files.iter().filter(|(_, file)| !file.is_file()).collect();
+    if missing.is_empty() {
+        return Ok(());
     }
-    let text = fs::read_to_string(&file).map_err(sh::io_error(&file))?;
+    println!("rustdoc: {}", selection.join(" "));
+    let build = sources.with_file_name("rustdoc");
+    let mut cargo = sh::cargo(sources);
+    // The JSON is unstable, and this variable lets a stable toolchain write it.
+    cargo.env("RUSTC_BOOTSTRAP", "1").env("CARGO_TARGET_DIR", &build);
+    cargo.env("RUSTDOCFLAGS", "-Zunstable-options --output-format=json --cap-lints=allow");
+    cargo.args(["doc", "--quiet", "--locked", "--lib", "--no-deps"]).args(selection);
+    cargo.args(missing.iter().map(|(name, _)| format!("--package={}", name.replace('_', "-"))));
+    sh::run(&mut cargo)?;
+    missing.into_iter().try_for_each(|(library, file)| {
+        let written = build.join(format!("doc/{library}.json"));
+        fs::rename(&written, file).map_err(sh::io_error(&written))
+    })
+}
+
+fn parse(file: &Path) -> Result<Crate, String> {
+    let text = fs::read_to_string(file).map_err(sh::io_error(file))?;
     if !text.ends_with(&format!("\"format_version\":{FORMAT_VERSION}}}")) {
         let file = file.display();
         return Err(format!("{file} is not of format {FORMAT_VERSION}: update `rustdoc-types`"));

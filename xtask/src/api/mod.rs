@@ -21,6 +21,7 @@ const PROST: &str = "prost-codec";
 const CRATES: &[(&str, &[Features])] = &[
     ("wal", &[&[], &["testing"]]),
     ("membership", &[&[]]),
+    ("auth", &[&[]]),
     ("kv", &[&[]]),
     ("transport", &[&[], &["testing"], &["tls"], &["tls", "certificates"], ALL_OF_TRANSPORT]),
     (
@@ -35,10 +36,31 @@ const CRATES: &[(&str, &[Features])] = &[
             &[PROST, "wal", "testing", "tls"],
         ],
     ),
+    ("grouplog", &[&[PROTOBUF], &[PROST]]),
+    ("host", &[&[], &["tls"]]),
+    ("service", &[&[], &["tls"], &["testing"], &["tls", "testing"]]),
     ("server", &[&[], &["failpoints"]]),
 ];
 
 const ALL_OF_TRANSPORT: Features = &["testing", "tls", "certificates"];
+
+/// The crates and modules that promise no stable API. Their items are held only where another path leads to them.
+const UNSTABLE: &[&str] =
+    &["oarlock_core::driver", "oarlock_etcd_api", "oarlock_etcd_config", "oarlock_grpc"];
+
+/// Whether `code` names anything [`UNSTABLE`].
+fn is_unstable(code: &str) -> bool {
+    UNSTABLE.iter().any(|path| code.contains(path))
+}
+
+/// The crate whose module checks `library`. An inner crate is read with the crate that re-exports it.
+fn facade(library: &str) -> &str {
+    match library.trim_start_matches("oarlock_") {
+        "core" | "linearizability" | "logstore" | "sessions" | "sim" | "wire" => "oarlock_raftnode",
+        "etcd_proto" => "oarlock_server",
+        _ => library,
+    }
+}
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let [commit] = args else { return Err("usage: cargo xtask api COMMIT".to_owned()) };

@@ -19,6 +19,7 @@ const PRELUDE: &str = "AsMut AsRef Box Clone Copy Default DoubleEndedIterator Eq
 const FOREIGN: &[(&str, &str)] = &[
     ("prost::encoding", "prost::encoding"),
     ("raft_proto", "raft::eraftpb"),
+    ("serde_core::de", "serde::de"),
     ("serde_core", "serde"),
     ("rustls_pki_types", "rustls::pki_types"),
     ("http", "tonic::codegen::http"),

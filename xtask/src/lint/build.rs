@@ -24,7 +24,7 @@ const MATRIX: &[Lane<'_>] = &[
 /// set only if neither depends on the other.
 const ALONE: &[&str] = &[
     "wal",
-    "membership",
+    "membership,auth",
     "kv",
     "transport",
     "wal-testing,transport-testing",
@@ -35,6 +35,10 @@ const ALONE: &[&str] = &[
     "raftnode-protobuf-codec,raftnode-testing",
     "raftnode-protobuf-codec,raftnode-tls",
     "raftnode-protobuf-codec,raftnode-failpoints",
+    "grouplog-protobuf-codec",
+    "host,service",
+    "host-tls",
+    "service-testing,service-tls",
     "server",
 ];
 
@@ -46,7 +50,7 @@ const PROST_LANE: Lane<'_> = Lane {
         "--package=oarlock-api",
         "--all-targets",
         "--no-default-features",
-        "--features=raftnode-prost-codec,raftnode-wal,raftnode-testing",
+        "--features=raftnode-prost-codec,raftnode-wal,raftnode-testing,grouplog-prost-codec",
     ],
 };
 
