@@ -43,6 +43,9 @@ pub use failure::{Failure, Outcome};
 
 mod foreign;
 
+mod golden;
+pub use golden::unpack;
+
 mod http;
 pub use http::{HttpAnswer, http_get};
 

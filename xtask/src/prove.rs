@@ -19,7 +19,7 @@ const PARTS: &[Part] = &[
     ("states", crash_states),
     ("crashes", crash_rounds),
     ("upgrade", upgrade_from_each_release),
-    ("programs", long_program),
+    ("programs", long_programs),
     ("requests", random_requests),
     ("etcd", beside_etcd),
     ("backups", backups_of_etcd),
@@ -185,8 +185,12 @@ fn upgrade_from_each_release(_: &Path, steps: &mut Steps) {
     }
 }
 
-/// The one program of `tests/programs` that the tests leave out.
-fn long_program(root: &Path, steps: &mut Steps) {
+/// The runs of `tests/programs` that the tests leave out.
+fn long_programs(root: &Path, steps: &mut Steps) {
+    let mut tests = sh::cargo(root);
+    tests.args(["test", "--package=oarlock-programs", "--", "host_shards", "service_inventory"]);
+    steps.run("hosts and a service", tests.env("OARLOCK_LONG", "1"));
+
     const NAME: &str = "raftnode-multi";
     steps.count(NAME, || {
         sh::run(sh::cargo(root).args(["build", "--package=oarlock-programs", "--bin", NAME]))?;

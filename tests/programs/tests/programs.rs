@@ -1,10 +1,11 @@
-//! Each program that was written against a release still runs, and exits with 0. `raftnode-multi` takes too long for
-//! this place: `cargo xtask prove programs` runs it.
+//! Each program that was written against a release still runs, and exits with 0. `cargo xtask prove programs` runs
+//! what takes too long for this place: `raftnode-multi`, and the parts behind `OARLOCK_LONG`.
 
-use oarlock_tests::{Outcome, Process, eventually, scenario};
+use oarlock_tests::{Outcome, Process, eventually, scenario, unpack};
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use tokio::net::TcpSocket;
@@ -17,6 +18,24 @@ const PORT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Runs `binary`, which listens on `ports`. Its temporary files go into the test's directory.
 fn run(binary: &str, ports: impl IntoIterator<Item = u16>) {
+    run_with(binary, ports, |_, _| Ok(()));
+}
+
+/// Runs `binary check DIR` on the directory `data` of `tests/golden`, which a release wrote.
+fn check(binary: &str, ports: impl IntoIterator<Item = u16>, data: &str) {
+    run_with(binary, ports, |command, dir| {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+        command.arg("check").arg(dir.join(data));
+        unpack(&golden.join(data), &dir.join(data))
+    });
+}
+
+/// As [`run`]; `prepare` gets the command and the test's directory first.
+fn run_with(
+    binary: &str,
+    ports: impl IntoIterator<Item = u16>,
+    prepare: impl FnOnce(&mut Command, &Path) -> Outcome,
+) {
     let name = binary.rsplit('/').next().expect("a file name");
     scenario(name, |scratch| {
         // The same test in another checkout needs the same ports.
@@ -25,6 +44,7 @@ fn run(binary: &str, ports: impl IntoIterator<Item = u16>) {
         let _reserved = ports.into_iter().map(reserve).collect::<Outcome<Vec<_>>>()?;
         let mut command = Command::new(binary);
         command.env("TMPDIR", scratch.path()).process_group(0);
+        prepare(&mut command, scratch.path())?;
         let mut process = Process::spawn(name, &mut command, &scratch.path().join("program.log"))?;
         let end = process.wait(RUN_TIMEOUT);
         if end.as_ref().is_ok_and(|end| end.success()) {
@@ -47,6 +67,21 @@ fn reserve(port: u16) -> Outcome<Option<TcpSocket>> {
     let bind = || socket.bind((Ipv4Addr::LOCALHOST, port).into()).ok();
     eventually(&format!("port {port} to be free"), PORT_TIMEOUT, bind)?;
     Ok(cfg!(target_os = "linux").then_some(socket))
+}
+
+fn is_long() -> bool {
+    std::env::var_os("OARLOCK_LONG").is_some()
+}
+
+/// Four hosts after moves, splits and a dropped group. One was stopped, and three were killed.
+#[test]
+fn host_shards_reads_the_data_of_its_release() {
+    let (binary, ports) = (env!("CARGO_BIN_EXE_host-shards"), (43601..=43617).step_by(2));
+    check(binary, ports.clone(), "host-6f79430");
+    if is_long() {
+        run(binary, ports);
+        run(env!("CARGO_BIN_EXE_host-shortest"), [43621, 43623, 43625]);
+    }
 }
 
 #[test]
@@ -73,6 +108,16 @@ fn reports_runs() {
 #[test]
 fn server_embedded_runs() {
     run(env!("CARGO_BIN_EXE_server-embedded"), [43031, 43033]);
+}
+
+/// Three members and two backups, with commands and snapshots of two versions of the service.
+#[test]
+fn service_inventory_reads_the_data_of_its_release() {
+    let (binary, ports) = (env!("CARGO_BIN_EXE_service-inventory"), (43201..=43227).step_by(2));
+    check(binary, ports.clone(), "service-6f79430");
+    if is_long() {
+        run(binary, ports);
+    }
 }
 
 #[test]

@@ -1,32 +1,16 @@
 //! This version opens data that earlier versions wrote, and finds the same content.
 
-use std::{fs, io, path::Path};
+use std::{fs, path::Path};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use flate2::read::GzDecoder;
 use oarlock_server::pb::etcdserverpb::{
     LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, kv_client::KvClient,
     lease_client::LeaseClient,
 };
 use oarlock_server::pb::mvccpb::KeyValue;
-use oarlock_tests::{Flags, Member, Outcome, http_get, scenario};
+use oarlock_tests::{Flags, Member, Outcome, http_get, scenario, unpack};
 use sha2::{Digest, Sha256};
 use tonic::{Code, transport::Endpoint};
-
-/// Unpacks every `NAME.gz` below `from` to `NAME` below `to`.
-fn unpack(from: &Path, to: &Path) -> Outcome {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let path = entry?.path();
-        let to = to.join(path.file_stem().expect("a name"));
-        if path.is_dir() {
-            unpack(&path, &to)?;
-        } else {
-            io::copy(&mut GzDecoder::new(fs::File::open(&path)?), &mut fs::File::create(to)?)?;
-        }
-    }
-    Ok(())
-}
 
 /// The revision, the number of keys, and the SHA-256 over all entries, each formatted as a Python tuple.
 fn content(url: String) -> Outcome<String> {

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 pub(crate) mod client;
 use client::{Answer, Client, Via};
 
+mod earlier_data;
 mod encoding;
 mod followers;
 mod keys;
