@@ -93,7 +93,9 @@ mod sharers;
 pub use sharers::Sharers;
 
 mod upgrade;
-pub use upgrade::{UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_with_expired_ca};
+pub use upgrade::{
+    UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_library, upgrade_with_expired_ca,
+};
 
 mod users;
 pub use users::Administrator;

@@ -24,6 +24,9 @@ use std::time::Duration;
 mod expired_ca;
 pub use expired_ca::upgrade_with_expired_ca;
 
+mod library;
+pub use library::upgrade_library;
+
 mod secure;
 mod users;
 
@@ -49,7 +52,7 @@ pub struct UpgradeOptions {
     pub seed: u64,
 }
 
-/// The result of [`upgrade`].
+/// The result of [`upgrade`] or [`upgrade_library`].
 #[derive(Debug, Default)]
 pub struct UpgradeReport {
     /// Writes that were acknowledged.

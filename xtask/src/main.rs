@@ -49,8 +49,8 @@ usage: cargo xtask <task>
   crash [options]    kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S
   upgrade [--from COMMIT] [--seed N]
-                     three members from the server of each release, or of COMMIT, to this one, one by one under load;
-                     builds the old one below target/
+                     three servers, hosts and members of a service from each release, or from COMMIT, to this version,
+                     one by one under load; builds the old ones below target/
   crash-states [options]
                      the log after every crash there can be and with every damage, on a simulated disk
                      --states N   --stride N   --seed S   --replay STATE

@@ -1,5 +1,6 @@
-//! `cargo xtask upgrade`: builds the server of each release, or of one earlier commit, below `target/upgrade`, and
-//! upgrades three members from it to this one under load. The steps are in `oarlock-tests` (`tests/src/upgrade.rs`).
+//! `cargo xtask upgrade`: builds a server, a host and a service from each release, or from one earlier commit, below
+//! `target/upgrade`, and upgrades three of each to this version under load. The steps are in `oarlock-tests`
+//! (`tests/src/upgrade.rs`).
 
 use crate::{RELEASES, sh};
 use std::fs;
@@ -7,6 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const USAGE: &str = "usage: cargo xtask upgrade [--from COMMIT] [--seed N]";
+
+/// The crates that have a member program in `tests/programs/upgrade`.
+const LIBRARIES: [&str; 2] = ["host", "service"];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let (mut commits, mut seed) = (RELEASES.to_vec(), None);
@@ -18,15 +22,51 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         }
     }
     let root = sh::root();
-    sh::run(sh::cargo(&root).args(["build", "--package", "oarlock-server", "--bin", "oarlock"]))?;
-    let new = sh::target_dir(&root).join("debug/oarlock");
-    let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "upgrade", "--"];
+    let mut build = sh::cargo(&root);
+    build.args(["build", "--workspace", "--bin=oarlock", "--bin=upgrade"]);
+    sh::run(build.args(LIBRARIES.map(|library| format!("--bin=upgrade-{library}"))))?;
+    let new = |name: &str| sh::target_dir(&root).join("debug").join(name);
     for commit in commits {
-        println!("upgrade from {commit}");
+        println!("upgrade of the server from {commit}");
         let old = build_old(&root, commit, "dev")?;
-        sh::run(sh::cargo(&root).args(tool).arg(old).arg(&new).args(seed))?;
+        sh::run(Command::new(new("upgrade")).args([old, new("oarlock")]).args(seed))?;
+        for (library, old) in build_old_members(&root, commit)? {
+            println!("upgrade of the {library} from {commit}");
+            let programs = [old, new(&format!("upgrade-{library}"))];
+            sh::run(Command::new(new("upgrade")).arg("--library").args(programs))?;
+        }
     }
     Ok(())
+}
+
+/// Returns the member program of each of the [`LIBRARIES`] that `commit` has. The first call builds them.
+fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(&'static str, PathBuf)>, String> {
+    let sources = unpack(root, commit)?;
+    let build = sh::target_dir(root).join("upgrade/build");
+    let mut cargo = sh::cargo(&sources);
+    // With the server selected, most dependencies have the features with which they are built already.
+    cargo.env("CARGO_TARGET_DIR", &build).args(["build", "--locked", "--package=oarlock-server"]);
+    let mut members = Vec::new();
+    for library in LIBRARIES.into_iter().filter(|it| sources.join("crates").join(it).is_dir()) {
+        // As a binary of the old crate, the program needs no change to a manifest or to the lock file.
+        let name = format!("upgrade-{library}");
+        let dir = sources.join(format!("crates/{library}/src/bin/{name}"));
+        fs::create_dir_all(&dir).map_err(sh::io_error(&dir))?;
+        for (from, to) in [(library, "main.rs"), ("serve", "serve.rs")] {
+            let from = root.join(format!("tests/programs/upgrade/{from}.rs"));
+            fs::copy(&from, dir.join(to)).map_err(sh::io_error(&from))?;
+        }
+        cargo.args([format!("--package=oarlock-{library}"), format!("--bin={name}")]);
+        members.push((library, sources.with_file_name(name)));
+    }
+    if members.iter().any(|(_, binary)| !binary.is_file()) {
+        sh::run(&mut cargo)?;
+        for (library, binary) in &members {
+            let built = build.join(format!("debug/upgrade-{library}"));
+            fs::copy(&built, binary).map_err(sh::io_error(&built))?;
+        }
+    }
+    Ok(members)
 }
 
 /// Returns the server binary of `commit`, in cargo's `profile`. The first call builds it.

@@ -6,10 +6,15 @@
     reason = "a command-line tool prints its results"
 )]
 
-use oarlock_tests::{Scratch, UpgradeOptions, Version, upgrade, upgrade_with_expired_ca};
+use oarlock_tests::{
+    Outcome, Scratch, UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_library,
+    upgrade_with_expired_ca,
+};
+use std::path::Path;
 use std::process::ExitCode;
 
-const USAGE: &str = "upgrade OLD-BINARY NEW-BINARY [SEED]";
+const USAGE: &str =
+    "upgrade OLD-SERVER NEW-SERVER [SEED] | upgrade --library OLD-PROGRAM NEW-PROGRAM";
 
 fn main() -> ExitCode {
     match run(std::env::args().skip(1).collect()) {
@@ -21,26 +26,30 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: Vec<String>) -> Result<(), String> {
-    let (from, to, seed) = match args.as_slice() {
-        [from, to] => (from, to, fastrand::u64(..)),
-        [from, to, seed] => (from, to, seed.parse().map_err(|_| USAGE.to_owned())?),
-        _ => return Err(USAGE.to_owned()),
-    };
+fn upgrade_server(dir: &Path, from: &str, to: &str, seed: u64) -> Outcome<UpgradeReport> {
+    println!("seed {seed}, data in {}", dir.display());
     let from = Version { binary: from.into(), flags: Vec::new() };
     // Passwords are verified at low priority: at the default cost, logins time out on an overloaded machine.
     let to = Version { binary: to.into(), flags: vec!["--bcrypt-cost=4".into()] };
-    let options = UpgradeOptions { from, to, writers: 8, seed };
+    upgrade_with_expired_ca(&dir.join("expired-ca"), &from, &to, &mut say)?;
+    upgrade(dir, &UpgradeOptions { from, to, writers: 8, seed }, &mut say)
+}
+
+fn say(line: &str) {
+    println!("{line}");
+}
+
+fn run(args: Vec<String>) -> Result<(), String> {
     let scratch = Scratch::new("upgrade").map_err(|failure| failure.to_string())?;
-    println!("seed {seed}, data in {}", scratch.path().display());
-    let say = &mut |line: &str| println!("{line}");
-    let upgraded = upgrade_with_expired_ca(
-        &scratch.path().join("expired-ca"),
-        &options.from,
-        &options.to,
-        say,
-    )
-    .and_then(|()| upgrade(scratch.path(), &options, say));
+    let dir = scratch.path();
+    let upgraded = match args.as_slice() {
+        [flag, from, to] if flag == "--library" => {
+            upgrade_library(dir, from.as_ref(), to.as_ref(), &mut say)
+        }
+        [from, to] => upgrade_server(dir, from, to, fastrand::u64(..)),
+        [from, to, seed] => upgrade_server(dir, from, to, seed.parse().map_err(|_| USAGE)?),
+        _ => return Err(USAGE.to_owned()),
+    };
     let problem = match upgraded {
         Ok(report) => {
             for line in &report.lost {
