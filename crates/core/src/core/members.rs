@@ -156,6 +156,7 @@ impl Core {
         self.rises.restore(head.cluster.levels());
         self.cluster = Arc::new(head.cluster);
         self.births = head.births;
+        self.ids.births.retain(|(member, birth)| self.births.get(member) != Some(birth));
         let record = convert::conf_state_to_record(&mark.conf_state);
         match Configuration::from_conf_state(&record) {
             Ok(configuration) => {

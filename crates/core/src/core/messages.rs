@@ -138,7 +138,9 @@ impl Core {
         if let Some(snapshot) = self.raw.snap().filter(|it| it.get_metadata().index == index) {
             // A head that cannot be read ends the node when it is restored.
             let head = SnapshotHead::parse_announcement(snapshot.data.clone());
-            self.ids.install(head.ok().and_then(|(head, _)| head.cluster.history()));
+            let head = head.ok().map(|(head, _)| head);
+            self.ids.install(head.as_ref().and_then(|head| head.cluster.history()));
+            self.ids.births.extend(head.into_iter().flat_map(|head| head.births)); // peers greet during the restore
             Ok(())
         } else if self.raw.raft.raft_log.committed >= index {
             Err(StepError::Stale) // the log holds its last entry already
