@@ -63,6 +63,12 @@ impl Core {
             return Ok(false);
         }
         let index = |history: Option<History>| history.map_or(u64::MAX, |history| history.index);
+        // raft-rs answers any sender, and a joiner cannot tell that the index is of another history.
+        if message.get_msg_type() == MessageType::MsgReadIndex
+            && !self.configuration.contains(message.from)
+        {
+            return Err(OUTDATED);
+        }
         if !history::is_request(message) {
             // A member that lags answers without the id. It then has nothing from the id's entry on.
             let is_acknowledgement =
