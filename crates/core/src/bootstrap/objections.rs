@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oarlock_membership::{Cluster, Levels, cluster_id};
+use oarlock_wire::levels::LIBRARY;
 
 use super::Recovered;
 use crate::error::Unwelcome;
@@ -14,6 +15,9 @@ use crate::log_view::HistoryState;
 /// The levels at which later versions of a program found the cluster that an earlier version founded at 0.0, as the
 /// server does (L11).
 const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
+
+/// The highest levels that [`is_founded_alone`] tries. Each pair of levels costs one hash.
+const MAX_FOUNDING_LEVELS: Levels = Levels::new(LIBRARY, 255);
 
 /// What a member with data knows of itself, to judge the member lists that its peers report.
 #[derive(Clone, Debug)]
@@ -30,8 +34,9 @@ pub struct RunningMember {
     history: HistoryState,
     /// Whether it knows a leader.
     has_leader: bool,
-    /// Whether it was rescued, or its log had a change of the members after the first entry at its start.
-    has_changed: bool,
+    /// Whether it has founded its cluster alone, was not rescued, and had no later change of the members in its log at
+    /// its start.
+    started_alone: bool,
 }
 
 impl RunningMember {
@@ -45,8 +50,9 @@ impl RunningMember {
             voters: recovered.contacts.iter().filter(|it| it.is_voter()).map(|it| it.id).collect(),
             history: recovered.history(),
             has_leader: false,
-            has_changed: recovered.rescue_epoch > 0
-                || recovered.changes.within(2, u64::MAX).next().is_some(),
+            started_alone: recovered.rescue_epoch == 0
+                && recovered.changes.within(2, u64::MAX).next().is_none()
+                && is_founded_alone(recovered),
         }
     }
 
@@ -64,11 +70,7 @@ impl RunningMember {
     /// another id.
     #[must_use]
     pub fn is_sole_founder(&self) -> bool {
-        let (cluster, base) = (&self.cluster, cluster_id([self.id]));
-        cluster.members().len() <= 1
-            && cluster.removed().is_empty()
-            && !self.has_changed
-            && (cluster.id() == base || is_variant(cluster.id(), base))
+        self.started_alone && self.cluster.members().len() <= 1 && self.cluster.removed().is_empty()
     }
 
     fn shares_history(&self, known: &Cluster) -> bool {
@@ -206,6 +208,18 @@ impl RunningMember {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether the cluster's id is derived from this member alone. The id also hashes the founding levels, which no
+/// snapshot records; they are at most those of the log.
+fn is_founded_alone(recovered: &Recovered) -> bool {
+    let base = cluster_id([recovered.id]);
+    let highest = recovered.rises.in_log().lower(MAX_FOUNDING_LEVELS);
+    let is_founded_at =
+        |levels| Cluster::new(base).founded_at(levels).id() == recovered.cluster.id();
+    (0..=highest.machine).any(|machine| {
+        (0..=highest.library).any(|library| is_founded_at(Levels::new(library, machine)))
+    })
 }
 
 /// Whether `id` is that of the cluster `base` at higher founding levels.
