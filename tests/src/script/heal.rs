@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use oarlock_raftnode::Role;
-use oarlock_raftnode::bootstrap::Boot;
 
 use super::random::Simulation;
 
@@ -24,7 +23,7 @@ impl Simulation {
         for round in 0..HEALING_ROUNDS {
             let down = self.world.down();
             for id in down {
-                self.world.start(id, &Boot::Restart);
+                self.restart(id);
             }
             self.world.run(1);
             self.check()?;

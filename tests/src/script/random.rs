@@ -462,10 +462,20 @@ impl Simulation {
         let down = self.world.down();
         if let Some(id) = self.rng.choice(down) {
             self.choose_version(id);
-            return self.world.start(id, &Boot::Restart);
+            return self.restart(id);
         }
         let Some(via) = self.some_running() else { return };
         self.join_missing(via);
+    }
+
+    /// No disk is damaged here, so only a removal or an earlier version may keep a member from starting.
+    pub(super) fn restart(&mut self, id: u64) {
+        self.world.start(id, &Boot::Restart);
+        let is_newest = self.world.reads.is_empty() || self.world.reads.get(&id) == VERSIONS.last();
+        let cluster = &mut self.world.cluster;
+        if is_newest && cluster.node(id).is_none() && !cluster.witness.was_removed(id) {
+            cluster.witness.violation(format!("{id} does not start on its intact disk"));
+        }
     }
 
     /// Members are upgraded, and taken back to an earlier version, while they are down.
