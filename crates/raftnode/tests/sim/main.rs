@@ -3,6 +3,7 @@
 mod cluster;
 mod judged;
 mod linearizability;
+mod mistakes;
 mod services;
 
 /// How many seeds a costly test tries: `long` with `OARLOCK_LONG` (`cargo xtask prove long`), or else a third.

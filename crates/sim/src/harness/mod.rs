@@ -1,9 +1,11 @@
 //! Members that take one step at a time, under the [`Witness`](crate::witness::Witness). Not a stable API.
 //!
 //! A [`Node`] does the work of the threads of `oarlock-raftnode`, with the same core, boot, ready loop, order of
-//! applying and compaction. A front end chooses the order of the steps, and carries the packets. There are three: the
-//! seeded simulator, the interpreter of `tests/scenarios`, and the tests of the core. Each implements [`Process`].
+//! applying and compaction. A front end chooses the order of the steps, and carries the packets. There are four: the
+//! seeded simulator, the simulation of an operator's mistakes, the interpreter of `tests/scenarios`, and the tests of
+//! the core. Each implements [`Process`].
 
+mod admission;
 mod apply;
 mod cluster;
 mod compaction;
@@ -17,6 +19,7 @@ mod recipients;
 mod requests;
 mod writes;
 
+pub use admission::Admission;
 pub use apply::Job;
 pub use cluster::{Cluster, Loss, Member, founders, new_member};
 pub use compaction::Task;

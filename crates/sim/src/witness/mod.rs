@@ -51,7 +51,7 @@ impl fmt::Debug for Seen<'_> {
 ///
 /// Call [`found`](Self::found) first. Report what each member does, [`observe`](Self::observe) the member after each of
 /// its steps, and then call [`take_violations`](Self::take_violations).
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Witness {
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
@@ -183,6 +183,18 @@ impl Witness {
         for entry in founding {
             self.commit(entry, 1);
         }
+    }
+
+    /// A cluster of these voters begins with a backup, which stands for its first entry.
+    pub fn found_from_backup(&mut self, cluster: &Cluster) {
+        let voters = cluster.voters().map(|voter| voter.id).collect();
+        let conf_state =
+            convert::conf_state_to_record(&ConfState { voters, ..ConfState::default() });
+        match Configuration::from_conf_state(&conf_state) {
+            Ok(configuration) => self.fold = vec![(0, cluster.clone(), configuration)],
+            Err(error) => self.violation(format!("the founders are no configuration: {error}")),
+        }
+        self.commit(convert::entry(1, 1, EntryType::EntryNormal, Payload::Empty.encode()), 1);
     }
 
     /// A member was rescued, and its `log` is the committed history from now on. The old history up to `kept` must be

@@ -11,7 +11,6 @@ use crate::sim::report::coverage::Situation;
 use crate::sim::report::trace::Trace;
 use crate::sim::workload::DataFile;
 
-pub(crate) mod admission;
 pub(crate) mod events;
 pub(crate) mod features;
 pub(crate) mod process;

@@ -7,11 +7,10 @@ use oarlock_core::{Busy, Event, Role, StateMachine, Vitals};
 use oarlock_logstore::WalStore;
 use oarlock_membership::{ChangeRequest, Profile, ProposalId};
 
-use super::admission::Admission;
 use super::events::Events;
 use super::requests::draw_profile;
 use super::{Context, Env, Host, Node};
-use crate::harness::{Activity, CrashPoint, Error, Job, Process, Proposal};
+use crate::harness::{Activity, Admission, CrashPoint, Error, Job, Process, Proposal};
 use crate::sim::report::coverage::Situation;
 use crate::sim::report::states::States;
 use crate::sim::report::trace::Trace;

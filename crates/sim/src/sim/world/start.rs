@@ -11,9 +11,8 @@ use oarlock_wal::testing::SimDisk;
 
 use super::World;
 use super::event::SimEvent;
-use crate::harness::{Loss, Options};
+use crate::harness::{Admission, Loss, Options};
 use crate::sim::case::Fault;
-use crate::sim::member::admission::Admission;
 use crate::sim::member::process::SimProcess;
 use crate::sim::member::refusal::StartRefusal;
 use crate::sim::member::{Host, Member};

@@ -11,11 +11,11 @@ use oarlock_transport::{Identity, PeerInfo, Refusal};
 use oarlock_wire::Hello;
 use oarlock_wire::levels::Gate;
 
-pub(crate) struct Admission {
+pub struct Admission {
     /// The first release knows neither levels, nor reverse connections, nor what peers remember of each other.
-    pub(crate) is_first_release: bool,
-    pub(crate) identity: Identity,
-    pub(crate) birth: u64,
+    pub is_first_release: bool,
+    pub identity: Identity,
+    pub birth: u64,
     /// Drawn at each start, as in a hello.
     start: u64,
     /// What peers have acknowledged, and in which term, as of the last tick: the driver publishes it once a tick.
@@ -23,13 +23,13 @@ pub(crate) struct Admission {
     matched_term: u64,
     /// Which start of each peer was admitted last.
     admitted: BTreeMap<u64, u64>,
-    pub(crate) search: PeerDiscovery,
+    pub search: PeerDiscovery,
     /// Peers that only other members knew.
-    pub(crate) discovered: BTreeSet<u64>,
+    pub discovered: BTreeSet<u64>,
 }
 
 impl Admission {
-    pub(crate) fn new(recovered: &Recovered, is_first_release: bool) -> Self {
+    pub fn new(recovered: &Recovered, is_first_release: bool) -> Self {
         Self {
             is_first_release,
             identity: recovered.identity(),
@@ -44,23 +44,18 @@ impl Admission {
     }
 
     /// Copies the peers' acknowledged indexes, which change too often to be published each time.
-    pub(crate) fn count(&mut self, core: &Core) {
+    pub fn count(&mut self, core: &Core) {
         (self.matched, self.matched_term) = (core.matched_peers(), core.vitals().term);
     }
 
     /// The last index that this member has to tell `peer` that it acknowledged.
-    pub(crate) fn remembered(&self, core: &Core, peer: u64) -> u64 {
+    pub fn remembered(&self, core: &Core, peer: u64) -> u64 {
         let is_told = !self.is_first_release && self.matched_term == core.vitals().term;
         self.matched.get(&peer).copied().filter(|_| is_told).unwrap_or(0)
     }
 
     /// This member's side of a handshake with `peer`.
-    pub(crate) fn introduce(
-        &self,
-        core: &Core,
-        gate: &Gate,
-        peer: u64,
-    ) -> Result<PeerInfo, String> {
+    pub fn introduce(&self, core: &Core, gate: &Gate, peer: u64) -> Result<PeerInfo, String> {
         let Identity { id, cluster, incarnation, ref urls, .. } = self.identity;
         let own = LocalNode {
             id,
@@ -84,7 +79,7 @@ impl Admission {
 
     /// Admits or refuses a peer, as the driver does when its transport asks. `is_connected` says whether this
     /// member is connected to it.
-    pub(crate) fn admit(
+    pub fn admit(
         &mut self,
         core: &mut Core,
         gate: &mut Gate,

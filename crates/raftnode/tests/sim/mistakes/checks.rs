@@ -1,0 +1,210 @@
+//! Running members ask their peers who has to give way (M9, M14), and each history proves at the end what it has kept.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use oarlock_core::bootstrap::{Place, RunningMember, check_welcome};
+use oarlock_membership::{Cluster, Member};
+
+use super::history::{Directory, History, Origin};
+use super::process::{Node, is_replaying, known_members};
+use super::start::{Call, RESTART_DELAY};
+use super::world::{MACHINES, World, url};
+
+/// The rounds within which a history that has its disks back must write again: 60 election timeouts.
+const RECOVERY_ROUNDS: u64 = 600;
+
+fn running_member(node: &Node) -> RunningMember {
+    node.process.booted.updated(
+        node.reported_members(),
+        node.core.history(),
+        node.core.vitals().leader != 0,
+    )
+}
+
+fn is_majority(voters: &[&Member], counts: impl Fn(u64) -> bool) -> bool {
+    2 * voters.iter().filter(|voter| counts(voter.id)).count() > voters.len()
+}
+
+impl World {
+    /// The answers that machine `at` gets at the addresses of the other `members`.
+    fn answers(&self, at: usize, own: u64, members: &[&Member]) -> BTreeMap<u64, Cluster> {
+        let ask = |id| Some((id, self.answering(at, self.homes[&id])?.reported_members()));
+        members.iter().map(|member| member.id).filter(|id| *id != own).filter_map(ask).collect()
+    }
+
+    /// The node of a directory, if it answers machine `at` at its own address.
+    fn at_home(&self, at: usize, directory: Directory) -> Option<&Node> {
+        let home = self.homes[&directory.id];
+        self.answering(at, home).filter(|_| self.machines[home].directory == Some(directory))
+    }
+
+    pub(super) fn was_always_alone(&self, at: usize) -> bool {
+        self.history(at).invited.is_empty() && self.history(at).is_sole_founder(u64::MAX)
+    }
+
+    pub(super) fn check_membership(&mut self, at: usize) {
+        let Some(node) = self.node(at).filter(|node| !is_replaying(node)) else { return };
+        let mut answers = self.answers(at, node.id, &known_members(node));
+        let checked = running_member(node).check(&answers).and_then(|objectors| {
+            answers.retain(|peer, known| !objectors.contains(peer) && !known.is_removed(node.id));
+            let answers: Vec<_> = answers.into_values().map(Some).collect();
+            let is_listed_here =
+                self.homes[&node.id] == at && node.core.cluster().member(node.id).is_some();
+            if is_listed_here {
+                return Ok(());
+            }
+            check_welcome(Place::new(node.core.cluster().id(), node.id, &[url(at)]), &answers)
+        });
+        if let Err(reason) = checked {
+            self.end(at, &reason);
+        }
+    }
+
+    /// Ends a member on the word of its peers, which must not cost a sound cluster a member.
+    pub(super) fn end(&mut self, at: usize, reason: &dyn Display) {
+        let (Some(node), Some(own)) = (self.node(at), self.machines[at].directory) else { return };
+        let history = self.history(at);
+        let has_majority = is_majority(&known_members(node), |id| {
+            id == own.id || self.at_home(at, Directory { id, ..own }).is_some()
+        });
+        let is_rejected = history.cluster.witness.was_removed(own.id) || self.homes[&own.id] != at;
+        // Until a repeated founding has its history id, a survivor can still refuse its founders (M13).
+        let objects = |to| {
+            self.label(to) != self.label(at)
+                && self.answering(at, to).is_some()
+                && (self.remembers(at, to, own.id)
+                    || self.history(to).cluster.witness.was_removed(own.id))
+        };
+        let is_refused_late = self.predecessors(own.history, &history.founders).next().is_some()
+            && history.founders.member(own.id).is_some()
+            && !history.has_id(own.id)
+            && history.origin != Origin::Rescued
+            && (0..MACHINES).any(objects);
+        self.trace(at, format_args!("ends with {:?}: {reason}", node.core.history()));
+        assert!(
+            !has_majority || is_rejected || is_refused_late,
+            "an outsider ends machine {at}, which has a majority (M14): {reason}"
+        );
+        self.note(at, "gives way");
+        self.stop(at);
+        self.machines[at].starts_at += RESTART_DELAY;
+    }
+
+    /// A member that is alone asks the cluster of the machine that has dialled it.
+    pub(super) fn check_duplicate(&mut self, at: usize, dialler: usize) -> Option<()> {
+        let node = self
+            .node(at)
+            .filter(|it| !is_replaying(it) && it.core.cluster().members().len() == 1)?;
+        let theirs = self.machines[dialler].directory?;
+        let voters: Vec<_> = self.at_home(at, theirs)?.core.cluster().voters().collect();
+        if running_member(node).check_duplicate(&self.answers(at, node.id, &voters)).is_ok() {
+            let is_outvoted = is_majority(&voters, |id| {
+                let voter = self.at_home(at, Directory { id, ..theirs });
+                voter.is_some_and(|it| it.core.cluster().voters().eq(voters.iter().copied()))
+                    && self.history(dialler).knows(id, node.id)
+            });
+            let is_listed = voters.iter().any(|voter| voter.id == node.id);
+            let is_duplicate = is_outvoted
+                && is_listed
+                && self.was_always_alone(at)
+                && !self.descends(theirs.history, self.label(at)?);
+            assert!(!is_duplicate, "machine {at} goes on beside its real cluster (M9)");
+            return None;
+        }
+        assert!(
+            self.history(at).is_sole_founder(node.core.applied()),
+            "machine {at} is no duplicate (M14)"
+        );
+        self.duplicates.extend(self.machines[at].directory);
+        self.note(at, "ends as a duplicate");
+        self.stop(at);
+        Some(())
+    }
+
+    /// Whether `history` is `ancestor`, or comes from it by rescues.
+    fn descends(&self, history: usize, ancestor: usize) -> bool {
+        history == ancestor
+            || self.histories[history].rescued_from.is_some_and(|it| self.descends(it, ancestor))
+    }
+
+    /// Gives a history its disks back. Each member must then apply a new write, and hold all acknowledged ones.
+    pub(super) fn check_recovery(&mut self, history: usize) {
+        if self.histories[history].outputs.acknowledged.is_empty() {
+            return;
+        }
+        self.reassemble(history);
+        let mut written = Vec::new();
+        let has_recovered = (0..RECOVERY_ROUNDS).any(|round| {
+            self.start_joiners(history);
+            for at in 0..MACHINES {
+                if round % 4 == 0
+                    && self.label(at) == Some(history)
+                    && self.node(at).is_some_and(Node::leads)
+                {
+                    written.extend(self.write(at));
+                }
+            }
+            self.run_round();
+            let own = &self.histories[history];
+            let is_current = |node: &Node| {
+                node.applied().index == own.cluster.witness.committed()
+                    && node.machine.state.words.last().is_some_and(|word| written.contains(word))
+            };
+            let mut members = own.members().into_iter().filter(|id| own.has_directory(*id));
+            members.all(|id| own.cluster.node(id).is_some_and(is_current))
+        });
+        assert!(has_recovered, "history {history} does not recover");
+        let own @ History { cluster, outputs, .. } = &self.histories[history];
+        for node in own.members().into_iter().filter_map(|id| cluster.node(id)) {
+            let words = &node.machine.state.words;
+            let lost = outputs.acknowledged.iter().find(|word| !words.contains(word));
+            assert_eq!(lost, None, "history {history} has lost an acknowledged write");
+            for label in words.iter().filter_map(|word| word.split_once('.')?.0.parse().ok()) {
+                assert!(
+                    self.descends(history, label),
+                    "history {history} has a write of history {label} (M11)"
+                );
+            }
+        }
+    }
+
+    /// Other histories keep the remaining machines while the first one recovers, unless that could be their duplicate.
+    fn reassemble(&mut self, history: usize) {
+        self.partition(&[]);
+        self.duplicates.retain(|directory| directory.history != history);
+        let keeps_others = history == 0 && !self.histories[history].is_sole_founder(u64::MAX);
+        let members = self.histories[history].members();
+        for at in 0..MACHINES {
+            let own = self
+                .directories
+                .iter()
+                .filter(|it| it.history == history && self.homes[&it.id] == at);
+            let own = own.max_by_key(|it| members.contains(&it.id)).copied();
+            let machine = &mut self.machines[at];
+            let wanted =
+                own.or(machine.directory.filter(|it| keeps_others && it.history != history));
+            machine.call = Call::Restart;
+            if std::mem::take(&mut machine.is_capped) || machine.directory != wanted {
+                self.mount(at, wanted);
+            }
+            self.machines[at].starts_at = 0;
+            self.trace(at, format_args!("is ready for the recovery of history {history}"));
+        }
+    }
+
+    /// Starts the members that were added, and have never run.
+    fn start_joiners(&mut self, history: usize) {
+        for id in self.histories[history].members() {
+            let (contact, own, at) =
+                (self.any_machine(), &self.histories[history], self.homes[&id]);
+            if own.invited.contains(&id)
+                && !own.has_directory(id)
+                && self.label(contact) == Some(history)
+            {
+                self.mount(at, None);
+                (self.machines[at].call, self.machines[at].starts_at) = (Call::Join(contact), 0);
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! One history: its data directories, its witness, and what the witness's ledger says about them.
+
+use oarlock_logstore::LogReader;
+use oarlock_membership::Cluster;
+use oarlock_sim::harness;
+use oarlock_wire::history::{begun_by, birth_in};
+use raft::eraftpb::{Entry, EntryType};
+
+use super::process::{Outputs, Process};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Founded,
+    Restored,
+    Rescued,
+}
+
+/// A data directory. A history has at most one for each member id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Directory {
+    pub(super) history: usize,
+    pub(super) id: u64,
+}
+
+pub(super) struct History {
+    pub(super) origin: Origin,
+    pub(super) rescued_from: Option<usize>,
+    /// The founders; after a rescue, those of the history before it.
+    pub(super) founders: Cluster,
+    pub(super) cluster: harness::Cluster<Process>,
+    pub(super) outputs: Outputs,
+    /// The members whose addition was proposed.
+    pub(super) invited: Vec<u64>,
+}
+
+impl History {
+    pub(super) fn new(origin: Origin, founders: Cluster) -> Self {
+        let (cluster, outputs, invited) = Default::default();
+        Self { origin, rescued_from: None, founders, cluster, outputs, invited }
+    }
+
+    /// The committed members.
+    pub(super) fn members(&self) -> Vec<u64> {
+        self.cluster.witness.configuration().into_iter().flat_map(|it| it.ids()).collect()
+    }
+
+    pub(super) fn is_founded_by(&self, founders: &Cluster) -> bool {
+        self.origin != Origin::Rescued && self.founders.id() == founders.id()
+    }
+
+    pub(super) fn has_directory(&self, id: u64) -> bool {
+        self.cluster.members.contains_key(&id)
+    }
+
+    /// Whether the directory of `holder` has synced this committed entry.
+    fn holds(&self, holder: u64, entry: Option<&Entry>) -> bool {
+        let log = &self.cluster.members[&holder].model.durable;
+        entry.is_some_and(|it| {
+            it.index < log.first_index() || log.term(it.index).ok() == Some(it.term)
+        })
+    }
+
+    /// Whether the directory of `holder` shows that the member `id` has run.
+    pub(super) fn knows(&self, holder: u64, id: u64) -> bool {
+        let publishes = |entry: &&Entry| birth_in(entry).is_some_and(|(member, _)| member == id);
+        self.holds(holder, self.cluster.witness.ledger().iter().find(publishes))
+    }
+
+    /// Whether the directory of `holder` has the history id, and data that proves its commit.
+    pub(super) fn has_id(&self, holder: u64) -> bool {
+        let ledger = self.cluster.witness.ledger();
+        let rise = ledger.iter().rposition(|entry| begun_by(entry).is_some());
+        self.holds(
+            holder,
+            rise.and_then(|at| ledger[at + 1..].iter().find(|it| !it.data.is_empty())),
+        )
+    }
+
+    /// Whether all founders that remain have run, and every directory knows each founder that has.
+    pub(super) fn knows_founders(&self) -> bool {
+        self.members().into_iter().all(|id| self.has_directory(id))
+            && self.founders.members().filter(|it| self.has_directory(it.id)).all(|founder| {
+                self.cluster.members.keys().all(|holder| self.knows(*holder, founder.id))
+            })
+    }
+
+    /// Whether every directory has joined, and is at library level 5 for good.
+    pub(super) fn is_settled(&self) -> bool {
+        self.cluster.members.keys().all(|id| self.has_id(*id) && self.knows(*id, *id))
+    }
+
+    /// Whether one member has founded this history empty, and was alone up to `index`.
+    pub(super) fn is_sole_founder(&self, index: u64) -> bool {
+        let mut later = self.cluster.witness.ledger().iter().take(index as usize).skip(1);
+        self.origin == Origin::Founded
+            && self.founders.members().len() == 1
+            && later.all(|entry| entry.get_entry_type() == EntryType::EntryNormal)
+    }
+}

@@ -1,0 +1,182 @@
+//! Connections, which lead to whatever member runs at an address, and their handshakes.
+
+use std::mem::take;
+
+use oarlock_core::driver::admission::must_stop;
+use oarlock_sim::harness::{Packet, Transmission, is_accepted};
+use oarlock_transport::Refusal;
+use oarlock_wire::history::is_request;
+
+use super::process::{Node, is_replaying};
+use super::world::{MACHINES, World};
+
+impl World {
+    /// The node on machine `to`, if it answers a query of machine `from` for the members.
+    pub(super) fn answering(&self, from: usize, to: usize) -> Option<&Node> {
+        self.node(to)
+            .filter(|node| self.reaches(from, to) && node.core.cluster().members().len() > 0)
+    }
+
+    pub(super) const fn reaches(&self, from: usize, to: usize) -> bool {
+        from != to && self.machines[from].side == self.machines[to].side
+    }
+
+    pub(super) fn partition(&mut self, side: &[usize]) {
+        for at in 0..MACHINES {
+            self.machines[at].side = side.contains(&at);
+        }
+        for other in (0..MACHINES).filter(|other| !side.contains(other)) {
+            side.iter().for_each(|at| self.disconnect(*at, other));
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, one: usize, other: usize) {
+        for (from, to) in [(one, other), (other, one)] {
+            if let Some(node) = self.node_mut(from) {
+                node.process.links.retain(|_, machine| *machine != to);
+            }
+            for (sender, packet) in take(&mut self.machines[to].inbox) {
+                if sender == from {
+                    self.lose(from, &packet);
+                } else {
+                    self.machines[to].inbox.push_back((sender, packet));
+                }
+            }
+        }
+    }
+
+    pub(super) fn dial_peers(&mut self, at: usize) {
+        let Some(Node { process, .. }) = self.node(at) else { return };
+        let apart = process.peers.iter().filter(|peer| !process.links.contains_key(peer));
+        let apart: Vec<_> = apart.copied().collect();
+        let is_eager =
+            process.links.is_empty() && self.node(at).is_some_and(|node| node.log.last() == 0);
+        for peer in apart {
+            // A joiner's first connections are made before it knows its history.
+            if self.reaches(at, self.homes[&peer]) && (is_eager || self.random.one_in(3)) {
+                self.dial(at, peer);
+            }
+        }
+    }
+
+    fn dial(&mut self, from: usize, peer: u64) -> Option<()> {
+        let to = self.homes[&peer];
+        if let Some(survey) = &mut self.machines[to].survey {
+            survey.is_dialled = true;
+        }
+        let dialler = &self.node(from)?.process.admission.identity;
+        self.node(to)?
+            .process
+            .admission
+            .identity
+            .check_dialler(dialler.cluster, dialler.id, peer)
+            .ok()?;
+        match self.greet(from, to)? {
+            Ok(()) if self.greet(to, from)?.is_ok() => {
+                self.node_mut(from)?.process.links.insert(peer, to);
+            }
+            Err(refusal) if must_stop(&refusal, peer, &self.node(from)?.core, &self.config) => {
+                self.end(from, &refusal);
+            }
+            _ => {}
+        }
+        self.check_duplicate(to, from)
+    }
+
+    /// The member on machine `to` judges the hello of that on `from`.
+    fn greet(&mut self, from: usize, to: usize) -> Option<Result<(), Refusal>> {
+        let (sender, receiver) = (self.node(from)?, self.node(to)?);
+        let hello = sender
+            .process
+            .admission
+            .introduce(&sender.core, &sender.gate, receiver.id)
+            .expect("a hello");
+        let is_outdated = !sender.gate.own().covers(receiver.core.rises().in_log());
+        // An id that is published behind its member's removal has no effect.
+        let is_removed = self.history(to).cluster.witness.was_removed(sender.id);
+        assert!(
+            is_removed
+                || receiver.core.known_births().contains_key(&sender.id)
+                || !self.history(to).knows(receiver.id, sender.id),
+            "machine {to} does not check the directory id that its disk has for {from} (M1)"
+        );
+        if is_replaying(receiver) {
+            self.note(to, "is greeted during its replay");
+        }
+        let Node { process, core, gate, .. } = self.node_mut(to)?;
+        let verdict =
+            process.admission.admit(core, gate, &hello, process.links.contains_key(&hello.id));
+        process.peers.extend(verdict.is_ok().then_some(hello.id));
+        if self.label(from) != self.label(to) && self.node(to)?.is_in_quarantine() {
+            self.end(to, &"a leader remembers entries of another directory");
+            return None;
+        }
+        if let Err(refusal) = &verdict {
+            self.trace(to, format_args!("refuses machine {from}: {refusal}"));
+            if self.label(from) == self.label(to) {
+                assert!(
+                    is_removed || is_outdated,
+                    "machine {to} refuses {from} of its own history: {refusal}"
+                );
+            } else {
+                self.note(to, "refuses the hello of another history");
+            }
+        }
+        Some(verdict)
+    }
+
+    pub(super) fn send(&mut self, from: usize, packet: Transmission) {
+        match self.node(from).and_then(|node| node.process.links.get(&packet.to)) {
+            Some(&to) => self.machines[to].inbox.push_back((from, packet)),
+            None => self.lose(from, &packet),
+        }
+    }
+
+    fn lose(&mut self, from: usize, packet: &Transmission) {
+        let Some(node) = self.node_mut(from) else { return };
+        if packet.snapshot_index().is_some() {
+            node.snapshot_sent(packet.to, false);
+        }
+        node.unreachable(packet.to);
+    }
+
+    /// Whether the driver on machine `at` closes its connections with `other`, since its log has come to name another
+    /// data directory for that member (M1).
+    fn knows_other_birth(&self, at: usize, other: usize) -> bool {
+        self.node(at).zip(self.node(other)).is_some_and(|(node, peer)| {
+            node.core.vitals().leader != peer.id
+                && node
+                    .core
+                    .known_births()
+                    .get(&peer.id)
+                    .is_some_and(|it| *it != peer.process.admission.birth)
+        })
+    }
+
+    pub(super) fn deliver(&mut self, to: usize) {
+        while let Some((from, sent)) = self.machines[to].inbox.pop_front() {
+            let is_foreign = self.label(from) != self.label(to);
+            if is_foreign && (self.knows_other_birth(from, to) || self.knows_other_birth(to, from))
+            {
+                self.lose(from, &sent);
+                self.disconnect(from, to);
+                continue;
+            }
+            self.trace(to, format_args!("gets from machine {from}: {sent}"));
+            let (is_snapshot, label) = (sent.snapshot_index().is_some(), sent.label);
+            let is_request = matches!(&sent.packet, Packet::Raft(it) | Packet::Snapshot(it, _) if is_request(it));
+            let stepped = self.act(to, |node, cx| node.receive(sent.from, sent.packet, cx));
+            let is_taken = is_accepted(&stepped.expect("connections end with their processes"));
+            if is_foreign && is_request {
+                assert!(
+                    !is_taken,
+                    "machine {to} takes a {label} of another history from {from} (M11)"
+                );
+                self.note(to, "refuses a message of another history");
+            }
+            if is_snapshot && let Some(node) = self.node_mut(from) {
+                node.snapshot_sent(sent.to, is_taken);
+            }
+        }
+    }
+}

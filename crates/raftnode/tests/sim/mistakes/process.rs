@@ -1,0 +1,145 @@
+//! A running member: the state and the work of the driver around the harness's node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use oarlock_core::Event;
+use oarlock_core::bootstrap::{Recovered, RunningMember};
+use oarlock_core::driver::publish::Attributes;
+use oarlock_core::driver::snapshot::SnapshotNotice;
+use oarlock_logstore::MemStore;
+use oarlock_membership::{Member, ProposalId};
+use oarlock_sim::harness::{
+    self, Activity, Admission, Error, Job, MemDisk, Proposal, Transmission, Words,
+};
+
+pub(super) type Node = harness::Node<Process>;
+pub(super) type Context<'a> = harness::Context<'a, Process>;
+
+/// Ticks between two attempts to publish.
+const PUBLISH_INTERVAL: u64 = 10;
+
+pub(super) struct Process {
+    pub(super) admission: Admission,
+    pub(super) booted: RunningMember,
+    /// The commit index at the start. The member replays its log until it has applied that.
+    pub(super) boot_commit: u64,
+    pub(super) contacts: Vec<Member>,
+    /// The members that the transport dials.
+    pub(super) peers: BTreeSet<u64>,
+    /// The machine at the other end of each outgoing connection, by member id.
+    pub(super) links: BTreeMap<u64, usize>,
+    publishes_in: u64,
+}
+
+/// The outputs of the members of one history.
+#[derive(Default)]
+pub(super) struct Outputs {
+    pub(super) sent: Vec<Transmission>,
+    pub(super) acknowledged: Vec<String>,
+}
+
+impl Process {
+    pub(super) fn new(recovered: &Recovered) -> Self {
+        Self {
+            admission: Admission::new(recovered, false),
+            booted: RunningMember::booted(recovered),
+            boot_commit: recovered.hard_state.commit,
+            contacts: recovered.contacts.clone(),
+            peers: recovered.others().map(|member| member.id).collect(),
+            links: BTreeMap::new(),
+            publishes_in: 0,
+        }
+    }
+}
+
+impl harness::Process for Process {
+    type Machine = Words;
+    type Store = MemStore;
+    type Host = MemDisk;
+    type Env = Outputs;
+
+    fn notify(node: &mut Node, cx: &mut Context<'_>, activity: Activity<'_, Self>) {
+        match activity {
+            Activity::Sent(packet) => cx.env.sent.push(packet),
+            Activity::Answered(command, ()) => {
+                cx.env.acknowledged.push(String::from_utf8_lossy(&command.data).into());
+            }
+            Activity::Event(Event::SnapshotWanted(_)) => {
+                node.jobs.push_back(Job::Notice(SnapshotNotice::Wanted));
+            }
+            _ => {}
+        }
+    }
+
+    fn digest(node: &mut Node, _: &mut Outputs) -> Result<u64, Error> {
+        Ok(node.machine.state.digest)
+    }
+
+    fn defers_fetches(_: &Outputs) -> bool {
+        false
+    }
+
+    fn awaits(&self, proposal: &ProposalId) -> bool {
+        let own = &self.admission.identity;
+        (proposal.origin, proposal.incarnation) == (own.id, own.incarnation)
+    }
+}
+
+pub(super) fn is_replaying(node: &Node) -> bool {
+    node.core.applied() < node.process.boot_commit
+}
+
+/// The members as a node knows them: its contacts, until its log lists it.
+pub(super) fn known_members(node: &Node) -> Vec<&Member> {
+    match node.core.cluster().member(node.id) {
+        Some(_) => node.core.cluster().members().collect(),
+        None => node.process.contacts.iter().collect(),
+    }
+}
+
+/// The periodic work of the node thread.
+pub(super) fn tick(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
+    let Node { id, core, process, .. } = node;
+    core.advance_ticks(1);
+    process.admission.count(core);
+    process.peers.extend(core.cluster().members().map(|member| member.id));
+    process.peers.retain(|peer| peer != id && !core.gone().contains(peer));
+    process.publishes_in = process.publishes_in.saturating_sub(1);
+    if process.publishes_in == 0
+        && core.vitals().leader != 0
+        && let Some(own) = core.cluster().member(*id)
+        && let Some(update) = Attributes::unpublished(None, own, process.admission.birth, core)
+    {
+        process.publishes_in = PUBLISH_INTERVAL;
+        node.propose([Proposal::Attributes(update)]);
+    }
+    node.send_last_words(cx);
+    let links = take(&mut node.process.links);
+    node.raise_levels(|peer| links.contains_key(&peer));
+    node.process.links = links;
+    node.compact(cx)
+}
+
+pub(super) fn poll(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
+    let links = take(&mut node.process.links);
+    node.begin_history(|peer| links.contains_key(&peer));
+    node.process.links = links;
+    node.poll(cx)
+}
+
+/// The work of the writer and of the snapshot's threads.
+pub(super) fn write(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
+    take(&mut node.tasks).into_iter().try_for_each(|task| node.run_task(task, cx))?;
+    node.append(usize::MAX, cx)?;
+    node.sync(cx)?;
+    node.report(true, cx)
+}
+
+/// Applies up to `count` entries.
+pub(super) fn apply(node: &mut Node, count: u64, cx: &mut Context<'_>) -> Result<(), Error> {
+    if let Some(index) = node.apply(node.applied().index + count, cx)? {
+        node.core.handle_applied(index);
+    }
+    Ok(())
+}
