@@ -9,6 +9,7 @@ mod history;
 mod network;
 mod operator;
 mod process;
+mod regressions;
 mod start;
 mod world;
 
@@ -19,7 +20,7 @@ use oarlock_core::util::ids::with_seeded_ids;
 
 use self::world::World;
 
-const SEEDS: u64 = 36;
+const SEEDS: u64 = 48;
 
 /// Situations without which the runs would prove little.
 const EXPECTED: [&str; 12] = [
