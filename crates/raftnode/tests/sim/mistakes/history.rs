@@ -89,6 +89,12 @@ impl History {
         self.cluster.members.keys().all(|id| self.has_id(*id) && self.knows(*id, *id))
     }
 
+    /// Whether the history has had a leader, and is below library level 5.
+    pub(super) fn leads_without_id(&self) -> bool {
+        let witness = &self.cluster.witness;
+        witness.latest_led() > 0 && witness.ledger().iter().all(|entry| begun_by(entry).is_none())
+    }
+
     /// Whether one member has founded this history empty, and was alone up to `index`.
     pub(super) fn is_sole_founder(&self, index: u64) -> bool {
         let mut later = self.cluster.witness.ledger().iter().take(index as usize).skip(1);

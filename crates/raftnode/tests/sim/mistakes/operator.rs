@@ -91,12 +91,15 @@ impl World {
         self.histories[..history].iter().filter(|it| it.is_founded_by(founders))
     }
 
-    /// Whether earlier histories with the same cluster id could tell the new members of this one from their own.
+    /// Whether the other histories from the same call could tell the new members of this one from their own.
     fn may_grow(&self, history: usize) -> bool {
         let History { origin, founders, invited, .. } = &self.histories[history];
         let is_checked =
             *origin == Origin::Rescued || founders.members().len() > 1 || !invited.is_empty();
-        is_checked || self.predecessors(history, founders).all(History::is_settled)
+        let mut later =
+            self.histories[history + 1..].iter().filter(|it| it.is_founded_by(founders));
+        (is_checked || self.predecessors(history, founders).all(History::is_settled))
+            && !later.any(History::leads_without_id)
     }
 
     /// Draws a list of founders. Most lists share machines and the token, and so member ids.
