@@ -14,11 +14,16 @@ use crate::{Call, Error};
 
 /// The pause before an attempt is repeated, and the precision of deadlines.
 const TICK: Duration = Duration::from_millis(20);
+/// The timeout of an attempt doubles after each failure, up to this.
+const MAX_BACKOFF: Duration = Duration::from_secs(15);
+/// A limit for the node's request timeout, which keeps a deadline within the range of an `Instant`.
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 type Output<O> = Outcome<Option<O>>;
 
 pub(crate) struct Proposer<O> {
     pub(crate) handle: NodeHandle<Output<O>>,
+    request_timeout: Duration,
     shared: Arc<Shared<O>>,
     /// `shared` again, as the node takes it.
     results: Arc<dyn Results<Output<O>>>,
@@ -40,7 +45,8 @@ impl<O: Send + 'static> Proposer<O> {
     pub(crate) fn start(handle: NodeHandle<Output<O>>) -> io::Result<Arc<Self>> {
         let state = Mutex::new(State { queue: Queue::new(), is_idle: false, end: None });
         let shared = Arc::new(Shared { state, has_work: Condvar::new() });
-        let proposer = Arc::new(Self { handle, results: shared.clone(), shared });
+        let request_timeout = handle.config().effective_request_timeout().min(MAX_TIMEOUT);
+        let proposer = Arc::new(Self { handle, request_timeout, results: shared.clone(), shared });
         let running = Arc::clone(&proposer);
         thread::Builder::new().name("oarlock-service".into()).spawn(move || running.run())?;
         Ok(proposer)
@@ -78,10 +84,14 @@ impl<O: Send + 'static> Proposer<O> {
     /// Makes the attempts that are due. The node may deliver a refusal during that, so the lock is released first.
     fn attempt(&self, mut state: MutexGuard<'_, State<O>>) {
         let attempts: Vec<_> = std::iter::from_fn(|| state.queue.next_attempt()).collect();
+        let failures = attempts.iter().map(|(number, _)| state.queue.failures(*number)).max();
         deliver(state);
-        if !attempts.is_empty() {
+        if let Some(failures) = failures {
+            // With one timeout for all attempts, commits that take longer than it would never be answered.
+            let doubled = self.request_timeout.saturating_mul(2_u32.saturating_pow(failures));
+            let deadline = Instant::now() + doubled.min(MAX_BACKOFF.max(self.request_timeout));
             let encoded = attempts.into_iter().map(|(number, command)| (number, command.encode()));
-            self.handle.propose_many(encoded, &self.results);
+            self.handle.propose_many_by(encoded, &self.results, deadline);
         }
     }
 

@@ -46,6 +46,8 @@ struct Numbered<O> {
     undecided: u32,
     /// The last definite refusal.
     refusal: Option<ProposeError>,
+    /// The attempts that have failed, for any reason.
+    failures: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,6 +61,8 @@ enum Session {
 
 pub(crate) struct Queue<O> {
     session: Session,
+    /// The attempts to open a session that have failed in a row.
+    failed_opens: u32,
     /// Why no session could be opened last.
     refusal: ProposeError,
     /// Whether the member knows a leader. Without one, an attempt would only make the outcome unknown.
@@ -84,6 +88,7 @@ impl<O> Queue<O> {
     pub(crate) const fn new() -> Self {
         Self {
             session: Session::Closed,
+            failed_opens: 0,
             refusal: ProposeError::NoLeader,
             has_leader: true,
             version: 0,
@@ -117,7 +122,7 @@ impl<O> Queue<O> {
             return self.held.push(command); // V2
         }
         self.last_number += 1;
-        let numbered = Numbered { command, client: None, undecided: 0, refusal: None };
+        let numbered = Numbered { command, client: None, undecided: 0, refusal: None, failures: 0 };
         self.numbered.insert(self.last_number, numbered);
         self.due.insert(self.last_number);
     }
@@ -157,6 +162,11 @@ impl<O> Queue<O> {
         Some((number, SessionCommand::Request(request)))
     }
 
+    /// How many attempts under this number have failed.
+    pub(crate) fn failures(&self, number: u64) -> u32 {
+        self.numbered.get(&number).map_or(self.failed_opens, |numbered| numbered.failures)
+    }
+
     pub(crate) fn handle(&mut self, number: u64, result: Attempted<O>) {
         let error = match result {
             _ if number == OPEN => return self.handle_open(result),
@@ -186,10 +196,12 @@ impl<O> Queue<O> {
             numbered.undecided -= 1;
             numbered.refusal = Some(error);
         }
+        numbered.failures = numbered.failures.saturating_add(1);
         self.failed.push(number);
     }
 
     fn handle_open(&mut self, result: Attempted<O>) {
+        self.failed_opens = if result.is_ok() { 0 } else { self.failed_opens.saturating_add(1) };
         (self.session, self.refusal) = match result {
             Ok(Outcome::Opened(client)) => (Session::Open(client), ProposeError::NoLeader),
             Err(error) if error.is_definite() => (Session::Failed, error),

@@ -215,3 +215,13 @@ fn dropping_the_last_clone_ends_waiting_commands_and_frees_directory_and_port() 
         assert!(fails(call.wait(), "the member has ended: stopped").is_definite());
     }
 }
+
+/// No attempt is answered within the node's own timeout.
+#[test]
+fn a_command_is_answered_although_commits_outlast_the_request_timeout() {
+    let sites = Sites::new(1);
+    let setup =
+        sites.at::<Tally>(0).config(|config| config.request_timeout(Duration::from_micros(1)));
+    let node = started(setup.found(&sites.urls));
+    assert_eq!(node.propose(1).wait().expect("later attempts wait longer"), 1);
+}

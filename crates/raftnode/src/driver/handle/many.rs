@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use bytes::Bytes;
 use oarlock_core::{Busy, ProposeError};
@@ -54,7 +55,17 @@ impl<R: Send + 'static> NodeHandle<R> {
         proposals: impl IntoIterator<Item = (u64, Bytes)>,
         results: &Arc<dyn Results<R>>,
     ) {
-        let (shared, deadline) = (self.shared(), self.deadline());
+        self.propose_many_by(proposals, results, self.deadline());
+    }
+
+    /// As [`propose_many`](Self::propose_many), with this deadline in place of the request timeout.
+    pub fn propose_many_by(
+        &self,
+        proposals: impl IntoIterator<Item = (u64, Bytes)>,
+        results: &Arc<dyn Results<R>>,
+        deadline: Instant,
+    ) {
+        let shared = self.shared();
         let max = shared.max_request_bytes.load(Ordering::Relaxed);
         let is_stalled = shared.inline_write.is_stalled(); // the node thread itself hangs in a write (O12)
         let mut refused = Vec::new();
