@@ -74,6 +74,8 @@ pub(crate) struct MemberState {
     pub(crate) is_learner: bool,
     /// Whether the state is older than before the member's start, and so may be from before users were enabled.
     pub(crate) is_replaying: bool,
+    /// Whether the state may be older than the member's first start, with the same risk.
+    pub(crate) is_joining: bool,
     pub(crate) users: Arc<KnownUsers>,
     /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
     level: OnceLock<Level>,
@@ -117,7 +119,7 @@ impl Admission {
         if needs.leader_if_asked && caller.requires_leader && member.vitals.leader == 0 {
             return Err(Error::NoLeader);
         }
-        if member.is_replaying {
+        if member.is_replaying || needs.joined && member.is_joining {
             return Err(Error::TimedOut); // U4
         }
         // A malformed request is reported first, as in etcd, unless it is costly to check.
@@ -163,9 +165,28 @@ impl Admission {
 impl MemberState {
     pub(crate) fn of(backend: &impl Backend, admission: &Admission) -> Self {
         let vitals = backend.vitals();
-        let is_learner =
-            backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);
+        let cluster = backend.cluster();
+        let own = cluster.member(vitals.member_id);
+        let is_learner = own.is_some_and(|own| own.is_learner);
+        // A member publishes its client URLs behind everything that was committed before its first start.
+        let is_joining = own.is_none_or(|own| own.client_urls.is_empty())
+            && !cluster.is_removed(vitals.member_id);
         let is_replaying = vitals.applied < admission.replay_end;
-        Self { vitals, is_learner, is_replaying, users: admission.users(), level: OnceLock::new() }
+        Self {
+            vitals,
+            is_learner,
+            is_replaying,
+            is_joining,
+            users: admission.users(),
+            level: OnceLock::new(),
+        }
+    }
+
+    /// Whether a request has to wait for a newer state, and is not refused anyway.
+    pub(crate) fn must_wait(&self, caller: &Caller, request: &impl Rules) -> bool {
+        let needs = request.needs();
+        let lacks_leader =
+            needs.leader_if_asked && caller.requires_leader && self.vitals.leader == 0;
+        self.is_replaying || self.is_joining && needs.joined && !lacks_leader
     }
 }

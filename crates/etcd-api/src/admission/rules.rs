@@ -53,12 +53,17 @@ pub(crate) struct Needs {
     pub(super) voter: bool,
     /// A member without a leader refuses the request, if that has the header `hasleader`.
     pub(super) leader_if_asked: bool,
+    /// The request reads keys without asking the leader, so it waits until a new member has caught up (U4).
+    pub(super) joined: bool,
 }
 
 impl Needs {
-    const NOTHING: Self = Self { voter: false, leader_if_asked: false };
+    const NOTHING: Self = Self { voter: false, leader_if_asked: false, joined: false };
     const VOTER: Self = Self { voter: true, ..Self::NOTHING };
     const VOTER_AND_LEADER: Self = Self { leader_if_asked: true, ..Self::VOTER };
+    const JOINED: Self = Self { joined: true, ..Self::NOTHING };
+    const JOINED_VOTER: Self = Self { joined: true, ..Self::VOTER };
+    const ALL: Self = Self { joined: true, ..Self::VOTER_AND_LEADER };
 }
 
 /// The rules of requests whose content needs no check. `$who` is the method of [`Applicant`] that must succeed.
@@ -82,13 +87,12 @@ needs!(VOTER_AND_LEADER, root: pb::CompactionRequest);
 needs!(VOTER_AND_LEADER, user: pb::LeaseRevokeRequest, pb::LeaseTimeToLiveRequest, pb::LeaseLeasesRequest);
 
 // Each message of a stream, and each read and write for a lock or an election, is admitted by itself.
+needs!(ALL, anybody: Streaming<pb::WatchRequest>, election::LeaderRequest);
 needs!(VOTER_AND_LEADER, anybody:
-    Streaming<pb::WatchRequest>,
     Streaming<pb::LeaseKeepAliveRequest>,
     lock::LockRequest,
     lock::UnlockRequest,
     election::CampaignRequest,
-    election::LeaderRequest,
 );
 
 // A missing leader key is reported first. The transaction behind these is admitted afterwards.
@@ -96,11 +100,12 @@ needs!(NOTHING, anybody: election::ProclaimRequest, election::ResignRequest);
 
 needs!(VOTER, user: pb::MemberListRequest);
 needs!(VOTER, root: pb::MemberRemoveRequest, pb::MemberPromoteRequest);
-needs!(VOTER, root: pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::MoveLeaderRequest);
+needs!(VOTER, root: pb::DefragmentRequest, pb::MoveLeaderRequest);
+needs!(JOINED_VOTER, root: pb::HashRequest, pb::HashKvRequest);
 
 // Learners serve these too, as in etcd.
 needs!(NOTHING, user: pb::StatusRequest);
-needs!(NOTHING, root: pb::SnapshotRequest);
+needs!(JOINED, root: pb::SnapshotRequest);
 
 // An admitted stream outlives a short time without a leader. The leader checks the rights to the lease's keys.
 needs!(NOTHING, user: pb::LeaseKeepAliveRequest);
@@ -169,7 +174,7 @@ impl Rules for pb::WatchRequest {
 
 impl Rules for pb::RangeRequest {
     fn needs(&self) -> Needs {
-        Needs { voter: !self.serializable, ..Needs::VOTER_AND_LEADER }
+        Needs { voter: !self.serializable, joined: self.serializable, ..Needs::VOTER_AND_LEADER }
     }
 
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
@@ -211,7 +216,7 @@ impl Rules for pb::DeleteRangeRequest {
 
 impl Rules for pb::TxnRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER_AND_LEADER
+        Needs { joined: is_read_only(self), ..Needs::VOTER_AND_LEADER }
     }
 
     fn operations(&self) -> usize {

@@ -111,7 +111,7 @@ impl<B: Backend> Api<B> {
         body: &Bytes,
     ) -> Result<Dispatch, Error> {
         // The service waits for the replay, and verifies a signature away from the connections' thread.
-        if member.is_replaying || self.admission.must_verify(member, caller) {
+        if member.is_replaying || member.is_joining || self.admission.must_verify(member, caller) {
             return Ok(Dispatch::Service);
         }
         match self.dispatch(member, is_full, caller, method, body) {

@@ -117,9 +117,9 @@ impl<B: Backend> Api<B> {
         request: R,
     ) -> Result<Admitted<'a, R>, Error> {
         let mut member = self.member_state();
-        if member.is_replaying {
+        if member.must_wait(caller, &request) {
             let deadline = Instant::now() + self.limits.request_timeout;
-            while member.is_replaying && Instant::now() < deadline {
+            while member.must_wait(caller, &request) && Instant::now() < deadline {
                 tokio::time::sleep(REPLAY_POLL).await;
                 member = self.member_state();
             }

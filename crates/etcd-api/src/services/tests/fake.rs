@@ -66,6 +66,7 @@ impl Fake {
             id: MEMBER_ID,
             name: "one".into(),
             peer_urls: vec!["http://h1:1".into()],
+            client_urls: vec!["http://h1:2".into()],
             ..Member::default()
         };
         cluster.apply(&Change::AddVoter(own)).expect("the first");

@@ -13,7 +13,7 @@ use oarlock_kv::{
     Level, Reply, Shared, Store, command,
     pb::{TxnRequest, command::Op},
 };
-use oarlock_membership::{Change, Cluster};
+use oarlock_membership::{Change, Cluster, Member};
 use oarlock_raftnode::testing::sim::{Moment, Running};
 use parking_lot::Mutex;
 use tokio::{
@@ -64,9 +64,13 @@ impl Server {
     pub(super) fn start(on: &Running<'_, KvMachine>, at: Moment, binds: bool) -> Self {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime of this thread");
+        let (mut cluster, urls) = (Cluster::new(1), vec!["http://h:1".to_owned()]);
+        let own =
+            Member { id: on.id, peer_urls: urls.clone(), client_urls: urls, ..Member::default() };
+        cluster.apply(&Change::AddVoter(own)).expect("the first");
         let node = SimNode(Arc::new(Inner {
             published: on.machine.published(),
-            cluster: Arc::new(Cluster::new(1)),
+            cluster: Arc::new(cluster),
             vitals: Mutex::default(),
             node_calls: Mutex::default(),
             binds,
