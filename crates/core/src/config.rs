@@ -84,7 +84,7 @@ impl Config {
             defer_commit_notices: false,
             join_by_snapshot: false,
             learners_trail_leader: false,
-            wait_for_founders: true,
+            wait_for_founders: None,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -282,9 +282,10 @@ impl Config {
 
     /// Whether level upgrades wait for founders that have never run. With `false`, a majority of the founders rises to
     /// the machine level that it reads, and up to library level 4; a late founder that reads less is refused until it
-    /// is upgraded. Higher library levels always wait for every member. Defaults to `true`; `NodeSetup` sets `false`.
+    /// is upgraded. Higher library levels always wait for every member. Defaults to `false` with `NodeSetup` and on a
+    /// host, and otherwise to `true`.
     pub const fn wait_for_founders(mut self, on: bool) -> Self {
-        self.0.wait_for_founders = on;
+        self.0.wait_for_founders = Some(on);
         self
     }
 

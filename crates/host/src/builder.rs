@@ -254,7 +254,8 @@ impl HostBuilder {
         // whose state only a learner had could elect no leader (H9).
         let config = config.join_by_snapshot(true);
         let config = config.learners_trail_leader(true);
-        let config = config.wait_for_founders(false);
+        let waits = config.wait_for_founders.unwrap_or(false);
+        let config = config.wait_for_founders(waits);
         config.validate()?;
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };

@@ -70,7 +70,8 @@ impl<M: Machines> Host<M> {
     /// threads share their syncs.
     ///
     /// A directory without members may replace one that was lost. So its first call waits until each listed host has
-    /// answered or could not be reached, for up to seven seconds from when it was listed.
+    /// answered or could not be reached, for up to seven seconds from when it was listed. At most every ten seconds, a
+    /// call also asks each other founder which groups it runs, and waits up to a second for that.
     ///
     /// # Errors
     /// [`Error::ZeroId`], [`Error::NotAFounder`], [`Error::UnknownHost`] and [`Error::OtherFounders`] change nothing.

@@ -197,8 +197,9 @@ pub(crate) fn start(error: &StartError) -> Failure {
     }
 }
 
-const JOIN_ANEW: &str = "to be a member of the others' cluster, remove this one there if it has run in it (etcdctl member \
-    remove), add it (etcdctl member add), and start it with an empty --data-dir and --initial-cluster-state existing";
+const JOIN_ANEW: &str = "to be a member of the others' cluster, remove this one there if it has run in it \
+    (etcdctl member remove), add it (etcdctl member add), and start it with an empty --data-dir and \
+    --initial-cluster-state existing";
 
 /// The end of the node: without an error, or a failure.
 pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {

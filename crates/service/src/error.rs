@@ -72,8 +72,8 @@ pub enum Error {
     /// The members were not changed, or that is unknown. The call can be repeated.
     #[error("cannot change the members: {0}")]
     Members(ChangeMembersError),
-    /// A cluster takes new members only after all founders have been connected once.
-    #[error("a founder has never been connected: {}; start or remove it", urls.join(", "))]
+    /// A founder has run, and was gone before the cluster reached the level at which it takes new members.
+    #[error("a founder is not connected: {}; start or remove it", urls.join(", "))]
     FounderMissing {
         /// The URLs of those founders.
         urls: Vec<String>,

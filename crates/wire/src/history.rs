@@ -9,6 +9,7 @@ use prost::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use crate::levels::{HISTORY, Rises};
+use crate::peer::history_id;
 use crate::proposal::is_attributes;
 use crate::{AttributeUpdate, Payload};
 
@@ -67,15 +68,9 @@ pub fn stamp(message: &mut Message, history: Option<History>) {
     }
 }
 
-/// The history id in a message; 0 if it has none. A message without a stamp may repeat its priority in that field.
-pub(crate) fn id_in(message: &Message) -> u64 {
-    let id = message.deprecated_priority;
-    if u64::try_from(message.priority) == Ok(id) { 0 } else { id }
-}
-
 /// Removes the sender's history from a message, before raft-rs sees that. Its index is 0 unless it is a request.
 pub fn take(message: &mut Message) -> Option<History> {
-    let id = Some(id_in(message)).filter(|id| *id != 0)?;
+    let id = Some(history_id(message)).filter(|id| *id != 0)?;
     let index = if is_request(message) { message.reject_hint } else { 0 };
     stamp(message, None);
     Some(History::new(id, index))

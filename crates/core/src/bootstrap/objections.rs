@@ -32,7 +32,7 @@ pub struct RunningMember {
     voters: BTreeSet<u64>,
     /// Its history.
     history: HistoryState,
-    /// Whether it knows a leader.
+    /// Whether it has known a leader since its start.
     has_leader: bool,
     /// Whether it has founded its cluster alone, was not rescued, and had no later change of the members in its log at
     /// its start.
@@ -150,10 +150,12 @@ impl RunningMember {
                 return Err(Unwelcome::Removed { id: *id });
             }
         }
-        // Founders at higher levels may be wiped members of this cluster, which end when they ask this one (L11).
-        let counted = |voter: &u64| {
-            objections.get(voter).filter(|_| !is_variant(answers[voter].id(), cluster.id()))
+        // A founder at higher levels (L11), or one that has begun again alone (M9), ends when it asks this member.
+        let gives_way = |known: &Cluster| {
+            let is_alone = known.members().len() == 1 && known.removed().is_empty();
+            is_variant(known.id(), cluster.id()) || known.id() == cluster.id() && is_alone
         };
+        let counted = |voter: &u64| objections.get(voter).filter(|_| !gives_way(&answers[voter]));
         match voters.iter().find_map(counted) {
             Some(reason) if !has_majority && !is_majority(&|voter| counted(voter).is_none()) => {
                 Err(reason.clone())
@@ -165,7 +167,8 @@ impl RunningMember {
     /// Judges the answers of the members of a cluster that has dialled this one (M9).
     ///
     /// # Errors
-    /// This is a sole founder, and a majority of that cluster's voters runs and knows it by another directory.
+    /// This is a sole founder, and most of that cluster's other voters run and know it by another directory. If it
+    /// was the only voter, the learners count instead.
     pub fn check_duplicate(&self, answers: &BTreeMap<u64, Cluster>) -> Result<(), Unwelcome> {
         let lists_another = |known: &Cluster| {
             known.id() == self.cluster.id()
@@ -173,9 +176,11 @@ impl RunningMember {
                 && self.is_other_directory(known)
         };
         let has_majority = |known: &Cluster| {
-            let agree =
-                known.voters().filter(|voter| answers.get(&voter.id).is_some_and(lists_another));
-            lists_another(known) && 2 * agree.count() > known.voters().count()
+            let is_only_voter = known.voters().all(|voter| voter.id == self.id);
+            let others =
+                known.members().filter(|it| it.id != self.id && (it.is_voter() || is_only_voter));
+            let agree = others.clone().filter(|it| answers.get(&it.id).is_some_and(lists_another));
+            lists_another(known) && 2 * agree.count() > others.count()
         };
         if self.is_sole_founder() && answers.values().any(has_majority) {
             return Err(Unwelcome::AlreadyBootstrapped { id: self.id });

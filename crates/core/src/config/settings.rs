@@ -38,7 +38,7 @@ pub struct Settings {
     pub defer_commit_notices: bool,
     pub join_by_snapshot: bool,
     pub learners_trail_leader: bool,
-    pub wait_for_founders: bool,
+    pub wait_for_founders: Option<bool>,
     pub request_timeout: Option<Duration>,
     pub stop_timeout: Duration,
     pub write_mode: WriteMode,

@@ -152,6 +152,7 @@ impl Core {
 
     pub(super) fn adopt_snapshot(&mut self, mark: &SnapshotMark, head: SnapshotHead) {
         self.changes.applied = self.changes.applied.max(mark.index);
+        self.ids.restore(head.cluster.history());
         let head = head.inherit_max_learners(&self.cluster);
         self.rises.restore(head.cluster.levels());
         self.cluster = Arc::new(head.cluster);

@@ -50,7 +50,7 @@ pub fn absent_founders(
     let voters = cluster.voters();
     let is_absent = |voter: &&Member| {
         let has_published = births.contains_key(&voter.id) || !voter.client_urls.is_empty();
-        !config.wait_for_founders
+        config.wait_for_founders == Some(false)
             && !voter.name.is_empty()
             && !has_published
             && !is_present(voter.id)

@@ -76,8 +76,8 @@ pub enum Unwelcome {
     /// So many voters are of another history that this member cannot have a majority.
     #[error(
         "the data directory of member {id:x} is of another history than those of the other voters, because the cluster \
-         was bootstrapped, restored or rescued twice: if their data is wanted, move this directory away and replace the \
-         member; if this data is wanted, stop them and rescue this member"
+         was bootstrapped, restored or rescued twice: if their data is wanted, move this directory away and replace \
+         the member; if this data is wanted, stop them and rescue this member"
     )]
     #[non_exhaustive]
     OtherHistory {

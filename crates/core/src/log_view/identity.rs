@@ -25,6 +25,13 @@ impl LoggedIds {
         self.births.clear();
     }
 
+    /// That snapshot is restored. A loop that announces snapshots in a form of its own brings their head only now.
+    pub(crate) fn restore(&mut self, history: Option<History>) {
+        if self.histories.is_empty() {
+            self.histories.extend(history);
+        }
+    }
+
     /// Applies appended entries, which replace all entries from their first index on.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };

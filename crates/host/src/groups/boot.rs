@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use oarlock_grouplog::{Error as LogFault, GroupStore};
-use oarlock_raftnode::bootstrap::{Boot, BootError, Metadata, Recovered, boot, is_initialised};
+use oarlock_raftnode::bootstrap::{
+    Admission, Answer, Boot, BootError, Decision, Metadata, Recovered, boot, is_initialised,
+};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{
     LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeEnd, NodeHandle,
@@ -122,10 +124,27 @@ impl<M: Machines> Groups<M> {
             return Err(Error::UnknownHost { host });
         }
         self.engine.guard.admit_founder(&cluster, self.engine.scheduler.mode == Mode::Threads)?;
+        self.check_other_founders(id, &cluster, hosts)?;
         let group = GroupMember { id, member: own.into() };
         let booted =
             claim.boot(claim.empty_log(group.member)?, &Boot::New { id: group.member, cluster })?;
         claim.start(group, Ok(booted))
+    }
+
+    /// Refuses to found a group that another of its founders runs with another list (H11).
+    fn check_other_founders(
+        &self,
+        group: u64,
+        cluster: &Cluster,
+        hosts: &BTreeSet<u32>,
+    ) -> Result<(), Error> {
+        let asked = hosts.iter().filter(|_| self.engine.scheduler.mode == Mode::Threads);
+        let known = asked.filter_map(|host| self.engine.links.cluster_on(*host, group));
+        let answers: Vec<_> = known.map(|id| Answer::Member(Cluster::new(id))).collect();
+        match Admission::found(self.engine.guard.host.into(), cluster).decide(&answers) {
+            Ok(Decision::Start) => Ok(()),
+            _ => Err(Error::OtherFounders { group }),
+        }
     }
 
     pub(crate) fn restart(self: &Arc<Self>, id: u64) -> Result<NodeHandle<Output<M>>, Error> {

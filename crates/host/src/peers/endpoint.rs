@@ -232,6 +232,10 @@ impl Endpoint {
         }
     }
 
+    pub(super) const fn cluster_id(&self) -> u64 {
+        self.identity.cluster
+    }
+
     /// The history that the running node knows to be committed.
     pub(crate) fn history(&self) -> Option<History> {
         let handler = self.handler.read().clone()?;

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 
 use super::beats::{Beats, Timing};
+use super::catalog::Catalog;
 use super::row::{Body, Row};
 use crate::queue::Jobs;
 
@@ -47,6 +48,7 @@ pub(super) struct Link {
     pub(super) start: AtomicU64,
     /// How often the transport has reported lost messages to it.
     pub(super) losses: AtomicU64,
+    catalog: Mutex<Catalog>,
     lanes: [Mutex<Bundles>; 2],
     /// The snapshots for voters and for learners that wait for the one being sent; `None` while none is being sent.
     snapshots: Mutex<Option<[VecDeque<OutgoingSnapshot>; 2]>>,
@@ -104,11 +106,12 @@ impl Links {
         let urls = [url.to_owned()];
         let is_new = !self.contains(host);
         let link = || {
-            let (snapshot_slots, start, losses, lanes, snapshots) = Default::default();
+            let (snapshot_slots, start, losses, catalog, lanes, snapshots) = Default::default();
             let beats = Beats::new(self.next_id.fetch_add(1, Relaxed));
-            Arc::new(Link { beats, snapshot_slots, start, losses, lanes, snapshots })
+            Arc::new(Link { beats, snapshot_slots, start, losses, catalog, lanes, snapshots })
         };
-        self.hosts.write().entry(host).or_insert_with(link); // before its first handshake
+        let link = Arc::clone(self.hosts.write().entry(host).or_insert_with(link)); // before its first handshake
+        *link.catalog.lock() = Catalog::at(&urls);
         self.transport.add_peer(host.into(), &urls).inspect_err(|_| {
             self.hosts.write().retain(|known, _| !is_new || *known != host);
         })
@@ -118,6 +121,11 @@ impl Links {
         self.hosts.write().remove(&host);
         self.transport.remove_peer(host.into());
         self.changed.lock().insert(host);
+    }
+
+    /// The cluster id under which another host runs a group, if it does and answers. May block for a second.
+    pub(crate) fn cluster_on(&self, host: u32, group: u64) -> Option<u64> {
+        self.get(host)?.catalog.lock().cluster_of(group, host, &*self.transport)
     }
 
     pub(crate) fn contains(&self, host: u32) -> bool {

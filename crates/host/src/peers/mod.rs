@@ -6,6 +6,7 @@
 mod beats;
 pub(crate) use beats::Timing;
 
+mod catalog;
 mod descriptor;
 pub(crate) use descriptor::Descriptor;
 

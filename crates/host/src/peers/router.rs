@@ -11,6 +11,7 @@ use oarlock_raftnode::transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, 
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 
+use super::catalog;
 use super::endpoint::Endpoint;
 use super::links::Links;
 use super::row::{Beat, Body, Notice, Row, unbundle};
@@ -269,5 +270,12 @@ impl Handler for Router {
 
     fn members(&self) -> Option<Bytes> {
         None
+    }
+
+    fn query(&self, kind: &str, _: Bytes) -> Option<Bytes> {
+        let endpoints = (kind == catalog::QUERY).then(|| self.endpoints.read())?;
+        Some(catalog::encode(
+            endpoints.iter().map(|(group, endpoint)| (*group, endpoint.cluster_id())),
+        ))
     }
 }

@@ -140,6 +140,8 @@ pub(super) struct Node {
     peer_discovery: PeerDiscovery,
     /// The published entries that raise the levels.
     rises: Rises,
+    /// The published data directory ids whose entries are not applied.
+    unapplied_births: Vec<(u64, u64)>,
     /// The core's counts when they were last added to the counters.
     counted: (u64, u64, u64),
 }
@@ -198,6 +200,7 @@ impl Node {
             last_published: None,
             peer_discovery: PeerDiscovery::default(),
             rises: core.rises().clone(),
+            unapplied_births: Vec::new(),
             counted: (0, 0, 0),
             core,
             shared,

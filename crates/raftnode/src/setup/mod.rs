@@ -302,7 +302,11 @@ impl NodeSetup {
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
         let transport = self.bind(recovered.identity())?;
-        let config = self.config.clone().max_levels(self.max_levels()).wait_for_founders(false);
+        let config = self
+            .config
+            .clone()
+            .max_levels(self.max_levels())
+            .wait_for_founders(self.config.wait_for_founders.unwrap_or(false));
         let snapshots = log.snapshots();
         let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
         let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);

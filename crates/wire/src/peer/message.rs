@@ -109,9 +109,15 @@ pub(super) fn split(message: &Message) -> Result<(Head, Vec<Bytes>), WireError> 
         request_snapshot: message.request_snapshot,
         commit_term: message.commit_term,
         priority: message.priority,
-        history: crate::history::id_in(message),
+        history: history_id(message),
     };
     Ok((head, payloads))
+}
+
+/// The history id in a message; 0 if it has none. A message without a stamp may repeat its priority in that field.
+pub(crate) fn history_id(message: &Message) -> u64 {
+    let id = message.deprecated_priority;
+    if u64::try_from(message.priority) == Ok(id) { 0 } else { id }
 }
 
 fn split_entries(entries: &[Entry]) -> Result<(Option<Entries>, Vec<Bytes>), WireError> {

@@ -13,6 +13,7 @@ use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
 mod message;
+pub(crate) use message::history_id;
 
 mod forward;
 pub use forward::{Forward, ForwardKind, ForwardRefusal, ForwardReply};

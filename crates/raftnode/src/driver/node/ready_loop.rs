@@ -31,7 +31,7 @@ impl Node {
     pub(super) fn poll(&mut self) -> Result<(), NodeError> {
         let backpressure = self.backpressure();
         self.core.set_pressure(backpressure);
-        if self.core.could_begin_history() {
+        if self.core.could_begin_history() && !self.ticker.is_inert() {
             self.raise_levels(); // before the first proposal (M11)
         }
         ready_loop::drain(self)?;
@@ -68,7 +68,8 @@ impl Driver for Node {
 
     fn prepare(&mut self, effects: &mut Effects) -> WriteHint {
         self.follow_levels(); // before anything is sent
-        if !self.core.unapplied_births().is_empty() {
+        if self.unapplied_births != self.core.unapplied_births() {
+            self.unapplied_births = self.core.unapplied_births().to_vec();
             self.follow_births();
         }
         if !self.ticker.is_inert() {

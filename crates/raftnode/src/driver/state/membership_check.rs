@@ -28,7 +28,7 @@ use crate::driver::inbox::input::Control;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
-/// The most voters of another cluster that a sole founder asks, each on a thread. Any process can claim such a cluster.
+/// The most members of another cluster that a sole founder asks, each on a thread. Any process can claim such a cluster.
 const MAX_UNLISTED: usize = 16;
 /// The file in the directory of a founder that has begun a second cluster beside its own (M9).
 const DUPLICATE_MARKER: &str = "duplicate";
@@ -128,7 +128,11 @@ impl MembershipCheck {
     }
 
     fn own(&self, shared: &NodeState) -> RunningMember {
-        shared.read(|it| self.booted.updated(it.report(), it.history, it.vitals.leader != 0))
+        // A cluster that has served in this run does not give way when one of its members restarts.
+        let has_had_leader = shared.counters.stats().leader_changes > 0;
+        shared.read(|it| {
+            self.booted.updated(it.report(), it.history, has_had_leader || it.vitals.leader != 0)
+        })
     }
 
     /// The answers of these members, by their ids.
@@ -161,7 +165,8 @@ impl MembershipCheck {
         for peer in objectors.difference(&earlier) {
             log::warn!(
                 "the data directory at the address of member {} is of another cluster or history than this member's, \
-                 which goes on: give that member its own directory back, or remove it and add it as a new one",
+                 which goes on: the one that differs from the majority needs its own directory back, or has to be \
+                 removed and added as a new member",
                 shared.member_label(*peer)
             );
         }
@@ -182,16 +187,16 @@ impl MembershipCheck {
         Ok(is_answered && place.is_ok() && objectors.is_empty())
     }
 
-    /// Asks a peer that has dialled this member, and then that peer's voters. A sole founder that has lost its
+    /// Asks a peer that has dialled this member, and then that peer's members. A sole founder that has lost its
     /// directory has nobody else to ask (M9).
     fn check_duplicate(&self, shared: &NodeState, peer: Member) -> Result<(), Unwelcome> {
         if !self.own(shared).is_sole_founder() {
             return Ok(());
         }
         let Some((_, theirs)) = self.ask(shared, &[peer]).pop_first() else { return Ok(()) };
-        let voters: Vec<_> =
-            theirs.voters().filter(|it| it.id != shared.id).take(MAX_UNLISTED).cloned().collect();
-        let answers = self.ask(shared, &voters);
+        let others: Vec<_> =
+            theirs.members().filter(|it| it.id != shared.id).take(MAX_UNLISTED).cloned().collect();
+        let answers = self.ask(shared, &others);
         self.own(shared).check_duplicate(&answers).inspect_err(|_| self.mark_duplicate())
     }
 

@@ -1,0 +1,53 @@
+//! Which groups another host runs, so that none is founded a second time with other founders (H11).
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use oarlock_raftnode::transport::Transport;
+
+/// The answer has the id and the cluster id of each group, ascending, in eight big-endian bytes each.
+pub(super) const QUERY: &str = "oarlock.groups";
+/// An answer to a query has at most 1 MiB.
+const MAX_GROUPS: usize = 65_000;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// For this long an answer, or the lack of one, serves all groups that are created.
+const MAX_AGE: Duration = Duration::from_secs(10);
+
+pub(super) fn encode(groups: impl Iterator<Item = (u64, u64)>) -> Bytes {
+    groups
+        .take(MAX_GROUPS)
+        .flat_map(|(group, cluster)| [group, cluster])
+        .flat_map(u64::to_be_bytes)
+        .collect()
+}
+
+/// The last answer of one host.
+#[derive(Default)]
+pub(super) struct Catalog {
+    urls: Vec<String>,
+    answer: Bytes,
+    asked: Option<Instant>,
+}
+
+impl Catalog {
+    pub(super) fn at(urls: &[String]) -> Self {
+        Self { urls: urls.to_vec(), ..Self::default() }
+    }
+
+    /// The cluster id under which the host runs a group. Blocks if it has to ask.
+    pub(super) fn cluster_of(
+        &mut self,
+        group: u64,
+        host: u32,
+        transport: &dyn Transport,
+    ) -> Option<u64> {
+        if self.asked.is_none_or(|asked| asked.elapsed() > MAX_AGE) {
+            let answer =
+                transport.query(host.into(), &self.urls, QUERY, Bytes::new(), QUERY_TIMEOUT);
+            (self.answer, self.asked) = (answer.unwrap_or_default(), Some(Instant::now()));
+        }
+        let (groups, _) = self.answer.as_chunks::<8>().0.as_chunks::<2>();
+        let found = groups.binary_search_by_key(&group.to_be_bytes(), |[group, _]| *group).ok()?;
+        Some(u64::from_be_bytes(groups[found][1]))
+    }
+}
