@@ -1,6 +1,6 @@
 //! The levels at which servers found a cluster (L11). Members that are capped at 0.0 stand in for earlier releases.
 
-use crate::util::{EX_CONFIG, SOON, put_eventually};
+use crate::util::{EX_CONFIG, SOON, joiner, put_eventually};
 use oarlock_tests::{Cluster, Member, Outcome, eventually, http_get, scenario, server_binary};
 
 const FAST: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
@@ -95,7 +95,7 @@ fn a_new_cluster_takes_the_place_of_an_old_one_once_its_last_machine_is_replaced
         })?;
         for member in &mut cluster.members[..2] {
             replace(member)?;
-            member.process()?.wait_for_log("a cluster with another token", SOON)?;
+            member.process()?.wait_for_log("not replaced yet", SOON)?;
         }
         for member in &cluster.members[..2] {
             assert!(!member.flags.data_dir.exists(), "M1: founded beside the old cluster");
@@ -112,5 +112,48 @@ fn a_new_cluster_takes_the_place_of_an_old_one_once_its_last_machine_is_replaced
             assert!(member.client()?.get("k")?.is_none());
         }
         Ok(())
+    });
+}
+
+/// L1. The late founder stands in for the last release without history ids.
+#[test]
+fn two_of_three_founders_take_users_and_then_a_late_founder_of_an_earlier_release() {
+    scenario("two-founders-users", |scratch| {
+        let mut cluster = Cluster::prepare(scratch.path(), 3, &[], &server_binary()?)?;
+        start_two(&mut cluster)?;
+        cluster.client(0)?.add_user("app", &[])?;
+        cluster.members[2].flags.extra.push("--max-levels=4.4".into());
+        cluster.members[2].start()?;
+        put_eventually(&cluster.client(2)?, "k", "v", SOON).map(drop)
+    });
+}
+
+/// M13.
+#[test]
+fn a_member_that_was_tried_alone_does_not_join_as_its_own_cluster() {
+    scenario("join-after-solo", |scratch| {
+        let cluster = Cluster::start(scratch, 1)?;
+        let mut solo = joiner(scratch, &cluster, "solo")?;
+        let joining = solo.flags.clone();
+        (solo.flags.initial_cluster, solo.flags.initial_cluster_state) =
+            (joining.as_initial(), "new");
+        solo.start()?;
+        solo.kill();
+        solo.flags = joining;
+        assert_eq!(solo.spawn()?.wait(SOON)?.code(), Some(EX_CONFIG));
+        assert!(solo.log_text().contains("holds a cluster of its own"), "{}", solo.log_text());
+        Ok(())
+    });
+}
+
+#[test]
+fn an_advertised_address_that_others_cannot_dial_is_named() {
+    scenario("unspecified-address", |scratch| {
+        let mut cluster = Cluster::prepare(scratch.path(), 1, &[], &server_binary()?)?;
+        let member = &mut cluster.members[0];
+        let url = format!("http://0.0.0.0:{}", member.flags.peer_port);
+        member.flags.initial_cluster = format!("{}={url}", member.flags.name);
+        member.flags.extra.push(format!("--initial-advertise-peer-urls={url}"));
+        member.spawn()?.wait_for_log(&format!("{url}, which other machines cannot dial"), SOON)
     });
 }

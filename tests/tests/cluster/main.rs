@@ -7,6 +7,7 @@ mod damage;
 mod founding;
 mod locks;
 mod members;
+mod mistakes;
 mod moves;
 mod one;
 mod one_way;

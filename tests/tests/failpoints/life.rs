@@ -144,6 +144,18 @@ impl FailpointCluster {
             if Instant::now() >= deadline {
                 return Err(process.failure("does not come to the point"));
             }
+            self.lengthen_log();
+        }
+    }
+
+    /// Adds to the log without changing the state. Once the writers have made a state of 4 MiB, its next snapshot waits
+    /// for as much log, which they may take longer than [`SOON`] to write. A failure is ignored.
+    fn lengthen_log(&self) {
+        let filler = "x".repeat(256 << 10);
+        for member in self.cluster.members.iter().cycle().take(3) {
+            let _ = member
+                .impatient_client(CALL_TIMEOUT)
+                .map(|client| client.put_if("filler", i64::MAX, &filler));
         }
     }
 
@@ -181,7 +193,11 @@ impl FailpointCluster {
         if let Some(last) = of_others("last_index").and_then(|all| all.into_iter().max()) {
             let is_gone = |firsts: Vec<u64>| firsts.iter().all(|first| *first > last + 1);
             let compacted = || of_others("first_index").is_none_or(is_gone).then_some(());
-            eventually("the compaction of the others' logs", SOON, compacted)?;
+            eventually("the compaction of the others' logs", SOON, || {
+                eventually("it", RETRIGGER_AFTER, compacted)
+                    .inspect_err(|_| self.lengthen_log())
+                    .ok()
+            })?;
         }
         self.cluster.members[behind].spawn()?;
         Ok(())

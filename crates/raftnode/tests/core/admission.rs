@@ -139,9 +139,12 @@ fn a_member_of_a_service_that_publishes_nothing_does_not_begin_twice() {
     let report = wait_for("the births to be known", || {
         let answer = cluster.network.query(leader, QUERY_MEMBERS, Bytes::new())?;
         let report = Cluster::decode(&answer).expect("a cluster");
-        [id, JOINER].iter().all(|id| report.birth(*id).is_some()).then_some(report)
+        // A birth is reported before its entry is applied, which gives a nameless member a name.
+        let is_known = |id: &u64| {
+            report.birth(*id).is_some() && report.member(*id).is_some_and(Member::is_started)
+        };
+        [id, JOINER].iter().all(is_known).then_some(report)
     });
-    assert!(report.member(JOINER).is_some_and(Member::is_started), "nameless, but not unknown");
     assert_eq!(
         check_not_bootstrapped(id, &cluster.cluster, &[None, Some(report.clone())]),
         Err(Unwelcome::AlreadyBootstrapped { id })

@@ -8,6 +8,7 @@ mod apply_stall;
 mod basics;
 mod campaign;
 mod fetch;
+mod histories;
 mod inflight;
 mod leadership;
 mod lease;

@@ -159,10 +159,9 @@ fn a_leader_is_told_its_term_once_it_has_applied_what_was_committed() {
     handle.confirm_leadership().wait().expect("it leads");
     let gate = cluster.nodes[&leader].journal.gate.lock();
     let written = handle.propose("wait");
-    let index = wait_for("the entry to be committed", || {
-        let vitals = handle.vitals();
-        (vitals.commit > vitals.applied).then_some(vitals.commit)
-    });
+    drop(handle.status()); // it may be answered in the pass that appends the entry
+    let index = handle.status().last_index;
+    wait_for("the entry to be committed", || (handle.vitals().commit >= index).then_some(()));
     let asked = handle.confirm_leadership();
     let asked = asked.wait_timeout(Duration::from_millis(200)).expect_err("it lags behind");
     drop(gate);

@@ -16,7 +16,8 @@ impl TestCluster {
         let running = self.nodes.values().filter(|node| node.handle.is_some()).count();
         let first = self.handle(self.leader()).status().last_index;
         wait_for("a comparison", || {
-            drop(self.handle(self.leader()).propose("meanwhile")); // states at other entries differ
+            // States at other entries differ. A backlog would let each comparison overtake the last.
+            drop(self.handle(self.leader()).propose("meanwhile").wait());
             let known = self.handle(self.leader()).comparison();
             (known.index > first && known.answered.len() == running).then_some(())
         });

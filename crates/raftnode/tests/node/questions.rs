@@ -18,7 +18,7 @@ use oarlock_raftnode::{
 };
 use parking_lot::Mutex;
 
-use crate::support::{Journal, PATIENCE, config, wait_for};
+use crate::support::{Campaigns, Journal, PATIENCE, config, wait_for};
 
 /// The default of `max_request_bytes`, which also limits questions and answers.
 const MAX_BYTES: usize = 8 << 20;
@@ -90,12 +90,13 @@ impl Group {
 
     /// Makes a member lead, and waits until all others know it.
     fn elect(&self, id: u64) {
+        let mut campaigns = Campaigns::new();
         wait_for("the member to lead", || {
             let known = self.nodes.values().find(|node| self.leads(node.id()));
             match known {
                 Some(leader) if leader.id() != id => drop(leader.transfer_leader(id).wait()),
                 Some(_) => {}
-                None => self.nodes[&id].campaign(),
+                None => campaigns.start_if_due(&self.nodes[&id]),
             }
             let all = self.nodes.values().all(|node| node.leader() == id);
             std::thread::sleep(Duration::from_millis(20));
@@ -160,9 +161,9 @@ fn a_question_that_the_leader_does_not_answer_goes_to_the_next() {
     group.network.isolate(first);
     let asked = group.nodes[&asker].ask_leader("?");
     let asked = asked.wait_timeout(Duration::from_millis(50)).expect_err("nobody can answer");
+    let mut campaigns = Campaigns::new();
     wait_for("another leader", || {
-        group.nodes[&next].campaign();
-        std::thread::sleep(Duration::from_millis(100));
+        campaigns.start_if_due(&group.nodes[&next]);
         (group.leads(next) || group.leads(asker)).then_some(())
     });
     let answer = asked.wait().expect("the next leader answers");

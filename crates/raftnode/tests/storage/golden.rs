@@ -7,7 +7,7 @@ use std::path::Path;
 
 use oarlock_raftnode::bootstrap::{Boot, Metadata, boot};
 use oarlock_raftnode::membership::{
-    ChangeRequest, Cluster, Configuration, EntryView, Levels, Member, Profile, ProposalId,
+    ChangeRequest, Cluster, Configuration, EntryView, History, Levels, Member, Profile, ProposalId,
 };
 use oarlock_raftnode::wire::{
     self, Abilities, AnswerFrame, Hello, Inbound, QuestionFrame, QuestionId, Unanswered,
@@ -16,6 +16,7 @@ use oarlock_raftnode::{
     AttributeUpdate, LogBatch, LogStore, MemSnapshots, MemStore, Payload, SnapshotHead,
     SnapshotHeadError, SnapshotMark, Window, convert, levels::Readable,
 };
+use oarlock_wire::HelloExtension;
 
 /// Compares with a file, and returns what it holds.
 fn golden(name: &str, written: &[u8]) -> Vec<u8> {
@@ -56,6 +57,18 @@ fn a_snapshot_head_with_levels_is_of_version_2() {
     head.cluster.raise_levels(Levels { library: 1, machine: 2 });
     let stored = golden("snapshot-head-2.hex", &head.encode());
     assert_eq!(SnapshotHead::decode(stored.into()).expect("readable for ever"), head);
+}
+
+#[test]
+fn a_snapshot_head_and_a_hello_name_the_history_from_library_level_5_on() {
+    let (mut head, history) = (head(), Some(History::new(0x0506, 5)));
+    head.cluster = head.cluster.with_history(history);
+    head.cluster.raise_levels(Levels::new(5, 4));
+    let stored = golden("snapshot-head-history.hex", &head.encode());
+    assert_eq!(SnapshotHead::decode(stored.into()).expect("readable for ever"), head);
+    let hello = HelloExtension { history, is_settled: true, ..HelloExtension::default() };
+    let stored = golden("hello-history.hex", &hello.add_to(&[]));
+    assert_eq!(HelloExtension::of(stored.into()).expect("readable for ever"), hello);
 }
 
 #[test]

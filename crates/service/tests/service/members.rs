@@ -1,13 +1,13 @@
 //! Founding, joining and leaving, and the mistakes that would give two clusters or a member that votes twice.
 
 use std::net::TcpListener;
-use std::time::Duration;
 
 use oarlock_service::raftnode::WalOptions;
 use oarlock_service::raftnode::bootstrap::is_initialised;
 use oarlock_service::{Error, Node};
 
 use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, until};
+use crate::versions::{New, NewCommand};
 
 fn holds_member(sites: &Sites, site: usize) -> bool {
     let log = WalOptions::new(sites.dir(site)).open_or_create().expect("it is closed");
@@ -210,17 +210,41 @@ fn a_removal_that_would_stop_the_cluster_is_refused() {
     nodes[0].remove(&sites.urls[2]).wait().expect("the member that is down");
 }
 
+/// L1.
 #[test]
-fn an_invitation_names_the_founder_that_it_waits_for() {
+fn two_of_three_founders_take_commands_of_a_later_version_and_invite() {
     let sites = Sites::new(4);
-    let brief = |at| sites.at(at).config(|config| config.request_timeout(Duration::from_secs(1)));
-    let nodes: Vec<Node<Tally>> =
-        (0..2).map(|at| started(brief(at).found(&sites.urls[..3]))).collect();
-    nodes[0].propose(1).wait().expect("two of three are a majority");
-    fails(
-        nodes[0].invite(&sites.urls[3]).wait(),
-        &format!("never been connected: {}", sites.urls[2]),
-    );
+    let nodes: Vec<Node<New>> =
+        (0..2).map(|at| started(sites.at(at).found(&sites.urls[..3]))).collect();
+    nodes[0].propose(NewCommand::Reset).wait().expect("two of three are a whole cluster");
+    assert_eq!(nodes[0].handle().levels().library, 4, "the third may run an earlier release");
+    let _joined = sites.grow(&nodes[0], 3);
     nodes[0].remove(&sites.urls[2]).wait().expect("it is down");
-    until("the invitation", || nodes[0].invite(&sites.urls[3]).wait().ok());
+    until("a history id", || nodes[0].handle().cluster().history());
+}
+
+/// M13.
+#[test]
+fn a_member_that_was_tried_alone_does_not_join() {
+    let sites = Sites::new(2);
+    let first = sites.found::<Tally>(1);
+    assert_eq!(total(&first[0]), 0);
+    drop(started(sites.at::<Tally>(1).found(&sites.urls[1..])));
+    fails(sites.at::<Tally>(1).join(&sites.urls[..1]).wait(), "move the directory away");
+}
+
+/// The snapshot lists the URL, and the entry that removes it is replayed after many others.
+#[test]
+fn an_invitation_straight_after_a_restart_invites() {
+    let sites = Sites::new(2);
+    let node = sites.found::<Tally>(1).remove(0);
+    node.invite(&sites.urls[1]).wait().expect("it is invited");
+    node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+    let calls: Vec<_> = (0..2000).map(|number| node.propose(number)).collect();
+    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    node.remove(&sites.urls[1]).wait().expect("the invitation is withdrawn");
+    node.stop().wait().expect("it stops");
+    let node = sites.found::<Tally>(1).remove(0);
+    node.invite(&sites.urls[1]).wait().expect("it is invited again");
+    assert_eq!((total(&node), node.handle().cluster().members().len()), (2000, 2));
 }

@@ -55,7 +55,13 @@ fn a_founder_begins_with_the_backup_and_nothing_else() {
             assert_eq!((first.incarnation, again.incarnation), (1, 2));
             let mut expected = first;
             expected.incarnation = 2;
-            assert_eq!(format!("{again:?}"), format!("{expected:?}"), "as after any restart");
+            let [again, expected] = [again, expected].map(|it| {
+                format!("{it:#?}")
+                    .lines()
+                    .filter(|line| !line.contains("nonce:"))
+                    .collect::<String>()
+            });
+            assert_eq!(again, expected, "as after any restart");
         });
     }
 }

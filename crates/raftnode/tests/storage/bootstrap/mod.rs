@@ -1,5 +1,6 @@
 //! Every kind of boot, on every store, through crashes, faults and damage.
 
+mod admission;
 mod backup;
 mod checks;
 mod life;
