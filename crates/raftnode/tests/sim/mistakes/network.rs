@@ -1,5 +1,6 @@
 //! Connections, which lead to whatever member runs at an address, and their handshakes.
 
+use std::iter::successors;
 use std::mem::take;
 
 use oarlock_core::driver::admission::must_stop;
@@ -92,10 +93,11 @@ impl World {
             .introduce(&sender.core, &sender.gate, receiver.id)
             .expect("a hello");
         let is_outdated = !sender.gate.own().covers(receiver.core.rises().in_log());
-        // An id that is published behind its member's removal has no effect.
         let is_removed = self.history(to).cluster.witness.was_removed(sender.id);
+        // An id that is published behind its member's removal has no effect, even if a rescue undoes the removal.
+        let mut line = successors(self.label(to), |it| self.histories[*it].rescued_from);
         assert!(
-            is_removed
+            line.any(|it| self.histories[it].cluster.witness.was_removed(sender.id))
                 || receiver.core.known_births().contains_key(&sender.id)
                 || !self.history(to).knows(receiver.id, sender.id),
             "machine {to} does not check the directory id that its disk has for {from} (M1)"
