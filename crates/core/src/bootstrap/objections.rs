@@ -93,11 +93,16 @@ impl RunningMember {
         known.id() != self.cluster.id() || self.history.conflicts_with(theirs)
     }
 
+    /// A peer that replays its log may report a removal which a later rescue of this member has undone.
+    fn is_listed_as_removed(&self, known: &Cluster) -> bool {
+        known.is_removed(self.id) && known.epoch() >= self.cluster.epoch()
+    }
+
     /// Whether this member's own history has removed it. Below library level 5, every answer of its cluster counts.
     fn is_removed_by(&self, known: &Cluster) -> bool {
         let may_be_ours =
             !self.history.is_settled && !self.is_foreign(known) && !self.is_other_directory(known);
-        known.is_removed(self.id) && (may_be_ours || self.shares_history(known))
+        self.is_listed_as_removed(known) && (may_be_ours || self.shares_history(known))
     }
 
     /// Why the member at the address of `peer` and this one refuse each other, if they do.
@@ -111,7 +116,8 @@ impl RunningMember {
         } else if self.is_other_directory(known) {
             Some(Unwelcome::AlreadyBootstrapped { id: self.id })
         } else {
-            let is_other = self.is_foreign(known) || is_peer_replaced || known.is_removed(self.id);
+            let is_other =
+                self.is_foreign(known) || is_peer_replaced || self.is_listed_as_removed(known);
             is_other.then_some(Unwelcome::OtherHistory { id: self.id })
         }
     }

@@ -22,6 +22,9 @@ use self::world::World;
 
 const SEEDS: u64 = 48;
 
+/// An extra seed, in which a removed member is rescued, and asks a joiner that replays the removal.
+const FAILED_ONCE: u64 = 7989;
+
 /// Situations without which the runs would prove little.
 const EXPECTED: [&str; 12] = [
     "begins a second history from the same call",
@@ -47,7 +50,9 @@ fn histories_stay_apart_whatever_the_operator_does() {
     let first = number("OARLOCK_SEED");
     let count = number("OARLOCK_SEEDS").unwrap_or(if first.is_some() { 1 } else { SEEDS });
     let (mut counts, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
-    for seed in (first.unwrap_or(0)..).take(count as usize) {
+    for seed in
+        (first.unwrap_or(0)..).take(count as usize).chain(first.is_none().then_some(FAILED_ONCE))
+    {
         fastrand::seed(seed);
         let mut world = World::new(seed, number("OARLOCK_TRACE").is_some());
         if catch_unwind(AssertUnwindSafe(|| with_seeded_ids(|| world.run()))).is_err() {
