@@ -107,7 +107,7 @@ impl Guard {
                 // The timer ends the wait, unless the caller runs on its thread.
                 Ok(_) => {
                     may_wait =
-                        !self.verdicts_changed.wait_for(&mut verdicts, PROBE_TIMEOUT).timed_out()
+                        !self.verdicts_changed.wait_for(&mut verdicts, PROBE_TIMEOUT).timed_out();
                 }
                 Err(_) => return Err(objection.unwrap_or(Error::Stopped)),
             }

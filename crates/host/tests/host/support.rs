@@ -200,7 +200,7 @@ pub(crate) fn config() -> Config {
         .request_timeout(PATIENCE)
 }
 
-/// For tests that need their leaders to stay: a busy machine can hold a host for longer than the usual election timeout.
+/// For tests that need their leaders to stay: a busy machine can hold a host beyond the usual election timeout.
 pub(crate) fn steady(builder: HostBuilder) -> HostBuilder {
     builder.config(config().election_ticks(100))
 }
@@ -267,9 +267,14 @@ impl Sites {
 }
 
 #[track_caller]
-pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now()
-        + if option_env!("OARLOCK_PLANTED").is_some() { PATIENCE / 6 } else { PATIENCE };
+pub(crate) fn wait_for<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
+    let patience = if option_env!("OARLOCK_PLANTED").is_some() { PATIENCE / 6 } else { PATIENCE };
+    wait_within(patience, what, found)
+}
+
+#[track_caller]
+fn wait_within<T>(patience: Duration, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + patience;
     loop {
         if let Some(found) = found() {
             return found;
@@ -287,8 +292,13 @@ pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 /// Waits until all members of these hosts know a leader, and sleep.
 #[track_caller]
 pub(crate) fn wait_asleep(hosts: &[Host<Lists>]) {
-    wait_until("all groups sleep (H7)", || {
-        hosts.iter().map(Host::status).all(|it| it.asleep == it.groups && it.leaderless == 0)
+    // In full also under a planted bug, because a split vote of steady hosts takes up to ten seconds.
+    wait_within(PATIENCE, "all groups sleep (H7)", || {
+        hosts
+            .iter()
+            .map(Host::status)
+            .all(|it| it.asleep == it.groups && it.leaderless == 0)
+            .then_some(())
     });
 }
 

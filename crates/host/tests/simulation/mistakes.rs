@@ -1,7 +1,7 @@
 //! An operator who wipes, swaps and rolls back directories, and repeats or changes the calls that founded the groups.
 //!
 //! A run grows a cluster, makes one kind of mistake, lets both sides go on, apart and then together, and puts the right
-//! directories back. Clients call every host. Mistakes begin at level 5, because nothing tells histories apart below it.
+//! directories back. Clients call every host. Mistakes begin at level 5, since lower levels have no history id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -182,7 +182,7 @@ impl Run {
         match cluster.learners().next() {
             None => drop(host.add_member(group, [2, 3, 4, 4, 5, 5][self.random.usize(..6)])),
             Some(stuck) if !new.contains(&host_of(stuck.id)) => {
-                drop(leader.change_members(Change::Remove(stuck.id)))
+                drop(leader.change_members(Change::Remove(stuck.id)));
             }
             Some(_) => {}
         }
