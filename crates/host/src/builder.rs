@@ -99,8 +99,8 @@ impl HostBuilder {
     /// The settings of every group's node. Defaults to [`group_config`].
     ///
     /// The host always sets [`Config::join_by_snapshot`] and [`Config::learners_trail_leader`], which splits need. It
-    /// times all campaigns itself, so [`Config::initial_tick_advance`] has no effect. It clears
-    /// [`Config::wait_for_founders`], so that a majority of the founders reaches its levels.
+    /// times all campaigns itself, so [`Config::initial_tick_advance`] has no effect. Unless you set it,
+    /// [`Config::wait_for_founders`] is off, so that a majority of the founders reaches its levels.
     pub const fn config(mut self, config: Config) -> Self {
         self.config = config;
         self

@@ -85,9 +85,11 @@ fn a_creation_may_be_repeated_and_a_wrong_one_is_refused_by_name() {
 #[test]
 fn founders_with_different_lists_refuse_each_other() {
     let sites = Sites::new(3);
-    let hosts = [1, 2].map(|host| sites.start(host));
-    let node = hosts[0].create(1, [1, 2]).expect("it is founded");
-    hosts[1].create(1, [1, 2, 3]).expect("it is founded");
+    // Each founds while the other is down, because `create` refuses beside another list.
+    sites.start(2).create(1, [1, 2, 3]).expect("it is founded");
+    let first = sites.start(1);
+    let node = first.create(1, [1, 2]).expect("it is founded");
+    let _second = sites.start(2);
     let refusal =
         wait_for("it is refused", || node.status().links.into_iter().find_map(|link| link.refused));
     assert!(refusal.reason.contains("another list of hosts"), "{refusal:?}");
