@@ -92,6 +92,13 @@ fn programs(messages: &str) -> Result<Vec<Program>, String> {
                 (false, true) => Kind::Example,
                 (false, false) => Kind::Binary,
             };
+            if programs.iter().any(|other: &Program| other.path == path && other.package != package)
+            {
+                return Err(format!(
+                    "two packages build {}, so only one of them would run: rename one",
+                    path.display()
+                ));
+            }
             programs.push(Program { name: target.name, path, package, kind });
         }
     }
@@ -121,6 +128,8 @@ mod tests {
             kind: Kind::Tests,
         };
         assert_eq!(programs(output), Ok(vec![log]));
+        programs(&(output.to_owned() + &output.replace("/w/wal", "/w/kv")))
+            .expect_err("one path for two");
         programs("{not json").expect_err("unreadable");
     }
 }

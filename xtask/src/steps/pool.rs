@@ -68,6 +68,13 @@ impl Test<'_> {
         let begin = Instant::now();
         let mut command = self.program.command(built);
         command.env("OARLOCK_SKIPS", skips);
+        if self.name.is_none() {
+            // An example may keep its data in its working directory.
+            let dir = self.program.path.with_extension("data");
+            let _ = fs::remove_dir_all(&dir);
+            let _ = fs::create_dir(&dir); // without it, the start fails
+            command.current_dir(dir);
+        }
         command.args(self.name.iter().flat_map(|name| ["--exact", "--nocapture", name]));
         let (verdict, output) = match sh::run_within(LIMIT, &mut command) {
             Ok((Some(status), output)) if status.success() => (self.verdict(&output), output),

@@ -1,6 +1,6 @@
 //! The program on the front pages.
 
-const EXAMPLE: &str = include_str!("../../examples/counter.rs");
+const EXAMPLE: &str = include_str!("../../examples/two_members.rs");
 
 /// The example without its header.
 fn program() -> &'static str {
