@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
 use oarlock_raftnode::core::Core;
+use oarlock_raftnode::hosted::with_seeded_ids;
 use oarlock_raftnode::membership::UncommittedTail;
 use oarlock_raftnode::{Config, Levels, LogReader, StartError};
 use oarlock_sim::harness::{Cluster, Error, MemDisk, Member, Options, founders};
@@ -108,7 +109,8 @@ impl World {
         let mut rehearsal = member.host.store.crash();
         member.crash(0);
         let how = Boot::Standalone(Standalone { tail, keep_cluster_id: false, again: false });
-        match boot(&mut rehearsal, &member.host.snapshots, &how) {
+        let seed = fastrand::get_seed(); // so that both draw the same history id
+        match with_seeded_ids(|| boot(&mut rehearsal, &member.host.snapshots, &how)) {
             Ok(recovered) if recovered.rescued.is_some() => {
                 let log = rehearsal.entries(
                     rehearsal.first_index(),
@@ -126,7 +128,8 @@ impl World {
             Ok(_) => {}
             Err(error) => return self.env.trace.say(id, format!("does not start: {error}")),
         }
-        self.start(id, &how);
+        fastrand::seed(seed);
+        with_seeded_ids(|| self.start(id, &how));
     }
 
     /// Runs the handshake of two nodes, unless they are connected. Returns whether they are connected now.

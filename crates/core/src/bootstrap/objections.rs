@@ -170,7 +170,7 @@ impl RunningMember {
         }
     }
 
-    /// Judges the answers of the members of a cluster that has dialled this one (M9).
+    /// Judges the answers of the members of a cluster that has dialled this one.
     ///
     /// # Errors
     /// This is a sole founder, and most of that cluster's other voters run and know it by another directory. If it

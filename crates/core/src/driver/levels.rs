@@ -1,4 +1,4 @@
-//! Decides when a leader raises the levels, and to which (L1).
+//! Decides when a leader raises the levels, and to which.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -272,7 +272,7 @@ impl<P: Process> Node<P> {
         levels::raise(&mut self.core, &mut self.gate, &self.compactor.settings, is_connected)
     }
 
-    /// Lets a first leader raise the levels ahead of its proposals, as the node thread does before each poll (M11).
+    /// Lets a first leader raise the levels ahead of its proposals, as the node thread does before each poll.
     pub fn begin_history(&mut self, is_connected: impl Fn(u64) -> bool) -> Option<Levels> {
         self.core.could_begin_history().then(|| self.raise_levels(is_connected))?
     }

@@ -28,7 +28,7 @@ use crate::driver::inbox::input::Control;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
-/// The most members of another cluster that a sole founder asks, each on a thread. Any process can claim such a cluster.
+/// The most members of another cluster that a sole founder asks, each on a thread. Any process can claim one.
 const MAX_UNLISTED: usize = 16;
 /// The file in the directory of a founder that has begun a second cluster beside its own (M9).
 const DUPLICATE_MARKER: &str = "duplicate";
