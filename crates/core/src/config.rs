@@ -363,7 +363,8 @@ impl Config {
     ///
     /// A cluster's levels rise once every member says that it reads the next ones, and then the version before can no
     /// longer start on its data. Cap one member at the levels in force, and the whole cluster can still be rolled back.
-    /// A cap below what the member's log holds already has no effect.
+    /// In a new cluster, cap every founder: the others [may not wait](Self::wait_for_founders) for one that has never
+    /// run. A cap below what the member's log holds already has no effect.
     ///
     /// Defaults to everything that the program reads, if its state machine has levels or [its own
     /// data](crate::StateMachine::keeps_own_data), or with a profile, [`max_learners`](Self::max_learners) or a

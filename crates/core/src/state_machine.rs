@@ -275,7 +275,7 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
-    /// `level` is in force, because every member reads it. Called when the node starts, before each
+    /// `level` is in force, and members that do not read it are refused. Called when the node starts, before each
     /// [`restore`](Self::restore), whose content was written at this level, and when the cluster's level is raised,
     /// always between two entries. From then on [`snapshot`](Self::snapshot) may write the form of this level, and
     /// proposers may use its commands. Commands of lower levels can still follow. The default does nothing.

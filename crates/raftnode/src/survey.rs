@@ -23,7 +23,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Asks a starting member's peers until its [`Admission`] has decided. `NodeSetup` does that by itself.
+/// Asks a starting member's peers until its [`Admission`] has decided. `NodeSetup` does that by itself. Use
+/// [`Admission::found`] only if the log is not [initialised](crate::bootstrap::is_initialised), because it refuses a
+/// member that has run. Bind the node's own transport afterwards.
 ///
 /// ```no_run
 /// use oarlock_raftnode::bootstrap::{Admission, Boot, Survey};

@@ -57,7 +57,7 @@ impl<'a> Place<'a> {
 ///
 /// The transport refuses these peers anyway ([`Status::links`](crate::Status::links) shows it). This check ends the
 /// member with a clear error, instead of letting it wait for ever. It believes every answer. A node from
-/// `NodeBuilder` needs no such call: it asks by itself, and believes only members of its own history.
+/// `NodeBuilder` needs no such call: it asks by itself, and does not give way to outsiders while it has a majority.
 ///
 /// # Errors
 /// An objection that is certain from these answers.

@@ -185,9 +185,9 @@ pub struct ServeFlags {
     /// Entries kept behind a snapshot for slow members [default: 5000, or snapshot-count if that is less].
     #[arg(long, value_parser = go::number::<u64>, value_name = "N", alias = "experimental-snapshot-catchup-entries")]
     pub snapshot_catchup_entries: Option<u64>,
-    /// The highest levels that this member reads. While one member has such a limit, the cluster's data stays at these
-    /// levels, so that all members can go back to an earlier version. A new cluster begins at 1.1, or at this limit if
-    /// it is lower [default: all that this version reads].
+    /// The highest levels that this member reads. While one member (in a new cluster: every founder) has such a limit,
+    /// the cluster's data stays at these levels, so that all members can go back to an earlier version. A new cluster
+    /// begins at 1.1, or at this limit if it is lower [default: all that this version reads].
     #[arg(long, value_name = "LIBRARY.MACHINE")]
     pub max_levels: Option<Levels>,
     /// Refuse puts when keys, values and their history take this many bytes; 0 means 2 GiB, less means no limit.

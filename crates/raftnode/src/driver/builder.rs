@@ -47,7 +47,9 @@ use super::{panicked, snapshots};
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
 /// snapshots.
 ///
-/// `NodeSetup` does all that for a member on disk and TCP.
+/// `NodeSetup` does all that for a member on disk and TCP. Without it, guard against a lost disk: run a
+/// [`Survey`](crate::bootstrap::Survey) before a founder's first boot, set [`data_dir`](Self::data_dir), and allow
+/// library level 5 with [`Config::max_levels`].
 ///
 /// A transport needs a handler for received messages, and a node needs a transport. So [`start`](Self::start) takes a
 /// closure that gets the handler and returns the transport.

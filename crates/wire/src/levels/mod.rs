@@ -3,7 +3,7 @@
 //! A cluster has two level numbers ([`Levels`](oarlock_membership::Levels)). They say which kinds of entries and
 //! snapshot heads the library writes, and which commands and snapshots the state machine writes. Both begin at 0. The
 //! leader raises them by an entry in the log, when every member is connected and has said in its hello that it reads
-//! the next level.
+//! the next level. `Config::wait_for_founders` can exempt a minority of founders that have never run.
 //!
 //! | library level | adds |
 //! |---|---|
