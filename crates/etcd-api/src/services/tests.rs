@@ -362,7 +362,8 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
 async fn learners_serve_serializable_reads_and_their_status_alone() {
     let served = Served::start(LIMITS).await;
     let mut cluster = Cluster::new(CLUSTER_ID);
-    let own = Member { id: 1, name: "one".into(), is_learner: true, ..Member::default() };
+    let voter = served.fake.0.cluster.lock().member(1).cloned().expect("listed");
+    let own = Member { is_learner: true, ..voter };
     cluster.apply(&Change::AddLearner(own)).expect("the first");
     *served.fake.0.cluster.lock() = Arc::new(cluster);
     let message = "etcdserver: rpc not supported for learner";

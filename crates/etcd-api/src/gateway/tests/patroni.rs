@@ -15,7 +15,7 @@ async fn the_cluster_is_found_and_read() {
             (
                 "cluster/member/list",
                 "{}",
-                r#"{"members":[{"ID":"1","name":"one","peerURLs":["http://h1:1"]}]}"#,
+                r#"{"members":[{"ID":"1","name":"one","peerURLs":["http://h1:1"],"clientURLs":["http://h1:2"]}]}"#,
             ),
             ("kv/put", r#"{"key":"</service/pg/initialize>","value":"<7>"}"#, "{}"),
             (

@@ -67,7 +67,7 @@ async fn a_call_ends_at_its_timeout_on_every_path() {
 async fn a_learner_refuses_with_the_code_at_which_the_client_moves_on() {
     let served = Served::start(ROOMY).await;
     let mut cluster = Cluster::new(CLUSTER_ID);
-    let own = Member { id: MEMBER_ID, peer_urls: vec!["http://h1:1".into()], ..Member::default() };
+    let own = served.fake.0.cluster.lock().member(MEMBER_ID).cloned().expect("listed");
     let voter = Member { id: 2, peer_urls: vec!["http://h2:1".into()], ..Member::default() };
     cluster.apply(&Change::AddVoter(voter)).expect("the first");
     cluster.apply(&Change::AddLearner(Member { is_learner: true, ..own })).expect("a learner");
