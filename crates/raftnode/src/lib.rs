@@ -77,6 +77,7 @@ pub mod bootstrap {
         check_welcome, forget_promises, found_from_backup, found_from_state, is_initialised,
         plan_standalone, plan_standalone_with_data, record_own_data,
     };
+    pub use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
 
     pub use crate::ask::{ask_members, ask_members_with};
     pub use crate::survey::{Survey, SurveyError};

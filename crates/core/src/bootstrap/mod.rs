@@ -49,6 +49,7 @@ mod seal;
 pub use seal::FieldChanged;
 
 mod start;
+pub(crate) use start::inspect;
 
 mod backup;
 pub use backup::{found_from_backup, found_from_state};

@@ -126,6 +126,15 @@ pub(super) fn restart(
     Ok(recovered)
 }
 
+/// Makes the checks of a restart, also for a member that was removed, and writes nothing.
+pub(crate) fn inspect(
+    store: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+) -> Result<Recovered, BootError> {
+    let state = store.state()?;
+    recover(store, snapshots, &state, &read_metadata(&state)?, &mut drop)
+}
+
 /// Checks the log and its snapshot, and returns their contents, with the incarnation that wrote them. Calls `on_entry`
 /// with every entry after the snapshot.
 pub(super) fn recover(

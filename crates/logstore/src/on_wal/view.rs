@@ -42,6 +42,12 @@ impl WalView {
         WalOptions::new(dir).open_read_only()
     }
 
+    /// What opening the log for writing would find and repair, such as a torn tail. The view ends before that tail.
+    #[must_use]
+    pub fn recovery(&self) -> &oarlock_wal::Recovery {
+        self.log.recovery()
+    }
+
     /// The snapshots beside the log. A damaged one is skipped, and not renamed.
     #[must_use]
     pub fn snapshots(&self) -> Arc<dyn SnapshotStore> {

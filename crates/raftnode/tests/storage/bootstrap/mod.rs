@@ -6,6 +6,7 @@ mod checks;
 mod life;
 mod passes;
 mod place;
+mod replay;
 mod standalone;
 mod welcome;
 
