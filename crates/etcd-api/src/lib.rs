@@ -30,6 +30,9 @@ pub use metrics::Metrics;
 mod node;
 pub use node::NodeParts;
 
+mod offline;
+pub use offline::write_backup;
+
 mod replica;
 pub use replica::{
     CommandResult, KvMachine, Preload, PublishedState, quota::used_bytes, snapshot_content,

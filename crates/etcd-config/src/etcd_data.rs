@@ -1,98 +1,181 @@
 //! Detects the data of a real etcd where oarlock would start with an empty state.
 //!
 //! If an operator puts `oarlock` into the unit file of an etcd, its keys are expected to be there. A new, empty cluster
-//! with the same URLs would look like data loss to every client.
+//! with the same URLs would look like data loss to every client. So a directory that etcd's `snapshot restore` has made
+//! is imported, and any other data of etcd is refused.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use oarlock_wal::Options;
-
+pub use crate::data_dir::{RestoredMember, database, is_nested, keep_etcd_out};
 use crate::{
     config::Config,
+    data_dir::{
+        barrier, can_serve, entries, etcd_logs, is_import_begun, may_have_log, read_log, segments,
+    },
     error::{ConfigError, invalid},
 };
 
-/// How many entries of a directory are checked. A data directory has only a few.
-const MAX_ENTRIES: usize = 1_000;
-
-/// What the operator can do with the data of an etcd, of which `found` is a file.
-fn help(found: &Path) -> String {
-    let db = match found.file_name().is_some_and(|name| name == "db") {
-        true => found.display().to_string(),
-        false => "member/snap/db".to_owned(),
-    };
-    format!(
-        "nothing was changed. To bring these keys over, restore a backup into a new --data-dir: `etcdctl snapshot save \
-         backup.db` while etcd runs, then `oarlock snapshot restore backup.db --data-dir NEW`; or, once etcd was \
-         stopped, `oarlock snapshot restore {db} --skip-hash-check --data-dir NEW`. Restore each member with its \
-         --name, --initial-advertise-peer-urls and --initial-cluster. To begin without these keys, give --data-dir a \
-         directory of its own"
-    )
-}
-
-/// Refuses to found or join a cluster in a directory with etcd's data. If oarlock's data is there too, it only logs a
-/// warning.
+/// Refuses a start that would pass over data of etcd. If a member was founded beside such data, it only logs a warning.
 ///
 /// # Errors
 /// The error names the file.
 pub fn check(config: &Config) -> Result<(), ConfigError> {
-    let log = config.member_dir().join("wal");
-    // If a directory cannot be listed, opening the log reports the error.
-    let has_own = Options::new().exists(log).unwrap_or(true);
-    if has_own {
-        if let Some(found) = found_in(&config.data_dir) {
-            log::warn!(
-                target: "oarlock_server::etcd_data",
-                "{} is data of etcd's beside oarlock's own, and is not served: if nobody needs it, move it away",
-                found.display()
-            );
-        }
+    check_default_dir(config)?;
+    if !may_have_log(&config.member_dir()) {
+        return to_import(config).map(drop);
+    }
+    if is_import_begun(&config.data_dir) {
+        return check_not_run_since(config);
+    }
+    if let Some(found) = found_in(&config.data_dir) {
+        log::warn!(
+            target: "oarlock_server::etcd_data",
+            "{} is data of etcd's beside oarlock's own, and is not served: if nobody needs it, move it away",
+            found.display()
+        );
+    }
+    Ok(())
+}
+
+/// What a member without data of its own has to import. `None` if there is no data of etcd. Changes nothing.
+///
+/// # Errors
+/// There is data of etcd that cannot be imported, or the flags do not fit it.
+pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError> {
+    let data_dir = &config.data_dir;
+    let below = || entries(data_dir).into_iter().find_map(|dir| found_in(&dir));
+    let beside = || config.etcd_default_dir.as_deref().and_then(found_in);
+    let Some(found) = found_in(data_dir).or_else(below).or_else(beside) else { return Ok(None) };
+    if found != database(data_dir) {
+        let reason = format!("{} has none of oarlock's", data_dir.display());
+        return Err(not_served(&found, &reason));
+    }
+    if let Some(barrier) = barrier(data_dir) {
+        let own = config.member_dir();
+        let error = format_args!(
+            "{} was imported before, and the log in {} with all later writes is gone",
+            found.display(),
+            own.display()
+        );
+        return Err(invalid(error).at(&own).help(format!(
+            "nothing was changed. Put the log back, or replace the member. To begin again with the backup, and \
+             without these writes, delete {} and {}",
+            own.display(),
+            barrier.display()
+        )));
+    }
+    let mut restored = None;
+    for dir in etcd_logs(data_dir, config.wal_dir.as_deref()) {
+        let reason = "an etcd has run on it, whose log may hold writes that this file lacks, or its restore was \
+            interrupted";
+        restored = Some(read_log(&dir)?.ok_or_else(|| not_served(&found, reason))?);
+    }
+    let reason = "its log is neither in member/wal nor in --wal-dir";
+    let restored = restored.ok_or_else(|| not_served(&found, reason))?;
+    check_flags(config, &restored)?;
+    Ok(Some(restored))
+}
+
+/// The refusal of etcd's data, of which `found` is a file, with what the operator can do.
+pub fn not_served(found: &Path, reason: &str) -> ConfigError {
+    let db = match found.file_name().is_some_and(|name| name == "db") {
+        true => found.display().to_string(),
+        false => "member/snap/db".to_owned(),
+    };
+    let error = format!(
+        "{} is data of a real etcd, which oarlock does not serve: {reason}",
+        found.display()
+    );
+    invalid(error).at(found).help(format!(
+        "nothing was changed. To bring these keys over, restore a backup into a new --data-dir: `etcdctl snapshot save \
+         backup.db` while etcd runs, then `oarlock snapshot restore backup.db --data-dir NEW`; or, once etcd was \
+         stopped, `oarlock snapshot restore {db} --skip-hash-check --data-dir NEW`. Restore each member with its \
+         --name, --initial-advertise-peer-urls and --initial-cluster. After `etcdutl snapshot restore`, start with the \
+         --data-dir and --wal-dir of the restore. To begin without these keys, give --data-dir a directory of its own"
+    ))
+}
+
+/// As in etcd, the directory decides who the member is, and the `--initial-*` flags do not. Refuses those that show a
+/// mistake.
+fn check_flags(config: &Config, restored: &RestoredMember) -> Result<(), ConfigError> {
+    let RestoredMember { id, cluster } = restored;
+    let dir = config.data_dir.display();
+    let at_own_urls = config.claimed_peer.iter().filter_map(|url| cluster.member_by_peer_url(url));
+    let mut claimed = at_own_urls.chain(cluster.member_by_name(&config.name));
+    if let (Some(other), Some(own)) = (claimed.find(|it| it.id != *id), cluster.member(*id)) {
+        let (own, other) = (&own.name, &other.name);
+        let error = format_args!(
+            "{dir} was restored for the member {own}, but --name or --initial-advertise-peer-urls is that of {other}"
+        );
+        let help = "nothing was changed. Restore each member with its own --name and --initial-advertise-peer-urls";
+        return Err(invalid(error).at(&config.data_dir).help(help));
+    }
+    if config.force_new.is_some() {
         return Ok(());
     }
-    let below = entries(&config.data_dir).into_iter().find_map(|dir| found_in(&dir));
-    let beside = || config.etcd_default_dir.as_deref().and_then(found_in);
-    let Some(found) = found_in(&config.data_dir).or(below).or_else(beside) else { return Ok(()) };
-    let error = format!(
-        "{} is data of a real etcd, which oarlock does not serve, and {} has none of oarlock's",
-        found.display(),
-        config.data_dir.display()
+    // Members that were each restored alone would serve as separate clusters.
+    let (listed, founders) = (config.initial_cluster.len(), cluster.members().len());
+    if listed > founders {
+        let error = format_args!(
+            "--initial-cluster lists {listed} members, but {dir} was restored for a cluster of {founders}"
+        );
+        return Err(invalid(error).at(&config.data_dir).help(
+            "nothing was changed. Restore every member with the whole --initial-cluster. To begin with the smaller \
+             cluster, and add the others later, start without that flag",
+        ));
+    }
+    let peers = cluster.members().filter(|member| member.id != *id);
+    let initial_cluster = peers.map(|peer| (peer.name.clone(), peer.peer_urls.clone())).collect();
+    Config { initial_cluster, ..config.clone() }.check_can_dial()
+}
+
+/// Refuses an imported directory on which an etcd has run too: each may have writes that the other lacks.
+fn check_not_run_since(config: &Config) -> Result<(), ConfigError> {
+    for dir in etcd_logs(&config.data_dir, config.wal_dir.as_deref()) {
+        if read_log(&dir)?.is_none() {
+            let error = format_args!(
+                "an etcd has written to {} since oarlock imported {}: each may hold writes that the other lacks",
+                dir.display(),
+                config.data_dir.display()
+            );
+            return Err(invalid(error).at(&dir).help(format!(
+                "nothing was changed. To go on with oarlock's data, move {} and the *.wal files of etcd in {} away. To \
+                 go on with etcd's, save a backup with etcd, and restore it into a new --data-dir",
+                config.data_dir.join("member/snap").display(),
+                dir.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn check_default_dir(config: &Config) -> Result<(), ConfigError> {
+    let other = config.etcd_default_dir.as_ref().filter(|dir| **dir != config.data_dir);
+    let Some(other) = other.filter(|dir| can_serve(dir, config.wal_dir.as_deref())) else {
+        return Ok(());
+    };
+    let error = format_args!(
+        "both {} and the restored {} hold a member of this name",
+        config.data_dir.display(),
+        other.display()
     );
-    let help = help(&found);
-    Err(invalid(error).at(found).help(help))
+    Err(invalid(error).at(other).help("nothing was changed. Choose one with --data-dir"))
 }
 
 /// A file of etcd in `dir`, which may be its data directory, the `member` directory in it, or its `--wal-dir`.
 pub fn found_in(dir: &Path) -> Option<PathBuf> {
     let keys = ["member/snap/db", "snap/db"].map(|name| dir.join(name));
     let logs = ["member/wal", "wal", ""].map(|name| dir.join(name));
-    let segment = |dir: &PathBuf| {
-        entries(dir).into_iter().find(|path| {
-            path.file_name().and_then(|name| name.to_str()).is_some_and(is_segment_of_etcd)
-        })
-    };
-    keys.into_iter().find(|path| path.is_file()).or_else(|| logs.iter().find_map(segment))
-}
-
-fn entries(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().take(MAX_ENTRIES);
-    let mut entries: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
-    entries.sort_unstable();
-    entries
-}
-
-/// etcd names a segment by its number and its first index (`walName` in its `server/storage/wal/util.go`), each with 16
-/// hexadecimal digits. oarlock uses only the number, with 8 digits.
-fn is_segment_of_etcd(name: &str) -> bool {
-    let hex = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));
-    numbers.is_some_and(|(number, index)| hex(number) && hex(index))
+    let segment = || logs.iter().find_map(|dir| segments(dir).next());
+    keys.into_iter().find(|path| path.is_file()).or_else(segment)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use oarlock_wal::Options;
+
     use super::*;
 
     const SEGMENT: &str = "0000000000000000-0000000000000000.wal";

@@ -14,9 +14,9 @@
 )]
 mod cli;
 pub use cli::{
-    Cli, CliError, DumpFlags, Form, LogFlags, LogLocation, ManualTool, Parsed, Payload, PlanFlags,
-    RepairFlags, RescueFlags, RestoreFlags, SaveFlags, ServeFlags, SnapshotTool, StatusFlags,
-    TailChoice, TlsFlags, Tool, UsersFlags, VerifyFlags, WalTool, parse,
+    Cli, CliError, DumpFlags, ExportFlags, Form, LogFlags, LogLocation, ManualTool, Parsed,
+    Payload, PlanFlags, RepairFlags, RescueFlags, RestoreFlags, SaveFlags, ServeFlags,
+    SnapshotTool, StatusFlags, TailChoice, TlsFlags, Tool, UsersFlags, VerifyFlags, WalTool, parse,
 };
 
 mod check;
@@ -26,6 +26,8 @@ pub use config::{
     Certificates, Config, Discovery, ForceNew, InitialState, ListenAddress, ListenUrl, Retention,
     TokenKind, UsersConfig, member_dir,
 };
+
+mod data_dir;
 
 mod error;
 pub use error::{ConfigError, ErrorKind};

@@ -23,13 +23,11 @@ use std::{
 use oarlock_wal::Options;
 
 use crate::{
-    config::member_dir,
+    data_dir::{NESTED, WAL_DIR_ID as ID_FILE, member_dir},
     error::{ConfigError, ErrorKind, invalid},
     etcd_data,
 };
 
-/// The file with the id, in `member` and in the log's directory.
-const ID_FILE: &str = "wal-dir.id";
 /// More than an id and the longest path.
 const MAX_ID_FILE_BYTES: u64 = 8 << 10;
 
@@ -40,6 +38,13 @@ struct Pairing {
     owner: PathBuf,
 }
 
+/// The directory of the log for this `--wal-dir`. After etcd's restore, etcd's log is there, and ours lies below it.
+pub fn log_dir(data_dir: &Path, wal_dir: &Path) -> PathBuf {
+    let is_ours = || wal_dir.join(ID_FILE).exists() || has_log(wal_dir).unwrap_or(true);
+    let is_nested = etcd_data::is_nested(data_dir) && !is_ours();
+    if is_nested { wal_dir.join(NESTED) } else { wal_dir.to_owned() }
+}
+
 /// Checks that the log in `wal_dir`, or else behind `member/wal`, is that of `data_dir`. Changes nothing.
 ///
 /// # Errors
@@ -47,7 +52,7 @@ struct Pairing {
 pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError> {
     let member = member_dir(data_dir);
     let link = member.join("wal");
-    let dir = wal_dir.unwrap_or(&link);
+    let dir = &*wal_dir.map_or_else(|| link.clone(), |dir| log_dir(data_dir, dir));
     let refuse = |reason: &str, help: &str| {
         let error = format_args!("{} {reason} {}", shown(dir), data_dir.display());
         Err(invalid(error).at(dir).help(format!("nothing was changed. {help}")))
@@ -114,7 +119,7 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError
     if wal_dir.is_none() && id_in(&member)?.is_none() {
         return Ok(());
     }
-    let dir = wal_dir.unwrap_or(&link);
+    let dir = &*wal_dir.map_or_else(|| link.clone(), |dir| log_dir(data_dir, dir));
     // Two members that start together with one directory must not both find it free.
     let lock = || -> io::Result<_> {
         create_dir(&member).and_then(|()| create_dir(dir))?;

@@ -6,7 +6,7 @@ use oarlock_etcd_config::{CliError, ConfigError, ErrorKind, etcd_data};
 use oarlock_grpc::TooFewFiles;
 use oarlock_raftnode::{
     LogError, NodeEnd, NodeError, SnapshotError, StartError, WalStoreError,
-    bootstrap::{BootError, Unwelcome},
+    bootstrap::{BootError, ReplayError, Unwelcome},
 };
 use oarlock_wal::{Error as WalError, NoRoom, snapshot::Error as FileError};
 
@@ -87,8 +87,8 @@ pub(crate) fn log(error: &WalError, dir: &Path) -> Failure {
         }
         WalError::NotFound { dir } => {
             let failure = Failure::from_error(Kind::Usage, error).at(dir, None);
-            // The parent of `member/wal` also has `snap`. The directory of a log may also be given directly.
-            let of_etcd = dir.parent().into_iter().chain([&**dir]).find_map(etcd_data::found_in);
+            // Beside a database of etcd, our log would be `member/oarlock/wal`. A log may also be given directly.
+            let of_etcd = dir.ancestors().take(3).filter_map(etcd_data::found_in).last();
             match of_etcd {
                 Some(file) => failure.help(format!(
                     "{} is data of a real etcd: look at it with etcd's own tools",
@@ -175,6 +175,16 @@ pub(crate) fn boot(error: &BootError) -> Failure {
         BootError::Unfinished(_) => Failure::from_error(Kind::Damaged, error)
             .help("delete the data directory, and run `oarlock snapshot restore` again"),
         other => Failure::from_error(Kind::Damaged, other).help(REPLACE),
+    }
+}
+
+/// The state of a stopped member could not be rebuilt.
+pub(crate) fn replay(error: &ReplayError) -> Failure {
+    match error {
+        ReplayError::Boot(error) => boot(error),
+        ReplayError::Start(error) => start(error),
+        ReplayError::Apply(error) => node(error),
+        other => Failure::from_error(Kind::Internal, other),
     }
 }
 

@@ -58,6 +58,7 @@ pub fn main() -> ExitCode {
             .map(done)
             .map_err(|failure| failure.within(&member_dir(&flags.data_dir).join("wal"))),
         Some(Tool::Snapshot(SnapshotTool::Save(flags))) => tools::save(flags).map(done),
+        Some(Tool::Snapshot(SnapshotTool::Export(flags))) => tools::export(flags).map(done),
         Some(Tool::Snapshot(SnapshotTool::Status(flags))) => tools::status(flags).map(done),
         Some(Tool::Snapshot(SnapshotTool::Restore(flags))) => tools::restore(flags).map(done),
         Some(Tool::Wal(WalTool::Dump(flags))) => tools::dump(flags).map(done),

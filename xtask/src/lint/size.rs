@@ -8,8 +8,9 @@ use std::path::Path;
 /// The most lines of code in a crate: what one reader can still hold in mind.
 const MAX_CRATE_LINES: usize = 9000;
 
-/// The same for the server, which only connects the other crates.
-const MAX_SERVER_LINES: usize = 3000;
+/// The same for the server, which only connects the other crates. That includes its subcommands, which share its exit
+/// codes and its advice for each error.
+const MAX_SERVER_LINES: usize = 3200;
 
 /// The same for the core. The admission of a start and the history ids are decisions that threads, hosts and simulators
 /// share, and they read the private state of the boot and of the log.

@@ -20,7 +20,7 @@ mod wal;
 pub use logs::LogFlags;
 pub use manual::ManualTool;
 pub use parse::{CliError, Parsed, parse};
-pub use snapshot::{Form, RestoreFlags, SaveFlags, SnapshotTool, StatusFlags};
+pub use snapshot::{ExportFlags, Form, RestoreFlags, SaveFlags, SnapshotTool, StatusFlags};
 pub use tls::TlsFlags;
 pub use users::UsersFlags;
 pub use wal::{DumpFlags, LogLocation, Payload, RepairFlags, VerifyFlags, WalTool};

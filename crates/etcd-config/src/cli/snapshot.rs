@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 use clap::{ArgAction::Set, Args, Subcommand, ValueEnum};
 use oarlock_membership::Levels;
 
-use super::go;
+use super::{TailChoice, go};
 
 /// Backups, in etcd's format: from an oarlock or an etcd, and for either.
 #[derive(Debug, Subcommand)]
@@ -14,6 +14,11 @@ pub enum SnapshotTool {
     ///
     /// The file appears under its name when it is complete and on the disk, and replaces one that is there.
     Save(SaveFlags),
+    /// Save a backup of a stopped member to a file, from its data directory, which is not changed.
+    ///
+    /// The backup holds every write in this member's log, and needs no password. Another member may hold more: if there
+    /// are several, use the one whose last entry has the highest term, and then the highest index.
+    Export(ExportFlags),
     /// Check a backup, and print its hash, revision, number of keys, and size.
     Status(StatusFlags),
     /// Write the data directory of a new member that begins with a backup.
@@ -85,6 +90,26 @@ impl fmt::Debug for Hidden {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("..")
     }
+}
+
+/// The flags of `oarlock snapshot export`.
+#[derive(Debug, Args)]
+pub struct ExportFlags {
+    /// The file for the backup.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The data directory of the member, or a copy of it.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// The directory of the log, if it was moved or copied since the member's last start.
+    #[arg(long, value_name = "DIR")]
+    pub wal_dir: Option<PathBuf>,
+    /// What to do with entries in the log that are not known to be committed.
+    ///
+    /// The commit index on disk may be outdated, so acknowledged writes can be among them, and so can writes that were
+    /// never acknowledged.
+    #[arg(long, value_enum, value_name = "WHAT", default_value = "keep")]
+    pub uncommitted_tail: TailChoice,
 }
 
 /// The flags of `oarlock snapshot status`.

@@ -198,8 +198,10 @@ impl Config {
             return Err(invalid("--max-request-bytes must be between 1 and 512 MiB"));
         }
         let users = UsersConfig::new(flags)?;
-        let data_dir =
-            flags.data_dir.clone().unwrap_or_else(|| format!("{}.oarlock", flags.name).into());
+        let data_dir = flags
+            .data_dir
+            .clone()
+            .unwrap_or_else(|| crate::data_dir::default_dir(&flags.name, flags.wal_dir.as_deref()));
         let advertise_peer = advertised(
             "--initial-advertise-peer-urls",
             &flags.initial_advertise_peer_urls,
@@ -394,7 +396,7 @@ impl Config {
 
 /// The directory of log and snapshots within a data directory.
 pub fn member_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("member")
+    crate::data_dir::member_dir(data_dir)
 }
 
 /// Reads `--moved-members`. A URL that cannot be dialled would make the transport refuse the listed ones with it.

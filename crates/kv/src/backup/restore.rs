@@ -36,6 +36,8 @@ pub struct Restored {
     /// Permissions that are left out because they allow nothing, in etcd too: their range is empty, or their access
     /// unknown.
     pub void_permissions: u64,
+    /// The last entry of the source's log that the backup contains (etcd's *consistent index*); 0 if it names none.
+    pub applied_index: u64,
 }
 
 /// What becomes of the users and roles of a backup.
@@ -103,13 +105,14 @@ pub fn read_with(
         }
     }
     let users = std::mem::take(&mut loader.users);
+    let applied_index = loader.applied_index;
     let (mut store, detached) = loader.finish();
     let void_permissions = users.void_permissions;
     if let Some(users) = users.finish()? {
         store.raise(Level::Users);
         store.users = users;
     }
-    Ok(Restored { store, left_out, detached, void_permissions })
+    Ok(Restored { store, left_out, detached, void_permissions, applied_index })
 }
 
 /// A store that is being read.
@@ -121,12 +124,13 @@ struct Loader {
     changes: Vec<Id>,
     policy: UsersPolicy,
     users: UsersLoader,
+    applied_index: u64,
 }
 
 impl Loader {
     fn new(policy: UsersPolicy) -> Self {
         let (store, users) = Default::default();
-        Self { store, last: (1, 0), changes: Vec::new(), policy, users }
+        Self { store, last: (1, 0), changes: Vec::new(), policy, users, applied_index: 0 }
     }
 
     fn bucket(
@@ -161,6 +165,9 @@ impl Loader {
     }
 
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        if key == schema::CONSISTENT_INDEX {
+            self.applied_index = value.try_into().map_or(0, u64::from_be_bytes);
+        }
         if schema::COMPACTIONS.contains(&key) {
             let compacted =
                 RevisionKey::decode(value).ok_or("a revision has another form")?.revision;

@@ -112,7 +112,7 @@ impl Contents {
         bucket(&mut writer, schema::REMOVED, removed.collect())?;
 
         writer.put(b"confState", origin.conf_state().as_bytes())?;
-        writer.put(b"consistent_index", &origin.index.to_be_bytes())?;
+        writer.put(schema::CONSISTENT_INDEX, &origin.index.to_be_bytes())?;
         if compacted >= 0 {
             let at = RevisionKey { revision: compacted, sub_revision: 0, is_deletion: false };
             for name in schema::COMPACTIONS {

@@ -21,6 +21,8 @@ pub(super) const REMOVED: &str = "members_removed";
 
 /// In [`META`]: the revisions of the last finished compaction and of the last scheduled one.
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
+/// In [`META`]: the index of the last applied entry, in eight bytes, big-endian.
+pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// In [`META`], since etcd 3.6.
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// In [`AUTH`]: one byte, 1 or 0.

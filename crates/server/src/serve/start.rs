@@ -9,7 +9,7 @@ use std::{
 };
 
 use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens};
-use oarlock_etcd_config::{Config, InitialState, wal_dir};
+use oarlock_etcd_config::{Config, InitialState, etcd_data, wal_dir};
 use oarlock_membership::{Cluster, Levels};
 use oarlock_raftnode::{
     NodeBuilder, WalOptions, WalStore, WalView,
@@ -29,8 +29,8 @@ use crate::{
 /// How long the start of a sole member waits for its log to be applied.
 const SHORT_REPLAY: Duration = Duration::from_millis(50);
 
-/// Starts the node for `config`: founds or joins a cluster, continues with existing data, or makes a rescue. `None` if
-/// only the plan of a rescue was requested.
+/// Starts the node for `config`: founds or joins a cluster, imports what etcd's restore has written, continues with
+/// existing data, or makes a rescue. `None` if only the plan of a rescue was requested.
 ///
 /// # Errors
 /// What prevents the start. Nothing is written before the flags are checked and the peers have answered.
@@ -62,10 +62,10 @@ pub(crate) fn start(
     let network = peers::options(config)?;
     let attach = || wal_dir::attach(&config.data_dir, config.wal_dir.as_deref());
     // Either directory may have been moved. If the usual one cannot be listed, opening the log reports that.
-    let has_log = config
-        .wal_dir
-        .as_deref()
-        .map_or(Ok(options().exists().unwrap_or(false)), wal_dir::has_log)?;
+    let has_log = match &config.wal_dir {
+        Some(given) => wal_dir::has_log(&wal_dir::log_dir(&config.data_dir, given))?,
+        None => options().exists().unwrap_or(false),
+    };
     if has_log && config.force_new.is_none_or(|force| !force.dry_run) {
         attach()?;
     }
@@ -87,7 +87,15 @@ pub(crate) fn start(
     // A crash between the first file and the first record leaves a log without an owner.
     let initialised = found.as_ref().map_or(Ok(false), |store| is_initialised(store));
     let initialised = initialised.map_err(|error| fault::boot(&error.into()))?;
-    let boot_as = if initialised {
+    // An interrupted import may have left a snapshot that the next one replaces.
+    let preload = preload.filter(|_| initialised);
+    let import = if initialised {
+        tools::check_import(config)?;
+        None
+    } else {
+        tools::Import::read(config)?
+    };
+    let boot_as = if initialised || import.is_some() {
         boot_again(config)
     } else {
         boot_first(config, &network, &peer_listeners)?
@@ -101,6 +109,11 @@ pub(crate) fn start(
         }
     };
     report_recovery(store.wal());
+    match import {
+        Some(import) => import.write(config, &mut store)?,
+        None if initialised => etcd_data::keep_etcd_out(&config.data_dir)?, // after a crash
+        None => {}
+    }
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &boot_as).map_err(|error| fault::boot(&error))?;
     // Other members ask their own peers while they run.

@@ -9,7 +9,7 @@ mod snapshot;
 mod wal;
 
 pub(crate) use rescue::{rescue, show_plan, standalone};
-pub(crate) use snapshot::{restore, save, status, unfinished};
+pub(crate) use snapshot::{Import, check_import, export, restore, save, status, unfinished};
 pub(crate) use wal::{dump, repair, verify};
 
 /// Prints a few lines. A closed output is no error.

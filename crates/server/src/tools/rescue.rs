@@ -42,11 +42,16 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
 
 /// Converts the flags into the library's type.
 pub(crate) fn standalone(force: ForceNew) -> Standalone {
-    let tail = match force.tail {
+    let tail = uncommitted_tail(force.tail);
+    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false }
+}
+
+/// Converts the flag into the library's type.
+pub(super) fn uncommitted_tail(choice: TailChoice) -> UncommittedTail {
+    match choice {
         TailChoice::Keep => UncommittedTail::Keep,
         TailChoice::Discard => UncommittedTail::Discard,
-    };
-    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false }
+    }
 }
 
 /// Prints the plan for a rescue of the member, as text and as JSON. Neither locks nor writes.

@@ -1,12 +1,13 @@
 //! Backups: saved from an etcd and from oarlock, checked, and restored to clusters that serve them.
 
 use std::{
+    collections::BTreeMap,
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use oarlock_tests::{
@@ -14,9 +15,12 @@ use oarlock_tests::{
     scenario, server_binary,
 };
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::sysexits::{EX_DATAERR, EX_IOERR, EX_USAGE};
 
+mod export;
+mod import;
 mod users;
 
 const BOUND: Duration = Duration::from_secs(20);
@@ -66,6 +70,27 @@ fn restore_flags<'a>(backup: &'a str, flags: &'a Flags, peer_url: &'a str) -> Ve
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("the tests' directories are text")
+}
+
+/// The hash and the time of the last change of every file below `dir`. Links are not followed.
+fn files(dir: &Path) -> Outcome<BTreeMap<PathBuf, (Vec<u8>, SystemTime)>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let (path, kind) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
+        if kind.is_dir() {
+            found.extend(files(&path)?);
+        } else {
+            let bytes = if kind.is_file() { fs::read(&path)? } else { Vec::new() };
+            found.insert(path, (Sha256::digest(bytes).to_vec(), kind.modified()?));
+        }
+    }
+    Ok(found)
+}
+
+/// Copies a directory as an operator does, with its links as links.
+fn copy(from: &Path, to: &Path) -> Outcome {
+    assert!(Command::new("cp").arg("-RP").args([from, to]).status()?.success());
+    Ok(())
 }
 
 /// A real etcd, alone in its cluster.

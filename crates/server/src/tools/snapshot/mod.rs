@@ -6,6 +6,12 @@ use oarlock_kv::backup::{BackupError, Source};
 
 use crate::exit::{Failure, Kind};
 
+mod export;
+pub(crate) use export::export;
+
+mod import;
+pub(crate) use import::{Import, check_import};
+
 mod restore;
 pub(crate) use restore::{restore, unfinished};
 

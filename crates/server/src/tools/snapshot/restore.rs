@@ -50,7 +50,7 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
 
     let store = read(flags)?;
-    let levels = levels(flags, &store)?;
+    let levels = levels(flags.max_levels, &store)?;
     let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
     warn_of_quota(flags, &config, used_bytes(&store));
     target.begin()?;
@@ -75,9 +75,12 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
 }
 
 /// The levels at which the cluster begins with `store`.
-fn levels(flags: &RestoreFlags, store: &oarlock_kv::Store) -> Result<Levels, Failure> {
+pub(super) fn levels(
+    max_levels: Option<Levels>,
+    store: &oarlock_kv::Store,
+) -> Result<Levels, Failure> {
     let levels = if store.level() >= Level::Users { WITH_USERS } else { LEVELS };
-    let Some(limit) = flags.max_levels.filter(|limit| !limit.covers(levels)) else {
+    let Some(limit) = max_levels.filter(|limit| !limit.covers(levels)) else {
         return Ok(levels);
     };
     let error =
@@ -92,7 +95,7 @@ fn levels(flags: &RestoreFlags, store: &oarlock_kv::Store) -> Result<Levels, Fai
 }
 
 /// A line about the users and roles, if there are any.
-fn describe_users(store: &oarlock_kv::Store) -> String {
+pub(super) fn describe_users(store: &oarlock_kv::Store) -> String {
     let all = store.users();
     let state = if all.is_enabled() { "enabled" } else { "disabled" };
     match (all.users().count(), all.roles().count()) {
@@ -148,11 +151,23 @@ fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
     let file = BackupFile::open(&flags.file)?;
     let checksum = if flags.skip_hash_check { Checksum::Ignored } else { Checksum::Required };
     let users = if flags.without_users { UsersPolicy::LeaveOut } else { UsersPolicy::Keep };
-    let Restored { mut store, left_out, detached, void_permissions, .. } =
+    let restored =
         backup::read_with(&file, checksum, users).map_err(|error| refused(&error, &flags.file))?;
-    let (of_users, others): (Vec<_>, Vec<_>) = left_out
-        .into_iter()
-        .partition(|(bucket, _)| matches!(&**bucket, "authUsers" | "authRoles"));
+    warn_of_omissions(&restored);
+    let mut store = restored.store;
+    if flags.bump_revision > 0 {
+        store.skip_revisions(flags.bump_revision).map_err(|error| {
+            Failure::from_error(Kind::Usage, &error).help("choose a smaller --bump-revision")
+        })?;
+    }
+    Ok(store)
+}
+
+/// Logs what the store lacks of the backup (D4).
+pub(super) fn warn_of_omissions(restored: &Restored) {
+    let &Restored { ref left_out, detached, void_permissions, .. } = restored;
+    let (of_users, others): (Vec<_>, Vec<_>) =
+        left_out.iter().partition(|(bucket, _)| matches!(&**bucket, "authUsers" | "authRoles"));
     if !of_users.is_empty() {
         log::warn!(
             "the users and roles of the backup are left out: everybody can read and write all keys"
@@ -171,12 +186,6 @@ fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
             "{detached} keys were attached to leases that had ended; they stay, without a lease"
         );
     }
-    if flags.bump_revision > 0 {
-        store.skip_revisions(flags.bump_revision).map_err(|error| {
-            Failure::from_error(Kind::Usage, &error).help("choose a smaller --bump-revision")
-        })?;
-    }
-    Ok(store)
 }
 
 /// Writes the member's log and snapshot, and returns the cluster's id.
@@ -278,17 +287,17 @@ impl Target {
     }
 }
 
-fn parent(path: &Path) -> &Path {
+pub(super) fn parent(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Makes the names in a directory durable.
-fn sync(dir: &Path) -> Result<(), Failure> {
+pub(super) fn sync(dir: &Path) -> Result<(), Failure> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|error| cannot("sync", dir, error))
 }
 
-fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
+pub(super) fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
     Failure::new(Kind::Io, error)
         .context(format_args!("cannot {what} {}", path.display()))
         .at(path, None)

@@ -175,17 +175,17 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
 /// An incomplete backup: a file beside the target, which only its owner can read. It is removed unless it is finished.
 ///
 /// The file is locked, because a second writer would damage it, even after the rename.
-struct Part {
-    file: File,
+pub(super) struct Part {
+    pub(super) file: File,
     path: PathBuf,
 }
 
 impl Part {
-    fn create(target: &Path) -> Result<Self, Failure> {
+    pub(super) fn create(target: &Path) -> Result<Self, Failure> {
         let path = PathBuf::from(format!("{}.part", target.display()));
         let failed = |error| cannot("create", &path, error);
         let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(false).mode(0o600);
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(&path).map_err(failed)?;
         // Any other error means that the file system has no locks.
         let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
@@ -204,7 +204,7 @@ impl Part {
     }
 
     /// Gives the file its name once it is durable.
-    fn finish(self, target: &Path) -> Result<(), Failure> {
+    pub(super) fn finish(self, target: &Path) -> Result<(), Failure> {
         self.file.sync_all().map_err(|error| cannot("sync", &self.path, error))?;
         fs::rename(&self.path, target).map_err(|error| cannot("replace", target, error))?;
         let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty());

@@ -1,0 +1,112 @@
+//! `oarlock snapshot export`: writes a backup from the data directory of a stopped member (D7).
+
+use std::{io, os::unix::fs::symlink, path::Path};
+
+use oarlock_etcd_api::{KvMachine, write_backup};
+use oarlock_etcd_config::{ExportFlags, member_dir, wal_dir};
+use oarlock_raftnode::{
+    WalView,
+    bootstrap::{Replayed, replay},
+};
+use oarlock_wal::{RealVfs, TornTail, Vfs};
+use tempfile::TempDir;
+
+use super::{
+    restore::{parent, unfinished},
+    save::Part,
+};
+use crate::{
+    exit::{Failure, Kind},
+    fault,
+    tools::{print, rescue::uncommitted_tail},
+};
+
+/// Saves a backup of what a stopped member holds. Its directories are only read.
+///
+/// # Errors
+/// The member runs, has no data, or is damaged; or the file cannot be written. A file that was there before is then
+/// unchanged.
+pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
+    let ExportFlags { file, data_dir, .. } = flags;
+    unfinished(data_dir)?;
+    wal_dir::check(data_dir, flags.wal_dir.as_deref())?;
+    let dir = member_dir(data_dir);
+    let given = flags.wal_dir.as_deref().map(|given| wal_dir::log_dir(data_dir, given));
+    let log = given.clone().unwrap_or_else(|| dir.join("wal"));
+    check_places(file, data_dir, &log)?;
+    let mut part = Part::create(file)?;
+
+    let links = given.map(|log| link_member(&dir, &log)).transpose().map_err(|error| {
+        Failure::new(Kind::Io, error).context("cannot create a temporary directory")
+    })?;
+    let view = WalView::open(links.as_ref().map_or(&*dir, TempDir::path));
+    let view = view.map_err(|error| fault::store(&error, &dir))?;
+    let tail = uncommitted_tail(flags.uncommitted_tail);
+    let member = replay(&view, &*view.snapshots(), KvMachine::default(), tail)
+        .map_err(|error| fault::replay(&error).within(&log))?;
+    if member.applied_index == 0 {
+        let error = format!("the member in {} has received no data yet", data_dir.display());
+        return Err(Failure::new(Kind::Usage, error).help("give the --data-dir of another member"));
+    }
+    let (keys, revision) = write_backup(&member, &mut part.file).map_err(|error| {
+        let help = "give a file in a directory that has room";
+        Failure::from_error(Kind::Io, &error).at(file, None).help(help)
+    })?;
+    part.finish(file)?;
+    let Replayed { id, last_index, last_term, .. } = member;
+    print(&format!(
+        "saved {keys} keys at revision {revision} to {}, from member {id:x}, whose log ends at index {last_index} of \
+         term {last_term}\n{}",
+        file.display(),
+        describe_limits(&member, view.recovery().torn.as_ref())
+    ))
+}
+
+/// Refuses a member that runs, and a backup among its files.
+fn check_places(file: &Path, data_dir: &Path, log: &Path) -> Result<(), Failure> {
+    // If the lock cannot be read, opening the log reports that.
+    if RealVfs.is_locked(&log.join("LOCK")).unwrap_or(false) {
+        let error = format!("a member runs in {}", data_dir.display());
+        let help = "stop it first, or ask it for a backup with `oarlock snapshot save`";
+        return Err(Failure::new(Kind::InUse, error).at(log, None).help(help));
+    }
+    let place = parent(file).canonicalize().unwrap_or_default();
+    let is_within = |dir: &Path| dir.canonicalize().is_ok_and(|dir| place.starts_with(dir));
+    if is_within(&data_dir.join("member")) || is_within(log) {
+        let error = format!("{} lies among the files of the member", file.display());
+        return Err(Failure::new(Kind::Usage, error).at(file, None).help("give another place"));
+    }
+    Ok(())
+}
+
+/// A member's directory made of links: to the snapshots in `dir`, and to `log`. A start would change the link in `dir`.
+fn link_member(dir: &Path, log: &Path) -> io::Result<TempDir> {
+    let links = tempfile::Builder::new().prefix("oarlock-").tempdir()?;
+    symlink(std::path::absolute(dir.join("snap"))?, links.path().join("snap"))?;
+    symlink(std::path::absolute(log)?, links.path().join("wal"))?;
+    Ok(links)
+}
+
+/// What the backup may lack, or have in excess. It is part of the result, so no filter of the log hides it.
+fn describe_limits(member: &Replayed<KvMachine>, torn: Option<&TornTail>) -> String {
+    let (first, last) = (member.commit_index + 1, member.last_index);
+    let fate = match member.applied_index == last {
+        true => "included: acknowledged writes may be among them, and so may others",
+        false => "left out: acknowledged writes may be among them",
+    };
+    let mut text = match first <= last {
+        true => format!(
+            "entries {first} to {last} are not known to be committed, and are {fate}; \
+             `oarlock wal dump --from {first}` shows them\n"
+        ),
+        false => "every entry is known to be committed\n".to_owned(),
+    };
+    if let Some(TornTail { bytes, .. }) = torn {
+        text += &format!(
+            "the log ends in a torn write of {bytes} bytes, which is left out, as at a start\n"
+        );
+    }
+    // Even a member that lists no other may be an old copy.
+    text + "warning: another member, or a later copy of this one, may hold more; use the one whose log ends in the \
+        highest term, and then at the highest index\n"
+}

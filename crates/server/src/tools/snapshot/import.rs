@@ -1,0 +1,150 @@
+//! Founds a member from the directory that etcd's `snapshot restore` has made, as `oarlock snapshot restore` would have
+//! from the same backup (D5). etcd's files are only read.
+//!
+//! One batch of the log completes the import, and gives the log its owner. Until then, each start begins it anew.
+
+use std::{
+    fs::{self, File, TryLockError},
+    io::{self, Write},
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
+
+use oarlock_etcd_api::snapshot_content;
+use oarlock_etcd_config::{
+    Config,
+    etcd_data::{self, RestoredMember},
+};
+use oarlock_kv::{
+    Store,
+    backup::{self, Checksum, UsersPolicy},
+};
+use oarlock_membership::Cluster;
+use oarlock_raftnode::{WalStore, bootstrap::found_from_backup};
+
+use super::{
+    BackupFile, refused,
+    restore::{cannot, describe_users, levels, sync, warn_of_omissions},
+};
+use crate::{
+    exit::{Failure, Kind},
+    fault,
+};
+
+/// The file beside our log that says which database was imported: a line with its [`content`], and its [`stamp`].
+const RECORD: &str = "imported";
+
+/// A restored member that was read, and is not written yet.
+pub(crate) struct Import {
+    id: u64,
+    cluster: Cluster,
+    store: Store,
+    content: String,
+    /// Locked, so that no etcd starts meanwhile.
+    database: BackupFile,
+}
+
+impl Import {
+    /// Reads what a member without data of its own has to import, if anything. Writes nothing.
+    ///
+    /// # Errors
+    /// There is data of etcd that cannot be imported, or the flags do not fit it.
+    pub(crate) fn read(config: &Config) -> Result<Option<Self>, Failure> {
+        let Some(RestoredMember { id, cluster }) = etcd_data::to_import(config)? else {
+            return Ok(None);
+        };
+        let path = etcd_data::database(&config.data_dir);
+        let database = BackupFile::open(&path)?;
+        // Any other error means that the file system has no locks.
+        if matches!(database.0.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            let error = format!("an etcd, or one of its tools, has {} open", path.display());
+            return Err(Failure::new(Kind::InUse, error).at(path, None).help("stop it first"));
+        }
+        log::info!(target: "oarlock_server::start", "importing the restored {}", path.display());
+        // The restore has verified the checksum, and cut it off.
+        let restored = backup::read_with(&database, Checksum::Ignored, UsersPolicy::Keep);
+        let restored = restored.map_err(|error| refused(&error, &path))?;
+        // The restore sets this index last, to that of its log's last entry.
+        if restored.applied_index != cluster.members().len() as u64 {
+            let reason = "an etcd has run on it with another log, or its restore was interrupted";
+            return Err(etcd_data::not_served(&path, reason).into());
+        }
+        warn_of_omissions(&restored);
+        let cluster = cluster.founded_at(levels(Some(config.max_levels), &restored.store)?);
+        let content = content(&database).map_err(|error| refused(&error, &path))?;
+        Ok(Some(Self { id, cluster, store: restored.store, content, database }))
+    }
+
+    /// Founds the member in `log`, which has no owner.
+    ///
+    /// # Errors
+    /// The directory cannot be written. The next start imports again.
+    pub(crate) fn write(self, config: &Config, log: &mut WalStore) -> Result<(), Failure> {
+        let Self { id, cluster, store, content, database } = self;
+        record(&config.member_dir(), &content, &database)?;
+        let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
+        let snapshots = log.snapshots();
+        found_from_backup(log, &*snapshots, id, &cluster, &mut snapshot_content(store))
+            .map_err(|error| fault::boot(&error))?;
+        etcd_data::keep_etcd_out(&config.data_dir)?;
+        log::info!(
+            target: "oarlock_server::start",
+            "imported {keys} keys at revision {revision} to {}; member/snap/db is no longer needed",
+            config.member_dir().display()
+        );
+        users.lines().for_each(|line| log::info!(target: "oarlock_server::start", "{line}"));
+        Ok(())
+    }
+}
+
+/// Refuses an imported directory over which another restore was copied: the operator expects that one to be served.
+///
+/// # Errors
+/// etcd's database is not the one that was imported (exit 64).
+pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
+    let (dir, path) = (config.member_dir(), etcd_data::database(&config.data_dir));
+    if !etcd_data::is_nested(&config.data_dir) || !path.exists() {
+        return Ok(());
+    }
+    let database = BackupFile::open(&path)?;
+    let recorded = fs::read_to_string(dir.join(RECORD)).unwrap_or_default();
+    let (imported, last_stamp) = recorded.split_once('\n').unwrap_or_default();
+    if stamp(&database).is_ok_and(|stamp| stamp == last_stamp) {
+        return Ok(());
+    }
+    // A copy of the whole directory has another stamp, too.
+    if content(&database).is_ok_and(|content| content == imported) {
+        return record(&dir, imported, &database);
+    }
+    let error =
+        format!("{} is not the database that was imported to {}", path.display(), dir.display());
+    Err(Failure::new(Kind::Usage, error).at(&path, None).help(
+        "nothing was changed. To serve another backup, restore it into a new or empty --data-dir. To go on with \
+         oarlock's data, move this file away",
+    ))
+}
+
+/// Identifies the entries of a database. Reads all of it.
+fn content(database: &BackupFile) -> Result<String, backup::BackupError> {
+    backup::status(database).map(|it| format!("hash {:x}, revision {}", it.hash, it.revision))
+}
+
+/// Changes whenever the file is written or replaced.
+fn stamp(database: &BackupFile) -> io::Result<String> {
+    let file = database.0.metadata()?;
+    Ok(format!("{} bytes, changed at {}.{:09}\n", file.len(), file.ctime(), file.ctime_nsec()))
+}
+
+/// Replaces the [`RECORD`] in `dir`, durably.
+fn record(dir: &Path, content: &str, database: &BackupFile) -> Result<(), Failure> {
+    let path = dir.join(RECORD);
+    let write = || {
+        let new = path.with_extension("new");
+        let mut file = File::create(&new)?;
+        write!(file, "{content}\n{}", stamp(database)?)?;
+        file.sync_all()?;
+        fs::rename(new, &path)
+    };
+    write().map_err(|error| cannot("write", &path, error))?;
+    sync(dir)
+}
