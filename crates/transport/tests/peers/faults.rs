@@ -295,15 +295,27 @@ fn a_snapshot_torn_or_damaged_on_its_way_is_not_accepted_and_the_next_one_is() {
         matches!(result, Err(SnapshotSendError::Refused(_))), // the receiver got half a frame and answered it
     );
     assert!(lost || refused, "{result:?}");
+    assert_only_whole_snapshots_arrive(&pair);
 
     for after in [0, 100, 1 << 20, 2_500_000] {
-        pair.connected();
+        // A new pair, or the bit could be among the last bytes of an earlier, refused snapshot.
+        let pair = Pair::new(&options().idle_timeout(LONG_IDLE));
+        pair.gets_through("all lanes are connected");
+        let repairs = || {
+            let stats = &pair.one.stats().peers[&2];
+            stats.connects + stats.snapshots_resumed
+        };
+        let before = repairs();
         pair.proxy.flip(Way::There, after);
         let result = pair.begin_snapshot(3 << 20, Cursor::new(vec![9; 3 << 20])).get();
-        // The flipped bit may have been on another connection.
-        assert!(result.is_err() || pair.one.stats().peers[&2].connects > 2, "after {after}");
-        eventually("it has flipped", || pair.proxy.has_flipped());
+        // The transfer may have resumed, or the bit may have been on a lane's connection.
+        eventually("the damage is noticed", || result.is_err() || repairs() > before);
+        assert!(pair.proxy.has_flipped(), "after {after}: {result:?}");
+        assert_only_whole_snapshots_arrive(&pair);
     }
+}
+
+fn assert_only_whole_snapshots_arrive(pair: &Pair) {
     eventually("one that is whole", || {
         pair.begin_snapshot(3 << 20, Cursor::new(vec![9; 3 << 20])).get().is_ok()
     });
