@@ -84,6 +84,7 @@ impl Config {
             defer_commit_notices: false,
             join_by_snapshot: false,
             learners_trail_leader: false,
+            sync_commits_of: None,
             wait_for_founders: None,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
@@ -277,6 +278,15 @@ impl Config {
     /// beyond the state, a voter has done first. Set it on all members or on none. Defaults to `false`.
     pub const fn learners_trail_leader(mut self, on: bool) -> Self {
         self.0.learners_trail_leader = on;
+        self
+    }
+
+    /// Chooses commands whose commit index is synced before they are applied, answered or announced, as that of a
+    /// change of the members is. A member that has applied such a command applies it again at every restart, even after
+    /// a power loss and without a leader. That suits changes of access rights, and costs a second sync for each.
+    /// `is_chosen` sees every command on the node's thread, so keep it short. Defaults to no commands.
+    pub const fn sync_commits_of(mut self, is_chosen: fn(&[u8]) -> bool) -> Self {
+        self.0.sync_commits_of = Some(is_chosen);
         self
     }
 

@@ -9,7 +9,11 @@ impl Config {
         // The pattern names every field, so a new setting has to be put into one of the lists.
         macro_rules! check {
             (fixed $($fixed:ident)*; lower $($lower:ident)*; free $($free:ident)*) => {
-                let Settings { $($fixed,)* $($lower,)* $($free: _,)* } = next.0;
+                let Settings { $($fixed,)* $($lower,)* $($free: _,)* sync_commits_of } = next.0;
+                // Equal functions may have different addresses.
+                if sync_commits_of.is_some() != self.sync_commits_of.is_some() {
+                    return Err(ConfigError::Fixed { setting: "sync_commits_of" });
+                }
                 $(if $fixed != self.$fixed {
                     return Err(ConfigError::Fixed { setting: stringify!($fixed) });
                 })*

@@ -3,17 +3,61 @@
 //! A configuration takes effect when it is applied, and a restart applies only up to the commit index on disk. A member
 //! that lost the commit of a removal would need the vote of the removed member, which has stopped by then. So a commit
 //! index that covers a conf change is synced, and until then the node neither applies the change nor tells of it.
+//! The same holds for the commands that [`Config::sync_commits_of`] chooses.
 
-use raft::eraftpb::{Message, MessageType};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use oarlock_wire::Payload;
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ReadState, StateRole};
 
 use super::Core;
+use crate::Config;
+
+/// The uncommitted entries that may hold a command which [`Config::sync_commits_of`] chooses. One too many, such as an
+/// overwritten entry, only costs a sync.
+pub(super) struct ChosenCommands {
+    is_chosen: Option<fn(&[u8]) -> bool>,
+    indexes: BTreeSet<u64>,
+    /// The entries up to here were in the log at the start, and were not looked at.
+    unseen_through: u64,
+}
+
+impl ChosenCommands {
+    pub(super) fn new(config: &Config, last_index: u64) -> Self {
+        let is_chosen = config.sync_commits_of;
+        Self {
+            is_chosen,
+            indexes: BTreeSet::new(),
+            unseen_through: is_chosen.map_or(0, |_| last_index),
+        }
+    }
+
+    /// Looks at appended entries, and forgets those up to `commit`.
+    pub(super) fn append(&mut self, entries: &[Entry], commit: u64) {
+        let Some(is_chosen) = self.is_chosen else { return };
+        while self.indexes.first().is_some_and(|index| *index <= commit) {
+            self.indexes.pop_first();
+        }
+        let chosen = entries.iter().filter(|entry| {
+            entry.get_entry_type() == EntryType::EntryNormal
+                && matches!(Payload::of(entry), Ok(Payload::Application { data, .. }) if is_chosen(&data))
+        });
+        self.indexes.extend(chosen.map(|entry| entry.index));
+    }
+
+    fn any_in(&self, range: Range<u64>) -> bool {
+        !range.is_empty()
+            && (range.start <= self.unseen_through || self.indexes.range(range).next().is_some())
+    }
+}
 
 impl Core {
-    /// Whether raft-rs has committed a conf change since the last hard state was given out.
+    /// Whether raft-rs has committed a conf change, or a chosen command, since the last hard state was given out.
     pub(super) fn has_committed_change(&self) -> bool {
         let new = self.pipeline.commit + 1..self.raw.raft.raft_log.committed + 1;
-        self.raw.store().last_change(new).is_some()
+        self.chosen.any_in(new.clone()) || self.raw.store().last_change(new).is_some()
     }
 
     /// The highest commit index that may leave this node, while the commit of a conf change is not durable.

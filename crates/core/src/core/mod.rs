@@ -168,6 +168,7 @@ pub struct Core {
     restoring: restoring::Restoring,
     rises: Rises,
     ids: LoggedIds,
+    chosen: commit::ChosenCommands,
     /// A random number of this start, from which a leader derives a history id.
     nonce: u64,
 
@@ -275,6 +276,7 @@ impl Core {
             restoring: restoring::Restoring::new(config),
             rises: recovered.rises.clone(),
             ids: recovered.ids.clone(),
+            chosen: commit::ChosenCommands::new(config, recovered.last_index),
             nonce: recovered.nonce,
             applied,
             told_commit: 0,

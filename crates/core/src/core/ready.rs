@@ -106,6 +106,7 @@ impl Core {
         view.append_shared(&entries)?;
         self.rises.append(&entries);
         self.ids.append(&entries);
+        self.chosen.append(&entries, self.pipeline.commit);
         if let Some(hard_state) = &hard_state {
             view.set_hard_state(hard_state.clone());
         }

@@ -7,6 +7,7 @@ mod admission;
 mod apply_stall;
 mod basics;
 mod campaign;
+mod chosen_commands;
 mod fetch;
 mod histories;
 mod inflight;
