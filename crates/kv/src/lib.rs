@@ -53,7 +53,7 @@ mod shared;
 pub use shared::{
     ReadError, Reading, Shared, SharedImage,
     borrowing::{ImageSource, ValueChanged},
-    listing::{Listing, Measuring},
+    listing::{Listing, ListingParts, Measuring},
     read_txn::{Comparing, is_read_only},
     reply::{PendingReply, ReplyPin},
 };

@@ -137,6 +137,41 @@ impl Listing {
         let Keys { len, long_value, before, .. } = &self.keys;
         long_value.as_ref().map_or(0, Bytes::len) + before.len() + len + self.tail.len()
     }
+
+    /// Gives the answer as a series of responses instead. Call it before the first piece is taken.
+    #[must_use]
+    pub fn into_parts(mut self) -> ListingParts {
+        self.tail = [std::mem::take(&mut self.keys.before), self.tail].concat();
+        ListingParts(self)
+    }
+}
+
+/// A [`Listing`] as a series of encoded [`RangeResponse`]s, which give its answer when they are merged. Each has about
+/// 60 KiB of keys, and at most one longer value. Only the last has the header, `more` and `count`.
+///
+/// An item is one response in pieces, so that a long value is not copied. It has none if the keys that the call has
+/// visited do not fill a response. The errors are those of the listing.
+#[derive(Debug)]
+pub struct ListingParts(Listing);
+
+impl Iterator for ListingParts {
+    type Item = Result<Vec<Bytes>, ReadError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.0.next()?.map(|first| {
+            let Keys { long_value, before, len, .. } = &mut self.0.keys;
+            let mut pieces = vec![first];
+            if let Some(value) = long_value.take() {
+                let mut rest_of_key = std::mem::take(before);
+                if *len == 0 {
+                    rest_of_key.append(&mut self.0.tail);
+                }
+                pieces.extend([value, rest_of_key.into()]);
+            }
+            pieces.retain(|piece| !piece.is_empty());
+            pieces
+        }))
+    }
 }
 
 impl Iterator for Listing {

@@ -4,7 +4,8 @@ use fastrand::Rng;
 use oarlock_kv::{
     Answer, Listing, ReadError, Shared, Store,
     pb::{
-        Compaction, DeleteRangeRequest, Grant, PutRequest, RangeRequest, ResponseHeader,
+        Compaction, DeleteRangeRequest, Grant, PutRequest, RangeRequest, RangeResponse,
+        ResponseHeader,
         command::Op,
         range_request::{SortOrder, SortTarget},
     },
@@ -115,6 +116,24 @@ fn the_pieces_are_the_encoded_answer_whatever_changes_meanwhile() {
         }
         compact(&shared);
         assert_eq!(shared.with(Store::size).pinned_bytes, 0, "seed {seed}: a pin is left");
+    }
+}
+
+#[test]
+fn the_parts_are_responses_that_merge_into_the_answer() {
+    for seed in 0..20 {
+        let mut rng = Rng::with_seed(seed);
+        let shared = filled(&mut rng, u64::MAX);
+        let request = shared.with(|store| request(&mut rng, store));
+        let expected = shared.range(&request).expect("a readable revision");
+        let measuring = shared.list(&request).expect("a readable revision").expect("not sorted");
+        let mut merged = RangeResponse::default();
+        for part in measuring.finish(ResponseHeader::default()).expect("pinned").into_parts() {
+            assert_eq!(merged.header, None, "seed {seed}: a part follows the header");
+            merged.merge(&part.expect("pinned").concat()[..]).expect("a whole response");
+            change(&mut rng, &shared);
+        }
+        assert!(merged == expected, "seed {seed}");
     }
 }
 
