@@ -1,5 +1,6 @@
 //! `codegen`: the checked-in Rust of the `.proto` files, written anew without `protoc`.
 
+mod released;
 mod schema;
 
 use std::{error::Error, fs, path::Path};
@@ -38,7 +39,7 @@ fn generate(
     let proto = |name: &str| root.join(format!("crates/{name}/proto"));
     let out = root.join(format!("crates/{name}/{out}"));
     let files = files.iter().map(|file| proto(name).join(file));
-    let descriptors = protox::compile(files, [proto(name), proto("kv")])?;
+    let mut descriptors = protox::compile(files, [proto(name), proto("kv")])?;
     let fresh = root.join("target/codegen");
     if fresh.exists() {
         fs::remove_dir_all(&fresh)?; // a package that was renamed leaves nothing behind
@@ -46,6 +47,7 @@ fn generate(
     fs::create_dir_all(&fresh)?;
     if name == "etcd-proto" {
         fs::write(fresh.join("schema.rs"), schema::tables(&descriptors)?)?;
+        released::keep_shapes(&mut descriptors);
     }
     // With default methods, a new call does not break programs that implement a released service.
     let mut builder = tonic_prost_build::configure().bytes(".").generate_default_stubs(true);

@@ -235,6 +235,23 @@ pub struct StatusResponse {
     #[prost(bool, tag = "10")]
     pub is_learner: bool,
 }
+/// The state of a downgrade.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DowngradeInfo {
+    /// Whether one is prepared.
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    /// The version to which it goes.
+    #[prost(string, tag = "2")]
+    pub target_version: ::prost::alloc::string::String,
+}
+/// A part of the answer to `RangeStream`. Merged, the parts are the answer to `Range`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RangeStreamResponse {
+    /// The next keys. The last part also has the header, `more` and `count`.
+    #[prost(message, optional, tag = "1")]
+    pub range_response: ::core::option::Option<::oarlock_kv::pb::RangeResponse>,
+}
 /// Asks for a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRequest {}
@@ -423,6 +440,49 @@ pub struct LeaseLeasesResponse {
     /// Every lease that has not ended.
     #[prost(message, repeated, tag = "2")]
     pub leases: ::prost::alloc::vec::Vec<LeaseStatus>,
+}
+/// The status of the member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FullStatusResponse {
+    /// The header.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<::oarlock_kv::pb::ResponseHeader>,
+    /// The version of the API that the server speaks.
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+    /// The size of log and key-value state in bytes.
+    #[prost(int64, tag = "3")]
+    pub db_size: i64,
+    /// The id of the leader; 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+    /// The highest index known to be committed.
+    #[prost(uint64, tag = "5")]
+    pub raft_index: u64,
+    /// The current term.
+    #[prost(uint64, tag = "6")]
+    pub raft_term: u64,
+    /// The highest applied index.
+    #[prost(uint64, tag = "7")]
+    pub raft_applied_index: u64,
+    /// Descriptions of problems.
+    #[prost(string, repeated, tag = "8")]
+    pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The size of the key-value state in bytes.
+    #[prost(int64, tag = "9")]
+    pub db_size_in_use: i64,
+    /// Whether the member is a learner.
+    #[prost(bool, tag = "10")]
+    pub is_learner: bool,
+    /// The version of etcd whose files the backups have. This field and the next two are from etcd 3.6.
+    #[prost(string, tag = "11")]
+    pub storage_version: ::prost::alloc::string::String,
+    /// The limit for `dbSize` in bytes; -1 if there is none.
+    #[prost(int64, tag = "12")]
+    pub db_size_quota: i64,
+    /// Whether the cluster prepares a downgrade by etcd's procedure.
+    #[prost(message, optional, tag = "13")]
+    pub downgrade_info: ::core::option::Option<DowngradeInfo>,
 }
 /// Generated client implementations.
 pub mod kv_client {

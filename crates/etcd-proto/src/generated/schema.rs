@@ -4,6 +4,7 @@ use super::{Field, Kind, Message, Method};
 /// Every method of every service.
 pub static METHODS: &[Method] = &[
     Method { path: "/etcdserverpb.KV/Range", request: &RANGE_REQUEST, answer: &RANGE_RESPONSE, streams_requests: false, streams_answers: false },
+    Method { path: "/etcdserverpb.KV/RangeStream", request: &RANGE_REQUEST, answer: &RANGE_STREAM_RESPONSE, streams_requests: false, streams_answers: true },
     Method { path: "/etcdserverpb.KV/Put", request: &PUT_REQUEST, answer: &PUT_RESPONSE, streams_requests: false, streams_answers: false },
     Method { path: "/etcdserverpb.KV/DeleteRange", request: &DELETE_RANGE_REQUEST, answer: &DELETE_RANGE_RESPONSE, streams_requests: false, streams_answers: false },
     Method { path: "/etcdserverpb.KV/Txn", request: &TXN_REQUEST, answer: &TXN_RESPONSE, streams_requests: false, streams_answers: false },
@@ -100,6 +101,13 @@ static KEY_VALUE: Message = Message {
         Field { number: 4, name: "version", json_name: "version", kind: Kind::Int64, is_list: false, group: 3 },
         Field { number: 5, name: "value", json_name: "value", kind: Kind::Bytes, is_list: false, group: 4 },
         Field { number: 6, name: "lease", json_name: "lease", kind: Kind::Int64, is_list: false, group: 5 },
+    ],
+};
+
+static RANGE_STREAM_RESPONSE: Message = Message {
+    name: "etcdserverpb.RangeStreamResponse",
+    fields: &[
+        Field { number: 1, name: "range_response", json_name: "rangeResponse", kind: Kind::Message(&RANGE_RESPONSE), is_list: false, group: 0 },
     ],
 };
 
@@ -489,6 +497,17 @@ static STATUS_RESPONSE: Message = Message {
         Field { number: 8, name: "errors", json_name: "errors", kind: Kind::String, is_list: true, group: 7 },
         Field { number: 9, name: "dbSizeInUse", json_name: "dbSizeInUse", kind: Kind::Int64, is_list: false, group: 8 },
         Field { number: 10, name: "isLearner", json_name: "isLearner", kind: Kind::Bool, is_list: false, group: 9 },
+        Field { number: 11, name: "storageVersion", json_name: "storageVersion", kind: Kind::String, is_list: false, group: 10 },
+        Field { number: 12, name: "dbSizeQuota", json_name: "dbSizeQuota", kind: Kind::Int64, is_list: false, group: 11 },
+        Field { number: 13, name: "downgradeInfo", json_name: "downgradeInfo", kind: Kind::Message(&DOWNGRADE_INFO), is_list: false, group: 12 },
+    ],
+};
+
+static DOWNGRADE_INFO: Message = Message {
+    name: "etcdserverpb.DowngradeInfo",
+    fields: &[
+        Field { number: 1, name: "enabled", json_name: "enabled", kind: Kind::Bool, is_list: false, group: 0 },
+        Field { number: 2, name: "targetVersion", json_name: "targetVersion", kind: Kind::String, is_list: false, group: 1 },
     ],
 };
 
