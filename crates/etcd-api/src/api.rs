@@ -7,6 +7,7 @@ use oarlock_grpc::{ConnectionThreads, Listeners, Service};
 use tokio::{runtime::Handle, sync::watch, task::JoinSet};
 
 use crate::{
+    admission::CatchUp,
     batch::{self, CallQueue},
     gateway,
     http::{self, BrowserAccess},
@@ -73,6 +74,7 @@ pub struct EtcdApi {
     api: Api<Node>,
     routes: http::ClientRoutes,
     monitor_routes: Router,
+    catch_up: CatchUp,
     stream_shutdown: StreamShutdown,
     stop: watch::Sender<bool>,
     workers: Handle,
@@ -98,6 +100,8 @@ impl EtcdApi {
         } = config;
         let (tokens, refusals) = (node.published.tokens.clone(), node.metrics.refusals().clone());
         let access = UserAccess::new(users, tokens, refusals);
+        let catch_up = access.catch_up.clone();
+        let is_strict = access.config.strict_check;
         tokio::spawn(node.metrics.measure_round_trips(Arc::clone(&node.transport)));
         let counts = Arc::new(ClientCounts::new(extensive_metrics));
         let (node, questions) = Node::new(node, Arc::clone(&counts));
@@ -106,11 +110,16 @@ impl EtcdApi {
         let backups = Backups::new(backup_dir);
         let mut api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
         api.counts = counts;
+        tokio::spawn(catch_up.follow(node.clone(), is_strict, election_timeout));
 
         let grpc = api.clone().routes();
         let mut http = http::routes(node.clone(), limits.quota_bytes);
         if json_gateway {
-            http = http.merge(gateway::routes(grpc.clone(), limits.max_message_bytes()));
+            http = http.merge(gateway::routes(
+                grpc.clone(),
+                api.requests.clone(),
+                limits.max_message_bytes(),
+            ));
         }
         let routes = http::ClientRoutes::new(grpc, http, browser_access);
         let monitor_routes = http::monitoring_routes(node.clone(), limits.quota_bytes);
@@ -129,7 +138,7 @@ impl EtcdApi {
         tokio::spawn(quota_warning::warn_if_full(node.clone(), limits.quota_bytes));
 
         let workers = Handle::current();
-        Self { node, api, routes, monitor_routes, stream_shutdown, stop, workers }
+        Self { node, api, routes, monitor_routes, catch_up, stream_shutdown, stop, workers }
     }
 
     /// Serves the connections of `ports` on `threads`, until [`stop`](Self::stop) is called.
@@ -146,6 +155,7 @@ impl EtcdApi {
                 app: app.clone(),
                 calls: None,
                 max_streams: ports.max_streams,
+                requests: self.api.requests.clone(),
                 thread: thread.clone(),
                 workers: self.workers.clone(),
             };
@@ -166,7 +176,11 @@ impl EtcdApi {
     /// Resolves once this member would serve any write: it has a leader, has applied what was committed, and its
     /// cluster has the levels for leases, or cannot get them.
     pub fn ready(&self) -> impl Future<Output = ()> + Send + use<> {
-        crate::tasks::readiness::wait(self.node.clone())
+        let (node, catch_up) = (self.node.clone(), self.catch_up.clone());
+        async move {
+            crate::tasks::readiness::wait(node).await;
+            catch_up.done().await;
+        }
     }
 
     /// Accepts no more connections and requests, and ends the streams. Calls in progress go on.

@@ -44,6 +44,7 @@ mod tasks;
 pub use tasks::compaction::Retention;
 
 mod users;
-pub use users::{Jwt, JwtError, TokenKind, Tokens, UsersConfig};
+pub use users::{Jwt, JwtError, TokenKind, Tokens, UsersConfig, changes_users};
 
 mod version;
+pub use version::API_VERSION;

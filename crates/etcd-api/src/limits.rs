@@ -29,7 +29,15 @@ impl RequestLimits {
     pub(crate) const fn max_message_bytes(&self) -> usize {
         self.max_request_bytes.saturating_add(MESSAGE_OVERHEAD_BYTES)
     }
+
+    /// The memory for the bodies of all requests, in bytes. It holds several of the largest, also as JSON.
+    pub(crate) fn request_budget_bytes(&self) -> usize {
+        REQUEST_BUDGET_BYTES.max(self.max_message_bytes().saturating_mul(8))
+    }
 }
 
 /// Additional bytes for gRPC frames and small fields around the largest request, as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
+
+/// The usual memory for the bodies of all requests: twice what the node accepts of unanswered proposals.
+const REQUEST_BUDGET_BYTES: usize = 128 << 20;

@@ -17,7 +17,7 @@ use hyper::body::Frame;
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 
-use crate::framing::trailers;
+use crate::framing::{MessagePosition, trailers};
 
 /// The header with the time that a client waits.
 pub static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
@@ -44,7 +44,8 @@ pub async fn enforce(request: Request, next: Next) -> Response {
     within(of(request.headers()), next.run(request)).await
 }
 
-/// Drops `response`, or ends its body, at `deadline`.
+/// Drops `response`, or ends its body, at `deadline`. A message that has begun is finished first: Go's clients would
+/// report an "unexpected EOF" instead of the deadline.
 pub(crate) async fn within(
     deadline: Option<Instant>,
     response: impl Future<Output = Response>,
@@ -52,7 +53,8 @@ pub(crate) async fn within(
     let Some(deadline) = deadline else { return response.await };
     match timeout_at(deadline, response).await {
         Ok(response) => response.map(|body| {
-            Body::new(DeadlineBody { body: Some(body), timer: Box::pin(sleep_until(deadline)) })
+            let (timer, position) = (Box::pin(sleep_until(deadline)), MessagePosition::default());
+            Body::new(DeadlineBody { body: Some(body), timer, position })
         }),
         Err(_) => exceeded().into_http(),
     }
@@ -67,6 +69,7 @@ struct DeadlineBody {
     /// `None` after the trailers.
     body: Option<Body>,
     timer: Pin<Box<Sleep>>,
+    position: MessagePosition,
 }
 
 impl HttpBody for DeadlineBody {
@@ -79,12 +82,15 @@ impl HttpBody for DeadlineBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = &mut *self;
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        let frame = match this.timer.as_mut().poll(cx) {
-            Poll::Ready(()) => Some(Ok(trailers(&exceeded()))),
-            Poll::Pending => ready!(Pin::new(body).poll_frame(cx)),
+        let is_late =
+            this.position.is_between_messages() && this.timer.as_mut().poll(cx).is_ready();
+        let frame = match is_late {
+            true => Some(Ok(trailers(&exceeded()))),
+            false => ready!(Pin::new(body).poll_frame(cx)),
         };
-        if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
-            this.body = None;
+        match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+            Some(data) => _ = this.position.message_bytes(data),
+            None => this.body = None,
         }
         Poll::Ready(frame)
     }

@@ -2,6 +2,7 @@
 //!
 //! [`Listeners::serve`] accepts clients. Small unary calls go to a [`CallSink`] in batches, and all other requests to
 //! an axum router. Each request carries its [`Peer`], whose [`ConnectionBudget`] bounds the memory of its responses.
+//! One [`RequestBudget`] bounds the memory of all request bodies.
 //!
 //! This crate does not know what a request means. It promises no stable API.
 #![forbid(unsafe_code)]
@@ -25,13 +26,21 @@ mod dial;
 pub use dial::TlsDialler;
 
 mod framing;
-pub use framing::{MESSAGE_HEADER, is_grpc, trailers};
+pub use framing::{MESSAGE_HEADER, MessagePosition, is_grpc, trailers};
 
 mod listeners;
 pub use listeners::{Listeners, Port};
 
+mod messages;
+pub use messages::{RequestMessage, RequestMessages};
+
 mod peer;
 pub use peer::Peer;
+
+mod request_budget;
+pub use request_budget::{
+    OverBudget, RequestBudget, RequestMemory, UNCOUNTED_REQUEST_BYTES, Upload,
+};
 
 mod threads;
 pub use threads::ConnectionThreads;

@@ -120,6 +120,7 @@ mod tests {
             app,
             calls: None,
             max_streams: None,
+            requests: crate::RequestBudget::new(usize::MAX),
             workers: thread.clone(),
             thread,
         };

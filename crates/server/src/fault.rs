@@ -224,9 +224,9 @@ pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
     }
 }
 
-/// This member was removed from its cluster.
+/// This member was removed from its cluster. The words are etcd's, for which scripts wait.
 pub(crate) fn removed() -> Failure {
-    Failure::new(Kind::NotMember, "this member has been permanently removed from the cluster").help(
+    Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster").help(
         "its data directory is of no further use and can be deleted; to come back it has to be added again \
          (etcdctl member add) and started with an empty --data-dir and --initial-cluster-state existing",
     )

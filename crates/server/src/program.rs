@@ -1,8 +1,9 @@
 //! The program: its arguments, its log and its subcommands.
 
-use std::{backtrace::Backtrace, ffi::OsString, process::ExitCode, sync::Arc};
+use std::{backtrace::Backtrace, ffi::OsString, path::Path, process::ExitCode, sync::Arc};
 
 use log::Level;
+use oarlock_etcd_api::API_VERSION;
 use oarlock_etcd_config::{
     CliError, Logger, Parsed, SnapshotTool, Tool, WalTool, member_dir, parse,
 };
@@ -22,8 +23,16 @@ pub fn main() -> ExitCode {
     let Ok(args) = args else {
         return Failure::new(Kind::Usage, "an argument is not UTF-8").report();
     };
+    let name = args.first().and_then(|program| Path::new(program).file_name());
+    let is_named_etcd = name.is_some_and(|name| name.as_encoded_bytes().starts_with(b"etcd"));
     let parsed = match parse(args, variables()) {
         Ok(parsed) => parsed,
+        Err(error) if error.is_version() && is_named_etcd => {
+            // Installers read the version of the API from the first line, as from etcd's.
+            let own = env!("CARGO_PKG_VERSION");
+            drop(print(&format!("etcd Version: {API_VERSION}\noarlock Version: {own}\n")));
+            return ExitCode::SUCCESS;
+        }
         Err(CliError::Clap(error)) if !error.use_stderr() => {
             drop(error.print()); // help or version; a closed output is no error
             return ExitCode::SUCCESS;

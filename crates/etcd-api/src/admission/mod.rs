@@ -13,6 +13,9 @@
 mod caller;
 pub(crate) use caller::{Caller, Token, requires_leader};
 
+mod catch_up;
+pub(crate) use catch_up::CatchUp;
+
 mod level_0;
 
 mod rights;
@@ -20,7 +23,7 @@ use rights::UsersCache;
 pub(crate) use rights::{Applicant, KnownUsers, is_about_caller};
 
 mod rules;
-pub(crate) use rules::Rules;
+pub(crate) use rules::{Rules, StreamOf};
 
 mod watch_limits;
 pub(crate) use watch_limits::{ConnectionWatches, WatchShare};
@@ -74,8 +77,8 @@ pub(crate) struct MemberState {
     pub(crate) is_learner: bool,
     /// Whether the state is older than before the member's start, and so may be from before users were enabled.
     pub(crate) is_replaying: bool,
-    /// Whether the state may be older than the member's first start, with the same risk.
-    pub(crate) is_joining: bool,
+    /// Whether the member has yet to [catch up](CatchUp) after its start, with the same risk.
+    pub(crate) is_behind: bool,
     pub(crate) users: Arc<KnownUsers>,
     /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
     level: OnceLock<Level>,
@@ -119,8 +122,11 @@ impl Admission {
         if needs.leader_if_asked && caller.requires_leader && member.vitals.leader == 0 {
             return Err(Error::NoLeader);
         }
-        if member.is_replaying || needs.joined && member.is_joining {
+        if member.is_replaying {
             return Err(Error::TimedOut); // U4
+        }
+        if needs.own_state && member.is_behind {
+            return Err(if member.vitals.leader == 0 { Error::NoLeader } else { Error::TimedOut }); // U10
         }
         // A malformed request is reported first, as in etcd, unless it is costly to check.
         let authorized = self.authorize(&member.users.users, caller, &request);
@@ -157,6 +163,11 @@ impl Admission {
         count > UNCOUNTED_OPERATIONS.max(self.limits.max_txn_ops.saturating_mul(2))
     }
 
+    /// Resolves once the member has caught up after its start.
+    pub(crate) async fn caught_up(&self) {
+        self.access.catch_up.done().await;
+    }
+
     fn level(&self, member: &MemberState) -> Level {
         *member.level.get_or_init(|| self.store.with(Store::level))
     }
@@ -164,19 +175,16 @@ impl Admission {
 
 impl MemberState {
     pub(crate) fn of(backend: &impl Backend, admission: &Admission) -> Self {
+        let is_behind = !admission.access.catch_up.is_done(); // first: what follows is at least as new
         let vitals = backend.vitals();
-        let cluster = backend.cluster();
-        let own = cluster.member(vitals.member_id);
-        let is_learner = own.is_some_and(|own| own.is_learner);
-        // A member publishes its client URLs behind everything that was committed before its first start.
-        let is_joining = own.is_none_or(|own| own.client_urls.is_empty())
-            && !cluster.is_removed(vitals.member_id);
+        let is_learner =
+            backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);
         let is_replaying = vitals.applied < admission.replay_end;
         Self {
             vitals,
             is_learner,
             is_replaying,
-            is_joining,
+            is_behind,
             users: admission.users(),
             level: OnceLock::new(),
         }
@@ -187,6 +195,7 @@ impl MemberState {
         let needs = request.needs();
         let lacks_leader =
             needs.leader_if_asked && caller.requires_leader && self.vitals.leader == 0;
-        self.is_replaying || self.is_joining && needs.joined && !lacks_leader
+        let is_refused = lacks_leader || needs.voter && self.is_learner;
+        self.is_replaying || self.is_behind && needs.own_state && !is_refused
     }
 }

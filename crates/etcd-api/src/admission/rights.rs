@@ -155,5 +155,8 @@ impl Admission {
 /// Whether `error` refuses a caller, and not its request.
 pub(crate) const fn is_about_caller(error: &Error) -> bool {
     use AuthError::{OldRevision, PermissionDenied, UserEmpty};
-    matches!(error, Error::InvalidToken | Error::Auth(UserEmpty | PermissionDenied | OldRevision))
+    matches!(
+        error,
+        Error::InvalidToken(_) | Error::Auth(UserEmpty | PermissionDenied | OldRevision)
+    )
 }

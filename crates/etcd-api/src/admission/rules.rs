@@ -1,5 +1,7 @@
 //! The checks for each kind of request. A type without [`Rules`] cannot be admitted, and so cannot be served.
 
+use std::marker::PhantomData;
+
 use oarlock_etcd_proto::{
     etcdserverpb as pb, etcdserverpb::alarm_request::AlarmAction, v3electionpb as election,
     v3lockpb as lock,
@@ -53,18 +55,22 @@ pub(crate) struct Needs {
     pub(super) voter: bool,
     /// A member without a leader refuses the request, if that has the header `hasleader`.
     pub(super) leader_if_asked: bool,
-    /// The request reads keys without asking the leader, so it waits until a new member has caught up (U4).
-    pub(super) joined: bool,
+    /// The answer may tell of this member's state without a leader's word that it is current. So the request waits
+    /// until the member has caught up after its start (U10).
+    pub(super) own_state: bool,
 }
 
 impl Needs {
-    const NOTHING: Self = Self { voter: false, leader_if_asked: false, joined: false };
-    const VOTER: Self = Self { voter: true, ..Self::NOTHING };
+    const NOTHING: Self = Self { voter: false, leader_if_asked: false, own_state: false };
+    const STATE: Self = Self { own_state: true, ..Self::NOTHING };
+    const VOTER: Self = Self { voter: true, ..Self::STATE };
     const VOTER_AND_LEADER: Self = Self { leader_if_asked: true, ..Self::VOTER };
-    const JOINED: Self = Self { joined: true, ..Self::NOTHING };
-    const JOINED_VOTER: Self = Self { joined: true, ..Self::VOTER };
-    const ALL: Self = Self { joined: true, ..Self::VOTER_AND_LEADER };
+    /// For requests that only the log answers, or a state that the leader has confirmed.
+    const CONSENSUS: Self = Self { own_state: false, ..Self::VOTER_AND_LEADER };
 }
+
+/// The opening of a stream of requests of the type `R`.
+pub(crate) struct StreamOf<R>(pub(crate) PhantomData<R>);
 
 /// The rules of requests whose content needs no check. `$who` is the method of [`Applicant`] that must succeed.
 macro_rules! needs {
@@ -87,8 +93,9 @@ needs!(VOTER_AND_LEADER, root: pb::CompactionRequest);
 needs!(VOTER_AND_LEADER, user: pb::LeaseRevokeRequest, pb::LeaseTimeToLiveRequest, pb::LeaseLeasesRequest);
 
 // Each message of a stream, and each read and write for a lock or an election, is admitted by itself.
-needs!(ALL, anybody: Streaming<pb::WatchRequest>, election::LeaderRequest);
 needs!(VOTER_AND_LEADER, anybody:
+    StreamOf<pb::WatchRequest>,
+    election::LeaderRequest,
     Streaming<pb::LeaseKeepAliveRequest>,
     lock::LockRequest,
     lock::UnlockRequest,
@@ -101,11 +108,11 @@ needs!(NOTHING, anybody: election::ProclaimRequest, election::ResignRequest);
 needs!(VOTER, user: pb::MemberListRequest);
 needs!(VOTER, root: pb::MemberRemoveRequest, pb::MemberPromoteRequest);
 needs!(VOTER, root: pb::DefragmentRequest, pb::MoveLeaderRequest);
-needs!(JOINED_VOTER, root: pb::HashRequest, pb::HashKvRequest);
+needs!(VOTER, root: pb::HashRequest, pb::HashKvRequest);
 
-// Learners serve these too, as in etcd.
+// Learners serve these too, as in etcd. The status shows how a member catches up, as its metrics do to anybody.
 needs!(NOTHING, user: pb::StatusRequest);
-needs!(JOINED, root: pb::SnapshotRequest);
+needs!(STATE, root: pb::SnapshotRequest);
 
 // An admitted stream outlives a short time without a leader. The leader checks the rights to the lease's keys.
 needs!(NOTHING, user: pb::LeaseKeepAliveRequest);
@@ -174,7 +181,7 @@ impl Rules for pb::WatchRequest {
 
 impl Rules for pb::RangeRequest {
     fn needs(&self) -> Needs {
-        Needs { voter: !self.serializable, joined: self.serializable, ..Needs::VOTER_AND_LEADER }
+        Needs { voter: !self.serializable, own_state: self.serializable, ..Needs::CONSENSUS }
     }
 
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
@@ -188,7 +195,7 @@ impl Rules for pb::RangeRequest {
 
 impl Rules for pb::PutRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER_AND_LEADER
+        Needs::CONSENSUS
     }
 
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
@@ -202,7 +209,7 @@ impl Rules for pb::PutRequest {
 
 impl Rules for pb::DeleteRangeRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER_AND_LEADER
+        Needs::CONSENSUS
     }
 
     fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
@@ -216,7 +223,7 @@ impl Rules for pb::DeleteRangeRequest {
 
 impl Rules for pb::TxnRequest {
     fn needs(&self) -> Needs {
-        Needs { joined: is_read_only(self), ..Needs::VOTER_AND_LEADER }
+        Needs::VOTER_AND_LEADER // also one that writes, since the check of its cost tells of the keys
     }
 
     fn operations(&self) -> usize {

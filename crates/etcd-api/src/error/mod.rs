@@ -7,6 +7,8 @@ use oarlock_membership::ChangeError;
 use oarlock_raftnode::{AskError, LevelError};
 use tonic::{Code, Status};
 
+use crate::users::TokenFault;
+
 /// Why a request failed.
 ///
 /// Texts and codes are those of etcd's `api/v3/v3rpc/rpctypes/error.go`, because clients compare them. Errors that etcd
@@ -21,7 +23,7 @@ pub(crate) enum Error {
     Auth(#[from] AuthError),
     /// The token is unknown or has ended. The client has to log in again.
     #[error("etcdserver: invalid auth token")]
-    InvalidToken,
+    InvalidToken(TokenFault),
     /// The name or the password of a login is wrong.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     AuthFailed,
@@ -153,7 +155,7 @@ impl Error {
         match self {
             Self::Rejected(refusal) => code(*refusal),
             Self::Auth(error) => auth_code(*error),
-            Self::InvalidToken => Code::Unauthenticated,
+            Self::InvalidToken(_) => Code::Unauthenticated,
             // etcd has no code for these.
             Self::NoPasswordUser | Self::PasswordTooLong | Self::VerifyOnly => Code::Unknown,
             Self::Crypto(_) => Code::Internal,

@@ -31,7 +31,7 @@ use axum::{
     routing::any,
 };
 use oarlock_etcd_proto::schema::{self, METHODS};
-use oarlock_grpc::{MESSAGE_HEADER, ResponseMemory, deadline::GRPC_TIMEOUT};
+use oarlock_grpc::{MESSAGE_HEADER, RequestBudget, ResponseMemory, deadline::GRPC_TIMEOUT};
 use tonic::{Status, codegen::Service};
 
 use self::{messages::Messages, requests::JsonLimits};
@@ -46,21 +46,22 @@ const JSON_FACTOR: usize = 2;
 #[derive(Clone)]
 struct Gateway {
     grpc: Router,
+    budget: RequestBudget,
     limits: JsonLimits,
 }
 
 /// The JSON API of the services in `grpc`, whose largest message has `max_bytes`.
-pub(crate) fn routes(grpc: Router, max_bytes: usize) -> Router {
+pub(crate) fn routes(grpc: Router, budget: RequestBudget, max_bytes: usize) -> Router {
     let limits =
         JsonLimits { max_bytes: max_bytes.saturating_mul(JSON_FACTOR), timeout: REQUEST_TIMEOUT };
-    with_limits(grpc, limits)
+    with_limits(grpc, budget, limits)
 }
 
-fn with_limits(grpc: Router, limits: JsonLimits) -> Router {
+fn with_limits(grpc: Router, budget: RequestBudget, limits: JsonLimits) -> Router {
     Router::new()
         .route("/v3/{*method}", any(answer))
         .route("/v3beta/{*method}", any(answer))
-        .with_state(Gateway { grpc, limits })
+        .with_state(Gateway { grpc, budget, limits })
 }
 
 async fn answer(State(mut gateway): State<Gateway>, request: Request) -> Response {
@@ -98,9 +99,14 @@ impl Gateway {
     ) -> Response {
         let refuse = if method.streams_answers { error::stream_answer } else { error::answer };
         let body = if method.streams_requests {
-            Body::new(requests::Stream::new(body, method.request, self.limits))
+            Body::new(requests::Stream::new(
+                body,
+                self.budget.upload(),
+                method.request,
+                self.limits,
+            ))
         } else {
-            match requests::single(body, method.request, self.limits).await {
+            match requests::single(body, self.budget.upload(), method.request, self.limits).await {
                 Ok(message) => message.into(),
                 Err(status) => return refuse(&status),
             }

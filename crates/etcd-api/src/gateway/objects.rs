@@ -1,13 +1,15 @@
 //! Finds the JSON objects that follow each other in the body of a request with a stream of messages.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes};
+use oarlock_grpc::{OverBudget, Upload};
 
 /// The part of a body that has arrived and was not taken yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Objects {
-    arrived: BytesMut,
-    /// The number of bytes in `arrived` that were scanned.
-    seen: usize,
+    /// The beginning of the present object, which was scanned.
+    scanned: Upload,
+    /// The rest of the last frame.
+    arrived: Bytes,
     /// The braces and brackets that are open.
     depth: usize,
     in_string: bool,
@@ -20,25 +22,39 @@ pub(super) fn is_blank(byte: u8) -> bool {
     byte.is_ascii_whitespace() || b"\xef\xbb\xbf".contains(&byte)
 }
 
-/// Something else than white space is outside of all objects.
+/// Why a body gives no further objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a JSON object is expected, not {:?}", char::from(*.0))]
-pub(super) struct NoObject(u8);
+pub(super) enum ObjectError {
+    /// Something else than white space is outside of all objects.
+    #[error("a JSON object is expected, not {:?}", char::from(*.0))]
+    NoObject(u8),
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
+}
 
 impl Objects {
-    pub(super) fn push(&mut self, data: &[u8]) {
-        self.arrived.extend_from_slice(data);
+    pub(super) const fn new(scanned: Upload) -> Self {
+        Self { scanned, arrived: Bytes::new(), depth: 0, in_string: false, after_backslash: false }
+    }
+
+    /// Takes a frame, after [`next`](Self::next) has returned `None`.
+    pub(super) fn push(&mut self, data: Bytes) {
+        self.arrived = data;
     }
 
     /// The bytes of an object that is not complete.
-    pub(super) fn pending(&self) -> usize {
-        self.arrived.len()
+    pub(super) const fn pending(&self) -> usize {
+        self.scanned.len()
+    }
+
+    /// Frees the bytes that have arrived.
+    pub(super) fn clear(&mut self) {
+        drop((self.scanned.take(), std::mem::take(&mut self.arrived)));
     }
 
     /// Takes the next object if it is complete. Looks at each byte once.
-    pub(super) fn next(&mut self) -> Result<Option<Bytes>, NoObject> {
-        while let Some(byte) = self.arrived.get(self.seen) {
-            self.seen += 1;
+    pub(super) fn next(&mut self) -> Result<Option<Bytes>, ObjectError> {
+        for (at, byte) in self.arrived.iter().enumerate() {
             if self.in_string {
                 self.in_string = self.after_backslash || *byte != b'"';
                 self.after_backslash = !self.after_backslash && *byte == b'\\';
@@ -47,24 +63,24 @@ impl Objects {
             match byte {
                 b'{' => self.depth += 1,
                 _ if self.depth == 0 && !is_blank(*byte) => {
-                    return Err(NoObject(*byte));
+                    return Err(ObjectError::NoObject(*byte));
                 }
                 b'"' => self.in_string = true,
                 b'[' => self.depth += 1,
                 b'}' | b']' => {
                     self.depth -= 1;
                     if self.depth == 0 {
-                        let object = self.arrived.split_to(self.seen).freeze();
-                        self.seen = 0;
-                        return Ok(Some(object));
+                        self.scanned.push(&self.arrived[..=at], 0)?;
+                        self.arrived.advance(at + 1);
+                        return Ok(Some(self.scanned.take()?.0));
                     }
                 }
                 _ => {}
             }
         }
-        if self.depth == 0 {
-            self.arrived.clear(); // white space alone
-            self.seen = 0;
+        let rest = std::mem::take(&mut self.arrived);
+        if self.depth > 0 {
+            self.scanned.push(&rest, 0)?; // otherwise it is white space alone
         }
         Ok(None)
     }
@@ -74,10 +90,11 @@ impl Objects {
 mod tests {
     use super::*;
 
-    fn split(pieces: &[&[u8]]) -> Result<(Vec<String>, usize), NoObject> {
-        let (mut objects, mut found) = (Objects::default(), Vec::new());
+    fn split(pieces: &[&[u8]]) -> Result<(Vec<String>, usize), ObjectError> {
+        let (mut objects, mut found) =
+            (Objects::new(oarlock_grpc::RequestBudget::new(1 << 20).upload()), Vec::new());
         for piece in pieces {
-            objects.push(piece);
+            objects.push(Bytes::copy_from_slice(piece));
             while let Some(object) = objects.next()? {
                 found.push(String::from_utf8_lossy(&object).trim().to_owned());
             }
@@ -101,7 +118,7 @@ mod tests {
     #[test]
     fn anything_else_is_refused_at_once() {
         for (body, wrong) in [("[{}]", b'['), ("{}}", b'}'), ("  x", b'x'), ("{},{}", b',')] {
-            assert_eq!(split(&[body.as_bytes()]), Err(NoObject(wrong)), "{body}");
+            assert_eq!(split(&[body.as_bytes()]), Err(ObjectError::NoObject(wrong)), "{body}");
         }
     }
 }

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn every_method_has_a_path() {
-        for method in METHODS {
+        // As in etcd, `RangeStream` has none.
+        for method in METHODS.iter().filter(|it| it.path != crate::services::routes::RANGE_STREAM) {
             let has_path = PATHS.iter().any(|(_, path)| *path == method.path);
             assert!(has_path, "{} cannot be called over JSON", method.path);
         }

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use oarlock_etcd_proto::schema::Message;
-use oarlock_grpc::MESSAGE_HEADER;
+use oarlock_grpc::{MESSAGE_HEADER, RequestMemory, Upload};
 use tokio::time::Sleep;
 use tonic::Status;
 
 use super::{
     messages::frame,
-    objects::{Objects, is_blank},
+    objects::{ObjectError, Objects, is_blank},
     read::read,
 };
 
@@ -41,13 +41,14 @@ const DISCARD: Duration = Duration::from_secs(10);
 /// The body is too large, too slow, broken, or no such message.
 pub(super) async fn single(
     mut body: Body,
+    upload: Upload,
     schema: &'static Message,
     limits: JsonLimits,
 ) -> Result<Bytes, Status> {
-    let json = tokio::time::timeout(limits.timeout, collect(&mut body, limits)).await;
+    let json = tokio::time::timeout(limits.timeout, collect(&mut body, upload, limits)).await;
     match json.unwrap_or_else(|_| Err(too_slow(limits))) {
-        Ok(json) if json.trim_ascii().is_empty() => Ok(frame(vec![0; MESSAGE_HEADER])),
-        Ok(json) => message(&json, schema),
+        Ok((json, _)) if json.trim_ascii().is_empty() => Ok(frame(vec![0; MESSAGE_HEADER])),
+        Ok((json, _memory)) => message(&json, schema),
         Err(status) => {
             discard(body);
             Err(status)
@@ -55,18 +56,27 @@ pub(super) async fn single(
     }
 }
 
-async fn collect(body: &mut Body, limits: JsonLimits) -> Result<Vec<u8>, Status> {
+async fn collect(
+    body: &mut Body,
+    mut json: Upload,
+    limits: JsonLimits,
+) -> Result<(Bytes, RequestMemory), Status> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     check_size(announced, limits)?;
-    let mut json = Vec::with_capacity(announced);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
+        let frame = frame.map_err(broken)?;
         if let Ok(data) = frame.into_data() {
             check_size(json.len() + data.len(), limits)?;
-            json.extend_from_slice(&data);
+            json.push(&data, announced)?;
         }
     }
-    Ok(json)
+    Ok(json.take()?)
+}
+
+/// The status of a body that broke off: the connection's own, or else that the client has gone.
+fn broken(error: axum::Error) -> Status {
+    let error = error.into_inner().downcast::<Status>();
+    error.map_or_else(|other| Status::cancelled(other.to_string()), |status| *status)
 }
 
 fn message(json: &[u8], schema: &'static Message) -> Result<Bytes, Status> {
@@ -87,6 +97,13 @@ fn message(json: &[u8], schema: &'static Message) -> Result<Bytes, Status> {
 
 fn invalid(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(format!("oarlock: the request is not valid: {error}"))
+}
+
+fn refused(error: ObjectError) -> Status {
+    match error {
+        ObjectError::OverBudget(error) => error.into(),
+        error @ ObjectError::NoObject(_) => invalid(error),
+    }
 }
 
 fn check_size(bytes: usize, JsonLimits { max_bytes, .. }: JsonLimits) -> Result<(), Status> {
@@ -123,13 +140,18 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(body: Body, schema: &'static Message, limits: JsonLimits) -> Self {
-        Self { body, objects: Objects::default(), schema, limits, timer: None }
+    pub(super) fn new(
+        body: Body,
+        upload: Upload,
+        schema: &'static Message,
+        limits: JsonLimits,
+    ) -> Self {
+        Self { body, objects: Objects::new(upload), schema, limits, timer: None }
     }
 
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
-            if let Some(json) = self.objects.next().map_err(invalid)? {
+            if let Some(json) = self.objects.next().map_err(refused)? {
                 self.timer = None;
                 return Poll::Ready(Some(message(&json, self.schema)));
             }
@@ -144,12 +166,10 @@ impl Stream {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
-                        self.objects.push(&data);
+                        self.objects.push(data);
                     }
                 }
-                Some(Err(error)) => {
-                    return Poll::Ready(Some(Err(Status::cancelled(error.to_string()))));
-                }
+                Some(Err(error)) => return Poll::Ready(Some(Err(broken(error)))),
                 None if self.objects.pending() > 0 => {
                     return Poll::Ready(Some(Err(invalid("it ends within an object"))));
                 }
@@ -170,7 +190,7 @@ impl HttpBody for Stream {
         let message = ready!(self.poll_message(cx));
         if let Some(Err(_)) = &message {
             discard(std::mem::take(&mut self.body));
-            self.objects = Objects::default();
+            self.objects.clear();
         }
         Poll::Ready(message.map(|message| message.map(Frame::data)))
     }

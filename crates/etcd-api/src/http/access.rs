@@ -112,7 +112,7 @@ mod tests {
             AllowList::new(&names.map(str::to_owned).collect::<Vec<_>>())
         };
         let access = BrowserAccess { origins: list(origins), hosts: list(hosts) };
-        let json = |grpc| gateway::routes(grpc, LIMITS.max_message_bytes());
+        let json = |grpc, budget| gateway::routes(grpc, budget, LIMITS.max_message_bytes());
         Served::with_json(LIMITS, access, json).await
     }
 

@@ -11,7 +11,7 @@ use axum::{
     http::{StatusCode, Uri, header::CONTENT_TYPE},
     middleware,
     response::{IntoResponse, Response},
-    routing::get,
+    routing::{any, get},
 };
 use serde::Serialize;
 
@@ -24,6 +24,9 @@ use crate::{
 pub(crate) fn routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
     Router::new()
         .route("/version", get(version))
+        .route("/v2", any(no_v2))
+        .route("/v2/", any(no_v2))
+        .route("/v2/{*path}", any(no_v2))
         .route("/debug/raft/status", get(raft_status::<B>))
         .with_state(backend.clone())
         .merge(monitoring_routes(backend, quota))
@@ -93,6 +96,18 @@ async fn version() -> Response {
         oarlock: env!("CARGO_PKG_VERSION"),
     };
     json(StatusCode::OK, &version)
+}
+
+/// Refuses a request of etcd's v2 API, in the form of that API's errors, which its clients show. They would take the
+/// status 404, or the code 100, for a missing key.
+async fn no_v2() -> Response {
+    let error = serde_json::json!({
+        "errorCode": 0,
+        "message": "oarlock does not serve etcd's v2 API, whatever --enable-v2 says",
+        "cause": "use a client of the v3 API, such as etcdctl with ETCDCTL_API=3",
+        "index": 0,
+    });
+    json(StatusCode::GONE, &error)
 }
 
 async fn metrics<B: Observed>(State(backend): State<B>) -> Response {

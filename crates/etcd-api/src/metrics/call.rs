@@ -16,7 +16,7 @@ use axum::{
     response::Response,
 };
 use hyper::body::{Frame, SizeHint};
-use oarlock_grpc::MESSAGE_HEADER;
+use oarlock_grpc::MessagePosition;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -48,7 +48,7 @@ impl OpenCall {
     /// Counts the bytes of the request as they are read.
     pub(crate) fn request(&self, body: Body) -> Body {
         let side = Side::Request(Arc::clone(&self.counts), Arc::clone(&self.is_abandoned));
-        Body::new(CountedBody { body, side, framing: Framing::default() })
+        Body::new(CountedBody { body, side, framing: MessagePosition::default() })
     }
 
     /// Counts the bytes of the response, and ends the call with its status.
@@ -58,7 +58,7 @@ impl OpenCall {
         if self.code.is_some() {
             return response;
         }
-        let (side, framing) = (Side::Response(Some(self)), Framing::default());
+        let (side, framing) = (Side::Response(Some(self)), MessagePosition::default());
         response.map(|body| Body::new(CountedBody { body, side, framing }))
     }
 }
@@ -86,7 +86,7 @@ fn code(headers: &HeaderMap) -> Option<Code> {
 struct CountedBody {
     body: Body,
     side: Side,
-    framing: Framing,
+    framing: MessagePosition,
 }
 
 enum Side {
@@ -111,8 +111,7 @@ impl HttpBody for CountedBody {
                 counts.received.fetch_add(bytes, Relaxed);
             }
             (Side::Request(_, is_abandoned), None) => {
-                // A status is the JSON gateway's refusal of a message.
-                if matches!(&next, Some(Err(error)) if !has_status(error)) {
+                if matches!(&next, Some(Err(error)) if !is_refusal(error)) {
                     is_abandoned.store(true, Relaxed);
                 }
             }
@@ -138,36 +137,10 @@ impl HttpBody for CountedBody {
     }
 }
 
-fn has_status(error: &(dyn Error + 'static)) -> bool {
-    error.is::<Status>() || error.source().is_some_and(has_status)
-}
-
-/// The position in a stream of gRPC messages, which may be cut anywhere.
-#[derive(Default)]
-struct Framing {
-    /// The bytes of the present header that have passed.
-    header: usize,
-    /// The bytes of the present message that are left. Within a header, the digits of its length so far.
-    left: u32,
-}
-
-impl Framing {
-    /// Passes `data`, and returns how many of its bytes belong to no header.
-    fn message_bytes(&mut self, mut data: &[u8]) -> u64 {
-        let mut bytes = 0;
-        while let Some((byte, rest)) = data.split_first() {
-            if self.header == 0 && self.left > 0 {
-                let taken = data.len().min(self.left as usize);
-                (bytes, data) = (bytes + taken as u64, &data[taken..]);
-                self.left -= taken as u32;
-            } else {
-                // The first byte, the flag for compression, is shifted out by the four of the length.
-                self.left = self.left << 8 | u32::from(*byte);
-                (self.header, data) = ((self.header + 1) % MESSAGE_HEADER, rest);
-            }
-        }
-        bytes
-    }
+/// Whether a body failed because the server refused it, and not because its client has gone.
+fn is_refusal(error: &(dyn Error + 'static)) -> bool {
+    error.downcast_ref::<Status>().is_some_and(|status| status.code() != Code::Cancelled)
+        || error.source().is_some_and(is_refusal)
 }
 
 #[cfg(test)]
@@ -178,16 +151,6 @@ mod tests {
     use tonic::codegen::tokio_stream;
 
     use super::*;
-
-    #[test]
-    fn headers_are_not_counted_wherever_a_stream_is_cut() {
-        let stream = [&[1, 0, 0, 1, 2][..], &[7; 258], &[0; 5], &[0, 0, 0, 0, 3, 9, 9, 9]].concat();
-        for size in 1..=stream.len() {
-            let mut framing = Framing::default();
-            let bytes: u64 = stream.chunks(size).map(|piece| framing.message_bytes(piece)).sum();
-            assert_eq!(bytes, 261, "in pieces of {size}");
-        }
-    }
 
     #[tokio::test]
     async fn a_call_without_an_answer_is_cancelled_unless_its_time_is_over() {

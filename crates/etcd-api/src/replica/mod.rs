@@ -16,7 +16,7 @@ use oarlock_raftnode::{
 use parking_lot::Mutex;
 use twox_hash::XxHash3_64 as Xxh3;
 
-use crate::users::Tokens;
+use crate::users::{Tokens, log_change};
 
 mod counts;
 pub(crate) use counts::OperationCounts;
@@ -85,6 +85,8 @@ pub struct KvMachine {
     published: PublishedState,
     /// The content of the snapshot that the start restores.
     preload: Option<Preload>,
+    /// The commit index at the start. Changes of users up to it were logged before.
+    replay_end: u64,
 }
 
 impl Default for KvMachine {
@@ -105,7 +107,7 @@ impl KvMachine {
             counts: Arc::default(),
             applied: Arc::default(),
         };
-        Self { published, preload: None }
+        Self { published, preload: None, replay_end: 0 }
     }
 
     /// An empty machine. It restores the snapshot that `preload` has read without reading it again.
@@ -117,6 +119,13 @@ impl KvMachine {
     #[must_use]
     pub fn with_tokens(mut self, tokens: Tokens) -> Self {
         self.published.tokens = tokens;
+        self
+    }
+
+    /// Logs only the changes of users after `commit`, the commit index at the start.
+    #[must_use]
+    pub const fn replaying_through(mut self, commit: u64) -> Self {
+        self.replay_end = commit;
         self
     }
 
@@ -148,6 +157,9 @@ impl KvMachine {
                 Action::Op(op) => self.published.leases.applied(op),
                 Action::Users(Change::Login { token, issued }) => {
                     self.published.tokens.logged_in(index, &entry.caller, *token, *issued);
+                }
+                Action::Users(change) if index > self.replay_end => {
+                    log_change(index, &entry.caller, change);
                 }
                 _ => {}
             }

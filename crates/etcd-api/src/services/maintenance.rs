@@ -1,16 +1,20 @@
 //! `etcdserverpb.Maintenance`: status, alarms, hashes, backups, and the transfer of leadership.
 
 use oarlock_etcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, HashKvRequest,
-    HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
-    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo,
+    FullStatusResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
+    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
 use oarlock_kv::{Fingerprint, Store};
-use tonic::{Response, codegen::BoxStream};
+use tonic::{Response, Status, codegen::BoxStream};
 
-use super::{Api, RpcResult, kv::retry_read_once};
+use super::{Api, RpcResult, kv::retry_read_once, range_body::unary_response};
 use crate::{
-    admission::Admitted, error::Error, node::Backend, replica::quota, version::API_VERSION,
+    admission::Admitted,
+    error::Error,
+    node::Backend,
+    replica::quota,
+    version::{API_VERSION, CLUSTER_VERSION},
 };
 
 /// The size of a store without keys, in bytes. etcdctl 3.6 divides by the size.
@@ -24,7 +28,10 @@ impl<B: Backend> Api<B> {
         self.change_or_list_alarms(admitted).await
     }
 
-    pub(super) async fn status(&self, _: Admitted<'_, StatusRequest>) -> RpcResult<StatusResponse> {
+    pub(super) async fn status(
+        &self,
+        _: Admitted<'_, StatusRequest>,
+    ) -> Result<axum::response::Response, Status> {
         let vitals = self.backend.vitals();
         let cluster = self.backend.cluster();
         let (revision, used) =
@@ -39,7 +46,7 @@ impl<B: Backend> Api<B> {
         }));
         // Clients compare the size with the quota, so the log is not part of it.
         let size = i64::try_from(used).unwrap_or(i64::MAX).max(EMPTY_SIZE);
-        Ok(Response::new(StatusResponse {
+        Ok(unary_response(&FullStatusResponse {
             header: Some(self.header_at(revision)),
             version: API_VERSION.to_owned(),
             db_size: size,
@@ -50,6 +57,12 @@ impl<B: Backend> Api<B> {
             errors,
             db_size_in_use: size,
             is_learner: cluster.member(vitals.member_id).is_some_and(|member| member.is_learner),
+            storage_version: CLUSTER_VERSION.to_owned(),
+            db_size_quota: self
+                .limits
+                .quota_bytes
+                .map_or(-1, |it| it.try_into().unwrap_or(i64::MAX)),
+            downgrade_info: Some(DowngradeInfo::default()),
         }))
     }
 

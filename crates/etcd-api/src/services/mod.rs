@@ -17,6 +17,7 @@ mod lock;
 mod lock_queue;
 mod maintenance;
 mod range_body;
+mod range_stream;
 mod reads;
 mod response_stream;
 pub(crate) mod routes;
@@ -30,6 +31,7 @@ mod watch;
 
 use std::{sync::Arc, time::Duration};
 
+use oarlock_grpc::RequestBudget;
 use oarlock_kv::{Store, pb::ResponseHeader};
 use tokio::time::Instant;
 use tonic::Status;
@@ -54,6 +56,9 @@ use crate::{
 /// How often a request looks whether the log is replayed.
 const REPLAY_POLL: Duration = Duration::from_millis(5);
 
+/// How often a request that waits for the member to catch up looks whether it is refused anyway.
+const LEADER_POLL: Duration = Duration::from_millis(100);
+
 /// How long a member tries to catch up before it refuses a caller.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -66,6 +71,8 @@ pub(crate) struct Api<B> {
     backend: B,
     limits: Arc<RequestLimits>,
     admission: Arc<Admission>,
+    /// The memory for the bodies of requests, on all ports.
+    pub(crate) requests: RequestBudget,
     /// Locked while a request raises the alarm `NOSPACE`.
     raising: Arc<tokio::sync::Mutex<()>>,
     lease_ids: Arc<LeaseIds>,
@@ -91,6 +98,7 @@ impl<B: Backend> Api<B> {
         let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
         Self {
             backend,
+            requests: RequestBudget::new(limits.request_budget_bytes()),
             limits,
             admission,
             raising,
@@ -120,7 +128,11 @@ impl<B: Backend> Api<B> {
         if member.must_wait(caller, &request) {
             let deadline = Instant::now() + self.limits.request_timeout;
             while member.must_wait(caller, &request) && Instant::now() < deadline {
-                tokio::time::sleep(REPLAY_POLL).await;
+                if member.is_replaying {
+                    tokio::time::sleep(REPLAY_POLL).await;
+                } else {
+                    let _ = tokio::time::timeout(LEADER_POLL, self.admission.caught_up()).await;
+                }
                 member = self.member_state();
             }
         }

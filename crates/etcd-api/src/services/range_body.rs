@@ -103,6 +103,11 @@ impl<B: Backend> Api<B> {
     }
 }
 
+/// The response with one short message.
+pub(super) fn unary_response(message: &impl Message) -> Response {
+    into_http(RangeBody::whole(message).map(|body| (body, ResponseMemory::default())))
+}
+
 fn into_http(answer: Result<(RangeBody, ResponseMemory), Error>) -> Response {
     match answer {
         Ok((body, memory)) => grpc_response(Body::new(body), memory),

@@ -6,6 +6,9 @@
 //! 2. List it below, and give it a JSON path in `gateway/paths.rs`.
 //! 3. Give its request [`Rules`](crate::admission::Rules) in `admission/rules.rs`, which say who may call it.
 //! 4. Write its handler, of the same name, in the file of its service.
+//!
+//! The generated traits are released, and stay as they are. So a method that they lack, or whose answer has gained
+//! fields, has a route of its own in [`Api::routes`].
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -16,11 +19,17 @@ use axum::{
     response::Response,
     routing::any,
 };
-use oarlock_etcd_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
-use oarlock_grpc::deadline;
+use http_body_util::BodyExt;
+use oarlock_etcd_proto::{
+    etcdserverpb as pb, schema::METHODS, v3electionpb as election, v3lockpb as lock,
+};
+use oarlock_grpc::{
+    MESSAGE_HEADER, RequestBudget, RequestMessages, UNCOUNTED_REQUEST_BYTES, deadline,
+};
+use prost::Message;
 use tokio::time::Instant;
 use tonic::{
-    Request, Streaming, async_trait, codec::CompressionEncoding, codegen::BoxStream,
+    Request, Status, Streaming, async_trait, codec::CompressionEncoding, codegen::BoxStream,
     service::Routes,
 };
 
@@ -30,6 +39,9 @@ use crate::{
     metrics::{ClientCounts, OpenCall},
     node::Backend,
 };
+
+pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// The API as tonic's services.
 #[derive(Clone)]
@@ -73,7 +85,6 @@ services! {
     }
     pb::maintenance_server::Maintenance {
         alarm(pb::AlarmRequest) -> pb::AlarmResponse;
-        status(pb::StatusRequest) -> pb::StatusResponse;
         defragment(pb::DefragmentRequest) -> pb::DefragmentResponse;
         hash(pb::HashRequest) -> pb::HashResponse;
         hash_kv(pb::HashKvRequest) -> pb::HashKvResponse;
@@ -118,18 +129,28 @@ impl<B: Backend> Api<B> {
         let services = GrpcServices(self.clone());
         let counts = Arc::clone(&self.counts);
         let max_bytes = self.limits.max_message_bytes();
-        // tonic applies the limit to a compressed message before and after unpacking.
         macro_rules! limited {
             ($server:expr) => {
-                $server
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .max_decoding_message_size(max_bytes)
+                $server.max_decoding_message_size(max_bytes)
             };
         }
+        // tonic reads the stream of renewals itself, and keeps the buffer of its largest message.
+        let leases = pb::lease_server::LeaseServer::new(services.clone())
+            .accept_compressed(CompressionEncoding::Gzip)
+            .max_decoding_message_size(UNCOUNTED_REQUEST_BYTES);
+        let (watches, ranges, statuses) = (self.clone(), self.clone(), self.clone());
+        let range_stream = async move |request| {
+            let (caller, request) = decode(request).await?;
+            ranges.range_stream(ranges.admit(&caller, request).await?).await
+        };
+        let status = async move |request| {
+            let (caller, request) = decode(request).await?;
+            statuses.status(statuses.admit(&caller, request).await?).await
+        };
         // Reports the health of the server process only, as in etcd. `/health` also checks the quorum.
         let (_, health) = tonic_health::server::health_reporter();
         Routes::new(limited!(pb::kv_server::KvServer::new(services.clone())))
-            .add_service(limited!(pb::lease_server::LeaseServer::new(services.clone())))
+            .add_service(leases)
             .add_service(limited!(lock::lock_server::LockServer::new(services.clone())))
             .add_service(limited!(election::election_server::ElectionServer::new(services.clone())))
             .add_service(limited!(pb::cluster_server::ClusterServer::new(services.clone())))
@@ -137,11 +158,54 @@ impl<B: Backend> Api<B> {
             .add_service(limited!(pb::auth_server::AuthServer::new(services.clone())))
             .add_service(limited!(health))
             .into_axum_router()
-            .route(watch::PATH, any(move |request| self.clone().watch(request)))
+            .route(watch::PATH, any(move |request| watches.watch(request)))
+            .route(
+                RANGE_STREAM,
+                any(async move |it| range_stream(it).await.unwrap_or_else(Status::into_http)),
+            )
+            .route(STATUS, any(async move |it| status(it).await.unwrap_or_else(Status::into_http)))
+            .layer(middleware::from_fn_with_state((self.requests, max_bytes), receive))
             .layer(middleware::from_fn(deadline::enforce))
             .layer(middleware::from_fn(unserved::explain_unserved))
             .layer(middleware::from_fn_with_state(counts, count))
     }
+}
+
+/// Receives the message of a method that takes only one, and counts it until the method has answered (S6). The method
+/// gets it whole and unpacked.
+async fn receive(
+    State((budget, max_bytes)): State<(RequestBudget, usize)>,
+    request: extract::Request,
+    next: Next,
+) -> Response {
+    let path = request.uri().path();
+    let takes_one = METHODS.iter().any(|it| it.path == path && !it.streams_requests);
+    if !takes_one && !path.starts_with("/grpc.health.v1.Health/") {
+        return next.run(request).await;
+    }
+    let (mut head, body) = request.into_parts();
+    let received =
+        async { RequestMessages::new(&head.headers, body, &budget, max_bytes)?.single().await };
+    match received.await {
+        Ok((message, _memory)) => {
+            head.headers.remove("grpc-encoding");
+            next.run(extract::Request::from_parts(head, message.into())).await
+        }
+        Err(status) => status.into_http(),
+    }
+}
+
+/// The caller and the message of a request that has passed [`receive`].
+async fn decode<R: Message + Default>(request: extract::Request) -> Result<(Caller, R), Status> {
+    let (head, body) = request.into_parts();
+    let message = body.collect().await.map_err(|error| Status::internal(error.to_string()))?;
+    Ok((Caller::of_request(&head.headers, head.extensions), decode_message(&message.to_bytes())?))
+}
+
+/// Decodes a message with gRPC's header. The result has copies of its bytes, and so does not keep its buffer.
+pub(super) fn decode_message<R: Message + Default>(message: &[u8]) -> Result<R, Status> {
+    R::decode(message.get(MESSAGE_HEADER..).unwrap_or_default())
+        .map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Marks a request that the batch loop has passed on, and counts itself.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod batches;
+mod catch_up;
 mod checkpoints;
 mod corruption;
 mod counts;
@@ -12,7 +13,9 @@ mod leases;
 mod locks;
 mod logins;
 mod protocol;
+mod range_stream;
 mod snapshot;
+mod uploads;
 mod users;
 
 use std::{
@@ -30,7 +33,9 @@ use oarlock_etcd_proto::etcdserverpb::{
     RequestOp, StatusRequest, TxnRequest, cluster_client::ClusterClient, kv_client::KvClient,
     maintenance_client::MaintenanceClient, request_op::Request as Op,
 };
-use oarlock_grpc::{ConnectionSlots, ListenSocket, Listeners, Port, RefusalCounters, Service};
+use oarlock_grpc::{
+    ConnectionSlots, ListenSocket, Listeners, Port, RefusalCounters, RequestBudget, Service,
+};
 use oarlock_kv::{Answer, Refusal, Store};
 use oarlock_membership::{Change, Cluster, Member};
 use oarlock_transport::Accepts;
@@ -61,6 +66,7 @@ pub(crate) struct Served {
     channel: Channel,
     admission: Arc<Admission>,
     counts: Arc<ClientCounts>,
+    requests: RequestBudget,
     /// Stops the server when it is set or dropped.
     stop: tokio::sync::watch::Sender<bool>,
     data_dir: tempfile::TempDir,
@@ -75,7 +81,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl Served {
     pub(crate) async fn start(limits: RequestLimits) -> Self {
-        let json = |grpc| gateway::routes(grpc, limits.max_message_bytes());
+        let json = |grpc, budget| gateway::routes(grpc, budget, limits.max_message_bytes());
         Self::with_json(limits, BrowserAccess::default(), json).await
     }
 
@@ -83,7 +89,7 @@ impl Served {
     pub(crate) async fn with_json(
         limits: RequestLimits,
         access: BrowserAccess,
-        json: impl FnOnce(axum::Router) -> axum::Router,
+        json: impl FnOnce(axum::Router, RequestBudget) -> axum::Router,
     ) -> Self {
         let fake = Fake::new();
         let (stop, stopping) = tokio::sync::watch::channel(false);
@@ -92,18 +98,20 @@ impl Served {
         let backups = Backups::new(data_dir.path().to_owned());
         let api = Api::new(fake.clone(), limits, stream_shutdown, backups, fake.user_access());
         let grpc = api.clone().routes();
-        let http = json(grpc.clone()).merge(health::routes(fake.clone(), limits.quota_bytes));
+        let http = json(grpc.clone(), api.requests.clone())
+            .merge(health::routes(fake.clone(), limits.quota_bytes));
         let app = http::ClientRoutes::new(grpc, http, access).both;
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (admission, runtime) = (Arc::clone(&api.admission), Handle::current());
-        let counts = Arc::clone(&api.counts);
+        let (counts, requests) = (Arc::clone(&api.counts), api.requests.clone());
         let (queue, batch_loop) = batch::new(api, app.clone(), runtime.clone());
         tokio::spawn(batch_loop);
         let service = Service {
             app,
             calls: Some(queue),
             max_streams: None,
+            requests: requests.clone(),
             thread: runtime.clone(),
             workers: runtime,
         };
@@ -117,7 +125,7 @@ impl Served {
         tasks.detach_all();
         tokio::spawn(revoke_when_due(fake.clone(), usize::MAX));
         let channel = Self::connect(address).await;
-        Self { fake, address, channel, admission, counts, stop, data_dir }
+        Self { fake, address, channel, admission, counts, requests, stop, data_dir }
     }
 
     async fn connect(address: std::net::SocketAddr) -> Channel {

@@ -1,5 +1,5 @@
 //! Replaces answers that tonic creates itself by those of etcd: unserved methods get `UNIMPLEMENTED` with an
-//! explanation, and too large messages get grpc-go's text.
+//! explanation, and messages that are nested too deeply get `INVALID_ARGUMENT`.
 
 use axum::{
     extract::Request,
@@ -59,36 +59,16 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// The gRPC status code `INVALID_ARGUMENT`.
 const INVALID_ARGUMENT: &str = "3";
 
-/// The gRPC status code `RESOURCE_EXHAUSTED`.
-const RESOURCE_EXHAUSTED: &str = "8";
-
-/// Gives two of tonic's errors, for messages that never reach a method, the codes and texts that clients expect.
+/// Gives tonic's error for a message that is nested too deeply the code and the text of our own check.
 fn reword(mut response: Response) -> Response {
     let message = response.headers().get(GRPC_MESSAGE).and_then(|message| message.to_str().ok());
-    let reworded = message.and_then(|message| {
-        if message.ends_with("recursion%20limit%20reached") {
-            return Some((INVALID_ARGUMENT, Refusal::TooDeep.to_string().replace(' ', "%20")));
-        }
-        too_large(message).map(|text| (RESOURCE_EXHAUSTED, text))
-    });
-    if let Some((code, text)) = reworded
-        && let Ok(text) = HeaderValue::try_from(text)
+    if message.is_some_and(|message| message.ends_with("recursion%20limit%20reached"))
+        && let Ok(text) = HeaderValue::try_from(Refusal::TooDeep.to_string().replace(' ', "%20"))
     {
         response.headers_mut().insert(GRPC_MESSAGE, text);
-        response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(code));
+        response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(INVALID_ARGUMENT));
     }
     response
-}
-
-/// grpc-go's text for a message beyond the limit (`recvMsg` in its `rpc_util.go`), which etcd's clients know. tonic
-/// uses `OUT_OF_RANGE`, which is etcd's code for revisions.
-fn too_large(message: &str) -> Option<String> {
-    let numbers =
-        message.strip_prefix("Error,%20decoded%20message%20length%20too%20large:")?.split("%20");
-    // Spaces are escaped as %20, so a number is a word that consists of digits.
-    let numbers: Vec<u64> = numbers.filter_map(|word| word.parse().ok()).collect();
-    let [found, limit] = numbers[..] else { return None };
-    Some(format!("grpc:%20received%20message%20larger%20than%20max%20({found}%20vs.%20{limit})"))
 }
 
 /// Why a method is not served. The texts contain only characters that `grpc-message` allows unescaped.

@@ -6,6 +6,7 @@
 use std::{
     future::{pending, ready},
     hash::{BuildHasher, Hasher, RandomState},
+    marker::PhantomData,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -14,7 +15,7 @@ use axum::{body::Body, extract, response::Response};
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use oarlock_grpc::{ResponseMemory, trailers};
+use oarlock_grpc::{RequestMemory, RequestMessages, ResponseMemory, trailers};
 use oarlock_kv::{
     auth::{Access, Rights},
     pb::{WatchRequest, WatchResponse, watch_request::RequestUnion},
@@ -22,20 +23,17 @@ use oarlock_kv::{
 };
 use prost::Message;
 use tokio::sync::Notify;
-use tonic::{
-    Status, Streaming,
-    codec::{Codec, CompressionEncoding},
-};
-use tonic_prost::ProstCodec;
+use tonic::Status;
 
 use super::{
     Api,
     range_body::{grpc_response, put_header},
     response_stream::{ResponseSource, ResponseStream},
+    routes::decode_message,
     stream_shutdown::Ended,
 };
 use crate::{
-    admission::{Caller, WatchShare, is_about_caller},
+    admission::{Caller, StreamOf, WatchShare, is_about_caller},
     error::Error,
     metrics::WatchGauge,
     node::Backend,
@@ -51,25 +49,17 @@ const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 pub(super) const COALESCE_WINDOW: Duration = Duration::from_millis(1);
 
 impl<B: Backend> Api<B> {
-    /// Answers a call of [`PATH`]. tonic would keep the buffer of the largest response for as long as the stream lasts.
+    /// Answers a call of [`PATH`]. tonic would keep the buffers of the largest messages for as long as the stream lasts.
     pub(super) async fn watch(self, request: extract::Request) -> Response {
         let (head, body) = request.into_parts();
-        let (encoding, is_supported) =
-            match head.headers.get("grpc-encoding").map(|name| name.as_bytes()) {
-                None | Some(b"identity") => (None, true),
-                Some(b"gzip") => (Some(CompressionEncoding::Gzip), true),
-                Some(_) => (None, false),
-            };
-        let decoder = ProstCodec::<WatchResponse, WatchRequest>::default().decoder();
-        let requests =
-            Streaming::new_request(decoder, body, encoding, Some(self.limits.max_message_bytes()));
-        let caller = Caller::of_request(&head.headers, head.extensions);
-        let requests = match self.admit(&caller, requests).await {
-            Ok(admitted) => admitted.request,
-            Err(error) => return Status::from(error).into_http(),
+        let max_bytes = self.limits.max_message_bytes();
+        let requests = match RequestMessages::new(&head.headers, body, &self.requests, max_bytes) {
+            Ok(requests) => requests,
+            Err(status) => return status.into_http(),
         };
-        if !is_supported {
-            return Status::unimplemented("oarlock: compress with gzip, or not").into_http();
+        let caller = Caller::of_request(&head.headers, head.extensions);
+        if let Err(error) = self.admit(&caller, StreamOf::<WatchRequest>(PhantomData)).await {
+            return Status::from(error).into_http();
         }
         let session = Session { requests: Some(requests), ..self.session(&caller) };
         let memory = session.memory.clone();
@@ -123,7 +113,7 @@ pub(super) struct Session<B> {
     /// Notified when `watches` may have something to send.
     woken: Arc<Notify>,
     /// `None` once the client has closed its sending side. It still gets changes.
-    requests: Option<Streaming<WatchRequest>>,
+    requests: Option<RequestMessages>,
     caller: Caller,
     /// Resolves when the stream has to end.
     ended: Ended,
@@ -155,7 +145,8 @@ impl<B: Backend> Session<B> {
                 biased;
                 error = &mut self.ended => return Err(error.into()),
                 request = next_request(&mut self.requests), if takes_requests => {
-                    self.receive(request?).await?;
+                    let (request, _memory) = request?;
+                    self.receive(request).await?;
                     continue;
                 }
                 () = ready(()) => {}
@@ -174,7 +165,8 @@ impl<B: Backend> Session<B> {
             tokio::select! {
                 error = &mut self.ended => return Err(error.into()),
                 request = next_request(&mut self.requests), if takes_requests => {
-                    self.receive(request?).await?;
+                    let (request, _memory) = request?;
+                    self.receive(request).await?;
                 }
                 // A long history is read in pieces, and others have their turn between them.
                 () = self.woken.notified() => self.gather().await,
@@ -323,12 +315,12 @@ impl<B: Backend> ResponseSource for Frames<B> {
 
 /// The client's next request. Never resolves once the client has closed its sending side.
 async fn next_request(
-    requests: &mut Option<Streaming<WatchRequest>>,
-) -> Result<WatchRequest, Status> {
+    requests: &mut Option<RequestMessages>,
+) -> Result<(WatchRequest, RequestMemory), Status> {
     if let Some(stream) = requests
-        && let Some(request) = stream.message().await.transpose()
+        && let Some((message, memory)) = stream.next().await?
     {
-        return request;
+        return Ok((decode_message(&message)?, memory));
     }
     *requests = None;
     pending().await

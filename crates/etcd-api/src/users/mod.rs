@@ -1,5 +1,9 @@
 //! Credentials: the hashing of passwords, the tokens, and the record of refusals. Rights are in `oarlock-auth`.
 
+mod changes;
+pub use changes::changes_users;
+pub(crate) use changes::log_change;
+
 mod jwt;
 #[cfg(test)]
 pub(crate) use jwt::tests::load as load_jwt;
@@ -19,9 +23,12 @@ pub(crate) use refusals::Refusals;
 mod sessions;
 
 mod tokens;
+pub(crate) use tokens::TokenFault;
 pub use tokens::{TokenKind, Tokens};
 
 use std::sync::Arc;
+
+use crate::admission::CatchUp;
 
 /// The settings for users. The defaults are etcd's.
 #[derive(Clone, Debug)]
@@ -32,11 +39,18 @@ pub struct UsersConfig {
     pub bcrypt_cost: u32,
     /// Whether the common name of a client's certificate names a user.
     pub names_from_certificates: bool,
+    /// Whether a member that has started serves its own state only once a leader has confirmed it.
+    pub strict_check: bool,
 }
 
 impl Default for UsersConfig {
     fn default() -> Self {
-        Self { tokens: TokenKind::default(), bcrypt_cost: 10, names_from_certificates: false }
+        Self {
+            tokens: TokenKind::default(),
+            bcrypt_cost: 10,
+            names_from_certificates: false,
+            strict_check: false,
+        }
     }
 }
 
@@ -48,12 +62,14 @@ pub(crate) struct UserAccess {
     pub(crate) tokens: Tokens,
     pub(crate) refusals: Refusals,
     pub(crate) config: Arc<UsersConfig>,
+    /// Whether the users that this member has applied are new enough to judge by.
+    pub(crate) catch_up: CatchUp,
 }
 
 impl UserAccess {
     pub(crate) fn new(config: UsersConfig, tokens: Tokens, refusals: Refusals) -> Self {
         let passwords = Passwords::new(config.bcrypt_cost);
-        Self { passwords, tokens, refusals, config: Arc::new(config) }
+        Self { passwords, tokens, refusals, config: Arc::new(config), catch_up: CatchUp::default() }
     }
 }
 
@@ -61,6 +77,8 @@ impl UserAccess {
 impl Default for UserAccess {
     fn default() -> Self {
         let config = UsersConfig { bcrypt_cost: 4, ..UsersConfig::default() };
-        Self::new(config, Tokens::default(), Refusals::default())
+        let access = Self::new(config, Tokens::default(), Refusals::default());
+        access.catch_up.finish();
+        access
     }
 }

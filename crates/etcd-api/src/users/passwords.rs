@@ -29,10 +29,6 @@ impl Secret {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-
-    fn is_too_long(&self) -> bool {
-        self.0.len() > MAX_PASSWORD_BYTES
-    }
 }
 
 /// Hashes and verifies passwords. Clones share one pool of threads.
@@ -50,7 +46,7 @@ impl Passwords {
 
     /// A hash with a new salt, in the form that etcd writes.
     pub(crate) async fn hash(&self, password: Secret) -> Result<PasswordHash, Error> {
-        if password.is_too_long() {
+        if password.0.len() > MAX_PASSWORD_BYTES {
             return Err(Error::PasswordTooLong);
         }
         let cost = self.cost;
@@ -62,14 +58,13 @@ impl Passwords {
 
     /// Whether `hash` is that of `password`. Without a hash, or with a malformed one, the refusal takes as long as for
     /// a hash of this member's cost, so that its time does not tell which names exist.
+    ///
+    /// Only the first 72 bytes count, as in etcd, whose older versions have made hashes of longer passwords.
     pub(crate) async fn verify(
         &self,
         password: Secret,
         hash: Option<&PasswordHash>,
     ) -> Result<bool, Error> {
-        if password.is_too_long() {
-            return Ok(false);
-        }
         let hash = hash.and_then(|hash| str::from_utf8(hash.expose()).ok());
         let hash = hash.filter(|hash| hash.parse::<HashParts>().is_ok()).map(str::to_owned);
         let cost = self.cost;
@@ -127,16 +122,17 @@ mod tests {
         assert_eq!(passwords.verify(secret(""), Some(&locked)).await, Ok(false));
     }
 
-    /// etcd 3.4.23 cut a password, so that its first 72 bytes were enough to log in.
+    /// etcd 3.4.23 takes such a password, and every etcd compares its first 72 bytes.
     #[tokio::test]
-    async fn a_password_beyond_72_bytes_is_refused_and_never_cut() {
+    async fn a_password_beyond_72_bytes_is_not_stored_but_logs_in() {
         let (passwords, longest) = (Passwords::new(4), "x".repeat(72));
         let longer = || secret(&format!("{longest}y"));
         assert_eq!(passwords.hash(longer()).await, Err(Error::PasswordTooLong));
         let hash = passwords.hash(secret(&longest)).await.expect("72 bytes");
         assert_eq!(passwords.verify(secret(&longest), Some(&hash)).await, Ok(true));
-        let is_admitted = passwords.verify(longer(), Some(&hash)).await;
-        assert_eq!(is_admitted, Ok(false), "the password was cut");
+        assert_eq!(passwords.verify(longer(), Some(&hash)).await, Ok(true));
+        let wrong = secret(&format!("{}yy", &longest[1..]));
+        assert_eq!(passwords.verify(wrong, Some(&hash)).await, Ok(false), "byte 72 is ignored");
     }
 
     /// Compares the processor time of the pool's thread, which other load on the machine does not change.

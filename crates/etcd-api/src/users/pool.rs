@@ -1,4 +1,4 @@
-//! Threads of low priority for the hashing of passwords, with bounded queues.
+//! Threads of slightly lower priority for the hashing of passwords, with bounded queues.
 
 use std::{
     collections::VecDeque,
@@ -15,10 +15,10 @@ use crate::error::Error;
 /// The length of a queue, for each thread. At bcrypt's cost 10, that is work for about 15 seconds.
 pub(super) const JOBS_PER_THREAD: usize = 256;
 
-/// Beside a busy thread on the same core, a thread of the pool gets a tenth of the time. The lowest priority would let
-/// logins time out on a busy server.
+/// Beside a busy thread on the same core, a thread of the pool gets half as much time as that one. Niceness counts
+/// against other programs too, so a lower priority would starve logins on a busy machine.
 #[cfg(target_os = "linux")]
-const NICENESS: i32 = 10;
+const NICENESS: i32 = 3;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -150,5 +150,7 @@ mod tests {
         let before = niceness();
         let of_pool = Pool::new(1).run(Queue::Logins, niceness).await.expect("queued");
         assert_eq!((niceness(), of_pool), (before, (before + NICENESS).min(19)));
+        // Each step of niceness divides a thread's weight by 1.25 (sched(7)).
+        assert!(1.25_f64.powi(of_pool - before) < 3.0, "logins starve beside other programs");
     }
 }

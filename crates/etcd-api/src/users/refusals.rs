@@ -37,7 +37,7 @@ impl Refusals {
         if let Some(line) = self.count(user, address, error) {
             // Clients get these two in normal operation, and log in again.
             let is_routine =
-                matches!(error, Error::InvalidToken | Error::Auth(AuthError::OldRevision));
+                matches!(error, Error::InvalidToken(_) | Error::Auth(AuthError::OldRevision));
             let level = if is_routine { log::Level::Info } else { log::Level::Warn };
             log::log!(target: "oarlock_server::api::users", level, "{line}");
         }
@@ -53,7 +53,7 @@ impl Refusals {
         let reason = match error {
             Error::AuthFailed | Error::NoPasswordUser => 0,
             Error::Auth(AuthError::UserEmpty) => 1,
-            Error::InvalidToken => 2,
+            Error::InvalidToken(_) => 2,
             Error::Auth(AuthError::OldRevision) => 3,
             Error::Auth(AuthError::PermissionDenied) => 4,
             _ => return None,
@@ -62,7 +62,14 @@ impl Refusals {
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
         let caller = if user.is_empty() { "a client".to_owned() } else { format!("user {user:?}") };
         let address = address.map_or_else(|| "an unknown address".to_owned(), |it| it.to_string());
-        Some(format!("refused {caller} from {address}: {error} ({count} since the start)"))
+        let cause = match error {
+            Error::InvalidToken(fault) => format!(": {fault}"),
+            Error::Auth(AuthError::OldRevision) => {
+                ": users or roles have changed since the login".to_owned()
+            }
+            _ => String::new(),
+        };
+        Some(format!("refused {caller} from {address}: {error}{cause} ({count} since the start)"))
     }
 }
 
@@ -102,7 +109,11 @@ mod tests {
         let line = line.expect("the first");
         assert!(line.starts_with(r#"refused user "a\"\n\u{1b}[2J\u{202e}é"#), "{line}");
         assert!(line.contains("from 127.0.0.1:9: ") && line.len() < 300, "{line}");
-        let line = Refusals::default().count("", None, &Error::InvalidToken).expect("the first");
-        assert!(line.starts_with("refused a client from"), "{line}");
+        let expired = Error::InvalidToken(crate::users::TokenFault::Expired);
+        let line = Refusals::default().count("", None, &expired).expect("the first");
+        assert!(
+            line.starts_with("refused a client from") && line.contains("has expired"),
+            "{line}"
+        );
     }
 }

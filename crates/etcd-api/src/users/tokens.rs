@@ -56,6 +56,36 @@ impl Default for TokenKind {
     }
 }
 
+/// Why a token is refused. Only the log says so: the client gets etcd's one text. No text quotes the token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TokenFault {
+    #[error(
+        "this member does not know the token: it has expired (--auth-token-ttl), or is from before the member's start, \
+         or from another cluster"
+    )]
+    Unknown,
+    #[error("the token's user was deleted or has another password, or users were disabled since")]
+    Revoked,
+    #[error(
+        "the token is a JWT, and this member takes simple ones: give all members the same --auth-token"
+    )]
+    UnexpectedJwt,
+    #[error("the token is no JWT: give all members the same --auth-token")]
+    NoJwt,
+    #[error(
+        "the token's header does not fit this member's sign-method: give all members the same --auth-token"
+    )]
+    OtherMethod,
+    #[error("the token's signature does not fit this member's key: give all members the same keys")]
+    Signature,
+    #[error("the token lacks a valid username, revision or exp")]
+    Claims,
+    #[error("the token has expired by this member's clock")]
+    Expired,
+    #[error("the token is not valid yet by this member's clock")]
+    NotYetValid,
+}
+
 /// The tokens that this member accepts. Clones share them.
 #[derive(Clone)]
 pub struct Tokens(Arc<Provider>);
@@ -139,11 +169,17 @@ impl Tokens {
     pub(crate) fn identify(&self, token: &[u8], users: &Users) -> Result<Identity, Error> {
         match &*self.0 {
             Provider::Simple(simple) => {
-                let identity = simple.renew(hash(token));
-                identity.filter(|user| users.rights(user).is_ok()).ok_or(Error::InvalidToken)
+                let Some(identity) = simple.renew(hash(token)) else {
+                    let is_jwt = token.iter().filter(|byte| **byte == b'.').count() == 2;
+                    let fault =
+                        if is_jwt { TokenFault::UnexpectedJwt } else { TokenFault::Unknown };
+                    return Err(Error::InvalidToken(fault));
+                };
+                users.rights(&identity).map_err(|_| Error::InvalidToken(TokenFault::Revoked))?;
+                Ok(identity)
             }
             Provider::Signed(signed) => {
-                let identity = signed.verify(token, unix_time()).ok_or(Error::InvalidToken)?;
+                let identity = signed.verify(token, unix_time()).map_err(Error::InvalidToken)?;
                 let (_, revision) = identity.parts();
                 // A later revision is that of a cluster from before a restore, or this member is behind.
                 if revision != users.revision() {
@@ -201,16 +237,16 @@ impl SimpleTokens {
 }
 
 impl SignedTokens {
-    fn verify(&self, token: &[u8], now: Duration) -> Option<Identity> {
+    fn verify(&self, token: &[u8], now: Duration) -> Result<Identity, TokenFault> {
         if let Some(session) = self.verified.lock().get(token, now) {
-            return Some(session.identity.clone());
+            return Ok(session.identity.clone());
         }
         let session = self.jwt.verify(token, now)?;
         let identity = session.identity.clone();
         if token.len() <= MAX_CACHED_JWT_BYTES {
             self.verified.lock().insert(token.into(), session, now);
         }
-        Some(identity)
+        Ok(identity)
     }
 }
 

@@ -43,6 +43,7 @@ const ONLY_OURS: &[&str] = &[
     "keep-cluster-id",
     "max-levels",
     "moved-members",
+    "strict-auth-check",
     "uncommitted-tail",
 ];
 
@@ -89,7 +90,7 @@ const GROUPS: &[Group] = &[
     Group {
         names: &["enable-v2", "experimental-enable-v2v3"],
         defaults: NO,
-        treatment: Refused("only the v3 API is served"),
+        treatment: Warned("only the v3 API is served, and requests below /v2/ get an error"),
     },
     Group {
         names: &["initial-corrupt-check", "compact-hash-check-enabled"],
@@ -361,7 +362,6 @@ mod tests {
     fn what_an_operator_relies_on_is_refused_unless_it_asks_for_what_is_so() {
         let judge = |name: &str, value: &str| judge(name, value, "--it");
         for (name, value) in [
-            ("enable-v2", "True"),
             ("discovery-endpoints", "example.com:2379"),
             ("enable-log-rotation", "true"),
             ("experimental-memory-mlock", "true"),
@@ -378,7 +378,9 @@ mod tests {
         ] {
             assert_eq!(judge(name, value), Ok(None), "{name}={value}");
         }
-        let warning = judge("experimental-initial-corrupt-check", "true").expect("taken");
-        assert!(warning.is_some_and(|text| text.starts_with("--it is etcd's")));
+        for name in ["experimental-initial-corrupt-check", "enable-v2"] {
+            let warning = judge(name, "True").expect("taken");
+            assert!(warning.is_some_and(|text| text.starts_with("--it is etcd's")), "{name}");
+        }
     }
 }

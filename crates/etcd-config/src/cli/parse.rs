@@ -57,6 +57,11 @@ pub enum CliError {
 }
 
 impl CliError {
+    /// Whether this is no error, but the request for the program's version.
+    pub fn is_version(&self) -> bool {
+        matches!(self, Self::Clap(error) if error.kind() == ErrorKind::DisplayVersion)
+    }
+
     /// What is wrong, in one line, and what to do.
     pub fn explain(&self) -> ConfigError {
         match self {
@@ -330,7 +335,7 @@ mod tests {
             ("--discovery http://d", None, "--discovery"),
             ("", Some(("ETCD_DISCOVERY", "http://d")), "ETCD_DISCOVERY"),
             ("", Some(("ETCD_MEMORY_MLOCK", "true")), "ETCD_MEMORY_MLOCK"),
-            ("-enable-v2", None, "--enable-v2"),
+            ("-enable-log-rotation", None, "--enable-log-rotation"),
         ] {
             let error = parse(line, variable.as_slice()).expect_err(flag);
             assert!(matches!(error, CliError::NotServed { flag: named, .. } if named == flag));

@@ -1,6 +1,6 @@
 //! The flags for passwords and tokens.
 
-use clap::Args;
+use clap::{ArgAction::Set, Args};
 
 use super::go;
 
@@ -18,4 +18,9 @@ pub struct UsersFlags {
     /// The cost of the hashes of new passwords, from 4 to 31. Each step doubles the time of a login.
     #[arg(long, value_parser = go::number::<u64>, value_name = "N", default_value_t = 10)]
     pub bcrypt_cost: u64,
+    /// After each start, serve no read, watch or backup until a leader has confirmed this member's state, as etcd does.
+    /// Without it, a member that was down while users were enabled, and returns alone, serves its old keys to anybody.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    pub strict_auth_check: bool,
 }

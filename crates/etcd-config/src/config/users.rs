@@ -22,6 +22,8 @@ pub struct UsersConfig {
     pub bcrypt_cost: u32,
     /// Whether the common name of a client's certificate names a user.
     pub names_from_certificates: bool,
+    /// Whether a member that has started serves its own state only once a leader has confirmed it.
+    pub strict_check: bool,
     /// About options that have no effect.
     pub(super) warnings: Vec<String>,
 }
@@ -66,6 +68,18 @@ impl UsersConfig {
             ("jwt", _) => jwt(&mut options)?,
             _ => return Err(refused("the kind is neither simple nor jwt")),
         };
+        if let TokenKind::Jwt { private_key, .. } = &tokens {
+            if ![0, DEFAULT_TTL.as_secs()].contains(&flags.users.auth_token_ttl) {
+                warnings.push(
+                    "--auth-token-ttl has no effect on JWTs: add ttl=… to --auth-token".into(),
+                );
+            }
+            if private_key.is_none() {
+                warnings.push(
+                    "--auth-token has no priv-key, so this member refuses every login".into(),
+                );
+            }
+        }
         let unknown = options.keys();
         warnings
             .extend(unknown.map(|name| format!("--auth-token: the option {name:?} has no effect")));
@@ -73,6 +87,7 @@ impl UsersConfig {
             tokens,
             bcrypt_cost: cost.unwrap_or(DEFAULT_BCRYPT_COST),
             names_from_certificates: flags.tls.client_cert_auth,
+            strict_check: flags.users.strict_auth_check,
             warnings,
         })
     }
@@ -137,7 +152,7 @@ mod tests {
             ("", simple(300)),
             ("--auth-token= --auth-token-ttl=0", simple(300)),
             ("--auth-token=Simple --auth-token-ttl=7", simple(7)),
-            ("--auth-token=jwt,priv-key=k,sign-method=RS256 --auth-token-ttl=7", jwt(None, 300)),
+            ("--auth-token=jwt,priv-key=k,sign-method=RS256", jwt(None, 300)),
             (
                 "--auth-token=jwt,pub-key=p,priv-key=k,sign-method=RS256,ttl=10m",
                 jwt(Some("p"), 600),
@@ -170,8 +185,15 @@ mod tests {
             let config = config(&format!("--bcrypt-cost={cost}")).expect("allowed");
             assert_eq!((config.bcrypt_cost, config.warnings.len()), (expected, warnings));
         }
-        let config = config("--auth-token=jwt,sign-method=HS256,aud=x").expect("allowed");
-        assert_eq!(config.warnings, ["--auth-token: the option \"aud\" has no effect"]);
+        for (options, warning) in [
+            ("priv-key=k,aud=x", "--auth-token: the option \"aud\" has no effect"),
+            ("priv-key=k --auth-token-ttl=7", "--auth-token-ttl has no effect"),
+            ("pub-key=k", "--auth-token has no priv-key"),
+        ] {
+            let line = format!("--auth-token=jwt,sign-method=RS256,{options}");
+            let warnings = config(&line).expect("allowed").warnings;
+            assert!(matches!(&warnings[..], [it] if it.starts_with(warning)), "{warnings:?}");
+        }
     }
 
     #[test]

@@ -8,19 +8,26 @@ use std::{
     task::{Context, Poll},
 };
 
-use axum::http::{HeaderName, Method, Request, request::Parts};
-use bytes::{Bytes, BytesMut};
+use axum::http::{Method, Request, request::Parts};
+use bytes::Bytes;
 use h2::{
     RecvStream,
     server::{Builder, Connection, Handshake, SendResponse},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
+use tonic::Status;
 
-use super::{Call, CallSink, Service, exchange::respond_with, request_body::RequestBody, route};
+use super::{
+    Call, CallSink, MAX_HEADER_BYTES, Service,
+    exchange::respond_with,
+    request_body::{RequestBody, counting_unread},
+    route,
+};
 use crate::{
     deadline,
-    framing::{MESSAGE_HEADER, is_grpc},
+    framing::{GRPC_ENCODING, MESSAGE_HEADER, is_grpc},
     peer::Peer,
+    request_budget::{OverBudget, RequestBudget, Upload},
 };
 
 /// The limit of simultaneous requests on a connection. etcd has none, and clients rely on that: requests beyond the
@@ -31,8 +38,6 @@ const MAX_STREAMS: u32 = 10_000;
 const STREAM_WINDOW: u32 = 512 << 10;
 /// The same for the connection. It is larger, so that streams which the server does not read stop no other request.
 const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
-/// The limit for the headers of a request, in bytes. Proxies allow about as much.
-const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// The size from which the connection waits until the client has read, in bytes.
 const MAX_UNSENT_BYTES: usize = 400 << 10;
 /// The largest message of a call that is carried out together with others, in bytes.
@@ -44,9 +49,6 @@ const MAX_PARTIAL_CALLS: usize = 128;
 /// counts up to 256 for a frame (`DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`). Go's client sends each renewal in a frame of
 /// 15 bytes, and this lets seven such streams fill their windows.
 const SMALL_FRAME_BUDGET_BYTES: usize = 64 << 20;
-
-// A name that is given as text would be parsed for each request.
-static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// An HTTP/2 connection. The future ends with it.
 pub(super) struct Http2<T, S: CallSink> {
@@ -71,7 +73,10 @@ struct PartialCall<H> {
     head: H,
     parts: Box<Parts>,
     body: RecvStream,
-    data: BytesMut,
+    /// `None` until a part of the message arrives without the rest.
+    data: Option<Upload>,
+    /// The length of the message with its header, once that has arrived.
+    expected: usize,
     respond: SendResponse<Bytes>,
 }
 
@@ -115,29 +120,28 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
         let (parts, body) = request.into_parts();
         match (&self.service.calls, select::<S>(&parts)) {
             (Some(_), Some(head)) => {
-                let (parts, data) = (Box::new(parts), BytesMut::new());
-                let arriving = PartialCall { head, parts, body, data, respond };
+                let parts = Box::new(parts);
+                let arriving = PartialCall { head, parts, body, data: None, expected: 0, respond };
                 self.collect(arriving, cx);
             }
-            _ => self.pass_on(parts, RequestBody::new(Bytes::new(), body), respond),
+            _ => self.pass_on(parts, None, body, respond),
         }
     }
 
     /// Takes what has arrived of a call's message.
     fn collect(&mut self, mut call: PartialCall<S::Head>, cx: &mut Context<'_>) {
-        let body = match call.read(cx) {
-            Read::All(body) => body,
-            Read::Part if self.arriving.len() < MAX_PARTIAL_CALLS => {
+        let body = match call.read(&self.service.requests, cx) {
+            Ok(Read::All(body)) => body,
+            Ok(Read::Part) if self.arriving.len() < MAX_PARTIAL_CALLS => {
                 return self.arriving.push(call);
             }
-            Read::Part => {
-                let upload = RequestBody::new(call.data.freeze(), call.body);
-                return self.pass_on(*call.parts, upload, call.respond);
+            Ok(Read::Part | Read::ForService) => {
+                return self.pass_on(*call.parts, call.data, call.body, call.respond);
             }
-            Read::ForService(data) => {
-                return self.pass_on(*call.parts, RequestBody::new(data, call.body), call.respond);
+            Ok(Read::Cancelled) => return,
+            Err(error) => {
+                return drop(call.respond.send_response(Status::from(error).into_http(), true));
             }
-            Read::Cancelled => return,
         };
         let PartialCall { head, parts, respond, .. } = call;
         let (deadline, peer) = (deadline::of(&parts.headers), self.peer.clone());
@@ -159,13 +163,20 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
         Poll::Pending
     }
 
-    /// Lets the services answer a request.
-    fn pass_on(&self, parts: Parts, body: RequestBody, respond: SendResponse<Bytes>) {
-        let body = body.announced_by(&parts.headers);
+    /// Lets the services answer a request. `first` has the bytes that were read from its body already.
+    fn pass_on(
+        &self,
+        parts: Parts,
+        first: Option<Upload>,
+        rest: RecvStream,
+        respond: SendResponse<Bytes>,
+    ) {
+        let body = RequestBody::new(first, rest, &parts.headers, &self.service.requests);
+        let intake = body.intake();
         let mut request = Request::from_parts(parts, axum::body::Body::new(body));
         request.extensions_mut().insert(self.connection_state.clone());
         let response = route(self.service.app.clone(), &self.peer, request);
-        self.service.workers.spawn(respond_with(response, respond));
+        self.service.workers.spawn(counting_unread(intake, respond_with(response, respond)));
     }
 }
 
@@ -202,42 +213,40 @@ enum Read {
     /// The whole message.
     All(Bytes),
     Part,
-    /// The bytes so far of a large or malformed message, which the service has to handle.
-    ForService(Bytes),
+    /// The message is large or malformed, or even its header is in pieces. The service has to handle it.
+    ForService,
     Cancelled,
 }
 
 impl<H> PartialCall<H> {
-    fn read(&mut self, cx: &mut Context<'_>) -> Read {
+    fn read(&mut self, budget: &RequestBudget, cx: &mut Context<'_>) -> Result<Read, OverBudget> {
         loop {
             if self.body.is_end_stream() {
-                let data = std::mem::take(&mut self.data).freeze();
-                let is_whole = expected(&data) == Some(data.len());
-                return if is_whole { Read::All(data) } else { Read::ForService(data) };
+                return Ok(match self.data.as_mut().filter(|data| data.len() == self.expected) {
+                    Some(data) => Read::All(data.take()?.0), // the sink bounds the calls that it holds
+                    None => Read::ForService,
+                });
             }
             let data = match self.body.poll_data(cx) {
-                Poll::Pending => return Read::Part,
+                Poll::Pending => return Ok(Read::Part),
+                Poll::Ready(Some(Ok(data))) if data.is_empty() => continue,
                 Poll::Ready(Some(Ok(data))) => data,
-                Poll::Ready(Some(Err(_))) => return Read::Cancelled,
+                Poll::Ready(Some(Err(_))) => return Ok(Read::Cancelled),
                 // Trailers follow, which no client sends.
-                Poll::Ready(None) => {
-                    return Read::ForService(std::mem::take(&mut self.data).freeze());
-                }
+                Poll::Ready(None) => return Ok(Read::ForService),
             };
             // An error means that the stream has ended.
             let _ = self.body.flow_control().release_capacity(data.len());
-            if self.data.is_empty()
-                && self.body.is_end_stream()
-                && expected(&data) == Some(data.len())
-            {
-                return Read::All(data); // the common case
+            if self.data.is_none() {
+                self.expected = expected(&data).unwrap_or(0);
+                if self.body.is_end_stream() && self.expected == data.len() {
+                    return Ok(Read::All(data)); // the common case
+                }
             }
-            self.data.extend_from_slice(&data);
-            let may_be_whole =
-                |expected| expected <= MAX_MESSAGE_BYTES && self.data.len() <= expected;
-            if self.data.len() >= MESSAGE_HEADER && !expected(&self.data).is_some_and(may_be_whole)
-            {
-                return Read::ForService(std::mem::take(&mut self.data).freeze());
+            let upload = self.data.get_or_insert_with(|| budget.upload());
+            upload.push(&data, self.expected)?;
+            if self.expected > MAX_MESSAGE_BYTES || upload.len() > self.expected {
+                return Ok(Read::ForService);
             }
         }
     }

@@ -31,6 +31,9 @@ pub use service::{Service, route};
 use self::{frame_filter::FrameFilter, http2::Http2};
 use crate::{accept::Socket, budget::ResponseBudget, peer::Peer};
 
+/// The limit for the headers of a request, in bytes. Proxies allow about as much.
+const MAX_HEADER_BYTES: u32 = 64 << 10;
+
 /// Serves all connections until `stopping` is set, and then finishes the requests in progress.
 pub(crate) async fn serve<L, S: CallSink>(
     mut clients: L,
@@ -96,7 +99,10 @@ async fn connection<S: CallSink>(
                 let service = service_fn(move |request: Request<Incoming>| {
                     route(app.clone(), &answered, request.map(Body::new))
                 });
-                let connection = http1::Builder::new().serve_connection(TokioIo::new(io), service);
+                // A connection keeps its buffer, which would grow to 400 KiB with the first large body.
+                let connection = http1::Builder::new()
+                    .max_buf_size(MAX_HEADER_BYTES as usize)
+                    .serve_connection(TokioIo::new(io), service);
                 until_closed(connection, &peer, stopping).await;
             };
             worker.spawn_on(task, &workers);

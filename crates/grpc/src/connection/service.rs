@@ -20,6 +20,7 @@ use tonic::codegen::Service as _;
 use crate::{
     budget::{ReservedChunk, ResponseMemory},
     peer::Peer,
+    request_budget::RequestBudget,
 };
 
 /// The size of the pieces in which an answer is sent, in bytes. Each piece that is sent shows that the client reads.
@@ -34,6 +35,8 @@ pub struct Service<S> {
     pub calls: Option<Arc<S>>,
     /// Lowers the limit of simultaneous requests on a connection, which is 10,000.
     pub max_streams: Option<u32>,
+    /// The memory for the bodies of requests, which the routes share.
+    pub requests: RequestBudget,
     /// The thread that serves the connections.
     pub thread: Handle,
     /// The runtime for long work, which must not block that thread.
@@ -42,11 +45,12 @@ pub struct Service<S> {
 
 impl<S> Clone for Service<S> {
     fn clone(&self) -> Self {
-        let Self { app, calls, max_streams, thread, workers } = self;
+        let Self { app, calls, max_streams, requests, thread, workers } = self;
         Self {
             app: app.clone(),
             calls: calls.clone(),
             max_streams: *max_streams,
+            requests: requests.clone(),
             thread: thread.clone(),
             workers: workers.clone(),
         }

@@ -75,6 +75,7 @@ async fn served(limits: BudgetLimits) -> SocketAddr {
             app,
             calls: None,
             max_streams: None,
+            requests: crate::RequestBudget::new(usize::MAX),
             thread: Handle::current(),
             workers: Handle::current(),
         };

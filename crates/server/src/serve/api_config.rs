@@ -50,6 +50,6 @@ pub(super) fn users(config: &flags::UsersConfig) -> Result<UsersConfig, Failure>
             )
         }
     };
-    let flags::UsersConfig { bcrypt_cost, names_from_certificates, .. } = *config;
-    Ok(UsersConfig { tokens, bcrypt_cost, names_from_certificates })
+    let flags::UsersConfig { bcrypt_cost, names_from_certificates, strict_check, .. } = *config;
+    Ok(UsersConfig { tokens, bcrypt_cost, names_from_certificates, strict_check })
 }

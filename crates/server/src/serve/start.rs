@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens};
+use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens, changes_users};
 use oarlock_etcd_config::{Config, InitialState, etcd_data, wal_dir};
 use oarlock_membership::{Cluster, Levels};
 use oarlock_raftnode::{
@@ -233,6 +233,15 @@ fn run(
     (peer_listeners, network): (PeerPorts, TcpOptions),
     metrics: Metrics,
 ) -> Result<NodeParts, Failure> {
+    if !config.max_levels.covers(recovered.levels()) {
+        log::warn!(
+            target: "oarlock_server::start",
+            "--max-levels={} cannot be honoured: this member's data is at {} already, and levels never go back",
+            config.max_levels,
+            recovered.levels()
+        );
+    }
+    let machine = machine.replaying_through(recovered.hard_state.commit);
     let published = machine.published();
     let (wal, snapshots) = (store.wal().clone(), store.snapshots());
     let identity = Identity::new(recovered.id, recovered.cluster.id())
@@ -292,6 +301,7 @@ fn node_config(config: &Config) -> oarlock_raftnode::Config {
         .small_state_bytes(4 << 20) // 10,000 entries can take a quarter of a second
         .snapshot_catchup_entries(config.snapshot_catchup)
         .shared_passes(true)
+        .sync_commits_of(changes_users) // U10
         .max_levels(config.max_levels)
         .max_learners(config.max_learners)
         .comparison_interval(config.corrupt_check)

@@ -9,6 +9,7 @@ use crate::sysexits::EX_USAGE;
 
 mod installers;
 mod logs;
+mod scripts;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 const BOUND: Duration = Duration::from_secs(20);

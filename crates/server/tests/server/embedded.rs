@@ -115,3 +115,21 @@ fn wrong_flags_are_errors_and_end_no_process() {
         assert!(error.to_string().contains(text), "{error}");
     }
 }
+
+/// The program that embeds a member may choose its own cryptography, logger and limits afterwards.
+#[test]
+fn a_member_with_tls_and_jwts_installs_nothing_for_the_process() {
+    scenario("embedded leaves the process alone", |scratch| {
+        let key = scratch.path().join("jwt.key");
+        std::fs::write(&key, "a secret of thirty-two bytes, or more")?;
+        let tokens = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
+        let urls = ["--listen-client-urls", "--advertise-client-urls"];
+        let urls = urls.map(|flag| format!("{flag}=https://127.0.0.1:0"));
+        let member =
+            MemberConfig::new().flags([tokens, "--auto-tls".into()]).flags(urls).start()?;
+        assert!(member.wait_ready(BOUND));
+        assert!(rustls::crypto::CryptoProvider::get_default().is_none());
+        assert_eq!(log::max_level(), log::LevelFilter::Off);
+        Ok(())
+    });
+}

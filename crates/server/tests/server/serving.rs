@@ -228,7 +228,11 @@ fn members_join_are_promoted_and_leave() {
         })?;
         let end = cluster.members[2].process()?.wait(BOUND)?;
         assert_eq!(end.code(), Some(EX_CONFIG), "{}", cluster.members[2].log_text());
-        assert!(cluster.members[2].log_text().contains("permanently removed from the cluster"));
+        assert!(
+            cluster.members[2]
+                .log_text()
+                .contains("the member has been permanently removed from the cluster")
+        );
         assert_eq!(cluster.client(0)?.members()?.len(), 2);
         Ok(())
     });

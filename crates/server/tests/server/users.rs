@@ -19,6 +19,7 @@ mod model;
 mod own_work;
 mod random;
 mod secrets;
+mod starting;
 mod table;
 mod tokens;
 mod watches;

@@ -139,7 +139,10 @@ fn use_link(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane, mut link
         } else {
             ""
         };
-        log::info!("connected to {peer}{how}");
+        // The last words are etcd's, for which scripts wait.
+        log::info!(
+            "connected to {peer}{how}: established TCP streaming connection with remote peer"
+        );
     }
     let mut end = send_queue(shared, peer, lane, &mut link);
     // If a write failed, the other side has often refused this member, and the refusal can still be read.

@@ -158,8 +158,10 @@ async fn large_requests_are_refused() {
 #[tokio::test]
 async fn slow_requests_are_given_up() {
     let limits = JsonLimits { max_bytes: 100, timeout: Duration::from_millis(200) };
-    let served =
-        Served::with_json(LIMITS, BrowserAccess::default(), |grpc| with_limits(grpc, limits)).await;
+    let served = Served::with_json(LIMITS, BrowserAccess::default(), |grpc, budget| {
+        with_limits(grpc, budget, limits)
+    })
+    .await;
     for (path, first) in [("kv/put", r#"{"key":"#), ("watch", r#" {"create_request""#)] {
         let begun = Instant::now();
         let mut stream = TcpStream::connect(served.address).await.expect("listens");

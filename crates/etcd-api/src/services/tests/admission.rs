@@ -9,7 +9,10 @@ use super::{
     protocol::gzipped,
     *,
 };
-use crate::gateway::{paths::PATHS, tests::client::post};
+use crate::{
+    gateway::{paths::PATHS, tests::client::post},
+    services::routes::RANGE_STREAM,
+};
 
 #[derive(Clone, Copy, Debug)]
 enum Path {
@@ -53,6 +56,9 @@ async fn call(served: &Served, connection: &Connection, method: &schema::Method,
 async fn every_method_is_admitted_with_its_caller_on_every_path() {
     for method in METHODS {
         for path in [Path::Plain, Path::Compressed, Path::Json] {
+            if matches!(path, Path::Json) && method.path == RANGE_STREAM {
+                continue; // it has no JSON path
+            }
             let served = Served::start(ROOMY).await;
             let connection = Connection::open(&served).await;
             let seen = &served.admission.seen;

@@ -177,26 +177,6 @@ async fn a_member_serves_nothing_from_the_middle_of_its_replay() {
     assert!(read.await.is_ok());
 }
 
-/// U4. A late founder replays keys from before users were enabled.
-#[tokio::test]
-async fn a_new_member_reads_no_keys_before_it_has_applied_its_own_urls() {
-    let fake = Fake::new();
-    let id = fake.0.vitals.lock().member_id;
-    let publish = |urls: &[String]| {
-        fake.change(|it| it.update_attributes(id, "one", urls)).expect("a member")
-    };
-    publish(&[]);
-    let (_stop, stopping) = tokio::sync::watch::channel(false);
-    let shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping);
-    let api =
-        Api::new(fake.clone(), LIMITS, shutdown, Backups::new("unused".into()), fake.user_access());
-    let caller = Caller::default();
-    let mut read = pin!(api.admit(&caller, RangeRequest { serializable: true, ..get("a") }));
-    assert!(timeout(Duration::from_millis(20), &mut read).await.is_err(), "U4");
-    publish(&["http://h1:2".into()]);
-    assert!(read.await.is_ok());
-}
-
 #[tokio::test]
 async fn a_member_catches_up_before_it_refuses_a_caller() {
     let guarded = Guarded::start().await;

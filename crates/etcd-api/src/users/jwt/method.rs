@@ -1,132 +1,121 @@
-//! The signatures of `jsonwebtoken`, made by ring, which TLS uses too.
+//! The methods that sign tokens (RFC 7518, section 3; RFC 8037), as algorithms of ring, which TLS uses too.
 //!
-//! The crate's own providers bring a second library of C, or an RSA that leaks its timing (RUSTSEC-2023-0071).
+//! The crates for JWTs choose their cryptography once for the whole process, which an embedded member must leave alone.
 
-use jsonwebtoken::{
-    Algorithm, DecodingKey, EncodingKey,
-    crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils},
-    signature::{Error, Signer, Verifier},
-};
 use ring::{
-    hmac,
+    hmac::{self, HMAC_SHA256, HMAC_SHA384, HMAC_SHA512},
     rand::SystemRandom,
     signature::{
-        self, EcdsaKeyPair, Ed25519KeyPair, RsaEncoding, RsaKeyPair, UnparsedPublicKey,
-        VerificationAlgorithm,
+        self as ring_signature, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, RsaEncoding,
+        RsaKeyPair, RsaParameters, UnparsedPublicKey, VerificationAlgorithm,
     },
 };
 
-static RING: CryptoProvider = CryptoProvider {
-    signer_factory: |method, key| Ok(Box::new(Keyed::<EncodingKey>(*method, key.clone()))),
-    verifier_factory: |method, key| Ok(Box::new(Keyed::<DecodingKey>(*method, key.clone()))),
-    key_utils: KeyUtils::new_unimplemented(), // only for JWKs, which nothing here converts
-};
-
-/// Makes ring the provider of the process. An earlier provider stays; all take keys in the same forms.
-pub(super) fn install() {
-    let _ = RING.install_default();
-}
-
-/// A method with its key.
-struct Keyed<K>(Algorithm, K);
-
-/// ring's algorithms for a method.
-enum Scheme {
+/// A method that is served.
+#[derive(Clone, Copy)]
+pub(super) enum Method {
     Hmac(hmac::Algorithm),
-    Rsa(&'static dyn RsaEncoding, &'static dyn VerificationAlgorithm),
-    Ecdsa(&'static signature::EcdsaSigningAlgorithm, &'static dyn VerificationAlgorithm),
+    Rsa(&'static dyn RsaEncoding, &'static RsaParameters),
+    P256,
+    P384,
     Ed25519,
 }
 
-fn scheme(method: Algorithm) -> Option<Scheme> {
-    use signature::{
-        ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED,
-        ECDSA_P384_SHA384_FIXED_SIGNING, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
-        RSA_PKCS1_2048_8192_SHA512, RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512,
-        RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512,
-        RSA_PSS_SHA256, RSA_PSS_SHA384, RSA_PSS_SHA512,
-    };
-    Some(match method {
-        Algorithm::HS256 => Scheme::Hmac(hmac::HMAC_SHA256),
-        Algorithm::HS384 => Scheme::Hmac(hmac::HMAC_SHA384),
-        Algorithm::HS512 => Scheme::Hmac(hmac::HMAC_SHA512),
-        Algorithm::RS256 => Scheme::Rsa(&RSA_PKCS1_SHA256, &RSA_PKCS1_2048_8192_SHA256),
-        Algorithm::RS384 => Scheme::Rsa(&RSA_PKCS1_SHA384, &RSA_PKCS1_2048_8192_SHA384),
-        Algorithm::RS512 => Scheme::Rsa(&RSA_PKCS1_SHA512, &RSA_PKCS1_2048_8192_SHA512),
-        Algorithm::PS256 => Scheme::Rsa(&RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
-        Algorithm::PS384 => Scheme::Rsa(&RSA_PSS_SHA384, &RSA_PSS_2048_8192_SHA384),
-        Algorithm::PS512 => Scheme::Rsa(&RSA_PSS_SHA512, &RSA_PSS_2048_8192_SHA512),
-        Algorithm::ES256 => {
-            Scheme::Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, &ECDSA_P256_SHA256_FIXED)
-        }
-        Algorithm::ES384 => {
-            Scheme::Ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, &ECDSA_P384_SHA384_FIXED)
-        }
-        Algorithm::EdDSA => Scheme::Ed25519,
-        _ => return None,
-    })
+/// A private key, with what it needs to sign by one method.
+pub(super) enum SigningKey {
+    Hmac(hmac::Key),
+    Rsa(RsaKeyPair, &'static dyn RsaEncoding),
+    Ecdsa(EcdsaKeyPair),
+    Ed25519(Ed25519KeyPair),
 }
 
-pub(super) fn ecdsa_pair(method: Algorithm, pkcs8: &[u8]) -> Option<EcdsaKeyPair> {
-    let Scheme::Ecdsa(algorithm, _) = scheme(method)? else { return None };
-    EcdsaKeyPair::from_pkcs8(algorithm, pkcs8, &SystemRandom::new()).ok()
+/// The key that verifies the signatures of one method.
+pub(super) enum VerifyingKey {
+    Hmac(hmac::Key),
+    Public(UnparsedPublicKey<Vec<u8>>),
 }
 
-fn sign(method: Algorithm, key: &[u8], message: &[u8]) -> Option<Vec<u8>> {
-    let random = SystemRandom::new();
-    Some(match scheme(method)? {
-        Scheme::Hmac(hash) => hmac::sign(&hmac::Key::new(hash, key), message).as_ref().to_vec(),
-        Scheme::Rsa(padding, _) => {
-            let pair = RsaKeyPair::from_der(key).ok()?;
-            let mut signature = vec![0; pair.public().modulus_len()];
-            pair.sign(padding, &random, message, &mut signature).ok()?;
-            signature
-        }
-        Scheme::Ecdsa(..) => {
-            ecdsa_pair(method, key)?.sign(&random, message).ok()?.as_ref().to_vec()
-        }
-        Scheme::Ed25519 => {
-            Ed25519KeyPair::from_pkcs8_maybe_unchecked(key).ok()?.sign(message).as_ref().to_vec()
-        }
-    })
-}
+impl Method {
+    /// The method with this name in a token's `alg`.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        use ring_signature::{
+            RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512,
+            RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512, RSA_PSS_2048_8192_SHA256,
+            RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RSA_PSS_SHA256, RSA_PSS_SHA384,
+            RSA_PSS_SHA512,
+        };
+        Some(match name {
+            "HS256" => Self::Hmac(HMAC_SHA256),
+            "HS384" => Self::Hmac(HMAC_SHA384),
+            "HS512" => Self::Hmac(HMAC_SHA512),
+            "RS256" => Self::Rsa(&RSA_PKCS1_SHA256, &RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => Self::Rsa(&RSA_PKCS1_SHA384, &RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => Self::Rsa(&RSA_PKCS1_SHA512, &RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => Self::Rsa(&RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
+            "PS384" => Self::Rsa(&RSA_PSS_SHA384, &RSA_PSS_2048_8192_SHA384),
+            "PS512" => Self::Rsa(&RSA_PSS_SHA512, &RSA_PSS_2048_8192_SHA512),
+            "ES256" => Self::P256,
+            "ES384" => Self::P384,
+            "EdDSA" => Self::Ed25519,
+            _ => return None,
+        })
+    }
 
-fn is_signed(method: Algorithm, key: &[u8], message: &[u8], signed: &[u8]) -> bool {
-    let algorithm = match scheme(method) {
-        None => return false,
-        Some(Scheme::Hmac(hash)) => {
-            return hmac::verify(&hmac::Key::new(hash, key), message, signed).is_ok();
-        }
-        Some(Scheme::Rsa(_, algorithm) | Scheme::Ecdsa(_, algorithm)) => algorithm,
-        Some(Scheme::Ed25519) => &signature::ED25519,
-    };
-    UnparsedPublicKey::new(algorithm, key).verify(message, signed).is_ok()
-}
-
-impl Signer<Vec<u8>> for Keyed<EncodingKey> {
-    fn try_sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        sign(self.0, self.1.as_bytes(), message).ok_or_else(Error::new)
+    /// The verifying key for the bare bytes of a public key. `None` for HMAC, whose secret must never be a public key.
+    pub(super) fn verifying_key(self, public: &[u8]) -> Option<VerifyingKey> {
+        let algorithm: &'static dyn VerificationAlgorithm = match self {
+            Self::Hmac(_) => return None,
+            Self::Rsa(_, parameters) => parameters,
+            Self::P256 => &ring_signature::ECDSA_P256_SHA256_FIXED,
+            Self::P384 => &ring_signature::ECDSA_P384_SHA384_FIXED,
+            Self::Ed25519 => &ring_signature::ED25519,
+        };
+        Some(VerifyingKey::Public(UnparsedPublicKey::new(algorithm, public.to_vec())))
     }
 }
 
-impl JwtSigner for Keyed<EncodingKey> {
-    fn algorithm(&self) -> Algorithm {
-        self.0
+impl SigningKey {
+    pub(super) fn ecdsa(algorithm: &'static EcdsaSigningAlgorithm, pkcs8: &[u8]) -> Option<Self> {
+        EcdsaKeyPair::from_pkcs8(algorithm, pkcs8, &SystemRandom::new()).ok().map(Self::Ecdsa)
+    }
+
+    /// The key that verifies this one's signatures.
+    pub(super) fn verifying_key(&self, method: Method) -> Option<VerifyingKey> {
+        use ring_signature::KeyPair;
+        match self {
+            Self::Hmac(secret) => Some(VerifyingKey::Hmac(secret.clone())),
+            Self::Rsa(pair, _) => method.verifying_key(pair.public_key().as_ref()),
+            Self::Ecdsa(pair) => method.verifying_key(pair.public_key().as_ref()),
+            Self::Ed25519(pair) => method.verifying_key(pair.public_key().as_ref()),
+        }
+    }
+
+    /// `None` if the system gives no random numbers.
+    pub(super) fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
+        let random = SystemRandom::new();
+        Some(match self {
+            Self::Hmac(secret) => hmac::sign(secret, message).as_ref().to_vec(),
+            Self::Rsa(pair, padding) => {
+                let mut signature = vec![0; pair.public().modulus_len()];
+                pair.sign(*padding, &random, message, &mut signature).ok()?;
+                signature
+            }
+            Self::Ecdsa(pair) => pair.sign(&random, message).ok()?.as_ref().to_vec(),
+            Self::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
+        })
     }
 }
 
-impl Verifier<Vec<u8>> for Keyed<DecodingKey> {
-    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
-        let Self(method, key) = self;
-        // A public key must never serve as the secret of an HS method.
-        let key = key.try_get_as_bytes().ok().filter(|_| key.family() == method.family());
-        let is_valid = key.is_some_and(|key| is_signed(*method, key, message, signature));
-        if is_valid { Ok(()) } else { Err(Error::new()) }
+impl VerifyingKey {
+    pub(super) fn is_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+        match self {
+            Self::Hmac(secret) => hmac::verify(secret, message, signature).is_ok(),
+            Self::Public(key) => key.verify(message, signature).is_ok(),
+        }
     }
-}
 
-impl JwtVerifier for Keyed<DecodingKey> {
-    fn algorithm(&self) -> Algorithm {
-        self.0
+    /// Whether both are the same public key.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        matches!((self, other), (Self::Public(one), Self::Public(other)) if one.as_ref() == other.as_ref())
     }
 }

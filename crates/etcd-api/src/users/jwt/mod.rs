@@ -1,7 +1,7 @@
-//! JSON Web Tokens with etcd's claims (`server/auth/jwt.go`).
+//! JSON Web Tokens (RFC 7519) in the compact form (RFC 7515, section 7.1), with etcd's claims (`server/auth/jwt.go`).
 
 mod keys;
-mod provider;
+mod method;
 
 use std::{
     fmt, fs, io,
@@ -10,12 +10,17 @@ use std::{
     time::Duration,
 };
 
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use oarlock_kv::auth::Identity;
-use serde::{Deserialize, Serialize};
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
+use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::sessions::Session;
+use self::method::{Method, SigningKey, VerifyingKey};
+use super::{TokenFault, sessions::Session};
 use crate::error::Error;
 
 /// The method, the keys and the lifetime of JSON Web Tokens. `Debug` shows no key.
@@ -23,12 +28,12 @@ use crate::error::Error;
 pub struct Jwt(Arc<Inner>);
 
 struct Inner {
-    method: Algorithm,
+    /// The name of the method, which a token must have as its `alg`.
+    method: String,
     ttl: Duration,
     /// `None` if this member only verifies tokens.
-    signing: Option<EncodingKey>,
-    verifying: DecodingKey,
-    validation: Validation,
+    signing: Option<SigningKey>,
+    verifying: VerifyingKey,
 }
 
 /// Why the options for JSON Web Tokens cannot be used. No text quotes the content of a file.
@@ -69,10 +74,19 @@ pub enum JwtError {
     Mismatch,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    /// Extensions that a reader must know (RFC 7515, section 4.1.11). None is known here.
+    crit: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
 struct Claims {
-    /// Seconds since 1970.
+    /// The end, in seconds since 1970.
     exp: u64,
+    /// The beginning, which other issuers may set.
+    nbf: Option<f64>,
     revision: u64,
     username: String,
 }
@@ -89,7 +103,8 @@ impl Jwt {
         public_key: Option<&Path>,
         ttl: Duration,
     ) -> Result<Self, JwtError> {
-        let method: Algorithm = method.parse().map_err(|_| JwtError::Method(method.to_owned()))?;
+        let name = method.to_owned();
+        let method = Method::named(method).ok_or_else(|| JwtError::Method(name.clone()))?;
         let unfit = |path: &Path, half| {
             let (path, needs) = (path.to_owned(), keys::needs(method));
             JwtError::UnfitKey { path, half, needs }
@@ -97,20 +112,17 @@ impl Jwt {
         let pair = private_key
             .map(|path| keys::private(method, &read(path)?).ok_or_else(|| unfit(path, "private")));
         let public = public_key
-            .filter(|_| !keys::is_symmetric(method))
+            .filter(|_| !matches!(method, Method::Hmac(_)))
             .map(|path| keys::public(method, &read(path)?).ok_or_else(|| unfit(path, "public")));
         let (signing, verifying) = match (pair.transpose()?, public.transpose()?) {
             (None, None) => return Err(JwtError::NoKey),
             (None, Some(public)) => (None, public),
-            (Some((_, own)), Some(public)) if !keys::are_equal(&own, &public) => {
+            (Some((_, own)), Some(public)) if !own.is_same(&public) => {
                 return Err(JwtError::Mismatch);
             }
             (Some((private, own)), _) => (Some(private), own),
         };
-        provider::install();
-        let mut validation = Validation::new(method);
-        (validation.leeway, validation.validate_nbf, validation.validate_aud) = (0, true, false);
-        Ok(Self(Arc::new(Inner { method, ttl, signing, verifying, validation })))
+        Ok(Self(Arc::new(Inner { method: name, ttl, signing, verifying })))
     }
 
     /// A token for `caller`. `now` is the time since 1970.
@@ -119,20 +131,46 @@ impl Jwt {
         let key = signing.as_ref().ok_or(Error::VerifyOnly)?;
         let (username, revision) = caller.parts();
         let exp = now.saturating_add(*ttl).as_secs();
-        let claims = Claims { exp, revision, username: username.to_owned() };
-        let token = jsonwebtoken::encode(&Header::new(*method), &claims, key);
-        token.map_err(|_| Error::Crypto("sign the token"))
+        let claims = json!({ "exp": exp, "revision": revision, "username": username });
+        encode(&json!({ "alg": method, "typ": "JWT" }), &claims, key)
+            .ok_or(Error::Crypto("sign the token"))
     }
 
-    /// The session of a valid token. The reason for a refusal is dropped, because it may quote the token.
-    pub(super) fn verify(&self, token: &[u8], now: Duration) -> Option<Session> {
-        let decoded = jsonwebtoken::decode(token, &self.0.verifying, &self.0.validation);
-        let Claims { exp, revision, username } = decoded.ok()?.claims;
-        let expires = Duration::from_secs(exp);
+    /// The session of a valid token. The configured key decides how it is verified, never the token.
+    pub(super) fn verify(&self, token: &[u8], now: Duration) -> Result<Session, TokenFault> {
+        let parts = str::from_utf8(token).ok().and_then(|token| token.rsplit_once('.'));
+        let (message, signature) = parts.ok_or(TokenFault::NoJwt)?;
+        let (header, claims) = message.split_once('.').ok_or(TokenFault::NoJwt)?;
+        let Header { alg, crit } = decode(header).ok_or(TokenFault::NoJwt)?;
+        if alg != self.0.method || crit.is_some() {
+            return Err(TokenFault::OtherMethod);
+        }
+        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| TokenFault::NoJwt)?;
+        if !self.0.verifying.is_signed(message.as_bytes(), &signature) {
+            return Err(TokenFault::Signature);
+        }
         // An empty name could stand for the server itself.
-        let is_valid = !username.is_empty() && now < expires;
-        is_valid.then(|| Session { identity: Identity::from_parts(&username, revision), expires })
+        let claims = decode(claims).filter(|Claims { username, .. }| !username.is_empty());
+        let Claims { exp, nbf, revision, username } = claims.ok_or(TokenFault::Claims)?;
+        let expires = Duration::from_secs(exp);
+        if expires <= now {
+            return Err(TokenFault::Expired);
+        }
+        if nbf.is_some_and(|begins| now.as_secs_f64() < begins) {
+            return Err(TokenFault::NotYetValid);
+        }
+        Ok(Session { identity: Identity::from_parts(&username, revision), expires })
     }
+}
+
+fn encode(header: &Value, claims: &Value, key: &SigningKey) -> Option<String> {
+    let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let signature = URL_SAFE_NO_PAD.encode(key.sign(message.as_bytes())?);
+    Some(format!("{message}.{signature}"))
+}
+
+fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 impl fmt::Debug for Jwt {

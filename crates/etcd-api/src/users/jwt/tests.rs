@@ -1,6 +1,3 @@
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use serde_json::{Value, json};
-
 use super::*;
 use crate::users::tokens::unix_time;
 
@@ -17,7 +14,7 @@ pub(crate) fn load(method: &str, private: &str, public: &str) -> Result<Jwt, Jwt
 }
 
 fn user_of(jwt: &Jwt, token: &str) -> Option<Identity> {
-    jwt.verify(token.as_bytes(), unix_time()).map(|session| session.identity)
+    jwt.verify(token.as_bytes(), unix_time()).ok().map(|session| session.identity)
 }
 
 fn ada() -> Identity {
@@ -28,8 +25,8 @@ fn valid_claims() -> Value {
     json!({ "username": "ada", "revision": 7, "exp": unix_time().as_secs() + 300 })
 }
 
-fn signed(method: Algorithm, key: &EncodingKey, claims: &Value) -> String {
-    jsonwebtoken::encode(&Header::new(method), claims, key).expect("the key fits")
+fn signed(method: &str, key: &SigningKey, claims: &Value) -> String {
+    encode(&json!({ "alg": method }), claims, key).expect("random numbers")
 }
 
 #[test]
@@ -93,7 +90,7 @@ fn methods_and_keys_that_cannot_work_are_refused_by_name() {
         assert!(!format!("{error} {error:?}").contains("for tests"), "{error}");
     }
     let shown = format!("{:?}", load("HS256", "hmac.key", "").expect("a secret"));
-    assert_eq!(shown, "Jwt { method: HS256, ttl: 300s, .. }");
+    assert_eq!(shown, "Jwt { method: \"HS256\", ttl: 300s, .. }");
 }
 
 /// etcd before 3.5.8 panicked without `username` or `revision`.
@@ -101,7 +98,7 @@ fn methods_and_keys_that_cannot_work_are_refused_by_name() {
 fn a_token_needs_a_name_a_revision_and_an_end_in_the_future() {
     let jwt = load("HS256", "hmac.key", "").expect("a secret");
     let key = jwt.0.signing.as_ref().expect("it signs");
-    let user_with = |claims: &Value| user_of(&jwt, &signed(Algorithm::HS256, key, claims));
+    let user_with = |claims: &Value| user_of(&jwt, &signed("HS256", key, claims));
     assert_eq!(user_with(&valid_claims()), Some(ada()));
     for claim in ["username", "revision", "exp"] {
         for value in [None, Some(json!(null)), Some(json!(-1)), Some(json!([]))] {
@@ -126,13 +123,14 @@ fn a_token_needs_a_name_a_revision_and_an_end_in_the_future() {
 fn a_token_cannot_choose_its_method() {
     let jwt = load("RS256", "rsa.key", "").expect("a key");
     let (key, claims) = (jwt.0.signing.as_ref().expect("it signs"), valid_claims());
-    assert_eq!(user_of(&jwt, &signed(Algorithm::RS256, key, &claims)), Some(ada()));
-    assert_eq!(user_of(&jwt, &signed(Algorithm::RS384, key, &claims)), None);
+    assert_eq!(user_of(&jwt, &signed("RS256", key, &claims)), Some(ada()));
+    assert_eq!(user_of(&jwt, &signed("RS384", key, &claims)), None);
 
-    let public = jwt.0.verifying.try_get_as_bytes().expect("DER");
-    for secret in [public, &fs::read(golden("rsa.pub")).expect("checked in")] {
-        let key = EncodingKey::from_secret(secret).expect("not empty");
-        assert_eq!(user_of(&jwt, &signed(Algorithm::HS256, &key, &claims)), None);
+    let VerifyingKey::Public(public) = &jwt.0.verifying else { panic!("a secret") };
+    for secret in [public.as_ref(), &fs::read(golden("rsa.pub")).expect("checked in")] {
+        let key = SigningKey::Hmac(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, secret));
+        assert_eq!(user_of(&jwt, &signed("HS256", &key, &claims)), None);
+        assert_eq!(user_of(&jwt, &signed("RS256", &key, &claims)), None);
     }
     for method in ["none", "None", "RS256"] {
         let parts = [json!({ "alg": method }), claims.clone()];
@@ -141,5 +139,28 @@ fn a_token_cannot_choose_its_method() {
     }
     for garbage in ["", ".", "..", "a.b.c", "é.é.é"] {
         assert_eq!(user_of(&jwt, garbage), None);
+    }
+}
+
+#[test]
+fn a_refused_token_has_its_cause() {
+    let [jwt, other] = ["ed25519.key", "hmac.key"].map(|key| load("HS256", key, "").expect(key));
+    let (key, now) = (jwt.0.signing.as_ref().expect("it signs"), unix_time());
+    let with = |claim: &str, value: Value| {
+        let mut claims = valid_claims();
+        claims[claim] = value;
+        signed("HS256", key, &claims)
+    };
+    let critical = encode(&json!({ "alg": "HS256", "crit": ["x"] }), &valid_claims(), key);
+    for (token, cause) in [
+        ("AAAAAAAAAAAAAAAA.1".to_owned(), TokenFault::NoJwt),
+        (signed("HS384", key, &valid_claims()), TokenFault::OtherMethod),
+        (critical.expect("random numbers"), TokenFault::OtherMethod),
+        (other.sign(&ada(), now).expect("it signs"), TokenFault::Signature),
+        (with("revision", json!("7")), TokenFault::Claims),
+        (with("exp", json!(1)), TokenFault::Expired),
+        (with("nbf", json!(now.as_secs() + 100)), TokenFault::NotYetValid),
+    ] {
+        assert_eq!(jwt.verify(token.as_bytes(), now).err(), Some(cause));
     }
 }

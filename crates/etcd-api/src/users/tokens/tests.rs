@@ -37,13 +37,21 @@ fn after_login(index: u64, age: Duration) -> Tokens {
 #[tokio::test(start_paused = true)]
 async fn a_simple_token_ends_when_it_is_not_used() {
     let ((users, ada), tokens) = (users(), after_login(11, Duration::ZERO));
-    assert_eq!(tokens.identify(b"other", &users), Err(Error::InvalidToken));
+    assert_eq!(tokens.identify(b"other", &users), Err(Error::InvalidToken(TokenFault::Unknown)));
+    assert_eq!(
+        tokens.identify(b"a.b.c", &users),
+        Err(Error::InvalidToken(TokenFault::UnexpectedJwt))
+    );
     for _ in 0..3 {
         advance(TTL * 3 / 4).await;
         assert_eq!(tokens.identify(TOKEN, &users), Ok(ada.clone()));
     }
     advance(TTL).await;
-    assert_eq!(tokens.identify(TOKEN, &users), Err(Error::InvalidToken), "it never expires");
+    assert_eq!(
+        tokens.identify(TOKEN, &users),
+        Err(Error::InvalidToken(TokenFault::Unknown)),
+        "it never expires"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -70,7 +78,11 @@ fn a_simple_token_ends_with_its_password_and_outlives_other_changes() {
         let (users, ada) = users();
         let found =
             after_login(11, Duration::ZERO).identify(TOKEN, &changed(users, changes.clone()));
-        assert_eq!(found, is_valid.then_some(ada).ok_or(Error::InvalidToken), "{changes:?}");
+        assert_eq!(
+            found,
+            is_valid.then_some(ada).ok_or(Error::InvalidToken(TokenFault::Revoked)),
+            "{changes:?}"
+        );
     }
 }
 
@@ -81,12 +93,12 @@ fn a_cached_jwt_still_expires_and_is_old_after_any_change() {
     let token = jwt.sign(&ada, now).expect("it signs").into_bytes();
     let tokens = Tokens::new(TokenKind::Jwt(jwt), 0);
     assert_eq!(tokens.identify(&token, &users), Ok(ada));
-    assert_eq!(tokens.identify(&token[1..], &users), Err(Error::InvalidToken));
+    assert_eq!(tokens.identify(&token[1..], &users), Err(Error::InvalidToken(TokenFault::NoJwt)));
     let found = tokens.identify(&token, &changed(users, [add("bob")]));
     assert_eq!(found, Err(AuthError::OldRevision.into()), "an old JWT passes");
 
     let Provider::Signed(signed) = &*tokens.0 else { panic!("another kind") };
     assert!(signed.verified.lock().get(&token[..], now).is_some());
-    assert_eq!(signed.verify(&token, now + TTL), None);
+    assert_eq!(signed.verify(&token, now + TTL), Err(TokenFault::Expired));
     assert_eq!(format!("{tokens:?}"), "Tokens { .. }");
 }

@@ -88,7 +88,7 @@ fn an_error_names_line_and_cause() {
         ("ETCD_NAME=a", "line 1: a key is expected"),
         ("name: a\n---\nname: b", "line 3: a second document"),
         ("name: a\n\0data-dir: d", "line 2: this is neither UTF-8"),
-        ("\nenable-v2: yes", "line 2)\", reason: \"only the v3 API"),
+        ("\nproxy: readonly", "line 2)\", reason: \"oarlock is no proxy"),
         ("discovery-config: {client: {endpoints: [a]}}", "NotServed"),
         ("a: &a [*a]", "line 1: more than 16 levels"),
         (&format!("a: {}", "[".repeat(100)), "line 1: "),

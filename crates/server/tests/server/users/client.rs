@@ -56,7 +56,11 @@ pub(crate) struct Client {
 impl Client {
     /// A client without credentials.
     pub(crate) fn of(member: &Member) -> Outcome<Self> {
-        Self::connect(member.flags.client_port, async |socket| Ok(socket))
+        Self::at_port(member.flags.client_port)
+    }
+
+    pub(super) fn at_port(port: u16) -> Outcome<Self> {
+        Self::connect(port, async |socket| Ok(socket))
     }
 
     /// A client of gRPC over TLS.
@@ -115,7 +119,8 @@ impl Client {
     /// Begins a call with its first request.
     pub(crate) fn open(&self, name: &str, request: &Value) -> Stream {
         let method = METHODS.iter().find(|method| short_name(method) == name).expect(name);
-        if self.via == Via::Json {
+        // As in etcd, `RangeStream` has no JSON path.
+        if self.via == Via::Json && name != "RangeStream" {
             let body = encoding::to_json(method.request, request).to_string();
             return Stream { method, transport: Transport::Json(self.post(name, &body)) };
         }

@@ -116,6 +116,8 @@ fn rows_of_keys() -> Vec<Row> {
         row("Range", Read, with(&all, "serializable")),
         row("Range", Read, with(&all, "count_only")),
         row("Range", Root, json!({"key": "k/", "range_end": "\0", "limit": 1})),
+        row("RangeStream", Read, all.clone()),
+        row("RangeStream", Read, with(&all, "serializable")),
         row("Put", Write, key.clone()),
         row("Put", ReadWrite, with(&key, "prev_kv")),
         row("DeleteRange", Write, all.clone()).after("Put", key.clone()),
@@ -215,6 +217,14 @@ fn rows(id: &Value, peer_url: &str) -> Vec<Row> {
     all.into_iter().flatten().collect()
 }
 
+/// The method, the request and the refusal of each row, for a caller without a login. A member that is starting shows
+/// its status to anybody, as it does its metrics.
+pub(super) fn refusals_without_a_login(peer_url: &str) -> Vec<(&'static str, Value, String)> {
+    let rows = rows(&json!(NO_MEMBER), peer_url).into_iter().filter(|row| row.method != "Status");
+    rows.filter_map(|row| row.refusal(ANONYMOUS).map(|refusal| (row.method, row.request, refusal)))
+        .collect()
+}
+
 #[test]
 fn every_method_has_a_row() {
     let rows = rows(&Value::Null, "");
@@ -243,7 +253,8 @@ fn state(root: &Client) -> Outcome<Vec<Value>> {
 }
 
 /// Tries every row with every caller, and lists all answers that are not as expected.
-fn check(member: &Member, via: Via, refusal: fn(&Row, &str) -> Option<String>) -> Outcome {
+fn check(member: &Member, via: Via, is_etcd: bool) -> Outcome {
+    let refusal = if is_etcd { Row::refusal_in_etcd } else { Row::refusal };
     let mut root = enable(member)?;
     root.add_user("outsider", &[("READWRITE", "\0", "k/"), ("READWRITE", "k0", "\0")])?;
     for (name, access) in [("reader", "READ"), ("writer", "WRITE"), ("editor", "READWRITE")] {
@@ -264,6 +275,9 @@ fn check(member: &Member, via: Via, refusal: fn(&Row, &str) -> Option<String>) -
     let mut wrong = Vec::new();
     for row in rows(&id, &member.flags.peer_url()) {
         let Row { method, request, .. } = &row;
+        if is_etcd && *method == "RangeStream" {
+            continue; // it is from 3.7
+        }
         let prepare = |root: &Client| {
             row.before
                 .iter()
@@ -298,23 +312,21 @@ fn check(member: &Member, via: Via, refusal: fn(&Row, &str) -> Option<String>) -
 
 #[test]
 fn each_method_needs_its_right_in_plain_grpc() {
-    scenario("rights in gRPC", |scratch| check(&start(scratch, &[])?, Via::Grpc, Row::refusal));
+    scenario("rights in gRPC", |scratch| check(&start(scratch, &[])?, Via::Grpc, false));
 }
 
 #[test]
 fn each_method_needs_its_right_in_compressed_grpc() {
-    scenario("rights in gzip", |scratch| check(&start(scratch, &[])?, Via::Gzip, Row::refusal));
+    scenario("rights in gzip", |scratch| check(&start(scratch, &[])?, Via::Gzip, false));
 }
 
 #[test]
 fn each_method_needs_its_right_in_json() {
-    scenario("rights in JSON", |scratch| check(&start(scratch, &[])?, Via::Json, Row::refusal));
+    scenario("rights in JSON", |scratch| check(&start(scratch, &[])?, Via::Json, false));
 }
 
 #[test]
 fn the_rows_are_those_of_etcd() {
     let Some(program) = recent_etcd() else { return };
-    scenario("rights in etcd", |scratch| {
-        check(&start_etcd(scratch, program)?, Via::Grpc, Row::refusal_in_etcd)
-    });
+    scenario("rights in etcd", |scratch| check(&start_etcd(scratch, program)?, Via::Grpc, true));
 }
