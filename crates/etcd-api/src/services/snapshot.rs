@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Instant};
 
 use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use oarlock_kv::backup::{Member, Origin};
+use oarlock_kv::backup::Origin;
 use tokio::sync::mpsc;
 use tonic::{Status, codegen::tokio_stream::wrappers::ReceiverStream};
 
@@ -16,7 +16,7 @@ use crate::{
     admission::{Admitted, Caller},
     error::Error,
     node::Backend,
-    version::CLUSTER_VERSION,
+    offline,
 };
 
 /// Bytes of a part, as in etcd.
@@ -102,18 +102,8 @@ impl<B: Backend> Api<B> {
 
     /// What the backup says about this cluster.
     fn origin(&self) -> Origin {
-        let (vitals, cluster) = (self.backend.vitals(), self.backend.cluster());
-        let mut origin = Origin::new(CLUSTER_VERSION);
-        for member in cluster.members() {
-            let mut saved = Member::new(member.id, &member.name);
-            saved.peer_urls.clone_from(&member.peer_urls);
-            saved.client_urls.clone_from(&member.client_urls);
-            saved.is_learner = member.is_learner;
-            origin.members.push(saved);
-        }
-        origin.removed = cluster.removed().iter().copied().collect();
-        (origin.index, origin.term) = (vitals.applied, vitals.term);
-        origin
+        let vitals = self.backend.vitals();
+        offline::origin(&self.backend.cluster(), vitals.applied, vitals.term)
     }
 }
 

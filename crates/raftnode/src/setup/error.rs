@@ -58,9 +58,7 @@ pub enum SetupError {
         dir: PathBuf,
     },
     /// The other founders object to this one.
-    #[error(
-        "{0}; if its directory is lost, remove the member on another one, invite it again, and let it join"
-    )]
+    #[error("{objection}{}", advice(.0), objection = .0)]
     Unwelcome(Unwelcome),
     /// A running cluster has a member at this URL, and the directory is empty.
     #[error(
@@ -129,3 +127,16 @@ pub enum SetupError {
 }
 
 oarlock_logstore::debug_as_message!(SetupError);
+
+/// What to do about an objection whose own text does not say so.
+const fn advice(objection: &Unwelcome) -> &'static str {
+    match objection {
+        Unwelcome::MaxLearners { .. }
+        | Unwelcome::OtherCluster { .. }
+        | Unwelcome::OtherHistory { .. }
+        | Unwelcome::NotJoined { .. } => "",
+        _ => {
+            "; if its directory is lost, remove the member on another one, invite it again, and let it join"
+        }
+    }
+}

@@ -55,7 +55,7 @@ impl Node {
         if let Some(to) = to {
             log::info!(
                 id:% = Hex(shared.id), from:%, to:%;
-                "every member reads level {to}: the cluster rises to it from {from}"
+                "every connected member reads level {to}: the cluster rises to it from {from}"
             );
         }
     }
