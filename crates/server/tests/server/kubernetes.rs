@@ -49,7 +49,7 @@ const TABLE: &[(&str, Call, &str)] = &[
     ("the last page", Page("/pods/b\0", "/pods/", 2, 6), "[/pods/c=1@4#1] of 1, at 7"),
     ("the last page as it is now", Page("/pods/b\0", "/pods/", 2, 0), "[] of 0, at 7"),
     ("kine's list at a revision", List("/nodes/", 0, 5), "[/nodes/a=1@5#1] of 1, at 7"),
-    ("a list as a stream, which apiservers can do without", Stream("/pods/"), "Unimplemented"),
+    ("a list as a stream", Stream("/pods/"), "[/pods/a=2@6#2, /pods/b=1@3#1] of 2, at 7"),
     // Watches begin behind a list, and those with `hasleader` share a stream.
     ("a watch of the pods from the list at 2 on", Watch("/pods/", 3), "watch 0 is created"),
     (

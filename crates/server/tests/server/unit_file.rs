@@ -111,7 +111,7 @@ fn variables_and_flags_are_spelled_as_for_etcd() {
 #[test]
 fn settings_that_must_not_be_ignored_exit_64() {
     for (variable, value) in [
-        ("ETCD_ENABLE_V2", "true"),
+        ("ETCD_ENABLE_LOG_ROTATION", "true"),
         ("ETCD_MEMORY_MLOCK", "true"),
         ("ETCD_AUTH_TOKEN", "jwt,pub-key=k"),
         ("ETCD_DISCOVERY_ENDPOINTS", "127.0.0.1:1"),

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use oarlock_server::pb::{
     etcdserverpb::{
         CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
-        RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
-        WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+        RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseHeader, TxnRequest,
+        TxnResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
         kv_client::KvClient,
         lease_client::LeaseClient,
@@ -80,10 +80,8 @@ impl Caller {
 
     /// What an apiserver reads from the answer, or the error.
     pub(super) async fn answer(&mut self, call: &Call) -> String {
-        self.call(call).await.unwrap_or_else(|status| match status.code() {
-            code @ tonic::Code::Unimplemented => format!("{code:?}"), // the text is the library's
-            code => format!("{code:?}: {}", status.message()),
-        })
+        let text = |status: Status| format!("{:?}: {}", status.code(), status.message());
+        self.call(call).await.unwrap_or_else(text)
     }
 
     async fn call(&mut self, call: &Call) -> Result<String, Status> {
@@ -156,15 +154,21 @@ impl Caller {
         Ok(page(&KvClient::new(self.channel.clone()).range(request).await?.into_inner()))
     }
 
-    /// A method that these servers do not know: apiservers then list in pages.
+    /// Merges the messages. An etcd before 3.7 does not know the method, and apiservers then use `Range`.
     async fn range_stream(&self, request: RangeRequest) -> Result<String, Status> {
         let mut client = Grpc::new(self.channel.clone());
         client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let path = PathAndQuery::from_static("/etcdserverpb.KV/RangeStream");
-        let codec = ProstCodec::<RangeRequest, RangeResponse>::default();
-        let mut answer =
-            client.server_streaming(Request::new(request), path, codec).await?.into_inner();
-        Ok(format!("{:?}", answer.message().await?))
+        let codec = ProstCodec::<RangeRequest, RangeStreamResponse>::default();
+        let answer = client.server_streaming(Request::new(request.clone()), path, codec).await;
+        if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unimplemented) {
+            return self.range(request).await;
+        }
+        let (mut parts, mut merged) = (answer?.into_inner(), RangeResponse::default());
+        while let Some(part) = parts.message().await?.and_then(|part| part.range_response) {
+            merged = RangeResponse { kvs: [merged.kvs, part.kvs].concat(), ..part };
+        }
+        Ok(page(&merged))
     }
 
     async fn txn(

@@ -120,9 +120,9 @@ fn a_jwt_survives_a_restart_but_no_change_of_users() {
     });
 }
 
-/// etcd 3.4 cuts a password after the 72 bytes that bcrypt takes.
+/// etcd 3.4 stores longer passwords than the 72 bytes that bcrypt takes, and every etcd lets their users in.
 #[test]
-fn the_beginning_of_a_password_does_not_stand_for_it() {
+fn the_first_72_bytes_of_a_password_count() {
     scenario("long passwords", |scratch| {
         let member = start(scratch, &[])?;
         let root = enable(&member)?;
@@ -130,7 +130,8 @@ fn the_beginning_of_a_password_does_not_stand_for_it() {
         root.call("UserAdd", user(73)).expect_err("too long");
         root.must("UserAdd", user(72))?;
         root.must("Authenticate", user(72))?;
-        for bytes in [0, 71, 73] {
+        root.must("Authenticate", user(88))?;
+        for bytes in [0, 71] {
             assert_refused(root.call("Authenticate", user(bytes)), BAD_LOGIN);
         }
         Ok(())
