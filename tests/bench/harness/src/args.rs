@@ -18,6 +18,8 @@ pub struct Args {
     pub render: Option<PathBuf>,
     /// The task of this process, if a bench started it as a child.
     pub child: Option<String>,
+    /// The size of the state in the workload `size` of `bench server`.
+    pub mebibytes: Option<usize>,
     /// Programs that take part, by the names that the bench gives them.
     programs: Vec<(String, PathBuf)>,
     seconds: Option<u64>,
@@ -32,6 +34,7 @@ usage: cargo xtask bench {bench} [options]
   --only A,B     workloads whose names begin with one of these (--list names them)
   --quick        a tenth of the time and of the data: a look, not a result
   --seconds N    time for every set of turns (6)
+  --mebibytes N  the state of the workload `size` in `bench server` (2048)
   --dir DIR      where the data goes, on a real disk (target/bench)
   --out DIR      where the page goes; by default docs/bench, and only after a full run
   --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir
@@ -59,6 +62,7 @@ impl Args {
                 "--only" => args.only.extend(value()?.split(',').map(str::to_owned)),
                 "--quick" => args.quick = true,
                 "--seconds" => args.seconds = Some(value()?.parse()?),
+                "--mebibytes" => args.mebibytes = Some(value()?.parse()?),
                 "--dir" => args.dir = value()?.into(),
                 "--out" => args.out = Some(value()?.into()),
                 "--render" => args.render = Some(value()?.into()),
@@ -115,7 +119,7 @@ impl Args {
 
     /// Where the report goes: only a full run changes the one in the repository.
     pub fn out(&self) -> Option<PathBuf> {
-        let full = self.only.is_empty() && !self.quick;
+        let full = self.only.is_empty() && !self.quick && self.mebibytes.is_none();
         let docs = || concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/bench").into();
         self.out.clone().or_else(|| full.then(docs))
     }

@@ -9,8 +9,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::data::Noise;
 use oarlock_server::pb::etcdserverpb::{
-    CompactionRequest, Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
-    TxnRequest, compare, kv_client::KvClient, maintenance_client::MaintenanceClient, request_op,
+    CompactionRequest, Compare, MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest,
+    RequestOp, ResponseHeader, StatusRequest, TxnRequest, cluster_client::ClusterClient, compare,
+    kv_client::KvClient, maintenance_client::MaintenanceClient, request_op,
 };
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -113,6 +114,14 @@ impl Client {
         Ok(())
     }
 
+    /// Makes all puts in one transaction.
+    pub(crate) async fn put_all(&mut self, puts: Vec<PutRequest>) -> Result<()> {
+        let op = |put| RequestOp { request: Some(request_op::Request::RequestPut(put)) };
+        let success = puts.into_iter().map(op).collect();
+        self.kv.txn(TxnRequest { success, ..Default::default() }).await?;
+        Ok(())
+    }
+
     /// Makes a call about the key of `put`, and checks its answer.
     pub(crate) async fn call(&mut self, call: Call, put: PutRequest) -> Result<()> {
         let exists = match call {
@@ -129,10 +138,21 @@ impl Client {
         Ok(status.header.is_some_and(|header| header.member_id == status.leader))
     }
 
-    /// A linearizable read of at most one key.
-    pub(crate) async fn first_key(&mut self) -> Result<RangeResponse> {
-        let request = RangeRequest { limit: 1, ..all() };
-        Ok(self.kv.range(request).await?.into_inner())
+    pub(crate) async fn remove_member(&self, id: u64) -> Result<()> {
+        ClusterClient::new(self.channel()).member_remove(MemberRemoveRequest { id }).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn add_voter(&self, peer_url: String) -> Result<()> {
+        let request = MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner: false };
+        ClusterClient::new(self.channel()).member_add(request).await?;
+        Ok(())
+    }
+
+    /// A linearizable read of one key. etcd would count all keys for a range.
+    pub(crate) async fn header(&mut self) -> Result<ResponseHeader> {
+        let answer = self.kv.range(get(PREFIX.into())).await?.into_inner();
+        Ok(answer.header.ok_or("no header")?)
     }
 
     /// Reads all keys at once.
@@ -157,7 +177,7 @@ impl Client {
 
     /// Compacts the history before the latest revision. Returns when the memory or the space is free again.
     pub(crate) async fn compact(&mut self) -> Result<()> {
-        let revision = self.first_key().await?.header.ok_or("no header")?.revision;
+        let revision = self.header().await?.revision;
         self.kv.compact(CompactionRequest { revision, physical: true }).await?;
         Ok(())
     }
@@ -198,11 +218,8 @@ pub(crate) async fn fill(url: &str, data: Data, count: u64) -> Result<()> {
                 if first >= count {
                     return Ok(());
                 }
-                let op = |number| RequestOp {
-                    request: Some(request_op::Request::RequestPut(data.put(number, number))),
-                };
-                let success = (first..count.min(first + KEYS_A_TXN)).map(op).collect();
-                client.kv.txn(TxnRequest { success, ..Default::default() }).await?;
+                let numbers = first..count.min(first + KEYS_A_TXN);
+                client.put_all(numbers.map(|number| data.put(number, number)).collect()).await?;
             }
         });
     }

@@ -10,6 +10,7 @@ use oarlock_bench_harness::{Error, Result};
 use oarlock_tests::{ClientTls, Failure, Flags, Process};
 
 use crate::client::{self, Client};
+use crate::footprint::Peaks;
 
 /// The first cell of each table, where it takes part.
 pub(crate) const ETCD: &str = "etcd";
@@ -17,7 +18,7 @@ pub(crate) const OURS: &str = "oarlock";
 pub(crate) const EARLIER: &str = "oarlock, earlier";
 
 /// How long a server may take to start or to stop.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Flags that mean the same to all: room for a million revisions, and a snapshot every 10,000 entries.
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=8589934592", "--snapshot-count=10000"];
@@ -181,12 +182,54 @@ impl Member {
     /// Stops the member as an operator would, and starts it again. Returns how long the start took, up to the answer to
     /// a linearizable read.
     pub(crate) fn restart(&mut self) -> Result<Duration> {
-        self.process.terminate().map_err(failed)?;
-        self.process.wait(PATIENCE).map_err(failed)?;
+        self.stop()?;
         let begun = Instant::now();
-        self.process = start(&self.program, &self.flags, &self.log)?;
+        self.start()?;
         self.wait()?;
         Ok(begun.elapsed())
+    }
+
+    pub(crate) fn stop(&mut self) -> Result<()> {
+        self.process.terminate().map_err(failed)?;
+        self.process.wait(PATIENCE).map(drop).map_err(failed)
+    }
+
+    /// Starts a stopped member, and does not wait for it.
+    pub(crate) fn start(&mut self) -> Result<()> {
+        self.process = start(&self.program, &self.flags, &self.log)?;
+        Ok(())
+    }
+
+    /// Ends the process, and removes its data.
+    pub(crate) fn destroy(mut self) -> Result<()> {
+        self.process.kill();
+        Ok(fs::remove_dir_all(&self.flags.data_dir)?)
+    }
+
+    /// Removes this member from its cluster with the `others`, and adds and starts a new one below `dir`. Returns that
+    /// without waiting for it, and the time at which its addition was asked for.
+    pub(crate) fn replace(self, others: &[&Self], dir: &Path) -> Result<(Self, Instant)> {
+        let (name, program, url) = (self.name, self.program.clone(), self.url());
+        let mut flags = Flags::new(dir, &format!("{}-new", self.flags.name)).map_err(failed)?;
+        let initial = others.iter().map(|other| &other.flags).chain([&flags]);
+        flags.initial_cluster = initial.map(Flags::as_initial).collect::<Vec<_>>().join(",");
+        flags.initial_cluster_state = "existing";
+        flags.extra.clone_from(&self.flags.extra);
+
+        let id = client::block_on(async { Client::connect(&url).await?.header().await })?.member_id;
+        let client = client::block_on(Client::connect(&others.first().ok_or("no others")?.url()))?;
+        once_healthy(|| client::block_on(client.remove_member(id)))?;
+        self.destroy()?;
+        others.iter().try_for_each(|other| other.wait_until_idle())?;
+        let added = once_healthy(|| client::block_on(client.add_voter(flags.peer_url())))?;
+        let log = dir.join(format!("{}.log", flags.name));
+        let process = start(&program, &flags, &log)?;
+        Ok((Self { name, program, flags, log, process }, added))
+    }
+
+    /// Begins to sample the present process and the data directory.
+    pub(crate) fn peaks(&self) -> Peaks {
+        Peaks::watch(self.process.id(), self.flags.data_dir.clone())
     }
 
     /// Waits until the member has used less than a tenth of a core for two seconds.
@@ -227,11 +270,11 @@ impl Member {
     }
 
     /// Waits until the member answers a linearizable read.
-    fn wait(&self) -> Result<()> {
+    pub(crate) fn wait(&self) -> Result<()> {
         let end = Instant::now() + PATIENCE;
         client::block_on(async {
             loop {
-                let answered = async { Client::connect(&self.url()).await?.first_key().await };
+                let answered = async { Client::connect(&self.url()).await?.header().await };
                 match tokio::time::timeout(Duration::from_secs(1), answered).await {
                     Ok(Ok(_)) => return Ok(()),
                     answer if Instant::now() > end => {
@@ -242,6 +285,20 @@ impl Member {
                 }
             }
         })
+    }
+}
+
+/// Repeats a change of the members, which etcd refuses until they have been connected for five seconds. Returns when
+/// the successful attempt began.
+fn once_healthy(change: impl Fn() -> Result<()>) -> Result<Instant> {
+    let end = Instant::now() + PATIENCE;
+    loop {
+        let begun = Instant::now();
+        match change() {
+            Ok(()) => return Ok(begun),
+            Err(error) if begun > end => return Err(error),
+            Err(_) => std::thread::sleep(Duration::from_millis(500)),
+        }
     }
 }
 

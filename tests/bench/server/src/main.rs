@@ -2,6 +2,7 @@
 
 mod client;
 mod contender;
+mod footprint;
 mod light;
 mod load;
 mod measure;

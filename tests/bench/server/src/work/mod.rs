@@ -8,6 +8,7 @@ mod large;
 mod leases;
 mod lists;
 mod secure;
+mod size;
 mod slow;
 mod users;
 mod watches;
@@ -39,6 +40,7 @@ pub(crate) const BENCH: Bench = Bench {
         watches::WATCHERS,
         lists::LISTS,
         large::LARGE,
+        size::SIZE,
         compaction::COMPACTION,
         leases::LEASES,
         slow::SLOW,
