@@ -88,6 +88,12 @@ impl Core {
             silent.map(|id| (*id, silent_ticks.get(id).unwrap_or(&0) + 1)).collect();
     }
 
+    /// Whether a member that has acknowledged `matched` waits for a snapshot, or still installs the one that it got.
+    pub(super) fn awaits_snapshot(&self, id: u64, matched: u64) -> bool {
+        let delivered = self.restoring.delivered.get(&id);
+        delivered.is_some_and(|delivered| matched < *delivered || self.position(id).is_none())
+    }
+
     fn has_own_data(&self) -> bool {
         self.raw.store().bare_head() > 0
     }

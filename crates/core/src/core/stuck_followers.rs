@@ -61,10 +61,11 @@ impl Core {
             let was_stuck =
                 before.get(id).is_some_and(|watch| watch.ticks >= self.stuck.timeout_ticks);
             let FollowerProgress { matched, ticks } = before.remove(id).unwrap_or_default();
-            // Sending a snapshot may take any time, and its end is reported.
+            // Writing, sending and installing a snapshot may take any time, and failures are reported on their own.
             let lacks = progress.matched < raft.raft_log.last_index()
                 && progress.state != ProgressState::Snapshot
-                && progress.pending_request_snapshot == 0;
+                && progress.pending_request_snapshot == 0
+                && !self.awaits_snapshot(*id, progress.matched);
             let has_no_progress = lacks && progress.matched == matched;
             let ticks =
                 if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };

@@ -173,3 +173,48 @@ fn a_snapshot_of_what_is_not_durable_is_not_taken() {
     }));
     assert!(offered.is_err(), "a snapshot ahead of the log");
 }
+
+/// A large snapshot takes many election timeouts to write, to install and to restore. No packet is lost meanwhile.
+#[test]
+fn a_member_that_waits_for_a_snapshot_or_restores_it_is_not_reported_as_stuck() {
+    let six_timeouts = |sim: &mut Sim, work: fn(&mut Sim)| {
+        for _ in 0..60 {
+            sim.tick(1);
+            while sim.deliver_all() {
+                (1..=3).for_each(|id| sim.work(id));
+                work(sim);
+            }
+        }
+    };
+    let mut sim = elected(3);
+    (0..10).for_each(|n| _ = sim.propose(1, &format!("{n}")));
+    sim.settle();
+    sim.snapshot(1);
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
+    sim.settle();
+    sim.join(JOINER, 1);
+    six_timeouts(&mut sim, |sim| sim.work(JOINER));
+    assert!(sim.lines(JOINER).is_empty(), "the only snapshot is older than the member");
+    assert_eq!(sim.reports(1).stuck, [], "while the snapshot is written");
+
+    sim.snapshot(1);
+    sim.propose(1, "after");
+    six_timeouts(&mut sim, |sim| _ = sim.persist(JOINER));
+    assert!(sim.lines(JOINER).is_empty() && sim.core(JOINER).vitals().commit > 10);
+    assert_eq!(sim.reports(1).stuck, [], "while the snapshot is restored");
+
+    sim.run_heartbeats();
+    assert_eq!(sim.lines(JOINER), sim.lines(1));
+    sim.propose(1, "lost");
+    for _ in 0..60 {
+        sim.tick(1);
+        while !sim.net.is_empty() {
+            sim.net.retain(|(_, to, packet)| match packet {
+                Packet::Raft(message) => *to != JOINER || message.entries.is_empty(),
+                _ => true,
+            });
+            sim.deliver_and_write();
+        }
+    }
+    assert!(matches!(sim.reports(1).stuck[..], [(JOINER, Some(_))]), "a later fault is hidden");
+}
