@@ -23,8 +23,12 @@ pub(crate) mod proto_len;
 pub(crate) mod read;
 pub(crate) mod txn;
 
-/// How many compacted events each command frees. It is more than a change adds, so that the backlog shrinks.
+/// How many compacted events a command frees for each of its changes. It is more than a change adds, so that the
+/// backlog shrinks.
 const PURGED_BY_CHANGE: usize = 16;
+
+/// The most changes of one command that count for that, so that a large deletion does not hold the store any longer.
+const MAX_PURGING_CHANGES: u64 = 64;
 
 /// The changes of the compacted revision stay readable only if they replaced at most this many bytes. So a large
 /// deletion is freed when its own revision is compacted. Otherwise a full store, which takes no later write, could not
@@ -201,7 +205,7 @@ impl Store {
             return Err(Refusal::LevelTooLow);
         }
         self.alarms.allow(op)?;
-        let history_bytes = self.table.size.history_bytes;
+        let (history_bytes, events) = (self.table.size.history_bytes, self.table.events.next());
         let reply = match op {
             Op::Compaction(compaction) => {
                 self.compact(compaction.revision)?;
@@ -222,7 +226,8 @@ impl Store {
         if self.level == Level::Latest {
             self.keep_latest(self.table.size.history_bytes.saturating_sub(history_bytes));
         }
-        self.purge(PURGED_BY_CHANGE);
+        let changes = (self.table.events.next() - events).clamp(1, MAX_PURGING_CHANGES);
+        self.purge(PURGED_BY_CHANGE * changes as usize);
         Ok(reply)
     }
 

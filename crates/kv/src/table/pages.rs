@@ -14,8 +14,9 @@ pub const PAGE_BYTES: usize = 256 << 10;
 /// The limit of records in a page.
 const SLOTS: usize = 2048;
 
-/// A page is repacked when removed records take one in this many of its bytes.
-const WASTE_DIVISOR: usize = 3;
+/// A page is repacked when removed records take one in this many of its bytes. Under random overwrites, all pages
+/// that were filled together reach that point together.
+const WASTE_DIVISOR: usize = 5;
 
 /// The unused bytes that a full page keeps. Giving back less is not worth a call of the allocator.
 const MAX_SPARE: usize = 4 << 10;
@@ -232,7 +233,7 @@ mod tests {
                     assert!(pages.repack(usize::MAX));
                     let needed: usize = model.iter().map(|(_, record)| record.len()).sum();
                     assert!(
-                        held(&pages) <= needed * 3 / 2,
+                        held(&pages) <= needed * 5 / 4,
                         "seed {seed}: removed records are kept"
                     );
                 }

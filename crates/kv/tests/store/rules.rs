@@ -148,6 +148,19 @@ fn revisions_begin_at_one_and_each_write_makes_one() {
     assert_eq!(store.get("k"), Some((5, 5, 1, "v3".into())), "a key that was deleted begins anew");
 }
 
+/// K6. Nothing else may free the history, as while a member replays its log.
+#[test]
+fn transactions_free_compacted_history_as_fast_as_they_make_it() {
+    let mut keys = Keys::new();
+    let success: Vec<_> = (0..MAX_TXN_OPS).map(|key| op_put(&key.to_string(), "value")).collect();
+    let mut history = Vec::new();
+    for _ in 0..20 {
+        keys.txn(TxnRequest { success: success.clone(), ..Default::default() }).expect("valid");
+        history.push(keys.0.size().history_bytes);
+    }
+    assert!(history[19] <= history[2], "the history grows: {history:?}");
+}
+
 #[test]
 fn deleting_nothing_makes_no_revision() {
     let mut store = four_keys();
