@@ -14,6 +14,9 @@ use oarlock_kv::Store;
 use oarlock_raftnode::{SnapshotHead, SnapshotId};
 use oarlock_wal::snapshot;
 
+/// A snapshot with more bytes of long values is left to the apply thread, which could not reuse their memory.
+const MAX_LONG_BYTES: u64 = 16 << 20;
+
 /// A snapshot that is being read.
 #[derive(Debug)]
 pub struct Preload {
@@ -42,7 +45,7 @@ impl Preload {
             WhileWanted(files.open_file(id.index, id.term).ok()?, Arc::downgrade(&wanted));
         let read = move || {
             SnapshotHead::read_from(&mut content).ok()?;
-            Store::read_image(&mut content).ok()
+            Store::read_packed_image(&mut content, MAX_LONG_BYTES).ok()
         };
         let thread = thread::Builder::new().name("oarlock-preload".into()).spawn(read).ok()?;
         Some(Self { id, thread, _wanted: wanted })
@@ -58,24 +61,49 @@ impl Preload {
 mod tests {
     use std::io::Write;
 
+    use oarlock_kv::{
+        Answer,
+        pb::{PutRequest, command::Op},
+    };
     use oarlock_membership::Cluster;
-    use oarlock_raftnode::{WalOptions, bootstrap::found_from_backup};
+    use oarlock_raftnode::{SnapshotStore, WalOptions, bootstrap::found_from_backup};
 
     use super::*;
+
+    /// Founds a member in `dir` whose only snapshot has `store`.
+    fn found(dir: &Path, store: Store) -> (Arc<dyn SnapshotStore>, SnapshotId) {
+        let mut log = WalOptions::new(dir).maintainer(false).create().expect("a log");
+        let cluster =
+            Cluster::from_initial("token", &[("a", ["http://127.0.0.1:1"])]).expect("valid");
+        let (member, snapshots) =
+            (cluster.member_by_name("a").expect("listed").id, log.snapshots());
+        let mut content = crate::replica::snapshot_content(store);
+        found_from_backup(&mut log, &*snapshots, member, &cluster, &mut content).expect("new");
+        let id = snapshots.newest(&|_| true).expect("readable").expect("written");
+        (snapshots, id)
+    }
+
+    #[test]
+    fn many_long_values_are_left_to_the_thread_that_overwrites_them() {
+        for (value_len, is_preloaded) in [(2 << 10, true), (8 << 10, false)] {
+            let (dir, mut store) = (tempfile::tempdir().expect("a directory"), Store::default());
+            for key in 0..=MAX_LONG_BYTES / value_len {
+                let (key, value) = (key.to_string().into(), vec![0; value_len as usize].into());
+                let put = Op::Put(PutRequest { key, value, ..Default::default() });
+                store.apply(&put, Answer::Unwanted).expect("a put");
+            }
+            let (_, id) = found(dir.path(), store);
+            let preload = Preload::begin(&dir.path().join("snap")).expect("a file");
+            assert_eq!(preload.finish(id).is_some(), is_preloaded, "values of {value_len} bytes");
+        }
+    }
 
     #[test]
     fn only_the_whole_snapshot_that_the_log_names_is_used() {
         let dir = tempfile::tempdir().expect("a directory");
         let snap = dir.path().join("snap");
         assert!(Preload::begin(&snap).is_none() && !snap.exists());
-        let mut log = WalOptions::new(dir.path()).maintainer(false).create().expect("a log");
-        let cluster =
-            Cluster::from_initial("token", &[("a", ["http://127.0.0.1:1"])]).expect("valid");
-        let (member, snapshots) =
-            (cluster.member_by_name("a").expect("listed").id, log.snapshots());
-        let mut content = crate::replica::snapshot_content(Store::default());
-        found_from_backup(&mut log, &*snapshots, member, &cluster, &mut content).expect("new");
-        let id = snapshots.newest(&|_| true).expect("readable").expect("written");
+        let (snapshots, id) = found(dir.path(), Store::default());
 
         let preloads = |wanted| Preload::begin(&snap).expect("a file").finish(wanted).is_some();
         assert!(preloads(id));
