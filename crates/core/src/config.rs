@@ -228,7 +228,9 @@ impl Config {
     ///
     /// A state of more than [`small_state_bytes`](Self::small_state_bytes) also waits until the log has grown by about
     /// the size of the last snapshot, so that snapshots at most double what is written, or triple it while the state
-    /// grows. After a start, the snapshot waits until the committed entries of the log are applied.
+    /// grows. A state of more than eight times [`snapshot_bytes`](Self::snapshot_bytes) waits for that much log, or for
+    /// half of its size if that is more: it is written up to twice as often, and takes about three times its size on
+    /// the disk. After a start, the snapshot waits until the committed entries of the log are applied.
     pub const fn snapshot_count(mut self, entries: u64) -> Self {
         self.0.snapshot_count = entries;
         self
@@ -316,8 +318,9 @@ impl Config {
     }
 
     /// Bytes of the entries that are kept for followers to catch up with, although a snapshot covers them. Defaults to
-    /// 16 MiB, half of what comes between two snapshots. If the snapshot is larger, as much as its size is kept: a
-    /// follower that lacks more than that is served sooner by the snapshot.
+    /// 16 MiB, half of what comes between two snapshots. If the snapshot is larger, as much is kept as the log may
+    /// grow beside it (see [`snapshot_count`](Self::snapshot_count)): a follower that lacks more than that is served
+    /// about as soon by the snapshot. Beside a large state, the entries after the snapshot count too.
     pub const fn snapshot_catchup_bytes(mut self, bytes: u64) -> Self {
         self.0.snapshot_catchup_bytes = bytes;
         self

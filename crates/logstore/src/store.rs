@@ -286,6 +286,10 @@ pub trait SnapshotSink: Write + Send {
     /// # Errors
     /// An I/O failure. The store then has no snapshot with this id, or the earlier one.
     fn commit(self: Box<Self>) -> Result<u64, SnapshotError>;
+
+    /// From now on, completing this snapshot matters more than the latency of a log on the same disk: a member waits
+    /// for it, or the log grows fast. It may be called repeatedly. By default it does nothing.
+    fn hurry(&mut self) {}
 }
 
 /// A snapshot being read.

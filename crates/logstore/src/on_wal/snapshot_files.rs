@@ -99,6 +99,10 @@ impl SnapshotSink for FileSink {
         let Self { id, writer } = *self;
         writer.commit().map(|file| file.len).map_err(|error| snapshot_error(id, error))
     }
+
+    fn hurry(&mut self) {
+        self.writer.hurry();
+    }
 }
 
 fn snapshot_error(id: SnapshotId, error: snapshot::Error) -> SnapshotError {

@@ -31,10 +31,10 @@ fn a_joiner_has_one_snapshot_written_and_one_line_logged() {
         (cluster.handle(leader).status().first_index > 1).then_some(())
     });
     let joiner = member(0x7011);
-    let added = cluster.handle(leader).change_members(Change::AddLearner(joiner.clone())).wait();
-    added.expect("added");
     let before = cluster.handle(leader).stats().snapshots_taken;
     trace.slow(Duration::from_millis(100));
+    let added = cluster.handle(leader).change_members(Change::AddLearner(joiner.clone())).wait();
+    added.expect("added");
     let node = cluster.handle(leader).clone();
     let load = std::thread::spawn(move || {
         for n in 70..100 {

@@ -542,9 +542,9 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_on_an_idle_cluster() {
     }
     wait_for("a snapshot", || (cluster.handle(leader).status().first_index > 20).then_some(()));
     let joiner = member(JOINER);
+    cluster.nodes[&leader].snapshots.fail_next_commit();
     let added = cluster.handle(leader).change_members(Change::AddLearner(joiner.clone())).wait();
     added.expect("added");
-    cluster.nodes[&leader].snapshots.fail_next_commit();
     cluster.join(&joiner);
     cluster.settle(60);
     assert_eq!(cluster.handle(leader).stats().snapshots_failed, 1);

@@ -15,6 +15,7 @@ mod contracts;
 mod deferred;
 mod examples;
 mod handoff;
+mod large_state;
 mod learners;
 mod levels;
 mod log_lines;

@@ -95,6 +95,7 @@ impl<P: Process> Node<P> {
             &head,
             view.as_mut(),
             &Arc::default(),
+            &false.into(),
         ) {
             Err(_) if P::excuses_snapshot(cx) => {
                 self.tell_apply(SnapshotNotice::Failed);

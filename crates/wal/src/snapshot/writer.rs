@@ -13,6 +13,9 @@ use crate::vfs::{File, Vfs};
 /// snapshot. Below 256 KiB, snapshots take longer and the log gains nothing.
 const SYNC_EVERY: u64 = 256 << 10;
 
+/// Bytes between two syncs after [`SnapshotWriter::hurry`]: few enough for a disk to write in some milliseconds.
+const HURRIED_SYNC_EVERY: u64 = 4 << 20;
+
 /// Identifies a snapshot and its content, so that both ends of a transfer can compare it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SnapshotFile {
@@ -48,6 +51,8 @@ pub struct SnapshotWriter {
     /// The offset of that chunk in the file, and the length that is synced.
     offset: u64,
     synced: u64,
+    /// Bytes between two syncs.
+    sync_every: u64,
     len: u64,
     crc: crc32fast::Hasher,
 }
@@ -73,6 +78,7 @@ impl SnapshotWriter {
             chunk: vec![0; CHUNK_HEAD],
             offset: 0,
             synced: 0,
+            sync_every: SYNC_EVERY,
             len: 0,
             crc: crc32fast::Hasher::new(),
         };
@@ -96,6 +102,12 @@ impl SnapshotWriter {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// Syncs the rest of the content every 4 MiB instead of every 256 KiB. The snapshot is complete sooner, and syncs
+    /// of a log on the same disk take longer meanwhile. [`commit`](Self::commit) makes it just as durable.
+    pub fn hurry(&mut self) {
+        self.sync_every = HURRIED_SYNC_EVERY;
     }
 
     /// Makes the snapshot durable under its name, and replaces one of the same index and term. After `Ok` it survives
@@ -153,7 +165,7 @@ impl SnapshotWriter {
         chunk.truncate(CHUNK_HEAD);
         self.chunk = chunk;
         written?;
-        if self.offset - self.synced >= SYNC_EVERY {
+        if self.offset - self.synced >= self.sync_every {
             self.sync()?;
         }
         Ok(())

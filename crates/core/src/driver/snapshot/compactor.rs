@@ -6,6 +6,7 @@ use bytes::Bytes;
 use oarlock_logstore::{LogError, SnapshotMark};
 use oarlock_wire::SnapshotHead;
 
+use super::growth::{log_beside, short_log};
 use super::log_sizes::LogSizes;
 use super::schedule::has_bare_heads;
 use super::{SnapshotNotice, Written};
@@ -42,6 +43,8 @@ pub struct Compactor {
     target: u64,
     /// Snapshots below this index are removed.
     purged: u64,
+    /// The size of the newest snapshot, if it was written or received since the start.
+    snapshot_len: Option<u64>,
     log_sizes: LogSizes,
     tasks: VecDeque<CompactionTask>,
 }
@@ -56,6 +59,7 @@ impl Compactor {
             keeps_own_data,
             target: 0,
             purged: core.snapshot_index(),
+            snapshot_len: None,
             log_sizes,
             tasks,
         }
@@ -130,8 +134,8 @@ impl Compactor {
         } else {
             core.handle_snapshot_ready(mark, announcement); // O9
         }
-        // For a follower that lacks more than the snapshot's size, the snapshot is faster (O26).
-        let most = self.settings.snapshot_catchup_bytes.max(len);
+        self.snapshot_len = Some(len);
+        let most = self.catch_up_bytes(len);
         self.allow(core.superseded(None).max(self.log_sizes.beyond(index, most)));
         self.compact(core, oldest_sent)?;
         self.tasks.push_back(CompactionTask::Notify(SnapshotNotice::Ended(Some(written))));
@@ -148,6 +152,7 @@ impl Compactor {
         oldest_sent: Option<u64>,
     ) {
         let index = mark.index;
+        self.snapshot_len = Some(Written::announced(index, &announcement).len);
         core.handle_restored(mark, head, announcement);
         self.release(index);
         self.purge(core, oldest_sent);
@@ -159,6 +164,11 @@ impl Compactor {
     /// # Errors
     /// The log could not be read.
     pub fn compact(&mut self, core: &mut Core, oldest_sent: Option<u64>) -> Result<(), LogError> {
+        if let Some(len) = self.snapshot_len {
+            // In a long log, new entries take the place of those that were kept behind the snapshot.
+            let most = self.catch_up_bytes(len).max(short_log(&self.settings));
+            self.allow(self.log_sizes.beyond(core.applied(), most));
+        }
         let fits = |index| self.log_sizes.after(index) <= self.settings.restore_log_bytes;
         let index = self.target.min(core.snapshot_index());
         let index = core.kept_for_restores(fits).map_or(index, |kept| index.min(kept)); // O39
@@ -179,6 +189,12 @@ impl Compactor {
         {
             self.tasks.push_back(CompactionTask::Notify(SnapshotNotice::DropContent(index))); // O37
         }
+    }
+
+    /// The limit of the entries that are kept for followers beside a snapshot of `len` bytes. For a follower that lacks
+    /// more, the snapshot is about as fast (O26).
+    fn catch_up_bytes(&self, len: u64) -> u64 {
+        self.settings.snapshot_catchup_bytes.max(log_beside(len, &self.settings))
     }
 
     fn release(&mut self, through: u64) {

@@ -2,11 +2,11 @@
 
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use oarlock_logstore::until_stop::UntilStop;
-use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
+use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotSink, SnapshotStore};
 use oarlock_wire::{SnapshotHead, SnapshotHeadError};
 
 use crate::util::chain::Chain;
@@ -16,7 +16,7 @@ use crate::util::failpoint::injected;
 use crate::{NodeError, SnapshotView, StartError};
 
 /// Makes a snapshot of `member` durable, unless `stop` is set meanwhile; without a view, a head without content.
-/// Returns its announcement, which then has a length of 0.
+/// Returns its announcement, which then has a length of 0. It [hurries](SnapshotSink::hurry) once `is_urgent` is set.
 ///
 /// # Errors
 /// The store's or the view's. Nothing is lost, since the log is not compacted.
@@ -26,11 +26,13 @@ pub fn write_snapshot(
     head: &SnapshotHead,
     view: Option<&mut Box<dyn SnapshotView>>,
     stop: &Arc<AtomicBool>,
+    is_urgent: &AtomicBool,
 ) -> Result<Bytes, SnapshotError> {
     let wrap = |source: io::Error| SnapshotError::io("write", source);
     let has_content = view.is_some();
     let mut sink = store.create(head.id())?;
     {
+        let mut sink = HurriedIfUrgent { sink: &mut *sink, is_urgent };
         let mut buffered = BufWriter::with_capacity(1 << 16, UntilStop::new(&mut sink, stop));
         match view {
             Some(view) => {
@@ -45,6 +47,24 @@ pub fn write_snapshot(
     let len = sink.commit()?;
     fail_point!("raftAfterCommitSnap", member, Err(wrap(injected())));
     Ok(head.announce(if has_content { len } else { 0 }))
+}
+
+struct HurriedIfUrgent<'a> {
+    sink: &'a mut dyn SnapshotSink,
+    is_urgent: &'a AtomicBool,
+}
+
+impl Write for HurriedIfUrgent<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_urgent.load(Ordering::Relaxed) {
+            self.sink.hurry();
+        }
+        self.sink.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.sink.flush()
+    }
 }
 
 /// Why a stored snapshot cannot be opened. The released errors of a node hold only the text of a head's

@@ -1,13 +1,30 @@
 //! How much the log has to grow before the next snapshot.
 
+use crate::Config;
+
+/// Beside a state of up to this many times [`Config::snapshot_bytes`], the log may grow as large as the state. It then
+/// takes less of the disk than its prepared and spare segments.
+const MEDIUM_STATE: u64 = 8;
+
+/// The bytes of log up to which the disk does not matter.
+pub(super) fn short_log(settings: &Config) -> u64 {
+    settings.snapshot_bytes.saturating_mul(MEDIUM_STATE)
+}
+
+/// The bytes of log that belong beside a snapshot of `len` bytes: as many, or half of a large one. The disk holds them
+/// and two snapshots while the next one is written, and should stay within three times the state.
+pub(super) fn log_beside(len: u64, settings: &Config) -> u64 {
+    len.min(short_log(settings).max(len / 2))
+}
+
 /// Whether the log has grown enough, by `since` bytes after a snapshot of `last` bytes, to write a state of `state`
-/// bytes; 0 if its size is not known. Up to `small` bytes, any growth is enough.
+/// bytes; 0 if its size is not known. Up to [`Config::small_state_bytes`], any growth is enough.
 ///
-/// A state that only grows is always larger than what the log has grown by. So no more is asked for than the size of
-/// the last snapshot, or half of the state: a restart then reads at most about half of such a state from the log.
-pub(super) fn has_grown(state: u64, last: u64, since: u64, small: u64) -> bool {
+/// A state that only grows is always larger than what the log has grown by. So it counts as no larger than the last
+/// snapshot, or half of itself: a restart then reads at most about half of such a state from the log.
+pub(super) fn has_grown(state: u64, last: u64, since: u64, settings: &Config) -> bool {
     let state = if state == 0 { last } else { state.min(last.max(state / 2)) };
-    state <= small || since >= state
+    state <= settings.small_state_bytes || since >= log_beside(state, settings)
 }
 
 #[cfg(test)]
@@ -22,7 +39,7 @@ mod tests {
         let (mut last, mut since, mut written) = (0, 0, 0);
         for step in 1..=steps {
             since += MIB;
-            if step % 32 == 0 && has_grown(state(step), last, since, 64 * MIB) {
+            if step % 32 == 0 && has_grown(state(step), last, since, &Config::new()) {
                 (last, since) = (state(step), 0);
                 written += if step > 1000 { last } else { 0 };
             }
@@ -34,20 +51,27 @@ mod tests {
     fn a_state_that_grows_is_written_before_its_log_is_longer_than_it() {
         // Each entry takes a little more in a snapshot than in the log.
         let (written, lacks) = run(10_000, |step| step * MIB * 21 / 20);
-        assert!(lacks < 6_000 * MIB, "{} MiB to read again", lacks / MIB);
-        assert!(written < 2 * 10_000 * MIB, "{} MiB in snapshots", written / MIB);
+        assert!(lacks < 4_000 * MIB, "{} MiB to read again", lacks / MIB);
+        assert!(written < 4 * 10_000 * MIB, "{} MiB in snapshots", written / MIB);
     }
 
     #[test]
     fn only_a_small_state_is_written_for_little_log() {
-        assert!(has_grown(4 * MIB, 4 * MIB, 1, 4 * MIB));
-        assert!(!has_grown(5 * MIB, 5 * MIB, 4 * MIB, 4 * MIB));
+        let settings = Config::new().small_state_bytes(4 * MIB);
+        assert!(has_grown(4 * MIB, 4 * MIB, 1, &settings));
+        assert!(!has_grown(5 * MIB, 5 * MIB, 4 * MIB, &settings));
     }
 
     #[test]
-    fn a_state_that_stays_is_written_once_for_as_much_log() {
-        let (written, lacks) = run(10_000, |step| step.min(500) * MIB);
-        assert!(lacks <= 600 * MIB, "{} MiB to read again", lacks / MIB);
+    fn a_medium_state_that_stays_is_written_once_for_as_much_log() {
+        let (written, lacks) = run(10_000, |step| step.min(200) * MIB);
+        assert!(lacks <= 240 * MIB, "{} MiB to read again", lacks / MIB);
         assert!(written <= 9_000 * MIB, "{} MiB in snapshots", written / MIB);
+    }
+
+    #[test]
+    fn a_large_state_is_written_once_for_half_as_much_log() {
+        let has_grown = |since| has_grown(2048 * MIB, 2048 * MIB, since, &Config::new());
+        assert!(!has_grown(1023 * MIB) && has_grown(1024 * MIB));
     }
 }

@@ -65,6 +65,8 @@ pub struct SnapshotSchedule {
     bytes_since_snapshot: u64,
     /// Whether a snapshot was begun that followers cannot get yet. Until they can, they request another one.
     writing: bool,
+    /// Whether that one was begun for a follower.
+    is_for_follower: bool,
     /// The newest complete snapshot; writing a newer one may have failed.
     written: Written,
 }
@@ -84,6 +86,7 @@ impl SnapshotSchedule {
             snapshot_index: recovered.applied(),
             bytes_since_snapshot: 0,
             writing: false,
+            is_for_follower: false,
             written: Written { index: recovered.applied(), len },
         }
     }
@@ -134,7 +137,7 @@ impl SnapshotSchedule {
         // A snapshot in the middle of the replay would slow the start down, and leave the rest to the next start.
         let enough = self.is_log_long(applied)
             && applied >= self.replay_end
-            && has_grown(state_bytes, last, since, self.settings.small_state_bytes);
+            && has_grown(state_bytes, last, since, &self.settings);
         let compacts = (enough || self.is_requested(applied)) && !self.has_bare_heads(applier);
         let is_due = compacts && applied != self.written.index || self.is_content_awaited(applied);
         is_due && self.may_begin(applier)
@@ -153,10 +156,18 @@ impl SnapshotSchedule {
 
     /// Begins a snapshot that [`may_begin`](Self::may_begin), and returns its head.
     pub fn begin(&mut self, applier: &Applier, has_content: bool) -> SnapshotHead {
+        self.is_for_follower = self.follower_needs_snapshot;
         self.follower_needs_snapshot &= !has_content;
         (self.writing, self.has_spare_content) = (true, false);
         (self.snapshot_index, self.bytes_since_snapshot) = (applier.index(), 0);
         applier.head()
+    }
+
+    /// Whether the snapshot that is being written should hurry: a follower waits for it or for the next one, or the log
+    /// grows fast. Until it is complete, the log stays on the disk, and its view keeps overwritten state in memory.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        self.is_for_follower || self.follower_needs_snapshot || self.has_many_bytes()
     }
 
     /// Whether the last snapshot has ended, and the state is that of the last entry.
@@ -176,8 +187,11 @@ impl SnapshotSchedule {
     }
 
     fn is_log_long(&self, applied: u64) -> bool {
-        applied - self.snapshot_index >= self.settings.snapshot_count
-            || self.bytes_since_snapshot >= self.settings.snapshot_bytes
+        applied - self.snapshot_index >= self.settings.snapshot_count || self.has_many_bytes()
+    }
+
+    fn has_many_bytes(&self) -> bool {
+        self.bytes_since_snapshot >= self.settings.snapshot_bytes
     }
 
     fn is_requested(&self, applied: u64) -> bool {

@@ -1,6 +1,7 @@
 //! The calls by which an apply loop takes snapshots and backups, and flushes its own data.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use oarlock_core::SnapshotView;
 use oarlock_core::util::failpoint::fail_point;
@@ -68,6 +69,10 @@ impl<R: Send + 'static> ApplyQueue<R> {
         waiting.find(|(_, request)| request.index <= self.applier.index() && may_take_view())
     }
 
+    pub(super) fn publish_urgency(&self) {
+        self.is_snapshot_urgent.store(self.schedule.is_urgent(), Ordering::Relaxed);
+    }
+
     fn is_between_batches(&self) -> bool {
         self.upcoming.is_empty() && !self.open && !self.ended
     }
@@ -81,7 +86,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
             );
             let head = self.schedule.begin(&self.applier, view.is_some());
             fail_point!("raftAfterTakeSnap", self.shared.id);
-            snapshots::write(&self.shared, &self.stop, head, view);
+            self.publish_urgency();
+            snapshots::write(&self.shared, &self.stop, &self.is_snapshot_urgent, head, view);
         }
     }
 }

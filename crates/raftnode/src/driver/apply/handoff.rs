@@ -100,6 +100,8 @@ pub struct ApplyQueue<R> {
     /// How many of these entries were pulled as commands.
     pub(super) commands: u64,
     pub(super) stop: Arc<AtomicBool>,
+    /// Tells the job that writes a snapshot to hurry.
+    pub(super) is_snapshot_urgent: Arc<AtomicBool>,
     pub(super) work: Work,
     /// Steps to be returned before anything else.
     pub(super) upcoming: VecDeque<Step>,
@@ -233,7 +235,10 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.commands = 0;
             }
             Ok(ApplyJob::Restore(restore)) => self.work = Work::Restore(*restore),
-            Ok(ApplyJob::Snapshot(notice)) => self.schedule.handle(notice),
+            Ok(ApplyJob::Snapshot(notice)) => {
+                self.schedule.handle(notice);
+                self.publish_urgency();
+            }
             Ok(ApplyJob::Backup(request)) => {
                 self.backups.retain(|earlier| earlier.strong_count() > 0);
                 self.backups.push_back(request);
@@ -302,6 +307,7 @@ impl<R> ApplyQueue<R> {
             commands: 0,
             waiters,
             stop,
+            is_snapshot_urgent: Arc::default(),
             work: Work::Nothing,
             upcoming: VecDeque::new(),
             backups: VecDeque::new(),

@@ -133,6 +133,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
             Work::Entries { rest, bytes, count } if rest.len() == 0 => {
                 self.shared.counters.applied.add(count);
                 self.schedule.applied(bytes);
+                self.publish_urgency();
                 let index = self.applier.index();
                 let report = Control::Applied { index, bytes };
                 if self.commands == count {

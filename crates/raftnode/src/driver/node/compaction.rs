@@ -2,7 +2,7 @@
 
 use oarlock_core::driver::snapshot::{CompactionTask, SnapshotNotice, Written};
 use oarlock_core::util::hex::Hex;
-use oarlock_core::{NodeError, WaitError};
+use oarlock_core::{NodeError, Role, WaitError};
 
 use super::Node;
 use crate::driver::apply::handoff::ApplyJob;
@@ -14,6 +14,32 @@ impl Node {
     pub(super) fn request_snapshot(&self, index: u64) {
         if index > self.core.snapshot_index() {
             self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Covering(index)));
+        }
+    }
+
+    /// Has a snapshot written for a follower that none of the present ones helps.
+    pub(super) fn want_snapshot_for(&mut self, follower: u64) {
+        if self.shared.runtime.may_take_snapshot_for(follower)
+            && self.snapshot_requests.request(follower, self.shared.now())
+        {
+            let to = self.shared.member_label(follower);
+            log::info!(
+                id:% = Hex(self.shared.id), to:%;
+                "member {to} needs a newer snapshot than there is; one is written"
+            );
+            self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Wanted));
+        }
+    }
+
+    /// Begins the snapshot that a member that was just added will need, so that it is written while that member is
+    /// started. raft-rs accepts no snapshot from before the addition.
+    ///
+    /// A copy of own data is kept only for a member that has asked for it (O37), and so is a turn of a host.
+    pub(super) fn prepare_snapshot_for(&mut self, added: u64) {
+        let is_compacted = self.core.log_bounds().0 > 1;
+        let waits_for_request = self.shared.keeps_own_data || self.shared.is_hosted;
+        if self.core.vitals().role == Role::Leader && is_compacted && !waits_for_request {
+            self.want_snapshot_for(added);
         }
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_core::driver::snapshot::SnapshotNotice;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Event, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange};
@@ -11,7 +10,6 @@ use oarlock_logstore::LogError;
 
 use super::Node;
 use super::timers::LINGER;
-use crate::driver::apply::handoff::ApplyJob;
 use crate::driver::disk::writer::WriteJob;
 use crate::driver::state::Published;
 
@@ -38,18 +36,7 @@ impl Node {
                     );
                     self.submit(WriteJob::Promised(longest))?;
                 }
-                Event::SnapshotWanted(wish) => {
-                    if self.shared.runtime.may_take_snapshot_for(wish.to)
-                        && self.snapshot_requests.request(wish.to, self.shared.now())
-                    {
-                        let to = self.shared.member_label(wish.to);
-                        log::info!(
-                            id:% = Hex(self.shared.id), to:%;
-                            "member {to} needs a newer snapshot than there is; one is written"
-                        );
-                        self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Wanted));
-                    }
-                }
+                Event::SnapshotWanted(wish) => self.want_snapshot_for(wish.to),
                 Event::Quarantined(quarantine) => {
                     let (me, Quarantine { commit, last_index, .. }) =
                         (self.shared.own_label(), quarantine);
@@ -124,6 +111,9 @@ impl Node {
         self.follow_members();
         let cluster = Arc::clone(self.core.cluster());
         for member in cluster.members() {
+            if before.member(member.id).is_none() {
+                self.prepare_snapshot_for(member.id);
+            }
             if before.member(member.id).is_some_and(|was| was.is_learner != member.is_learner) {
                 let name = self.shared.member_label(member.id);
                 let role = if member.is_learner { "learner" } else { "voter" };

@@ -11,7 +11,7 @@ use oarlock_core::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
 use oarlock_core::util::hex::Hex;
-use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
+use oarlock_logstore::{SnapshotError, SnapshotId};
 use oarlock_transport::Refusal;
 use oarlock_wire::{Refused, SnapshotHead, SnapshotHeadError};
 use raft::eraftpb::Message;
@@ -53,7 +53,7 @@ pub(crate) fn receive(
             "receiving a snapshot of entry {index}, {len} bytes, from member {sender}"
         );
         let content = &mut WhileSenderLeads { shared, from, term: message.term, content };
-        store(&*shared.snapshots, &message, len, content)
+        store(shared, &message, len, content)
             .map_err(|error| Refusal::rejected(Chain(&error).to_string()))?;
         *shared.received.lock() = Some((id, len));
     }
@@ -145,7 +145,7 @@ enum NotStored {
 /// Stores a snapshot that a peer sends, completely and durably (O25). The transport verifies each chunk. The head must
 /// match the message that came with it.
 fn store(
-    store: &dyn SnapshotStore,
+    shared: &NodeState,
     message: &Message,
     len: u64,
     content: &mut dyn Read,
@@ -157,7 +157,10 @@ fn store(
         return Err(NotStored::OtherAnnouncement { id, found: announced.id() });
     }
 
-    let mut sink = store.create(id)?;
+    let mut sink = shared.snapshots.create(id)?;
+    if !shared.is_hosted {
+        sink.hurry(); // this log takes no entries meanwhile, but those of a host's other nodes do
+    }
     let copied = io::copy(content, &mut sink)?;
     if copied != len {
         return Err(NotStored::Incomplete { copied, len });
@@ -165,7 +168,7 @@ fn store(
     fail_point!("raftBeforeReceiveSnap", message.to, Err(injected().into()));
     sink.commit()?;
     fail_point!("raftAfterReceiveSnap", message.to, Err(injected().into()));
-    let mut source = store.open(id)?;
+    let mut source = shared.snapshots.open(id)?;
     let head = SnapshotHead::read_from(&mut source.content)?;
     if head.id() != id {
         return Err(NotStored::OtherContent { id, found: head.id() });

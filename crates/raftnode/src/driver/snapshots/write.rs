@@ -21,13 +21,14 @@ use crate::driver::state::NodeState;
 pub(crate) fn write(
     shared: &Arc<NodeState>,
     stop: &Arc<AtomicBool>,
+    is_urgent: &Arc<AtomicBool>,
     head: SnapshotHead,
     mut view: Option<Box<dyn SnapshotView>>,
 ) {
-    let (worker, stop) = (Arc::clone(shared), Arc::clone(stop));
+    let (worker, stop, is_urgent) = (Arc::clone(shared), Arc::clone(stop), Arc::clone(is_urgent));
     let spawned = shared.spawn(JobKind::Snapshot, move || {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            write_snapshot(worker.id, &*worker.snapshots, &head, view.as_mut(), &stop)
+            write_snapshot(worker.id, &*worker.snapshots, &head, view.as_mut(), &stop, &is_urgent)
         }));
         let is_bare = view.is_none();
         drop(view);
