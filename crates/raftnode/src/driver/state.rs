@@ -97,6 +97,8 @@ pub(crate) struct NodeState {
     pub(crate) takes_fingerprint: AtomicBool,
     /// A snapshot of a leader that was received and that raft has not accepted yet: its id and its length.
     pub(super) received: Mutex<Option<(SnapshotId, u64)>>,
+    /// The index of the last snapshot that began to arrive from a leader; 0 if there is none, or it was not stored.
+    pub(super) incoming_snapshot: AtomicU64,
     /// The attributes that this member publishes.
     pub(crate) attributes: DesiredAttributes,
     /// The profile that this member publishes; `None` leaves the published one as it is.
@@ -204,6 +206,7 @@ impl NodeState {
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
             received: Mutex::default(),
+            incoming_snapshot: AtomicU64::new(0),
             attributes: DesiredAttributes::new(attributes, runtime.now()),
             profile: Mutex::default(),
             questions: OutgoingQuestions::default(),

@@ -146,3 +146,32 @@ fn the_snapshot_for_a_new_member_begins_with_its_addition_and_is_written_in_a_hu
     joiner.node.shutdown();
     founder.node.shutdown();
 }
+
+/// Otherwise the disk would hold three snapshots.
+#[test]
+fn a_member_gives_up_its_own_snapshot_for_a_newer_one_of_the_leader() {
+    let network = MemNetwork::new(1);
+    let founder = Running::founder(&network, config().snapshot_catchup_entries(0));
+    founder.node.change_members(Change::AddLearner(member(2))).wait().expect("added");
+    let how = Boot::Join { id: 2, cluster: Cluster::clone(&founder.node.cluster()) };
+    let learner = Running::start(&network, &how, config().snapshot_bytes(ENTRY as u64));
+    let closed = learner.machine.gate.lock();
+    founder.write();
+    wait_for("the learner to begin a snapshot", || {
+        (Arc::strong_count(&learner.machine.gate) > 2).then_some(())
+    });
+    learner.node.pause();
+    let index = founder.node.propose("missed").wait().expect("applied").index;
+    founder.node.compact_log(index, PATIENCE).wait().expect("compacted");
+    learner.node.resume();
+    wait_for("the restore", || (learner.node.stats().snapshots_installed == 1).then_some(()));
+    drop(closed);
+    // The next snapshot begins only when the first one has ended.
+    let index = founder.node.propose("later").wait().expect("applied").index;
+    assert!(learner.node.wait_applied(index, PATIENCE));
+    learner.node.compact_log(index, PATIENCE).wait().expect("compacted");
+    let stats = learner.node.stats();
+    assert_eq!((stats.snapshots_taken, stats.snapshots_failed), (1, 0), "taken, and failed");
+    learner.node.shutdown();
+    founder.node.shutdown();
+}

@@ -170,6 +170,12 @@ impl SnapshotSchedule {
         self.is_for_follower || self.follower_needs_snapshot || self.has_many_bytes()
     }
 
+    /// Whether only the length of the log has caused the snapshot that was begun: no follower or caller waits for it.
+    #[must_use]
+    pub fn is_routine(&self) -> bool {
+        !self.is_for_follower && !self.is_requested(self.snapshot_index)
+    }
+
     /// Whether the last snapshot has ended, and the state is that of the last entry.
     #[must_use]
     pub fn may_begin(&self, applier: &Applier) -> bool {

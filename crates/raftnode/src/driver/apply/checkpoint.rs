@@ -87,7 +87,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
             let head = self.schedule.begin(&self.applier, view.is_some());
             fail_point!("raftAfterTakeSnap", self.shared.id);
             self.publish_urgency();
-            snapshots::write(&self.shared, &self.stop, &self.is_snapshot_urgent, head, view);
+            let (is_urgent, is_routine) = (&self.is_snapshot_urgent, self.schedule.is_routine());
+            snapshots::write(&self.shared, &self.stop, is_urgent, is_routine, head, view);
         }
     }
 }

@@ -44,6 +44,8 @@ pub(crate) enum Control {
     SnapshotTaken { mark: SnapshotMark, announcement: Bytes },
     /// A snapshot of this node's own state could not be written.
     SnapshotFailed,
+    /// A snapshot of this node's own state was given up, because a newer one arrives from the leader.
+    SnapshotAbandoned,
     /// Sending a snapshot ended (O10, O25).
     SnapshotSent { to: u64, index: u64, ok: bool },
     /// A leader's snapshot is on disk, complete and verified.

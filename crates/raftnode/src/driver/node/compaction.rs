@@ -84,6 +84,11 @@ impl Node {
         self.shared.subscribers.update(|now| now.snapshot_taken = index);
     }
 
+    pub(super) fn snapshot_abandoned(&mut self) {
+        self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Ended(None)));
+        self.snapshot_ended(None);
+    }
+
     pub(super) fn snapshot_failed(&mut self) {
         self.snapshot_requests.failed(self.shared.now());
         let covered = self.core.snapshot_index();

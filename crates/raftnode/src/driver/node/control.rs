@@ -47,6 +47,7 @@ impl Node {
                 self.begin_compaction_tasks()?;
             }
             Control::SnapshotFailed => self.snapshot_failed(),
+            Control::SnapshotAbandoned => self.snapshot_abandoned(),
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
                 let sent = self.out.snapshots.oldest();

@@ -1,6 +1,7 @@
 //! Snapshots received from a leader.
 
 use std::io::{self, Read};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -53,7 +54,9 @@ pub(crate) fn receive(
             "receiving a snapshot of entry {index}, {len} bytes, from member {sender}"
         );
         let content = &mut WhileSenderLeads { shared, from, term: message.term, content };
+        shared.incoming_snapshot.store(index, Ordering::Relaxed);
         store(shared, &message, len, content)
+            .inspect_err(|_| shared.incoming_snapshot.store(0, Ordering::Relaxed))
             .map_err(|error| Refusal::rejected(Chain(&error).to_string()))?;
         *shared.received.lock() = Some((id, len));
     }

@@ -1,5 +1,6 @@
 //! Writes snapshots of this node's own state while entries are applied.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,17 +16,22 @@ use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
 
 /// Writes a snapshot of this node's state in a job. Unless the node stops, the outcome is reported, as
-/// [`Control::SnapshotTaken`] or [`Control::SnapshotFailed`], because no other snapshot is begun before.
+/// [`Control::SnapshotTaken`], [`Control::SnapshotFailed`] or [`Control::SnapshotAbandoned`], because no other snapshot
+/// is begun before. Only a snapshot that `is_routine` is abandoned.
 ///
 /// Without a view it writes a head without content, which announces a length of 0.
 pub(crate) fn write(
     shared: &Arc<NodeState>,
     stop: &Arc<AtomicBool>,
     is_urgent: &Arc<AtomicBool>,
+    is_routine: bool,
     head: SnapshotHead,
-    mut view: Option<Box<dyn SnapshotView>>,
+    view: Option<Box<dyn SnapshotView>>,
 ) {
     let (worker, stop, is_urgent) = (Arc::clone(shared), Arc::clone(stop), Arc::clone(is_urgent));
+    let own = OwnSnapshot { shared: Arc::clone(shared), index: head.mark.index, is_routine };
+    let mut view =
+        view.map(|view| -> Box<dyn SnapshotView> { Box::new(UntilSuperseded(own.clone(), view)) });
     let spawned = shared.spawn(JobKind::Snapshot, move || {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             write_snapshot(worker.id, &*worker.snapshots, &head, view.as_mut(), &stop, &is_urgent)
@@ -39,6 +45,7 @@ pub(crate) fn write(
                 worker.inbox.control(Control::SnapshotTaken { mark: head.mark, announcement });
             }
             Ok(Err(_)) if stop.load(Ordering::Relaxed) => {} // the log keeps its entries for the next start
+            Ok(Err(_)) if own.is_superseded() => worker.inbox.control(Control::SnapshotAbandoned),
             Ok(Err(error)) => {
                 // Nothing is lost: the log is not compacted, and the next snapshot may succeed.
                 let (index, error) = (head.mark.index, Chain(&error));
@@ -61,6 +68,43 @@ pub(crate) fn write(
             "a snapshot could not be written, because no thread could be started; another attempt follows: {error}"
         );
         shared.snapshot_failed();
+    }
+}
+
+/// A snapshot of this node's state that is being written.
+#[derive(Clone)]
+struct OwnSnapshot {
+    shared: Arc<NodeState>,
+    index: u64,
+    is_routine: bool,
+}
+
+impl OwnSnapshot {
+    /// Whether a newer snapshot arrives from the leader. This one would then be a third on the disk, and of no use.
+    fn is_superseded(&self) -> bool {
+        self.is_routine && self.shared.incoming_snapshot.load(Ordering::Relaxed) > self.index
+    }
+}
+
+/// A view, or the writer that it is given, that fails once the snapshot is superseded.
+struct UntilSuperseded<T>(OwnSnapshot, T);
+
+impl SnapshotView for UntilSuperseded<Box<dyn SnapshotView>> {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        self.1.write_to(&mut UntilSuperseded(self.0.clone(), to))
+    }
+}
+
+impl Write for UntilSuperseded<&mut dyn Write> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.is_superseded() {
+            return Err(io::Error::other("a newer snapshot arrives from the leader"));
+        }
+        self.1.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.1.flush()
     }
 }
 
