@@ -21,8 +21,8 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 const KEYS_A_TXN: u64 = 100;
 /// Connections that fill a server.
 const FILLERS: u64 = 8;
-/// No call takes longer than this.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// No call takes longer than this, not even etcd's compaction of a large state on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(600);
 
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Runtime::new().expect("threads for the client can be started"));
