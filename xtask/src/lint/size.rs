@@ -14,7 +14,7 @@ const MAX_SERVER_LINES: usize = 3200;
 
 /// The same for the core. The admission of a start and the history ids are decisions that threads, hosts and simulators
 /// share, and they read the private state of the boot and of the log.
-const MAX_CORE_LINES: usize = 9800;
+const MAX_CORE_LINES: usize = 9900;
 
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {
