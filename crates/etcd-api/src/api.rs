@@ -4,10 +4,13 @@ use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
 use oarlock_grpc::{ConnectionThreads, Listeners, Service};
-use tokio::{runtime::Handle, sync::watch, task::JoinSet};
+use tokio::{
+    runtime::Handle,
+    sync::{SetOnce, watch},
+    task::JoinSet,
+};
 
 use crate::{
-    admission::CatchUp,
     batch::{self, CallQueue},
     gateway,
     http::{self, BrowserAccess},
@@ -17,6 +20,7 @@ use crate::{
     node::{Backend, Node, NodeParts},
     services::{Api, Backups, StreamShutdown},
     tasks::{
+        catch_up,
         compaction::{self, Retention},
         corruption, level_warning, quota_warning,
     },
@@ -74,7 +78,7 @@ pub struct EtcdApi {
     api: Api<Node>,
     routes: http::ClientRoutes,
     monitor_routes: Router,
-    catch_up: CatchUp,
+    caught_up: Arc<SetOnce<()>>,
     stream_shutdown: StreamShutdown,
     stop: watch::Sender<bool>,
     workers: Handle,
@@ -100,7 +104,7 @@ impl EtcdApi {
         } = config;
         let (tokens, refusals) = (node.published.tokens.clone(), node.metrics.refusals().clone());
         let access = UserAccess::new(users, tokens, refusals);
-        let catch_up = access.catch_up.clone();
+        let caught_up = Arc::clone(&access.caught_up);
         let is_strict = access.config.strict_check;
         tokio::spawn(node.metrics.measure_round_trips(Arc::clone(&node.transport)));
         let counts = Arc::new(ClientCounts::new(extensive_metrics));
@@ -110,7 +114,12 @@ impl EtcdApi {
         let backups = Backups::new(backup_dir);
         let mut api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
         api.counts = counts;
-        tokio::spawn(catch_up.follow(node.clone(), is_strict, election_timeout));
+        tokio::spawn(catch_up::follow(
+            node.clone(),
+            Arc::clone(&caught_up),
+            is_strict,
+            election_timeout,
+        ));
 
         let grpc = api.clone().routes();
         let mut http = http::routes(node.clone(), limits.quota_bytes);
@@ -138,7 +147,7 @@ impl EtcdApi {
         tokio::spawn(quota_warning::warn_if_full(node.clone(), limits.quota_bytes));
 
         let workers = Handle::current();
-        Self { node, api, routes, monitor_routes, catch_up, stream_shutdown, stop, workers }
+        Self { node, api, routes, monitor_routes, caught_up, stream_shutdown, stop, workers }
     }
 
     /// Serves the connections of `ports` on `threads`, until [`stop`](Self::stop) is called.
@@ -176,10 +185,10 @@ impl EtcdApi {
     /// Resolves once this member would serve any write: it has a leader, has applied what was committed, and its
     /// cluster has the levels for leases, or cannot get them.
     pub fn ready(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (node, catch_up) = (self.node.clone(), self.catch_up.clone());
+        let (node, caught_up) = (self.node.clone(), Arc::clone(&self.caught_up));
         async move {
             crate::tasks::readiness::wait(node).await;
-            catch_up.done().await;
+            caught_up.wait().await;
         }
     }
 

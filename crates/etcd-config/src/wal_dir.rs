@@ -60,8 +60,8 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
     if let Some(owner) = other_owner(dir, &member)? {
         return refuse(
             &format!("holds the log of {}, and not of", owner.parent().unwrap_or(&owner).display()),
-            "Each member needs a --wal-dir of its own. For a copy of a data directory, copy the log too, and start \
-             once with that copy as --wal-dir",
+            "Each member needs a --wal-dir of its own. For a copy of a data directory, copy the log too, and give \
+             that copy as --wal-dir",
         );
     }
     match id_in(&member)? {
@@ -90,12 +90,17 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
                 link.display()
             ),
         ),
-        None if has_log(dir)? || etcd_data::found_in(dir).is_some() => refuse(
+        None if holds_any_log(dir)? => refuse(
             "holds a log that does not belong to",
             "Give the --data-dir that belongs to it. If that is lost, replace the member, with two empty directories",
         ),
         None => Ok(()),
     }
+}
+
+/// Whether `dir` has a log of etcd, or one of ours: directly, or below it as after an import.
+fn holds_any_log(dir: &Path) -> Result<bool, ConfigError> {
+    Ok(has_log(dir)? || has_log(&dir.join(NESTED))? || etcd_data::found_in(dir).is_some())
 }
 
 /// The directory other than `member` that uses the log in `dir`. None does if the data directory was moved.

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use axum::{body::Body, http::HeaderMap};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http_body_util::BodyExt;
 use tonic::Status;
@@ -94,7 +94,8 @@ impl RequestMessages {
                 self.header[arrived..][..piece.len()].copy_from_slice(piece);
             }
             self.message.push(piece, whole)?;
-            self.rest.advance(piece.len());
+            // Unlike after `advance`, an empty slice does not keep the frame's buffer.
+            self.rest = self.rest.slice(piece.len()..);
         }
     }
 
@@ -115,7 +116,7 @@ impl RequestMessages {
 
     /// Replaces `rest` by the next frame's data. Returns `false` at the end of the body.
     async fn read_frame(&mut self) -> Result<bool, Status> {
-        self.rest = Bytes::new(); // an empty remainder would keep its whole buffer
+        self.rest = Bytes::new();
         let Some(frame) = self.body.frame().await else { return Ok(false) };
         let frame = frame.map_err(|error| Status::from_error(error.into_inner()))?;
         self.rest = frame.into_data().unwrap_or_default();
@@ -202,6 +203,17 @@ mod tests {
             }
             assert!(messages.next().await.expect("valid").is_none());
         }
+    }
+
+    /// A stream whose client reads no answers is not asked for its next message.
+    #[tokio::test]
+    async fn no_frame_is_kept_after_its_last_message() {
+        let frame = Bytes::from(framed(0, &[7; 50_000]));
+        let (headers, budget) = (HeaderMap::new(), RequestBudget::new(1 << 20));
+        let messages = RequestMessages::new(&headers, frame.clone().into(), &budget, 100_000);
+        let mut messages = messages.expect("not compressed");
+        messages.next().await.expect("valid").expect("a message");
+        assert!(frame.is_unique(), "S6: the frame is kept, and not counted");
     }
 
     #[tokio::test]

@@ -20,7 +20,7 @@ use tonic::Status;
 /// A body of up to this many bytes is not counted, and so is never refused. The request around it takes as much.
 pub const UNCOUNTED_REQUEST_BYTES: usize = 4 << 10;
 
-/// A body of up to this many bytes is small. It may use the last eighth of the budget, and displace any incomplete body.
+/// A body of up to this many bytes is small. It may use the budget's last eighth, and displace any incomplete body.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// A larger body displaces only those that have been incomplete for this long. Otherwise a burst of sound uploads
@@ -183,13 +183,13 @@ impl Upload {
         Ok(())
     }
 
-    /// Takes the first bytes, at most `most` of them. The memory is freed with the last one.
+    /// Takes a copy of the first bytes, at most `most` of them. The memory is freed with the last one.
     ///
     /// # Errors
     /// The bytes were dropped.
     pub(crate) fn pop(&mut self, most: usize) -> Result<Bytes, OverBudget> {
         if self.len <= most {
-            return self.take().map(|(bytes, _)| bytes);
+            return self.take().map(|(bytes, _)| Bytes::copy_from_slice(&bytes));
         }
         let mut bytes = vec![0; most];
         let read = self.buffer.lock().as_mut().map(|buffer| buffer.read_exact(&mut bytes));
@@ -219,8 +219,7 @@ impl Drop for Upload {
     }
 }
 
-/// Counts a complete body until this is dropped. Hold it only while the server works on the request, never while it
-/// waits for the client: the budget cannot take this memory back.
+/// Counts a complete body until this is dropped. The budget cannot take this memory back.
 #[derive(Debug)]
 pub struct RequestMemory(Option<(RequestBudget, usize)>);
 
@@ -290,7 +289,10 @@ mod tests {
             upload.push(piece, 0).expect("it fits");
             taken.extend(upload.pop(700).expect("it was kept"));
         }
-        taken.extend(upload.pop(usize::MAX).expect("it was kept"));
+        taken.extend(upload.pop(upload.len() - 1).expect("it was kept"));
+        let last = Vec::from(upload.pop(700).expect("it was kept"));
+        assert_eq!(last.capacity(), 1, "S6: the last piece keeps the whole buffer");
+        taken.extend(last);
         assert!(taken == sent && upload.is_empty() && budget.used() == 0);
     }
 }

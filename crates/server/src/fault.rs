@@ -91,7 +91,8 @@ pub(crate) fn log(error: &WalError, dir: &Path) -> Failure {
             let of_etcd = dir.ancestors().take(3).filter_map(etcd_data::found_in).last();
             match of_etcd {
                 Some(file) => failure.help(format!(
-                    "{} is data of a real etcd: look at it with etcd's own tools",
+                    "{} is data of a real etcd: look at it with etcd's own tools, or give its member/snap/db to \
+                     `oarlock snapshot restore --skip-hash-check`",
                     file.display()
                 )),
                 None => failure.help("give the --data-dir of a member that has run"),
@@ -207,8 +208,10 @@ pub(crate) fn start(error: &StartError) -> Failure {
     }
 }
 
-const JOIN_ANEW: &str = "to be a member of the others' cluster, remove this one there if it has run in it \
-    (etcdctl member remove), add it (etcdctl member add), and start it with an empty --data-dir and \
+const JOIN_ANEW: &str = "keep this data directory, since it may hold the only copy of acknowledged writes: `oarlock \
+    snapshot export` saves them, and if the others have lost their data, stop them and start this member with \
+    --force-new-cluster. To be a member of the others' cluster instead, remove this one there if it has run in it \
+    (etcdctl member remove), add it (etcdctl member add), and start it with another, empty --data-dir and \
     --initial-cluster-state existing";
 
 /// The end of the node: without an error, or a failure.
@@ -238,7 +241,8 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::Removed { .. } => return removed(),
         Unwelcome::AlreadyBootstrapped { .. } => {
             "if the data directory was moved, give its --data-dir; if it is lost, remove the member (etcdctl member \
-             remove), add it again and start it with --initial-cluster-state existing"
+             remove), add it again and start it with --initial-cluster-state existing. If this member has served alone \
+             since then, those writes are only in this directory: `oarlock snapshot export` saves them"
         }
         Unwelcome::ListedElsewhere { .. } => {
             "give all founders the same --initial-cluster and --initial-cluster-token; if that cluster has added this \
@@ -247,9 +251,9 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::Strangers { .. } => {
             "check --initial-cluster, --initial-cluster-token and --data-dir; to become a member of theirs, `etcdctl \
              member add` it and start it with an empty directory and --initial-cluster-state existing. Members that \
-             were restored from different backups are strangers, too: restore all of them from the same file. So is a \
-             founder that began at other levels while it could not reach the others: if it has never served, delete \
-             its data and start it while they run"
+             were restored from different backups are strangers, too: restore all of them from the same file, with the \
+             same options. So is a founder that began at other levels while it could not reach the others: if it has \
+             never served, delete its data and start it while they run"
         }
         Unwelcome::NotItsPlace { .. } => {
             "check --data-dir: it belongs to the other member's place, or is a copy of its data; if the member has \

@@ -16,6 +16,10 @@ const MAX_SERVER_LINES: usize = 3200;
 /// share, and they read the private state of the boot and of the log.
 const MAX_CORE_LINES: usize = 9900;
 
+/// The same for the API. Its services, their admission and the JSON gateway in front of them are tested together,
+/// against one backend without a cluster, so that no path to a method escapes the admission.
+const MAX_API_LINES: usize = 9500;
+
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {
     let mut report = tidy::long_files(root);
@@ -24,6 +28,7 @@ pub(super) fn size(root: &Path) -> Report {
         let limit = match name.as_str() {
             "server" => MAX_SERVER_LINES,
             "core" => MAX_CORE_LINES,
+            "etcd-api" => MAX_API_LINES,
             _ => MAX_CRATE_LINES,
         };
         report.notes.push(format!("{name:<16}{lines:>6} lines of code"));

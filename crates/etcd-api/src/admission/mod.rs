@@ -13,9 +13,6 @@
 mod caller;
 pub(crate) use caller::{Caller, Token, requires_leader};
 
-mod catch_up;
-pub(crate) use catch_up::CatchUp;
-
 mod level_0;
 
 mod rights;
@@ -77,7 +74,7 @@ pub(crate) struct MemberState {
     pub(crate) is_learner: bool,
     /// Whether the state is older than before the member's start, and so may be from before users were enabled.
     pub(crate) is_replaying: bool,
-    /// Whether the member has yet to [catch up](CatchUp) after its start, with the same risk.
+    /// Whether the member has yet to catch up after its start, with the same risk.
     pub(crate) is_behind: bool,
     pub(crate) users: Arc<KnownUsers>,
     /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
@@ -165,7 +162,7 @@ impl Admission {
 
     /// Resolves once the member has caught up after its start.
     pub(crate) async fn caught_up(&self) {
-        self.access.catch_up.done().await;
+        self.access.caught_up.wait().await;
     }
 
     fn level(&self, member: &MemberState) -> Level {
@@ -175,7 +172,7 @@ impl Admission {
 
 impl MemberState {
     pub(crate) fn of(backend: &impl Backend, admission: &Admission) -> Self {
-        let is_behind = !admission.access.catch_up.is_done(); // first: what follows is at least as new
+        let is_behind = !admission.access.caught_up.initialized(); // first: what follows is at least as new
         let vitals = backend.vitals();
         let is_learner =
             backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);

@@ -2,12 +2,13 @@
 
 mod node;
 
+mod token;
+pub(crate) use token::TokenFault;
+
 use oarlock_kv::{ReadError, Refusal, Rejection, auth::AuthError};
 use oarlock_membership::ChangeError;
 use oarlock_raftnode::{AskError, LevelError};
 use tonic::{Code, Status};
-
-use crate::users::TokenFault;
 
 /// Why a request failed.
 ///

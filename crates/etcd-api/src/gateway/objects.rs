@@ -1,6 +1,6 @@
 //! Finds the JSON objects that follow each other in the body of a request with a stream of messages.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use oarlock_grpc::{OverBudget, Upload};
 
 /// The part of a body that has arrived and was not taken yet.
@@ -71,7 +71,7 @@ impl Objects {
                     self.depth -= 1;
                     if self.depth == 0 {
                         self.scanned.push(&self.arrived[..=at], 0)?;
-                        self.arrived.advance(at + 1);
+                        self.arrived = self.arrived.slice(at + 1..); // frees the frame with its last byte
                         return Ok(Some(self.scanned.take()?.0));
                     }
                 }

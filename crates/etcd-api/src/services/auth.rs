@@ -29,8 +29,7 @@ impl<B: Backend> Api<B> {
         let pb::AuthenticateRequest { name, password } = admitted.request;
         let password = Secret::from(password);
         let address = admitted.caller.peer().map(|peer| peer.address());
-        let slot = self.login_slots.acquire(address.map(|address| address.ip())).await;
-        let _slot = slot.inspect_err(|error| self.refusals.note(&name, address, error))?;
+        let _slot = self.login_slots.acquire(address.map(|address| address.ip())).await?;
         for _ in 0..LOGIN_ATTEMPTS {
             match self.log_in(&name, password.clone()).await {
                 Ok(token) => {
@@ -39,7 +38,9 @@ impl<B: Backend> Api<B> {
                 }
                 Err(Error::Auth(AuthError::OldRevision | AuthError::PermissionDenied)) => {}
                 Err(error) => {
-                    self.refusals.note(&name, address, &error);
+                    // A name that no user has may be a password in the wrong place (U9).
+                    let is_known = self.admission.users().users.user(&name).is_some();
+                    self.refusals.note(if is_known { &name } else { "" }, address, &error);
                     return Err(error.into());
                 }
             }

@@ -110,7 +110,7 @@ impl<B: Backend> Api<B> {
         method: Method,
         body: &Bytes,
     ) -> Result<Dispatch, Error> {
-        // The service waits for the replay and the catch-up, and verifies a signature away from the connections' thread.
+        // The service waits for a newer state, and verifies a signature away from the connections' thread.
         if member.is_replaying || member.is_behind || self.admission.must_verify(member, caller) {
             return Ok(Dispatch::Service);
         }

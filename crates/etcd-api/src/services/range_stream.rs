@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use oarlock_grpc::trailers;
-use oarlock_kv::{ListingParts, pb::RangeRequest};
+use oarlock_kv::{Level, ListingParts, Store, pb::RangeRequest};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
@@ -35,6 +35,10 @@ impl<B: Backend> Api<B> {
             self.confirm(&admitted).await?; // O24
         }
         let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
+        // At level 0 every write compacts, so a slow client would lose its revision. Clients then use `Range`.
+        if store.with(Store::level) < Level::History {
+            return Err(Status::unimplemented("oarlock: RangeStream needs machine level 1"));
+        }
         let Some(mut measuring) = store.list(&admitted.request).map_err(Error::from)? else {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         };

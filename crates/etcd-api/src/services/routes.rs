@@ -41,6 +41,7 @@ use crate::{
 };
 
 pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// The API as tonic's services.
@@ -183,6 +184,9 @@ async fn receive(
     if !takes_one && !path.starts_with("/grpc.health.v1.Health/") {
         return next.run(request).await;
     }
+    // Anybody may log in, and waits for bcrypt. So a login must hold nothing that the budget counts.
+    let max_bytes =
+        if path == AUTHENTICATE { UNCOUNTED_REQUEST_BYTES - MESSAGE_HEADER } else { max_bytes };
     let (mut head, body) = request.into_parts();
     let received =
         async { RequestMessages::new(&head.headers, body, &budget, max_bytes)?.single().await };

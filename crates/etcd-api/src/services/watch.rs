@@ -49,7 +49,7 @@ const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 pub(super) const COALESCE_WINDOW: Duration = Duration::from_millis(1);
 
 impl<B: Backend> Api<B> {
-    /// Answers a call of [`PATH`]. tonic would keep the buffers of the largest messages for as long as the stream lasts.
+    /// Answers a call of [`PATH`]. tonic would keep the buffers of the largest messages until the stream ends.
     pub(super) async fn watch(self, request: extract::Request) -> Response {
         let (head, body) = request.into_parts();
         let max_bytes = self.limits.max_message_bytes();

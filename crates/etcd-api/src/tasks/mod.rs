@@ -1,5 +1,6 @@
 //! Background tasks that no request starts.
 
+pub(crate) mod catch_up;
 pub(crate) mod compaction;
 pub(crate) mod corruption;
 pub(crate) mod level_warning;

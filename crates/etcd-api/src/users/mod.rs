@@ -23,12 +23,11 @@ pub(crate) use refusals::Refusals;
 mod sessions;
 
 mod tokens;
-pub(crate) use tokens::TokenFault;
 pub use tokens::{TokenKind, Tokens};
 
 use std::sync::Arc;
 
-use crate::admission::CatchUp;
+use tokio::sync::SetOnce;
 
 /// The settings for users. The defaults are etcd's.
 #[derive(Clone, Debug)]
@@ -62,14 +61,14 @@ pub(crate) struct UserAccess {
     pub(crate) tokens: Tokens,
     pub(crate) refusals: Refusals,
     pub(crate) config: Arc<UsersConfig>,
-    /// Whether the users that this member has applied are new enough to judge by.
-    pub(crate) catch_up: CatchUp,
+    /// Set once the users that this member has applied are new enough to judge by (U10).
+    pub(crate) caught_up: Arc<SetOnce<()>>,
 }
 
 impl UserAccess {
     pub(crate) fn new(config: UsersConfig, tokens: Tokens, refusals: Refusals) -> Self {
         let passwords = Passwords::new(config.bcrypt_cost);
-        Self { passwords, tokens, refusals, config: Arc::new(config), catch_up: CatchUp::default() }
+        Self { passwords, tokens, refusals, config: Arc::new(config), caught_up: Arc::default() }
     }
 }
 
@@ -78,7 +77,6 @@ impl Default for UserAccess {
     fn default() -> Self {
         let config = UsersConfig { bcrypt_cost: 4, ..UsersConfig::default() };
         let access = Self::new(config, Tokens::default(), Refusals::default());
-        access.catch_up.finish();
-        access
+        Self { caught_up: Arc::new(SetOnce::new_with(Some(()))), ..access }
     }
 }

@@ -16,7 +16,7 @@ const REASONS: [&str; 5] =
 const MAX_LINES: u32 = 10;
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The caller chooses the name of a failed login, so the log has only its beginning.
+/// A name may be long, so the log has only its beginning.
 const MAX_NAME_CHARS: usize = 64;
 
 /// The refusals since the start. Clones share them.
@@ -65,7 +65,8 @@ impl Refusals {
         let cause = match error {
             Error::InvalidToken(fault) => format!(": {fault}"),
             Error::Auth(AuthError::OldRevision) => {
-                ": users or roles have changed since the login".to_owned()
+                ": users or roles have changed since the login, or it was in another cluster"
+                    .to_owned()
             }
             _ => String::new(),
         };
@@ -109,7 +110,7 @@ mod tests {
         let line = line.expect("the first");
         assert!(line.starts_with(r#"refused user "a\"\n\u{1b}[2J\u{202e}é"#), "{line}");
         assert!(line.contains("from 127.0.0.1:9: ") && line.len() < 300, "{line}");
-        let expired = Error::InvalidToken(crate::users::TokenFault::Expired);
+        let expired = Error::InvalidToken(crate::error::TokenFault::Expired);
         let line = Refusals::default().count("", None, &expired).expect("the first");
         assert!(
             line.starts_with("refused a client from") && line.contains("has expired"),

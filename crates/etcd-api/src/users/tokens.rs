@@ -27,7 +27,7 @@ use super::{
     Jwt,
     sessions::{Session, Sessions},
 };
-use crate::error::Error;
+use crate::error::{Error, TokenFault};
 
 /// The limit for simple tokens, which take about 15 MB then. Beyond it, those that were idle longest end early.
 const MAX_SIMPLE_TOKENS: usize = 100_000;
@@ -54,36 +54,6 @@ impl Default for TokenKind {
     fn default() -> Self {
         Self::Simple { ttl: Duration::from_secs(300) }
     }
-}
-
-/// Why a token is refused. Only the log says so: the client gets etcd's one text. No text quotes the token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum TokenFault {
-    #[error(
-        "this member does not know the token: it has expired (--auth-token-ttl), or is from before the member's start, \
-         or from another cluster"
-    )]
-    Unknown,
-    #[error("the token's user was deleted or has another password, or users were disabled since")]
-    Revoked,
-    #[error(
-        "the token is a JWT, and this member takes simple ones: give all members the same --auth-token"
-    )]
-    UnexpectedJwt,
-    #[error("the token is no JWT: give all members the same --auth-token")]
-    NoJwt,
-    #[error(
-        "the token's header does not fit this member's sign-method: give all members the same --auth-token"
-    )]
-    OtherMethod,
-    #[error("the token's signature does not fit this member's key: give all members the same keys")]
-    Signature,
-    #[error("the token lacks a valid username, revision or exp")]
-    Claims,
-    #[error("the token has expired by this member's clock")]
-    Expired,
-    #[error("the token is not valid yet by this member's clock")]
-    NotYetValid,
 }
 
 /// The tokens that this member accepts. Clones share them.

@@ -15,8 +15,9 @@ const ENV_PREFIX: &str = "ETCD_";
 /// Variables of etcd with this prefix that belong to no flag.
 const NO_FLAGS: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
 /// The flags that count beside a configuration file. A rescue must not be carried out because --dry-run was ignored,
-/// and levels never go back.
-const BESIDE_FILE: [&str; 4] = ["max-levels", "dry-run", "uncommitted-tail", "keep-cluster-id"];
+/// levels never go back, and a member that is to stay closed must not serve.
+const BESIDE_FILE: [&str; 5] =
+    ["max-levels", "dry-run", "uncommitted-tail", "keep-cluster-id", "strict-auth-check"];
 /// The flags that may stand beside their variables, and override them, because released versions started with both.
 const MAY_BE_SHADOWED: [&str; 6] = [
     "discovery-srv-name",

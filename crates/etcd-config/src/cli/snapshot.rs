@@ -95,7 +95,7 @@ impl fmt::Debug for Hidden {
 /// The flags of `oarlock snapshot export`.
 #[derive(Debug, Args)]
 pub struct ExportFlags {
-    /// The file for the backup.
+    /// The file for the backup. One that exists is replaced when the backup is complete.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// The data directory of the member, or a copy of it.

@@ -7,13 +7,13 @@ use oarlock_kv::{
     auth::{self, Identity, ROOT},
     command::{Action, Entry},
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::SetOnce,
+    time::{sleep, timeout},
+};
 
 use super::*;
-use crate::{
-    admission::{Caller, CatchUp},
-    users::UserAccess,
-};
+use crate::{admission::Caller, tasks::catch_up::follow, users::UserAccess};
 
 /// Many election timeouts, and less than a request's. The clock is paused, so no test waits for it.
 const LONG: Duration = Duration::from_secs(2);
@@ -69,26 +69,31 @@ async fn only_a_leader_ends_the_wait_of_a_member_whose_users_may_be_out_of_date(
         (Start { is_strict: true, ..ALONE }, true),
         (Start { is_strict: true, users: UsersAre::Enabled, ..ALONE }, true),
     ] {
-        let (fake, catch_up) = (member(start).await, CatchUp::default());
+        let (fake, caught_up) = (member(start).await, Arc::new(SetOnce::new()));
         let no_round_ends = fake.0.reading.lock().await;
-        tokio::spawn(catch_up.follow(fake.clone(), start.is_strict, ELECTION_TIMEOUT));
+        tokio::spawn(follow(
+            fake.clone(),
+            Arc::clone(&caught_up),
+            start.is_strict,
+            ELECTION_TIMEOUT,
+        ));
         sleep(ELECTION_TIMEOUT / 2).await;
         let is_guarded = start.users == UsersAre::Enabled && !waits;
-        assert_eq!(catch_up.is_done(), is_guarded, "U10, at once: {start:?}");
+        assert_eq!(caught_up.initialized(), is_guarded, "U10, at once: {start:?}");
         sleep(LONG).await;
-        assert_eq!(catch_up.is_done(), !waits, "U10: {start:?}");
+        assert_eq!(caught_up.initialized(), !waits, "U10: {start:?}");
         drop(no_round_ends);
-        timeout(LONG, catch_up.done()).await.expect("the leader has confirmed the state");
+        timeout(LONG, caught_up.wait()).await.expect("the leader has confirmed the state");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_for_the_own_state_wait_and_are_judged_by_the_new_users() {
-    let (fake, catch_up) =
-        (member(Start { users: UsersAre::Enabled, ..ALONE }).await, CatchUp::default());
+    let (fake, caught_up) =
+        (member(Start { users: UsersAre::Enabled, ..ALONE }).await, Arc::new(SetOnce::new()));
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping);
-    let access = UserAccess { catch_up: catch_up.clone(), ..fake.user_access() };
+    let access = UserAccess { caught_up: Arc::clone(&caught_up), ..fake.user_access() };
     let api = Api::new(fake.clone(), LIMITS, shutdown, Backups::new("unused".into()), access);
     let (caller, read) = (Caller::default(), || RangeRequest { serializable: true, ..get("a") });
     assert_eq!(api.admit(&caller, read()).await.err(), Some(Error::NoLeader), "U10");
@@ -97,6 +102,6 @@ async fn requests_for_the_own_state_wait_and_are_judged_by_the_new_users() {
 
     let mut waiting = pin!(api.admit(&caller, read()));
     assert!(timeout(LONG, &mut waiting).await.is_err(), "U10");
-    catch_up.finish();
+    caught_up.set(()).expect("once");
     assert_eq!(waiting.await.err(), Some(auth::AuthError::UserEmpty.into()));
 }

@@ -1,7 +1,9 @@
 //! The memory of request bodies is bounded on every path (S6).
 
 use h2::{SendStream, client::ResponseFuture};
-use oarlock_etcd_proto::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
+use oarlock_etcd_proto::etcdserverpb::{
+    AuthenticateRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
+};
 use oarlock_kv::{Level, pb::watch_request::RequestUnion};
 use tokio::{
     io::AsyncWriteExt,
@@ -91,6 +93,17 @@ async fn a_compressed_request_counts_unpacked_until_it_is_answered() {
     drop(no_round_ends);
     assert_eq!(code(answer).await, Code::Ok);
     assert_eq!(served.requests.used(), 0);
+}
+
+#[tokio::test]
+async fn a_login_is_too_small_to_hold_a_part_of_the_budget() {
+    let served = Served::start(ROOMY).await;
+    let connection = Connection::open(&served).await;
+    for (len, expected) in [(4000, Code::FailedPrecondition), (4100, Code::ResourceExhausted)] {
+        let login = framed(&AuthenticateRequest { name: "n".into(), password: "p".repeat(len) });
+        let answer = connection.send("/etcdserverpb.Auth/Authenticate", &[], login);
+        assert_eq!(code(answer).await, expected, "{len} bytes");
+    }
 }
 
 #[tokio::test]

@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use self::method::{Method, SigningKey, VerifyingKey};
-use super::{TokenFault, sessions::Session};
-use crate::error::Error;
+use super::sessions::Session;
+use crate::error::{Error, TokenFault};
 
 /// The method, the keys and the lifetime of JSON Web Tokens. `Debug` shows no key.
 #[derive(Clone)]

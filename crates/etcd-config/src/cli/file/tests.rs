@@ -83,6 +83,7 @@ fn an_error_names_line_and_cause() {
         ("pre-vote: maybe", "line 1: pre-vote cannot be \"maybe\": true or false"),
         ("metrics: all", "one of basic, extensive is expected"),
         ("name: a\n  data-dir: d", "line 2: this is not valid YAML"),
+        ("cors: [\n  \"a\",\n  \"b\"\n]", "line 4: this is not valid YAML: indent this line"),
         ("name:\n  a: b", "line 1: name takes a value"),
         ("\npeer-transport-security: true", "line 2: peer-transport-security takes indented keys"),
         ("ETCD_NAME=a", "line 1: a key is expected"),

@@ -42,6 +42,10 @@ pub(super) enum Cause {
     Encoding,
     #[error("this is not valid YAML: {0}")]
     Syntax(String),
+    #[error(
+        "this is not valid YAML: indent this line further than its key, also if it only closes a list with `]`"
+    )]
+    Indentation,
     #[error("more than {MAX_DEPTH} levels are nested")]
     TooDeep,
     #[error("aliases expand the file beyond {MAX_BYTES} bytes")]
@@ -119,7 +123,10 @@ impl<'a> Reader<'a> {
         let Some(next) = self.parser.next_event() else { return Ok(Event::StreamEnd) };
         let (event, span) = next.map_err(|error| Fault {
             line: error.marker().line(),
-            cause: Cause::Syntax(error.info().to_owned()),
+            cause: match error.info() {
+                "invalid indentation" => Cause::Indentation,
+                info => Cause::Syntax(info.to_owned()),
+            },
         })?;
         self.line = span.start.line();
         Ok(event)

@@ -28,6 +28,7 @@ use crate::{
 /// unchanged.
 pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
     let ExportFlags { file, data_dir, .. } = flags;
+    check_kinds(file, data_dir)?;
     unfinished(data_dir)?;
     wal_dir::check(data_dir, flags.wal_dir.as_deref())?;
     let dir = member_dir(data_dir);
@@ -42,7 +43,8 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
     let view = WalView::open(links.as_ref().map_or(&*dir, TempDir::path));
     let view = view.map_err(|error| fault::store(&error, &dir))?;
     let tail = uncommitted_tail(flags.uncommitted_tail);
-    let member = replay(&view, &*view.snapshots(), KvMachine::default(), tail)
+    let machine = KvMachine::default().replaying_through(u64::MAX); // no change of users is news
+    let member = replay(&view, &*view.snapshots(), machine, tail)
         .map_err(|error| fault::replay(&error).within(&log))?;
     if member.applied_index == 0 {
         let error = format!("the member in {} has received no data yet", data_dir.display());
@@ -60,6 +62,17 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
         file.display(),
         describe_limits(&member, view.recovery().torn.as_ref())
     ))
+}
+
+/// Refuses a file in the place of the directory, and the reverse.
+fn check_kinds(file: &Path, data_dir: &Path) -> Result<(), Failure> {
+    let (path, error) = match (file.is_dir(), data_dir.is_file()) {
+        (true, _) => (file, "is a directory, and the backup needs a file"),
+        (_, true) => (data_dir, "is a file, and no data directory"),
+        _ => return Ok(()),
+    };
+    let failure = Failure::new(Kind::Usage, format!("{} {error}", path.display()));
+    Err(failure.at(path, None).help("run `oarlock snapshot export FILE --data-dir DIR`"))
 }
 
 /// Refuses a member that runs, and a backup among its files.

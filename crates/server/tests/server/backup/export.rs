@@ -173,6 +173,7 @@ fn what_cannot_be_exported_leaves_the_older_backup_and_says_why() {
             Outcome::Ok(())
         };
         refuses(&backup, EX_USAGE, "a member that has run")?;
+        refuses(scratch.path(), EX_USAGE, "is a directory")?;
         assert!(!dir.exists());
         member.start()?;
         member.client()?.put("k", "a value to damage")?;

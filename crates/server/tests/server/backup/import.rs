@@ -105,6 +105,24 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
     });
 }
 
+#[test]
+fn an_imported_log_is_not_taken_for_an_empty_wal_dir() {
+    scenario("import without its data directory", |scratch| {
+        let mut member = restored_member(scratch, "m1")?;
+        member.flags.extra = vec![format!("--wal-dir={}", text(&scratch.path().join("log")))];
+        member.start()?;
+        member.client()?.put("colour", "blue")?;
+        member.stop(BOUND)?;
+        let mounted =
+            std::mem::replace(&mut member.flags.data_dir, scratch.path().join("unmounted"));
+        refuses(&mut member, EX_USAGE, "holds a log that does not belong to")?;
+        member.flags.data_dir = mounted;
+        member.start()?;
+        assert_eq!(colour(&member)?.as_deref(), Some("blue"));
+        Ok(())
+    });
+}
+
 /// Each round goes on in the directory that the killed one has left.
 #[test]
 fn an_import_that_is_killed_is_made_again() {

@@ -55,6 +55,7 @@ fn use_secrets(member: &Member) -> Outcome<(Vec<String>, String)> {
             (&own, "UserChangePassword", user),
             (&own, "Authenticate", json!({"name": name, "password": password("another")})),
             (&own, "Authenticate", json!({"name": "nobody", "password": password(name)})),
+            (&own, "Authenticate", json!({"name": password(name), "password": name})),
             (&own, "Put", json!({"key": "k"})),
             (&damaged, "Range", json!({"key": "k"})),
             (&unparsable, "Watch", json!({"create_request": {"key": "k"}})),
@@ -159,7 +160,7 @@ fn a_name_with_a_newline_stays_text_in_the_log() {
         assert_refused(root.call("Authenticate", json!({"name": name})), BAD_LOGIN);
         assert_refused(root.add_user(name, &[])?.put("k"), DENIED);
         let log = eventually("the refusal in the log", BOUND, || {
-            Some(member.log_text()).filter(|log| log.contains("FORGED"))
+            Some(member.log_text()).filter(|log| log.contains("refused user \"eve"))
         })?;
         let metrics = http_get(member.flags.client_port, "/metrics")?.body;
         assert!(!metrics.contains("FORGED"), "names are no labels");
