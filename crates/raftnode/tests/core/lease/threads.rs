@@ -39,7 +39,9 @@ fn a_leader_answers_alone_until_it_is_cut_off() {
     });
     let index = handle.read_lease().wait().expect("it leads");
     assert!(index >= 3, "{index}");
-    assert_eq!(cluster.handle(cluster.follower()).read_lease().wait(), Ok(index), "by a round");
+    // The members may still be publishing their attributes, so the commit index may grow meanwhile.
+    let by_round = cluster.handle(cluster.follower()).read_lease().wait().expect("by a round");
+    assert!((index..=handle.read_lease().wait().expect("it leads")).contains(&by_round));
 
     handle.pause();
     let second = wait_for("another leader", || {
