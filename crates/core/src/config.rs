@@ -328,7 +328,8 @@ impl Config {
 
     /// Bytes of entries that a leader keeps for a member to which it has sent a snapshot, so that the member can go on
     /// from the log however long its restore takes. A member that falls further behind, or can no longer be reached,
-    /// needs another snapshot. Defaults to 1 GiB: 100 seconds of writes at 10 MB/s.
+    /// needs another snapshot. Defaults to 1 GiB: 100 seconds of writes at 10 MB/s. A snapshot of more than eight times
+    /// [`snapshot_bytes`](Self::snapshot_bytes) raises the limit to its own size.
     ///
     /// The member itself first fills its log with 16 times [`max_apply_backlog`](Self::max_apply_backlog). If the state
     /// machine keeps its own data, this budget also serves every follower that answers and lags.

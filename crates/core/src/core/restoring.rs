@@ -88,10 +88,14 @@ impl Core {
             silent.map(|id| (*id, silent_ticks.get(id).unwrap_or(&0) + 1)).collect();
     }
 
-    /// Whether a member that has acknowledged `matched` waits for a snapshot, or still installs the one that it got.
-    pub(super) fn awaits_snapshot(&self, id: u64, matched: u64) -> bool {
-        let delivered = self.restoring.delivered.get(&id);
-        delivered.is_some_and(|delivered| matched < *delivered || self.position(id).is_none())
+    /// Whether a member waits for a snapshot.
+    pub(super) fn awaits_snapshot(&self, id: u64) -> bool {
+        self.restoring.delivered.contains_key(&id) && self.position(id).is_none()
+    }
+
+    /// Whether a member that has acknowledged `matched` has yet to install the snapshot that it got.
+    pub(super) fn installs_snapshot(&self, id: u64, matched: u64) -> bool {
+        self.restoring.delivered.get(&id).is_some_and(|delivered| matched < *delivered)
     }
 
     fn has_own_data(&self) -> bool {

@@ -17,6 +17,9 @@ use crate::effects::Event;
 /// a slow connection may take several.
 const STUCK_AFTER_TIMEOUTS: u32 = 5;
 
+/// A follower that installs a snapshot gets this many times as long.
+const INSTALL_FACTOR: u32 = 12;
+
 #[derive(Debug)]
 pub(super) struct StuckFollowers {
     /// The length of a tick.
@@ -31,6 +34,8 @@ struct FollowerProgress {
     matched: u64,
     /// The number of ticks for which it has answered heartbeats, lacked entries and accepted none.
     ticks: u32,
+    /// The number of these ticks after which it counts as stuck.
+    limit: u32,
 }
 
 impl StuckFollowers {
@@ -44,8 +49,8 @@ impl StuckFollowers {
 
     /// For how long the follower has accepted no entries, if that is too long.
     pub(super) fn since(&self, id: u64) -> Option<Duration> {
-        let ticks = self.followers.get(&id)?.ticks;
-        (ticks >= self.timeout_ticks).then(|| self.tick * ticks)
+        let FollowerProgress { ticks, limit, .. } = *self.followers.get(&id)?;
+        (ticks >= limit).then(|| self.tick * ticks)
     }
 }
 
@@ -58,18 +63,20 @@ impl Core {
         }
         let mut before = std::mem::take(&mut self.stuck.followers);
         for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
-            let was_stuck =
-                before.get(id).is_some_and(|watch| watch.ticks >= self.stuck.timeout_ticks);
-            let FollowerProgress { matched, ticks } = before.remove(id).unwrap_or_default();
-            // Writing, sending and installing a snapshot may take any time, and failures are reported on their own.
+            let was_stuck = before.get(id).is_some_and(|watch| watch.ticks >= watch.limit);
+            let FollowerProgress { matched, ticks, .. } = before.remove(id).unwrap_or_default();
+            // Writing and sending a snapshot may take any time, and failures are reported on their own.
             let lacks = progress.matched < raft.raft_log.last_index()
                 && progress.state != ProgressState::Snapshot
                 && progress.pending_request_snapshot == 0
-                && !self.awaits_snapshot(*id, progress.matched);
+                && !self.awaits_snapshot(*id);
             let has_no_progress = lacks && progress.matched == matched;
             let ticks =
                 if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };
-            self.stuck.followers.insert(*id, FollowerProgress { matched: progress.matched, ticks });
+            let matched = progress.matched;
+            let factor = if self.installs_snapshot(*id, matched) { INSTALL_FACTOR } else { 1 };
+            let limit = self.stuck.timeout_ticks.saturating_mul(factor);
+            self.stuck.followers.insert(*id, FollowerProgress { matched, ticks, limit });
             let since = self.stuck.since(*id);
             if was_stuck != since.is_some() {
                 self.events.push_back(Event::FollowerStuck { id: *id, since });

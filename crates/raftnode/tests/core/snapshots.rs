@@ -218,3 +218,30 @@ fn a_member_that_waits_for_a_snapshot_or_restores_it_is_not_reported_as_stuck() 
     }
     assert!(matches!(sim.reports(1).stuck[..], [(JOINER, Some(_))]), "a later fault is hidden");
 }
+
+#[test]
+fn a_member_that_never_acknowledges_its_snapshot_is_reported_in_the_end() {
+    let mut sim = elected(3);
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
+    (0..10).for_each(|n| _ = sim.propose(1, &format!("{n}")));
+    sim.settle();
+    sim.snapshot(1);
+    sim.join(JOINER, 1);
+    let mut has_snapshot = false;
+    for _ in 0..700 {
+        sim.tick(1);
+        while sim.deliver_all() {
+            has_snapshot |= sim.core(JOINER).vitals().commit > 10;
+            (1..=3).chain([JOINER]).for_each(|id| sim.work(id));
+            // From its snapshot on, it answers only heartbeats.
+            sim.net.retain(|(from, _, packet)| match packet {
+                Packet::Raft(message) if has_snapshot && *from == JOINER => {
+                    message.get_msg_type() != MessageType::MsgAppendResponse
+                }
+                _ => true,
+            });
+        }
+    }
+    let stuck = &sim.reports(1).stuck;
+    assert!(has_snapshot && matches!(stuck[..], [(JOINER, Some(_))]), "{has_snapshot}: {stuck:?}");
+}

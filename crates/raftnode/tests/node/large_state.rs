@@ -28,9 +28,11 @@ struct Large {
 }
 
 impl SnapshotView for Large {
+    /// Ignores errors, as a `BufWriter` or a compressor does with what it writes when it is dropped.
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
         drop(self.gate.lock());
-        (0..STATE >> 16).try_for_each(|_| to.write_all(&vec![0; 1 << 16]))
+        drop((0..STATE >> 16).try_for_each(|_| to.write_all(&vec![0; 1 << 16])));
+        Ok(())
     }
 }
 
@@ -171,7 +173,11 @@ fn a_member_gives_up_its_own_snapshot_for_a_newer_one_of_the_leader() {
     assert!(learner.node.wait_applied(index, PATIENCE));
     learner.node.compact_log(index, PATIENCE).wait().expect("compacted");
     let stats = learner.node.stats();
-    assert_eq!((stats.snapshots_taken, stats.snapshots_failed), (1, 0), "taken, and failed");
+    assert_eq!(
+        (stats.snapshots_taken, stats.snapshots_failed),
+        (1, 0),
+        "B2: a truncated snapshot is published"
+    );
     learner.node.shutdown();
     founder.node.shutdown();
 }

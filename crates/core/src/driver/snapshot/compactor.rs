@@ -169,7 +169,10 @@ impl Compactor {
             let most = self.catch_up_bytes(len).max(short_log(&self.settings));
             self.allow(self.log_sizes.beyond(core.applied(), most));
         }
-        let fits = |index| self.log_sizes.after(index) <= self.settings.restore_log_bytes;
+        // The next snapshot of a large state comes early, and must not cut off a member that receives the previous one.
+        let large = self.snapshot_len.filter(|len| *len > short_log(&self.settings)).unwrap_or(0);
+        let budget = self.settings.restore_log_bytes;
+        let fits = |index| self.log_sizes.after(index) <= budget.max(large);
         let index = self.target.min(core.snapshot_index());
         let index = core.kept_for_restores(fits).map_or(index, |kept| index.min(kept)); // O39
         let index = oldest_sent.map_or(index, |sent| index.min(sent)); // O26

@@ -27,9 +27,13 @@ impl Node {
             self.core.handle_disk_stall(stalled);
         }
         let steps = self.shared.apply_steps.load(Ordering::Relaxed);
-        let busy = self.unapplied > 0 || self.restoring || self.shared.is_to_be_restored();
-        if self.apply_watch.stalls(now, busy, steps, timeout) {
-            self.shared.report_stall(Stalled::Apply, timeout);
+        let restores = self.restoring || self.shared.is_to_be_restored();
+        if self.apply_watch.stalls(now, self.unapplied > 0 || restores, steps, timeout) {
+            if restores {
+                self.shared.report_long_restore(timeout);
+            } else {
+                self.shared.report_stall(Stalled::Apply, timeout);
+            }
         }
         self.core.handle_apply_stall(self.apply_watch.is_stalled());
     }

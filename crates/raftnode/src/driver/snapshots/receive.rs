@@ -38,7 +38,7 @@ pub(crate) fn receive(
     content: &mut dyn Read,
 ) -> Result<(), Refusal> {
     let id = snapshot_id(&message);
-    let (index, sender) = (id.index, shared.member_label(from));
+    let index = id.index;
     let (commit, removed) =
         shared.read(|published| (published.vitals.commit, published.removed.contains(&from)));
     if removed {
@@ -48,20 +48,33 @@ pub(crate) fn receive(
         // The leader does not know this log. raft answers such a message without the content.
         return offer(shared, from, &message).map(|_| ());
     }
+    shared.incoming_snapshot.store(index, Ordering::Relaxed);
+    // A snapshot that raft has not accepted must not keep this node from writing its own.
+    store_and_offer(shared, from, &message, len, content)
+        .inspect_err(|_| shared.incoming_snapshot.store(0, Ordering::Relaxed))
+}
+
+fn store_and_offer(
+    shared: &NodeState,
+    from: u64,
+    message: &Message,
+    len: u64,
+    content: &mut dyn Read,
+) -> Result<(), Refusal> {
+    let id = snapshot_id(message);
+    let (index, sender) = (id.index, shared.member_label(from));
     if *shared.received.lock() != Some((id, len)) {
         log::info!(
             id:% = Hex(shared.id), from:% = Hex(from), index, bytes = len;
             "receiving a snapshot of entry {index}, {len} bytes, from member {sender}"
         );
         let content = &mut WhileSenderLeads { shared, from, term: message.term, content };
-        shared.incoming_snapshot.store(index, Ordering::Relaxed);
-        store(shared, &message, len, content)
-            .inspect_err(|_| shared.incoming_snapshot.store(0, Ordering::Relaxed))
+        store(shared, message, len, content)
             .map_err(|error| Refusal::rejected(Chain(&error).to_string()))?;
         *shared.received.lock() = Some((id, len));
     }
     let deadline = Instant::now() + ACCEPT_TIMEOUT;
-    while !offer(shared, from, &message)? {
+    while !offer(shared, from, message)? {
         if shared.is_hosted {
             return Err(Refusal::Busy); // a wait would hold up the snapshots of the host's other nodes
         }

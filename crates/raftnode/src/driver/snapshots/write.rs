@@ -29,7 +29,12 @@ pub(crate) fn write(
     view: Option<Box<dyn SnapshotView>>,
 ) {
     let (worker, stop, is_urgent) = (Arc::clone(shared), Arc::clone(stop), Arc::clone(is_urgent));
-    let own = OwnSnapshot { shared: Arc::clone(shared), index: head.mark.index, is_routine };
+    let own = OwnSnapshot {
+        shared: Arc::clone(shared),
+        index: head.mark.index,
+        is_routine,
+        is_abandoned: Arc::default(),
+    };
     let mut view =
         view.map(|view| -> Box<dyn SnapshotView> { Box::new(UntilSuperseded(own.clone(), view)) });
     let spawned = shared.spawn(JobKind::Snapshot, move || {
@@ -45,7 +50,14 @@ pub(crate) fn write(
                 worker.inbox.control(Control::SnapshotTaken { mark: head.mark, announcement });
             }
             Ok(Err(_)) if stop.load(Ordering::Relaxed) => {} // the log keeps its entries for the next start
-            Ok(Err(_)) if own.is_superseded() => worker.inbox.control(Control::SnapshotAbandoned),
+            Ok(Err(_)) if own.is_abandoned.load(Ordering::Relaxed) => {
+                let index = head.mark.index;
+                log::info!(
+                    id:% = Hex(worker.id), index;
+                    "gave up the snapshot of entry {index}, because a newer one arrives from the leader"
+                );
+                worker.inbox.control(Control::SnapshotAbandoned);
+            }
             Ok(Err(error)) => {
                 // Nothing is lost: the log is not compacted, and the next snapshot may succeed.
                 let (index, error) = (head.mark.index, Chain(&error));
@@ -77,12 +89,21 @@ struct OwnSnapshot {
     shared: Arc<NodeState>,
     index: u64,
     is_routine: bool,
+    /// Set by the first write that is refused.
+    is_abandoned: Arc<AtomicBool>,
 }
 
 impl OwnSnapshot {
     /// Whether a newer snapshot arrives from the leader. This one would then be a third on the disk, and of no use.
     fn is_superseded(&self) -> bool {
         self.is_routine && self.shared.incoming_snapshot.load(Ordering::Relaxed) > self.index
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.is_abandoned.load(Ordering::Relaxed) {
+            return Err(io::Error::other("a newer snapshot arrives from the leader"));
+        }
+        Ok(())
     }
 }
 
@@ -91,16 +112,17 @@ struct UntilSuperseded<T>(OwnSnapshot, T);
 
 impl SnapshotView for UntilSuperseded<Box<dyn SnapshotView>> {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
-        self.1.write_to(&mut UntilSuperseded(self.0.clone(), to))
+        self.1.write_to(&mut UntilSuperseded(self.0.clone(), to))?;
+        self.0.check() // B2: the view may have ignored the error, as a `BufWriter` does when it is dropped
     }
 }
 
 impl Write for UntilSuperseded<&mut dyn Write> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.0.is_superseded() {
-            return Err(io::Error::other("a newer snapshot arrives from the leader"));
+            self.0.is_abandoned.store(true, Ordering::Relaxed);
         }
-        self.1.write(bytes)
+        self.0.check().and_then(|()| self.1.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {

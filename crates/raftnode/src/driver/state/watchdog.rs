@@ -52,7 +52,7 @@ impl NodeState {
             let (done, restored) = channel::<()>();
             let watch = move || {
                 if restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-                    self.report_stall(Stalled::Apply, timeout);
+                    self.report_long_restore(timeout);
                 }
             };
             let watch =
@@ -62,6 +62,14 @@ impl NodeState {
             let _ = watch.join(); // only the observer can panic there, which does not fail the start
             Ok(restored)
         })
+    }
+
+    /// A large state takes long to restore, so this is no warning. It counts as a stall, since nothing is applied.
+    pub(crate) fn report_long_restore(&self, timeout: Duration) {
+        self.counters.apply_stalls.add(1);
+        let (id, me) = (Hex(self.id), self.own_label());
+        log::info!(id:%, timeout:?; "member {me} is still restoring a snapshot after {timeout:?}");
+        self.observer.stalled(Stalled::Apply);
     }
 
     pub(crate) fn report_stall(&self, what: Stalled, timeout: Duration) {
