@@ -9,7 +9,11 @@ use h2::{
     RecvStream,
     client::{ResponseFuture, SendRequest},
 };
-use tokio::{net::TcpStream, runtime::Handle};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    runtime::{Builder, Handle},
+};
 
 use super::*;
 use crate::{
@@ -61,6 +65,10 @@ impl CallSink for NoCalls {
 
 /// Starts a server, and returns its address.
 async fn served(limits: BudgetLimits) -> SocketAddr {
+    served_on(Handle::current(), limits)
+}
+
+fn served_on(workers: Handle, limits: BudgetLimits) -> SocketAddr {
     let app = Router::new()
         .route("/status", get(|| async { "well" }))
         .route("/wait", get(std::future::pending::<String>))
@@ -77,7 +85,7 @@ async fn served(limits: BudgetLimits) -> SocketAddr {
             max_streams: None,
             requests: crate::RequestBudget::new(usize::MAX),
             thread: Handle::current(),
-            workers: Handle::current(),
+            workers,
         };
         serve(listener, service, ResponseBudget::new(limits), stopping).await;
         drop(stop);
@@ -137,6 +145,41 @@ async fn a_client_may_cancel_all_that_it_asked() {
     }
     let status = bounded("a request", ask(&client, "/status")).await;
     assert!(bounded("an answer", status).await.expect("answered").status().is_success());
+}
+
+/// Go's client sends each renewal in a frame of its own. The workers of this server never run.
+#[test]
+fn small_frames_that_no_worker_has_taken_yet_keep_the_connection() {
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+        [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+    };
+    let [own, workers] =
+        [(); 2].map(|()| Builder::new_current_thread().enable_all().build().expect("a runtime"));
+    let exchange = async {
+        let address = served_on(workers.handle().clone(), BudgetLimits::default());
+        let mut socket = TcpStream::connect(address).await?;
+        let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])];
+        // The second part acknowledges the server's windows, and is `POST /` (RFC 7541, appendix A).
+        let request = [
+            frame(SETTINGS, 1, 0, &[]),
+            frame(HEADERS, 4, 1, &[0x83, 0x86, 0x84]),
+            frame(DATA, 0, 1, &[0; 15]).repeat(25_000),
+        ];
+        for part in [preface.concat(), request.concat()] {
+            socket.write_all(&[part, frame(PING, 0, 0, &[0; 8])].concat()).await?;
+            let mut head = [0; 9];
+            while head[3] != PING {
+                socket.read_exact(&mut head).await?;
+                socket.read_exact(&mut vec![0; head[2].into()]).await?;
+            }
+        }
+        std::io::Result::Ok(())
+    };
+    own.block_on(bounded("a ping", exchange)).expect("the connection lives");
 }
 
 #[tokio::test]
