@@ -187,6 +187,13 @@ impl Recovered {
         &self.rises
     }
 
+    /// The highest levels in the log, or those of the cluster that this boot has joined.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reached_levels(&self) -> Levels {
+        self.rises.in_log().higher(self.joined_levels)
+    }
+
     /// Whether this member has bootstrapped an empty cluster alone, and has always been alone.
     #[must_use]
     pub fn is_sole_founder(&self) -> bool {

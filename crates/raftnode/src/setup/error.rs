@@ -124,6 +124,9 @@ pub enum SetupError {
     /// The node does not start.
     #[error(transparent)]
     Start(#[from] StartError),
+    /// The program's own [check](crate::NodeSetup::check) has refused the start.
+    #[error(transparent)]
+    Check(oarlock_core::ApplyError),
 }
 
 oarlock_logstore::debug_as_message!(SetupError);

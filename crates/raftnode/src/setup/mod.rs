@@ -9,7 +9,7 @@ use oarlock_core::bootstrap::{
     Admission, Boot, BootError, Recovered, Unwelcome, boot, found_from_backup, is_initialised,
 };
 use oarlock_core::driver::admission::supported_levels;
-use oarlock_core::{Config, SnapshotView, StartError, StateMachine};
+use oarlock_core::{ApplyError, Config, SnapshotView, StartError, StateMachine};
 use oarlock_logstore::{WalOptions, WalStore};
 use oarlock_membership::{Cluster, Levels, check_peer_url, same_url};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
@@ -24,6 +24,7 @@ mod join;
 use join::{JoinHandler, JoinRequest};
 
 type Customize = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder + Send>;
+type Check = Box<dyn FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send>;
 
 /// Starts a member with its log in a directory, and TCP connections to the others.
 ///
@@ -51,6 +52,7 @@ pub struct NodeSetup {
     join_timeout: Duration,
     founding_delay: Duration,
     customize: Customize,
+    check: Check,
 }
 
 impl fmt::Debug for NodeSetup {
@@ -75,6 +77,7 @@ impl NodeSetup {
             join_timeout: Duration::from_secs(10),
             founding_delay: Survey::FOUNDING_DELAY,
             customize: Box::new(|builder| builder),
+            check: Box::new(|_, _| Ok(())),
         }
     }
 
@@ -131,6 +134,17 @@ impl NodeSetup {
         customize: impl FnOnce(NodeBuilder) -> NodeBuilder + Send + 'static,
     ) -> Self {
         self.customize = Box::new(customize);
+        self
+    }
+
+    /// Calls `check` with the member's log, and the levels that its cluster is known to have reached, before the node
+    /// starts. The peers have not yet heard which levels this program reads, so an error prevents a level upgrade. The
+    /// start then fails with [`SetupError::Check`].
+    pub fn check(
+        mut self,
+        check: impl FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send + 'static,
+    ) -> Self {
+        self.check = Box::new(check);
         self
     }
 
@@ -296,11 +310,13 @@ impl NodeSetup {
     }
 
     fn start<M: StateMachine>(
-        self,
+        mut self,
         log: WalStore,
         recovered: Recovered,
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let check = std::mem::replace(&mut self.check, Box::new(|_, _| Ok(())));
+        check(&log, recovered.reached_levels()).map_err(SetupError::Check)?;
         let transport = self.bind(recovered.identity())?;
         let config = self
             .config
