@@ -34,7 +34,7 @@ mod survey;
 #[cfg(feature = "wal")]
 mod setup;
 #[cfg(feature = "wal")]
-pub use setup::{NodeSetup, SetupError};
+pub use setup::{NodeSetup, SetupError, StartMode};
 
 // The crates below, by name: a glob would also publish the seams between them.
 

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use crate::ask::{ask_all, ask_members_with};
 
 /// The query for the cluster that a founder waits to bootstrap. It is not that for the members, since a joiner would
 /// join that cluster, and a member with data would take itself for the stranger.
-const QUERY_PLAN: &str = "oarlock.planned";
+pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
 /// How long one peer may take to answer. It may be starting too, and then it accepts connections without answering.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -107,7 +108,8 @@ impl Survey {
             // Without this, the first two founders would wait for each other.
             if let (None, Some((id, cluster))) = (&announcer, admission.planned()) {
                 let transport = announcer.insert(bind(Identity::new(id, cluster.id()))?);
-                transport.start(Arc::new(Waiting(Some(cluster.encode().into()))))?;
+                transport
+                    .start(Arc::new(Waiting::new(vec![(QUERY_PLAN, cluster.encode().into())])))?;
             }
             if logged.as_ref() != Some(&reason) {
                 log::warn!("{reason}; waiting for up to {} s", self.timeout.as_secs());
@@ -130,8 +132,7 @@ impl Survey {
         members.map(answer).collect()
     }
 
-    /// Whether a member of any cluster dials this address in time. No cluster has the id 0, so the transport refuses
-    /// each, and counts that. A joiner's queries name no cluster.
+    /// Whether a member of any cluster dials this address in time.
     fn is_dialled(
         &self,
         bind: impl Fn(Identity) -> Result<TcpTransport, TcpError>,
@@ -140,10 +141,9 @@ impl Survey {
         log::info!(
             "listening for {delay:?} before a new cluster begins, in case an existing one expects a member here"
         );
-        let (deadline, label) =
-            (after(delay), Refusal::WrongCluster { ours: 0, theirs: 0 }.label());
-        transport.start(Arc::new(Waiting(None)))?;
-        while !transport.stats().refused.contains_key(label) {
+        let (deadline, waiting) = (after(delay), Arc::new(Waiting::new(Vec::new())));
+        transport.start(waiting.clone())?;
+        while !waiting.is_dialled(&transport) {
             if Instant::now() >= deadline {
                 return Ok(false);
             }
@@ -153,8 +153,29 @@ impl Survey {
     }
 }
 
-/// A founder without a node, and the encoded cluster that it waits to bootstrap.
-struct Waiting(Option<Bytes>);
+/// A member without a node. It refuses all peers, and has a fixed answer for some kinds of queries.
+pub(crate) struct Waiting {
+    answers: Vec<(&'static str, Bytes)>,
+    is_greeted: AtomicBool,
+}
+
+impl Waiting {
+    pub(crate) const fn new(answers: Vec<(&'static str, Bytes)>) -> Self {
+        Self { answers, is_greeted: AtomicBool::new(false) }
+    }
+
+    /// Whether a member of any cluster has dialled this address. The transport itself refuses those that expect another
+    /// cluster or member, and counts that. Queries name neither.
+    pub(crate) fn is_dialled(&self, transport: &TcpTransport) -> bool {
+        let refused = transport.stats().refused;
+        let mismatches = [
+            Refusal::WrongCluster { ours: 0, theirs: 0 },
+            Refusal::WrongMember { expected: 0, actual: 0 },
+        ];
+        self.is_greeted.load(Ordering::Relaxed)
+            || mismatches.iter().any(|refusal| refused.contains_key(refusal.label()))
+    }
+}
 
 impl Handler for Waiting {
     fn hello(&self, _: u64) -> Bytes {
@@ -162,6 +183,7 @@ impl Handler for Waiting {
     }
 
     fn admit(&self, _: &PeerInfo) -> Result<(), Refusal> {
+        self.is_greeted.store(true, Ordering::Relaxed);
         Err(Refusal::Busy)
     }
 
@@ -182,6 +204,6 @@ impl Handler for Waiting {
     }
 
     fn query(&self, kind: &str, _: Bytes) -> Option<Bytes> {
-        self.0.clone().filter(|_| kind == QUERY_PLAN)
+        self.answers.iter().find(|(known, _)| *known == kind).map(|(_, answer)| answer.clone())
     }
 }

@@ -1,9 +1,11 @@
 //! Why [`NodeSetup`](super::NodeSetup) does not start a member.
 
+use std::io;
 use std::path::PathBuf;
 
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{BootError, Unwelcome};
+use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::WalStoreError;
 use oarlock_membership::{InitialError, Levels, UrlFault};
 use oarlock_transport::{QueryError, TcpError};
@@ -127,6 +129,96 @@ pub enum SetupError {
     /// The program's own [check](crate::NodeSetup::check) has refused the start.
     #[error(transparent)]
     Check(oarlock_core::ApplyError),
+    /// A peer has another [application's name](crate::NodeSetup::application) at the same machine level.
+    #[error(
+        "this program is {ours:?}, and the member at {url} runs {theirs:?}: check the URLs; if it is one application \
+         that was renamed, give it the name {theirs:?} again, or a higher version"
+    )]
+    #[non_exhaustive]
+    OtherApplication {
+        /// The peer's URL.
+        url: String,
+        /// The name of this program's application.
+        ours: String,
+        /// The name of the peer's.
+        theirs: String,
+    },
+    /// No member has admitted this one in time, and not all peers have answered as fellow founders. The directory
+    /// still holds no member, so the call can be repeated.
+    #[error(
+        "no cluster was joined or founded in time: {}; to found one, start all peers together with the same list; to \
+         join one, start a majority of its members, or rescue a survivor if that is lost",
+        reasons.join("; ")
+    )]
+    #[non_exhaustive]
+    NoCluster {
+        /// The URLs of the peers that did not answer.
+        silent: Vec<String>,
+        /// For each peer that stands in the way, its URL and why.
+        reasons: Vec<String>,
+    },
+    /// The directory is empty, or its member was still joining.
+    #[error(
+        "{} holds no data to rescue: rescue a member that has kept its directory, or restore a backup",
+        dir.display()
+    )]
+    NothingToRescue {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// The member was not rescued, because a majority of the voters answers, counting itself.
+    #[error(
+        "no rescue is needed, because this member is a majority with {}: start it as usual, and replace the members \
+         that are lost",
+        urls.join(", ")
+    )]
+    MajorityAnswers {
+        /// The URLs of the members that answer.
+        urls: Vec<String>,
+    },
+    /// The member was not rescued, because another has a newer log, or an equal one that is being rescued.
+    #[error(
+        "the survivor at {url} has a newer log, or is being rescued: rescue that one, and let this one join it with an \
+         empty directory"
+    )]
+    SurvivorAhead {
+        /// The URL of that survivor.
+        url: String,
+    },
+    /// The member was not rescued, because another has been.
+    #[error(
+        "the member at {url} has been rescued already: move this directory away, and join it with an empty one"
+    )]
+    RescuedElsewhere {
+        /// The URL of that member.
+        url: String,
+    },
+    /// The last start was a rescue too, and no majority answers. The other members may only be starting late.
+    #[error(
+        "no majority answers, and the last start was a rescue too, so the call may have been left in the program: \
+         start this member as usual; if the majority is lost again, delete {} and repeat the rescue",
+        marker.display()
+    )]
+    RescueRepeated {
+        /// The file that records the last rescue. Every other kind of start deletes it.
+        marker: PathBuf,
+    },
+    /// The file that records a rescue cannot be read, made or deleted.
+    #[error("cannot use {}: {source}; correct that, and repeat the call", path.display())]
+    Marker {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The members cannot be read from the log, so nothing was rescued.
+    #[error("cannot read the members in {}: {source}; try another survivor", dir.display())]
+    Replay {
+        /// The data directory.
+        dir: PathBuf,
+        /// What is wrong with the log.
+        source: Box<ReplayError>,
+    },
 }
 
 oarlock_logstore::debug_as_message!(SetupError);

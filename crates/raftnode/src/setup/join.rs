@@ -1,19 +1,24 @@
 //! Both sides of a join: a query with JSON in question and answer, followed by the query for the members.
 
-use std::sync::OnceLock;
+use std::fmt::Display;
+use std::ops::Not;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::Boot;
 use oarlock_core::driver::after;
-use oarlock_membership::{Cluster, Levels};
+use oarlock_membership::{Change, ChangeRequest, Cluster, Levels, Member, same_url};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal, TcpOptions, query_with};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::SetupError;
-use crate::NodeHandle;
+use super::peers::{Asker, RETRY_PAUSE, json};
 use crate::driver::WeakHandle;
+use crate::survey::QUERY_PLAN;
+use crate::{ChangeMembersError, NodeHandle, Pending};
 
 pub(super) const QUERY: &str = "oarlock.join";
 
@@ -23,13 +28,15 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the first start of a joiner waits for its promotion.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct JoinRequest {
     url: String,
     /// The library level and the machine level that the joiner reads.
     reads: (u32, u32),
+    /// Whether the joiner is to replace a member that has run at its URL.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    replace: bool,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -47,7 +54,8 @@ enum JoinAnswer {
 
 impl JoinRequest {
     pub(super) fn new(url: &str, reads: Levels) -> Self {
-        Self { url: url.to_owned(), reads: (reads.library, reads.machine) }
+        let reads = (reads.library, reads.machine);
+        Self { url: url.to_owned(), reads, replace: false }
     }
 
     const fn reads(&self) -> Levels {
@@ -58,14 +66,15 @@ impl JoinRequest {
     pub(super) fn send(
         &self,
         members: &[String],
-        options: &TcpOptions,
+        asker: &Asker,
         timeout: Duration,
     ) -> Result<Boot, SetupError> {
         let deadline = after(timeout);
         loop {
             let mut failure = SetupError::NoMembers;
-            for member in members {
-                match self.ask(member, options) {
+            for (member, checked) in members.iter().zip(asker.ask_fellows(members, |_| Ok(()))?) {
+                let checked = checked.map_err(SetupError::Unreachable);
+                match checked.and_then(|()| self.ask(member, &asker.options)) {
                     Ok(how) => return Ok(how),
                     Err(error @ (SetupError::InUse { .. } | SetupError::Level { .. })) => {
                         return Err(error);
@@ -84,15 +93,48 @@ impl JoinRequest {
     }
 
     fn ask(&self, member: &str, options: &TcpOptions) -> Result<Boot, SetupError> {
-        let urls = [member.to_owned()];
-        let query = |kind, payload| query_with(options, &urls, kind, payload, ANSWER_TIMEOUT);
-        let later = |reason: String| SetupError::NotAdmitted { url: member.to_owned(), reason };
-        let answer = match query(QUERY, json(self)) {
-            Ok(answer) => serde_json::from_slice(&answer).map_err(|it| later(it.to_string()))?,
+        self.follow(self.answer_of(member, options)?, member, options)
+    }
+
+    /// As `ask`, for a member that may be a late founder, or is to replace its predecessor.
+    pub(super) fn ask_as_peer(
+        &self,
+        member: &str,
+        options: &TcpOptions,
+        replace: bool,
+    ) -> Result<Boot, SetupError> {
+        let answer = self.answer_of(member, options)?;
+        if answer != JoinAnswer::Started {
+            return self.follow(answer, member, options);
+        }
+        // A founder counts as started from the beginning. That answer follows a read index, so the member now knows
+        // every directory id that was published (M15).
+        let cluster = members_of(member, options)?;
+        let never_ran =
+            |own: &&Member| cluster.birth(own.id).is_none() && own.client_urls.is_empty();
+        let (needed, reads) = (cluster.levels(), self.reads());
+        match cluster.member_by_peer_url(&self.url).filter(never_ran) {
+            Some(_) if !reads.covers(needed) => Err(SetupError::Level { needed, reads }),
+            Some(own) => Ok(Boot::Join { id: own.id, cluster }),
+            None => Self { replace, ..Self::new(&self.url, reads) }.ask(member, options),
+        }
+    }
+
+    fn answer_of(&self, member: &str, options: &TcpOptions) -> Result<JoinAnswer, SetupError> {
+        match query_with(options, &[member.to_owned()], QUERY, json(self), ANSWER_TIMEOUT) {
+            Ok(answer) => serde_json::from_slice(&answer).map_err(|it| later(member, &it)),
             // A member that was started by a `NodeBuilder` only lists the members.
-            Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => JoinAnswer::Listed,
-            Err(error) => return Err(SetupError::Unreachable(error)),
-        };
+            Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Ok(JoinAnswer::Listed),
+            Err(error) => Err(SetupError::Unreachable(error)),
+        }
+    }
+
+    fn follow(
+        &self,
+        answer: JoinAnswer,
+        member: &str,
+        options: &TcpOptions,
+    ) -> Result<Boot, SetupError> {
         let url = self.url.clone();
         match answer {
             JoinAnswer::Listed => {}
@@ -102,16 +144,25 @@ impl JoinRequest {
                 let needed = Levels::new(library, machine);
                 return Err(SetupError::Level { needed, reads: self.reads() });
             }
-            JoinAnswer::Later(reason) => return Err(later(reason)),
+            JoinAnswer::Later(reason) => return Err(later(member, &reason)),
         }
-        let listed = query(QUERY_MEMBERS, Bytes::new()).map_err(SetupError::Unreachable)?;
-        let cluster = Cluster::decode(&listed).map_err(|error| later(error.to_string()))?;
+        let cluster = members_of(member, options)?;
         match cluster.member_by_peer_url(&url) {
             None => Err(SetupError::NotInvited { url }),
             Some(own) if own.is_started() => Err(SetupError::InUse { url }), // M1
             Some(own) => Ok(Boot::Join { id: own.id, cluster }),
         }
     }
+}
+
+fn members_of(member: &str, options: &TcpOptions) -> Result<Cluster, SetupError> {
+    let urls = [member.to_owned()];
+    let listed = query_with(options, &urls, QUERY_MEMBERS, Bytes::new(), ANSWER_TIMEOUT);
+    Cluster::decode(&listed.map_err(SetupError::Unreachable)?).map_err(|it| later(member, &it))
+}
+
+fn later(member: &str, reason: &dyn Display) -> SetupError {
+    SetupError::NotAdmitted { url: member.to_owned(), reason: reason.to_string() }
 }
 
 /// Waits until a new member has the role that it is to have, or a while. Fails with the reason if it hears no leader.
@@ -140,16 +191,30 @@ pub(super) fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), St
     ))
 }
 
+/// Which joiners a member admits without an invitation.
+#[derive(Clone, Default)]
+pub(super) struct JoinRules {
+    pub(super) is_open: bool,
+    /// The URLs that count as invited.
+    pub(super) listed: Vec<String>,
+    /// Whether a joiner may replace the member at its URL.
+    pub(super) replaces: bool,
+}
+
 /// Answers joiners, on the transport's threads.
 pub(super) struct JoinHandler<R> {
     /// Weak, because the node owns this value.
     node: OnceLock<WeakHandle<R>>,
-    is_open: bool,
+    rules: JoinRules,
+    asker: Asker,
+    /// Whether only holders of a trusted certificate can ask.
+    has_tls: bool,
+    replacing: Mutex<()>,
 }
 
 impl<R: Send + 'static> JoinHandler<R> {
-    pub(super) const fn new(is_open: bool) -> Self {
-        Self { node: OnceLock::new(), is_open }
+    pub(super) const fn new(rules: JoinRules, asker: Asker, has_tls: bool) -> Self {
+        Self { node: OnceLock::new(), rules, asker, has_tls, replacing: Mutex::new(()) }
     }
 
     pub(super) fn serve(&self, node: &NodeHandle<R>) {
@@ -162,37 +227,75 @@ impl<R: Send + 'static> JoinHandler<R> {
     }
 
     /// No handle is kept during a wait, so that the owner's last one stops the node when it is dropped.
+    fn node(&self) -> Result<NodeHandle<R>, String> {
+        self.node.get().and_then(WeakHandle::upgrade).ok_or_else(|| "it does not run".into())
+    }
+
     fn admit(&self, request: &JoinRequest) -> Result<JoinAnswer, String> {
-        let node = || self.node.get().and_then(WeakHandle::upgrade).ok_or("it does not run");
         let has_run =
             |cluster: &Cluster| Some(cluster.member_by_peer_url(&request.url)?.is_started());
         // A refusal must not rest on an outdated list. A listed member needs no leader: that may take its vote.
-        if has_run(&node()?.cluster()) != Some(false) {
-            let read = node()?.read_index_by(after(STEP_TIMEOUT));
+        if has_run(&self.node()?.cluster()) != Some(false) {
+            let read = self.node()?.read_index_by(after(STEP_TIMEOUT));
             read.wait().map_err(|error| error.to_string())?;
         }
-        let cluster = node()?.cluster();
-        let needed = node()?.level_status().in_log;
+        let cluster = self.node()?.cluster();
+        let needed = self.node()?.level_status().in_log;
+        let JoinRules { is_open, listed, replaces } = &self.rules;
+        let is_listed = listed.iter().any(|url| same_url(url, &request.url));
+        let may_replace = *replaces && request.replace && (is_listed || *is_open && self.has_tls);
         match has_run(&cluster) {
-            None if !self.is_open => Ok(JoinAnswer::NotInvited), // M10
-            Some(true) => Ok(JoinAnswer::Started),
+            None if !(*is_open || is_listed) => Ok(JoinAnswer::NotInvited), // M10
+            Some(true) if !may_replace => Ok(JoinAnswer::Started),
             _ if !request.reads().covers(needed) => {
                 Ok(JoinAnswer::Needs(needed.library, needed.machine))
             }
             Some(false) => Ok(JoinAnswer::Listed),
-            None => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let added = node()?.add_voter(cluster.new_member([&request.url], now.as_secs()));
-                let added =
-                    added.wait_timeout(STEP_TIMEOUT).map_err(|_| "the addition is pending")?;
-                added.map(|_| JoinAnswer::Listed).map_err(|error| error.to_string())
+            Some(true) => {
+                let _one = self.replacing.try_lock().ok_or("another member is being replaced")?;
+                self.add(&request.url, &*self.remove_predecessor(&request.url, &cluster)?)
             }
+            None => self.add(&request.url, &cluster),
         }
+    }
+
+    fn add(&self, url: &str, cluster: &Cluster) -> Result<JoinAnswer, String> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let added = self.node()?.add_voter(cluster.new_member([url], now.as_secs()));
+        changed(added).map(|_| JoinAnswer::Listed)
+    }
+
+    /// Removes the member that has run at `url` (M16), and returns the remaining ones. A majority has just confirmed
+    /// `cluster`.
+    fn remove_predecessor(&self, url: &str, cluster: &Cluster) -> Result<Arc<Cluster>, String> {
+        let old = cluster.member_by_peer_url(url).ok_or("the members have changed")?;
+        let (own, links) = self.node().map(|node| (node.id(), node.status().links))?;
+        let runs = |member: &Member| {
+            let mut connected = links.iter().filter(|link| link.connected_ms.is_some());
+            member.id == own || connected.any(|link| link.id == member.id)
+        };
+        // Only a process without a member answers this query. With TLS, its certificate has to fit the URL.
+        if runs(old) || !matches!(self.asker.cluster(url, QUERY_PLAN), Ok(Some(_))) {
+            return Err(format!("the earlier member at {url} runs, or the URL does not lead here"));
+        }
+        // A learner does not wait, or two that are lost would wait for each other.
+        if let Some(joiner) = cluster.learners().find(|it| cluster.awaits_promotion(it.id))
+            && old.is_voter()
+        {
+            let urls = joiner.peer_urls.join(", ");
+            return Err(format!("the member at {urls} has to catch up first, or be removed"));
+        }
+        let ready = cluster.ready_to_remove(old.id, runs);
+        ready.map_err(|error| format!("the earlier member cannot be removed: {error}"))?;
+        let removal = ChangeRequest::new(Change::Remove(old.id)).expecting(cluster); // M5
+        let removed = self.node()?.request_change(removal);
+        changed(removed)
     }
 }
 
-fn json(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("strings and numbers are always JSON").into()
+fn changed(change: Pending<Arc<Cluster>, ChangeMembersError>) -> Result<Arc<Cluster>, String> {
+    let result = change.wait_timeout(STEP_TIMEOUT).map_err(|_| "a change of members is pending")?;
+    result.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -203,6 +306,11 @@ mod tests {
     fn requests_and_answers_keep_their_bytes() {
         let request = JoinRequest::new("http://a:1", Levels::new(4, 2));
         assert_eq!(json(&request), r#"{"url":"http://a:1","reads":[4,2]}"#);
+        assert_eq!(serde_json::from_slice(&json(&request)).ok().as_ref(), Some(&request));
+        assert_eq!(
+            json(&JoinRequest { replace: true, ..request }),
+            r#"{"url":"http://a:1","reads":[4,2],"replace":true}"#
+        );
         for (answer, text) in [
             (JoinAnswer::Listed, r#""listed""#),
             (JoinAnswer::NotInvited, r#""not_invited""#),

@@ -10,7 +10,7 @@ use oarlock_core::bootstrap::{
 };
 use oarlock_core::driver::admission::supported_levels;
 use oarlock_core::{ApplyError, Config, SnapshotView, StartError, StateMachine};
-use oarlock_logstore::{WalOptions, WalStore};
+use oarlock_logstore::{LogStore, WalOptions, WalStore};
 use oarlock_membership::{Cluster, Levels, check_peer_url, same_url};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
@@ -21,15 +21,27 @@ mod error;
 pub use error::SetupError;
 
 mod join;
-use join::{JoinHandler, JoinRequest};
+use join::{JoinHandler, JoinRequest, JoinRules};
+
+mod peers;
+use peers::{Application, Asker, QUERY_APPLICATION, json};
+
+mod rescue;
+use rescue::{LogEnd, QUERY_LOG_END};
+
+mod start;
+pub use start::StartMode;
+
+const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Customize = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder + Send>;
 type Check = Box<dyn FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send>;
 
 /// Starts a member with its log in a directory, and TCP connections to the others.
 ///
-/// [`found`](Self::found) and [`join`](Self::join) say how the member begins. If the directory holds a member, both
-/// restart that one, so a program makes the same call at every start. They block.
+/// [`start`](Self::start) is the same call on every machine; [`found`](Self::found) and [`join`](Self::join) say how
+/// the member begins. If the directory holds a member, all three restart that one, so a program makes the same call at
+/// every start. They block.
 ///
 /// ```no_run
 /// # use oarlock_raftnode::{NodeSetup, SetupError, StateMachine};
@@ -48,8 +60,9 @@ pub struct NodeSetup {
     token: String,
     config: Config,
     transport: TcpOptions,
-    has_open_joins: bool,
-    join_timeout: Duration,
+    application: Option<String>,
+    joins: JoinRules,
+    join_timeout: Option<Duration>,
     founding_delay: Duration,
     customize: Customize,
     check: Check,
@@ -73,8 +86,9 @@ impl NodeSetup {
             token: "oarlock".into(),
             config: Config::new(),
             transport: TcpOptions::new(),
-            has_open_joins: false,
-            join_timeout: Duration::from_secs(10),
+            application: None,
+            joins: JoinRules::default(),
+            join_timeout: None,
             founding_delay: Survey::FOUNDING_DELAY,
             customize: Box::new(|builder| builder),
             check: Box::new(|_, _| Ok(())),
@@ -106,23 +120,31 @@ impl NodeSetup {
         self
     }
 
+    /// Names the program's application. A joiner or founder is refused before its first start if a peer that answers
+    /// has another name and the same [highest machine level](StateMachine::max_level), so a new level may bring a new
+    /// name. A peer without a name fits every program. Defaults to none.
+    pub fn application(mut self, name: impl Into<String>) -> Self {
+        self.application = Some(name.into());
+        self
+    }
+
     /// Adds every process that asks this member to [join](Self::join): without TLS, any that reaches the port. By
     /// default, a joiner has to be invited with [`NodeHandle::add_voter`] first.
     pub const fn open_joins(mut self) -> Self {
-        self.has_open_joins = true;
+        self.joins.is_open = true;
         self
     }
 
     /// How long a joiner keeps asking while no member answers, or it is not invited, and how long a founder waits
-    /// for other founders to leave another cluster. Defaults to 10 s.
+    /// for other founders to leave another cluster. Defaults to 10 s, and to 30 s for [`start`](Self::start).
     pub const fn join_timeout(mut self, timeout: Duration) -> Self {
-        self.join_timeout = timeout;
+        self.join_timeout = Some(timeout);
         self
     }
 
     /// How long a sole founder listens before it founds. If it has lost its directory, and its cluster has grown, it
     /// knows nobody to ask, but the other members dial it. Defaults to 2.5 s, since they do so at least every two
-    /// seconds.
+    /// seconds. With [`start`](Self::start), every founder listens, and so does a member before its rescue.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
         self
@@ -148,6 +170,32 @@ impl NodeSetup {
         self
     }
 
+    /// Restarts the member in the directory. If there is none, it joins the cluster that any of the `peers` runs, or
+    /// founds one if every peer answers as a founder with the same list, which includes this member's URL.
+    ///
+    /// While the member runs, the URLs of its list count as invited. So a cluster grows when one of its members is
+    /// restarted with a longer list. A member that was removed is refused with its old directory, and joins as a new
+    /// one with an empty directory.
+    ///
+    /// # Errors
+    /// [`SetupError`]. After the [timeout](Self::join_timeout), [`SetupError::NoCluster`] names the silent peers.
+    pub fn start<M: StateMachine>(
+        mut self,
+        peers: &[impl AsRef<str>],
+        mode: StartMode,
+        machine: M,
+    ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let peers = checked_urls(peers)?;
+        self.joins.listed.clone_from(&peers);
+        self.joins.replaces = mode == StartMode::Replace;
+        if mode == StartMode::Rescue {
+            return self.rescue(machine);
+        }
+        self.enter(&peers, machine, |setup, others, request, asker| {
+            setup.join_or_found(&peers, others, &request, asker)
+        })
+    }
+
     /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
     /// which includes their own URL.
     ///
@@ -162,11 +210,12 @@ impl NodeSetup {
         let mut log = self.open()?;
         let first = || {
             let (id, cluster) = self.founders(&founders)?;
+            self.check_founders(&founders, &machine)?;
             self.admit(Admission::found(id, &cluster), founders.len() == 1)?;
             Ok(Boot::New { id, cluster })
         };
         let recovered = self.boot(&mut log, first)?;
-        self.start(log, recovered, machine)
+        self.run(log, recovered, machine)
     }
 
     /// Joins the cluster of the running members at these URLs, of which one is enough, or restarts. The member is a
@@ -179,15 +228,26 @@ impl NodeSetup {
         members: &[impl AsRef<str>],
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
-        let mut members = checked_urls(members)?;
-        members.retain(|url| !same_url(url, &self.url));
+        self.enter(&checked_urls(members)?, machine, |setup, others, request, asker| {
+            request.send(others, asker, setup.join_timeout.unwrap_or(DEFAULT_JOIN_TIMEOUT))
+        })
+    }
+
+    /// Restarts the member, unless it is not of the cluster of these `peers`, or begins as the others tell `ask`.
+    fn enter<M: StateMachine>(
+        self,
+        peers: &[String],
+        machine: M,
+        ask: impl FnOnce(&Self, &[String], JoinRequest, &Asker) -> Result<Boot, SetupError>,
+    ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let members = self.others(peers);
         let mut log = self.open()?;
         let first = || {
             // A member that cannot run must not be added.
             self.config.validate().map_err(StartError::from)?;
             self.check_port()?;
-            let reads = supported_levels(machine.max_level()).lower(self.max_levels());
-            JoinRequest::new(&self.url, reads).send(&members, &self.transport, self.join_timeout)
+            let request = JoinRequest::new(&self.url, self.reads(&machine));
+            ask(&self, &members, request, &self.asker(&machine))
         };
         let recovered = self.boot(&mut log, first)?;
         if recovered.incarnation > 1 {
@@ -197,7 +257,7 @@ impl NodeSetup {
             )?;
         }
         let (is_new, url) = (recovered.incarnation == 1, self.url.clone());
-        let node = self.start(log, recovered, machine)?;
+        let node = self.run(log, recovered, machine)?;
         if is_new {
             join::catch_up(&node).map_err(|reason| SetupError::NotReached { url, reason })?;
         }
@@ -224,24 +284,47 @@ impl NodeSetup {
         }
         // Library level 1 is the lowest with machine levels. It is part of the id, so all versions must agree on it.
         let needed = Levels::new(1, machine_level);
-        let reads = supported_levels(machine.max_level()).lower(self.max_levels());
+        let reads = self.reads(&machine);
         if !reads.covers(needed) {
             return Err(StartError::Level { needed, reads }.into());
         }
         let (id, cluster) = self.founders(&founders)?;
+        self.check_founders(&founders, &machine)?;
         let (snapshots, cluster) = (log.snapshots(), cluster.founded_at(needed));
         let admission =
             Admission::restore(id, &cluster, backup).map_err(|error| self.not_booted(error))?;
         self.admit(admission, true)?;
         let recovered = found_from_backup(&mut log, &*snapshots, id, &cluster, backup)
             .map_err(|error| self.not_booted(error))?;
-        self.start(log, recovered, machine)
+        self.run(log, recovered, machine)
+    }
+
+    /// Refuses to found beside a founder that runs another application.
+    fn check_founders(
+        &self,
+        founders: &[String],
+        machine: &impl StateMachine,
+    ) -> Result<(), SetupError> {
+        self.asker(machine).ask_fellows(&self.others(founders), |_| Ok(())).map(drop)
+    }
+
+    fn others(&self, urls: &[String]) -> Vec<String> {
+        urls.iter().filter(|url| !same_url(url, &self.url)).cloned().collect()
+    }
+
+    fn asker(&self, machine: &impl StateMachine) -> Asker {
+        let named = |name| Application { name, level: machine.max_level() };
+        Asker { options: self.transport.clone(), application: self.application.clone().map(named) }
+    }
+
+    fn reads(&self, machine: &impl StateMachine) -> Levels {
+        supported_levels(machine.max_level()).lower(self.max_levels())
     }
 
     /// Asks the peers (M13). If the caller `expects_new_url`, a cluster that has it is reported as using it.
     fn admit(&self, mut admission: Admission, expects_new_url: bool) -> Result<(), SetupError> {
         let survey = Survey::new(self.transport.clone())
-            .timeout(self.join_timeout)
+            .timeout(self.join_timeout.unwrap_or(DEFAULT_JOIN_TIMEOUT))
             .founding_delay(self.founding_delay);
         survey.run(&mut admission, |identity| self.bind(identity)).map_err(|error| match error {
             SurveyError::Listen(error) => error.into(),
@@ -283,7 +366,9 @@ impl NodeSetup {
     ) -> Result<Recovered, SetupError> {
         let how = if self.holds_member(log)? { Boot::Restart } else { first()? };
         let snapshots = log.snapshots();
-        boot(log, &*snapshots, &how).map_err(|error| self.not_booted(error))
+        let recovered = boot(log, &*snapshots, &how).map_err(|error| self.not_booted(error))?;
+        self.allow_rescue()?;
+        Ok(recovered)
     }
 
     /// This member's id, and the cluster that it may found. Nothing is founded at a URL that cannot be served, because
@@ -309,7 +394,7 @@ impl NodeSetup {
         }
     }
 
-    fn start<M: StateMachine>(
+    fn run<M: StateMachine>(
         mut self,
         log: WalStore,
         recovered: Recovered,
@@ -323,13 +408,18 @@ impl NodeSetup {
             .clone()
             .max_levels(self.max_levels())
             .wait_for_founders(self.config.wait_for_founders.unwrap_or(false));
-        let snapshots = log.snapshots();
+        let (snapshots, reader) = (log.snapshots(), log.reader());
+        let (cluster, id) = (recovered.cluster.id(), recovered.id);
         let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
         let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);
-        let joins = Arc::new(JoinHandler::new(self.has_open_joins));
+        let (asker, has_tls) = (self.asker(&machine), self.url.starts_with("https://"));
+        let application = asker.application.as_ref().map(json);
+        let joins = Arc::new(JoinHandler::new(self.joins, asker, has_tls));
         let answering = Arc::clone(&joins);
         let node = (self.customize)(builder)
             .answer_query(join::QUERY, move |request| answering.answer(&request))
+            .answer_query(QUERY_APPLICATION, move |_| application.clone())
+            .answer_query(QUERY_LOG_END, move |_| Some(json(&LogEnd::of(cluster, id, &*reader)?)))
             .data_dir(&self.dir)
             .start(machine, |handler| {
                 transport.start(handler)?;
