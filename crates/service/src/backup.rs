@@ -1,14 +1,21 @@
-//! The file of a backup.
+//! The file of a backup, and the backup of a stopped member.
 //!
 //! ```text
 //! "OARLSVC1" | version needed: u32 LE | the sessions and the state, as in a snapshot | CRC-32 of all that: u32 LE
 //! ```
 
+use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, ErrorKind, Read, Write};
+use std::ops::Range;
 use std::path::Path;
 
-use oarlock_raftnode::{Backup, Bytes, SnapshotView};
+use oarlock_raftnode::bootstrap::{BootError, ReplayError, Replayed, replay};
+use oarlock_raftnode::membership::UncommittedTail;
+use oarlock_raftnode::wal::{RealVfs, Vfs};
+use oarlock_raftnode::{Backup, Bytes, NodeError, SnapshotView, StateMachine, WalOptions, WalView};
+
+use crate::{Error, Service, machine};
 
 const MAGIC: [u8; 8] = *b"OARLSVC1";
 
@@ -24,22 +31,143 @@ impl SnapshotView for Content {
     }
 }
 
-/// Writes a temporary file and renames it, so that a crash leaves the earlier backup whole.
-pub(crate) fn write(path: &Path, mut backup: Backup) -> io::Result<()> {
-    let mut bytes = [&MAGIC[..], &backup.machine_level().to_le_bytes()].concat();
-    backup.write_to(&mut bytes)?;
-    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+/// What a [backup of a stopped member](crate::Setup::backup) holds, and what it may lack. `Display` says so in words.
+///
+/// Of several members' backups, the one with the highest `last_term`, and then the highest `last_index`, is the newest.
+/// It has every acknowledged command only if those members are a majority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use = "the report says what the backup may lack"]
+pub struct BackupReport {
+    /// The term of the last entry in the member's log.
+    pub last_term: u64,
+    /// The index of that entry. The backup has all entries up to it.
+    pub last_index: u64,
+    /// The indexes of the entries in the backup that are not known to be committed. Acknowledged commands may be among
+    /// them, and so may commands whose outcome was unknown.
+    pub unconfirmed: Range<u64>,
+    /// The length of a torn write at the end of the log, in bytes. It is left out, as at a start.
+    pub torn_bytes: u64,
+    /// The URLs of the other members that this one knew. Each may hold more.
+    pub others: Vec<String>,
+}
 
+impl fmt::Display for BackupReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { last_term, last_index, unconfirmed, torn_bytes, others } = self;
+        write!(f, "the backup has the log up to index {last_index} of term {last_term}")?;
+        if !unconfirmed.is_empty() {
+            let first = unconfirmed.start;
+            write!(f, "; entries {first} to {last_index} are not known to be committed")?;
+        }
+        if *torn_bytes > 0 {
+            write!(f, "; a torn write of {torn_bytes} bytes is left out, as at a start")?;
+        }
+        // Even a member that lists no other may be an old copy.
+        f.write_str("; warning: another member, or a later copy of this one, may hold more")?;
+        if !others.is_empty() {
+            write!(f, " ({})", others.join(", "))?;
+        }
+        f.write_str(": restore the backup with the highest term, and then the highest index")
+    }
+}
+
+/// Backs up the stopped member in `dir`, with its whole log (V7).
+pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<BackupReport, Error> {
+    let failed = |source| Error::Backup { op: "write", path: path.to_owned(), source };
+    let refused = |kind, reason: &dyn fmt::Display| {
+        failed(io::Error::new(kind, format!("the directory {} {reason}", dir.display())))
+    };
+    // The `Debug` of these errors is their message with its causes.
+    let unreadable = |error: &dyn fmt::Debug| {
+        let reason = format!("cannot be read: {error:?}; try another member's");
+        refused(ErrorKind::InvalidData, &reason)
+    };
+    let no_data = || refused(ErrorKind::NotFound, &"holds no data: try another member's");
+    if !WalOptions::new(dir).exists().map_err(|error| unreadable(&error))? {
+        return Err(no_data());
+    }
+    // If the lock cannot be read, opening the log reports that.
+    if RealVfs.is_locked(&dir.join("wal").join("LOCK")).unwrap_or(false) {
+        let reason = "is that of a running member: stop it, or call `Node::backup`";
+        return Err(refused(ErrorKind::ResourceBusy, &reason));
+    }
+    let place = parent(path).canonicalize().map_err(failed)?;
+    if dir.canonicalize().is_ok_and(|dir| place.starts_with(dir)) {
+        return Err(refused(ErrorKind::InvalidInput, &"is to stay unchanged: name another place"));
+    }
+    let log = WalView::open(dir).map_err(|error| unreadable(&error))?;
+    let replayed = replay(&log, &*log.snapshots(), machine::new::<S>().0, UncommittedTail::Keep);
+    let Replayed { mut state, id, cluster, commit_index, last_index, last_term, .. } = replayed
+        .map_err(|error| match error {
+            ReplayError::Boot(BootError::NotInitialised) => no_data(),
+            ReplayError::Apply(NodeError::Level { needed, .. }) if needed.machine > S::VERSION => {
+                Error::TooOld { needed: needed.machine, own: S::VERSION }
+            }
+            ReplayError::Boot(error) => unreadable(&error),
+            ReplayError::Start(error) => unreadable(&error),
+            ReplayError::Apply(error) => unreadable(&error),
+            error => unreadable(&error),
+        })?;
+    if cluster.member(id).is_none() && !cluster.is_removed(id) {
+        return Err(no_data()); // it was still joining
+    }
+    let torn_bytes = log.recovery().torn.as_ref().map_or(0, |torn| torn.bytes);
+    let mut view = state.snapshot().map_err(|error| failed(io::Error::other(error)))?;
+    drop((state, log));
+    write_file(path, cluster.levels().machine, &mut *view).map_err(failed)?;
+    let others = cluster.members().filter(|member| member.id != id);
+    let others = others.flat_map(|member| member.peer_urls.clone()).collect();
+    let unconfirmed = commit_index + 1..last_index + 1;
+    Ok(BackupReport { last_term, last_index, unconfirmed, torn_bytes, others })
+}
+
+pub(crate) fn write(path: &Path, mut backup: Backup) -> io::Result<()> {
+    write_file(path, backup.machine_level(), &mut backup)
+}
+
+/// Writes a temporary file and renames it, so that a crash leaves the earlier backup whole.
+fn write_file(path: &Path, version: u32, content: &mut dyn SnapshotView) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{:08x}.part", oarlock_raftnode::hosted::random_id() as u32));
-    let mut file = File::create_new(&temporary)?;
-    let written = file.write_all(&bytes).and_then(|()| file.sync_all());
+    let written = stream(File::create_new(&temporary)?, version, content);
     if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
         let _ = fs::remove_file(&temporary); // the first error is the one to report
         return Err(error);
     }
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    File::open(parent(path))?.sync_all()
+}
+
+fn stream(file: File, version: u32, content: &mut dyn SnapshotView) -> io::Result<()> {
+    let mut to = BufWriter::with_capacity(1 << 16, Summed { file, crc: crc32fast::Hasher::new() });
+    to.write_all(&MAGIC)?;
+    to.write_all(&version.to_le_bytes())?;
+    content.write_to(&mut to)?;
+    let Summed { mut file, crc } = to.into_inner().map_err(io::IntoInnerError::into_error)?;
+    file.write_all(&crc.finalize().to_le_bytes())?;
+    file.sync_all()
+}
+
+/// A file, and the CRC of what was written to it.
+struct Summed {
+    file: File,
+    crc: crc32fast::Hasher,
+}
+
+impl Write for Summed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.file.write(bytes)?;
+        self.crc.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 pub(crate) fn read(path: &Path) -> io::Result<Content> {

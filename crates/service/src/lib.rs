@@ -16,6 +16,9 @@ pub use setup::Setup;
 mod node;
 pub use node::{Handle, Node};
 
+mod backup;
+pub use backup::BackupReport;
+
 mod call;
 pub use call::Call;
 
@@ -36,7 +39,6 @@ pub use fastrand::Rng;
 #[cfg(feature = "testing")]
 pub use simulation::{SimulationError, simulate};
 
-mod backup;
 mod codec;
 mod machine;
 mod members;

@@ -1,4 +1,4 @@
-//! [`Setup`]: the settings of a member, and the three ways to start it.
+//! [`Setup`]: the settings of a member, and the ways to start it.
 
 use std::marker::PhantomData;
 use std::path::PathBuf;
@@ -9,22 +9,28 @@ use oarlock_raftnode::sessions::Sessions;
 use oarlock_raftnode::transport::TcpOptions;
 #[cfg(feature = "tls")]
 use oarlock_raftnode::transport::tls::{Tls, TlsOptions};
-use oarlock_raftnode::{Config, Levels, NodeSetup, SnapshotId, StateMachine};
+use oarlock_raftnode::{Config, Levels, NodeSetup, SnapshotId, StartMode, StateMachine};
 
 use crate::machine::{self, Machine};
-use crate::{Call, Error, Handle, Node, Service, backup};
+use crate::{BackupReport, Call, Error, Handle, Node, Service, backup};
 
 /// Several members can be invited before the first has caught up.
 const MAX_LEARNERS: u64 = 8;
 
+/// The state machine of a member.
+type MemberMachine<S> = Sessions<Machine<S>>;
+
 /// A member that does not run yet, from [`Node::at`].
 ///
-/// [`found`](Self::found) and [`join`](Self::join) say how the member begins. If its directory holds a member, both
-/// restart that one, so a program makes the same call at every start.
-#[must_use = "start the member with `found`, `join` or `restore`"]
+/// [`start`](Self::start) is the same call on every machine; [`found`](Self::found) and [`join`](Self::join) say how
+/// the member begins. If its directory holds a member, all three restart that one, so a program makes the same call at
+/// every start.
+#[must_use = "start the member with `start`, `found`, `join`, `restore` or `rescue`"]
 pub struct Setup<S> {
     node: NodeSetup,
+    dir: PathBuf,
     url: String,
+    mode: StartMode,
     config: Config,
     transport: TcpOptions,
     /// The certificate, its key, and the trusted CAs.
@@ -35,13 +41,78 @@ pub struct Setup<S> {
 impl<S: Service> Setup<S> {
     pub(crate) fn new(dir: PathBuf, url: String) -> Self {
         Self {
-            node: NodeSetup::new(dir, &url),
+            node: NodeSetup::new(&dir, &url).application(name::<S>()),
+            dir,
             url,
+            mode: StartMode::Plain,
             config: Config::new().max_learners(MAX_LEARNERS),
             transport: TcpOptions::new(),
             tls: None,
             service: PhantomData,
         }
+    }
+
+    /// Restarts the member in the directory. If there is none, it joins the cluster that any of the `peers` runs, or
+    /// founds one if every peer answers as a founder with the same list. That list is the same on every machine, in any
+    /// order, and includes this member's URL. So start the founders together, and not one after the other.
+    ///
+    /// While the member runs, the URLs of its list count as [invited](Node::invite). To grow the cluster, restart its
+    /// members with a longer list, and start the new ones, in any order. A member that was [removed](Node::remove) is
+    /// refused with its old directory, and joins as a new one with an empty directory.
+    ///
+    /// Founders listen for 2.5 s, in case a member outside the list expects them. A joiner waits as for
+    /// [`join`](Self::join).
+    ///
+    /// # Errors
+    /// After 30 s without a cluster, the error names the peers that do not answer, and the call can be repeated. A
+    /// member that has lost its directory is refused, unless it is to be [replaced](Self::replace_if_lost).
+    pub fn start(self, peers: &[impl AsRef<str>]) -> Call<Node<S>> {
+        let mode = self.mode;
+        self.launch(peers, move |node, peers, machine| Ok(node.start(peers, mode, machine)?))
+    }
+
+    /// Lets [`start`](Self::start) replace a member that has lost its directory. Set it on all members. A peer with an
+    /// empty directory then joins under a new id, and the member that had its URL is removed. That happens only if the
+    /// predecessor is silent and a majority runs without it, and for one member at a time. Other calls ignore this.
+    ///
+    /// With [TLS](Self::tls), the new member needs a trusted certificate for the host of its URL. Without TLS, the URL
+    /// has to be in the list of the member that it asks. That proves no identity: any process that takes over the
+    /// address becomes a member, and reads the state.
+    pub const fn replace_if_lost(mut self) -> Self {
+        self.mode = StartMode::Replace;
+        self
+    }
+
+    /// Continues alone after the majority was lost for good, and runs the member. It keeps its whole log, also commands
+    /// whose outcome was unknown; commands that only the other members had are gone. The URLs of the former members
+    /// count as invited, so they come back by [`start`](Self::start) with empty directories.
+    ///
+    /// Leave the other survivors running, because the call asks them for 2.5 s. A sole voter just restarts.
+    ///
+    /// If the member's last start was this call too, it may have been left in the program, so it does not rescue again:
+    /// it restarts the member once a majority answers, and fails after 30 s otherwise. One start of another kind allows
+    /// the next rescue, and so does deleting the file that the error names.
+    ///
+    /// # Errors
+    /// Nothing is rescued if a majority answers, if another survivor has a newer log or has been rescued, or if the
+    /// directory has no data.
+    pub fn rescue(self) -> Call<Node<S>> {
+        self.launch(&[] as &[&str], |node, peers, machine| {
+            Ok(node.start(peers, StartMode::Rescue, machine)?)
+        })
+    }
+
+    /// Writes a backup from the directory of this member, which is stopped. It needs no majority, and changes nothing
+    /// in the directory. The file is like that of [`Node::backup`], for [`restore`](Self::restore).
+    ///
+    /// The stored commit index may lag, so the backup has the whole log, also commands whose outcome was unknown.
+    /// Another member may hold more: show the report, and compare it with those of the other survivors.
+    ///
+    /// # Errors
+    /// [`Error::Backup`], also if the member runs or has no data, or if `path` lies in its directory.
+    pub fn backup(self, path: impl Into<PathBuf>) -> Call<BackupReport> {
+        let (dir, path) = (self.dir, path.into());
+        Call::spawn(move || backup::of_directory::<S>(&dir, &path))
     }
 
     /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
@@ -52,7 +123,7 @@ impl<S: Service> Setup<S> {
     /// listens for 2.5 s before its first start. That fails while the others are down or cut off, so once the cluster
     /// has grown, start its founder with [`join`](Self::join) too.
     pub fn found(self, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
-        self.start(founders, |node, founders, machine| Ok(node.found(founders, machine)?))
+        self.launch(founders, |node, founders, machine| Ok(node.found(founders, machine)?))
     }
 
     /// Joins the cluster of the running members at these URLs, of which one is enough, or restarts.
@@ -63,15 +134,15 @@ impl<S: Service> Setup<S> {
     /// A new member is a learner, which does not count for the majority, until it has caught up. The call waits up to
     /// 10 s for that; after a longer transfer, [`until_voter`](oarlock_raftnode::NodeHandle::until_voter) tells.
     pub fn join(self, members: &[impl AsRef<str>]) -> Call<Node<S>> {
-        self.start(members, |node, members, machine| Ok(node.join(members, machine)?))
+        self.launch(members, |node, members, machine| Ok(node.join(members, machine)?))
     }
 
     /// Founds a new cluster from a [backup](Node::backup), in an empty directory. All founders need the same file and
-    /// the same list. Stop the old cluster first. Restart the member with [`found`](Self::found) or
-    /// [`join`](Self::join).
+    /// the same list. Stop the old cluster first. Restart the member with [`start`](Self::start),
+    /// [`found`](Self::found) or [`join`](Self::join).
     pub fn restore(self, path: impl Into<PathBuf>, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
         let path = path.into();
-        self.start(founders, move |node, founders, mut machine| {
+        self.launch(founders, move |node, founders, mut machine| {
             let failed = |source| Error::Backup { op: "restore", path: path.clone(), source };
             let mut content = backup::read(&path).map_err(failed)?;
             if content.version > S::VERSION {
@@ -100,8 +171,7 @@ impl<S: Service> Setup<S> {
         self
     }
 
-    /// Lets every process that reaches this member's port join without an invitation, and so read the state. Nothing
-    /// checks that it runs the same service.
+    /// Lets every process that reaches this member's port join without an invitation, and so read the state.
     pub fn open_joins(self) -> Self {
         self.raftnode(NodeSetup::open_joins)
     }
@@ -136,10 +206,10 @@ impl<S: Service> Setup<S> {
         self
     }
 
-    fn start(
+    fn launch(
         self,
         urls: &[impl AsRef<str>],
-        begin: impl FnOnce(NodeSetup, &[String], Sessions<Machine<S>>) -> Result<Handle<S>, Error>
+        begin: impl FnOnce(NodeSetup, &[String], MemberMachine<S>) -> Result<Handle<S>, Error>
         + Send
         + 'static,
     ) -> Call<Node<S>> {
@@ -163,6 +233,16 @@ impl<S: Service> Setup<S> {
             Node::new(begin(node, &urls, machine)?, state, has_tls)
         })
     }
+}
+
+/// The name by which members tell their service from another (M17).
+fn name<S: Service>() -> &'static str {
+    let given = ""; // S::NAME
+    if !given.is_empty() {
+        return given;
+    }
+    let path = std::any::type_name::<S>().split('<').next().unwrap_or_default();
+    path.rsplit("::").next().unwrap_or_default()
 }
 
 /// An `http` URL would be served without TLS, whatever certificates the member has (V5).

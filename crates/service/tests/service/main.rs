@@ -6,8 +6,11 @@ mod first_program;
 mod members;
 mod nesting;
 mod processes;
+mod rescue;
 mod simulation;
 mod snapshots;
+mod start;
+mod strangers;
 mod support;
 #[cfg(feature = "tls")]
 mod tls;

@@ -1,0 +1,224 @@
+//! The majority is lost: the rescue of a survivor, and the backup of its directory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use oarlock_service::{Error, Node, Setup};
+
+use crate::start::{brief, start_all, until_voters};
+use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, until};
+use crate::versions::{New, NewCommand, Old};
+
+fn running(sites: &Sites, count: usize) -> Vec<Node<Tally>> {
+    start_all(sites, count, |site| sites.at(site))
+}
+
+/// Stops two members, and gives the site of the one whose log has the number 2 beyond its commit index.
+fn stopped_with_a_tail(sites: &Sites) -> usize {
+    let nodes = running(sites, 2);
+    for node in &nodes {
+        node.propose(1).wait().expect("it is applied");
+    }
+    until("a command that only the leader has", || {
+        let site = leader(&nodes);
+        nodes.iter().for_each(|node| node.handle().pause());
+        let (handle, data) = (nodes[site].handle(), nodes[site].encode(&2).expect("a command"));
+        let before = handle.status();
+        let _ = handle.propose_in_term(before.term, data).wait_timeout(Duration::from_millis(200));
+        if handle.status().durable > before.last_index {
+            return Some(site);
+        }
+        nodes.iter().for_each(|node| node.handle().resume());
+        None
+    })
+}
+
+fn has_the_tail(node: &Node<Tally>) -> bool {
+    node.read(|tally| tally.counts.contains_key(&2)).wait().expect("it is confirmed")
+}
+
+/// The first of three members, rescued, with the two others that have joined it again.
+fn regrown(sites: &Sites) -> Vec<Node<Tally>> {
+    [1, 2].into_iter().for_each(|site| sites.wipe(site));
+    let others = [1, 2].map(|site| sites.at(site).start(&sites.urls));
+    let mut nodes = vec![started(sites.at(0).rescue())];
+    nodes.extend(others.map(started));
+    nodes.iter().for_each(|node| until_voters(node, 3));
+    nodes
+}
+
+fn files(dir: &Path) -> BTreeMap<PathBuf, u32> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        match path.is_dir() {
+            true => found.extend(files(&path)),
+            false => {
+                _ = found.insert(path.clone(), crc32fast::hash(&fs::read(path).expect("a file")))
+            }
+        }
+    }
+    found
+}
+
+/// M18.
+#[test]
+fn a_rescue_keeps_the_tail_of_the_log() {
+    let sites = Sites::new(2);
+    let node = started(sites.at(stopped_with_a_tail(&sites)).rescue());
+    assert!(has_the_tail(&node), "M18: the lost member may have acknowledged it");
+    assert_eq!(node.handle().cluster().members().len(), 1);
+}
+
+/// M18.
+#[test]
+fn a_rescue_that_is_left_in_the_program_never_splits_the_regrown_cluster() {
+    let sites = Sites::new(3);
+    running(&sites, 3)[0].propose(1).wait().expect("it is applied");
+    let mut nodes = regrown(&sites);
+    drop(nodes.remove(0));
+    nodes[0].propose(2).wait().expect("two of three");
+    drop(nodes);
+    let first = brief(sites.at(0)).rescue().wait();
+    assert!(first.is_err(), "M18: the others only start later, and have more");
+    fails(first, "may have been left in the program");
+    let waiting = sites.at(0).rescue();
+    let _b = started(sites.at::<Tally>(1).start(&sites.urls));
+    assert_eq!(total(&started(waiting)), 2);
+    let a = started(sites.at(0).rescue());
+    assert_eq!((total(&a), a.handle().cluster().voters().count()), (2, 3));
+}
+
+#[test]
+fn a_later_disaster_is_rescued_too() {
+    let sites = Sites::new(3);
+    running(&sites, 3)[0].propose(1).wait().expect("it is applied");
+    regrown(&sites)[0].propose(2).wait().expect("it is applied");
+    drop(running(&sites, 3));
+    assert_eq!(regrown(&sites)[0].propose(3).wait().ok(), Some(3));
+
+    let marker = sites.dir(0).join("rescued");
+    fails(impatient(sites.at::<Tally>(0)).rescue().wait(), &format!("delete {}", marker.display()));
+    fs::remove_file(marker).expect("it exists");
+    assert_eq!(total(&regrown(&sites)[2]), 3);
+}
+
+/// M18.
+#[test]
+fn no_member_is_rescued_while_a_majority_answers() {
+    let sites = Sites::new(3);
+    let mut nodes = running(&sites, 3);
+    nodes.truncate(2);
+    nodes[1].propose(1).wait().expect("two of three");
+    assert_eq!(total(&nodes[0]), 1);
+    drop(nodes.pop());
+    let rescued = sites.at::<Tally>(1).rescue().wait();
+    assert!(rescued.is_err(), "M18: it leaves a cluster that could go on");
+    fails(rescued, &format!("a majority with {}", sites.urls[0]));
+    assert_eq!(total(&started(sites.at(1).start(&sites.urls))), 1);
+}
+
+#[test]
+fn a_directory_without_data_is_not_rescued() {
+    let sites = Sites::new(2);
+    fails(sites.at::<Tally>(0).rescue().wait(), "holds no data to rescue");
+    assert!(!sites.dir(0).exists());
+    fails(impatient(sites.at::<Tally>(0)).start(&sites.urls).wait(), "does not answer");
+    fails(sites.at::<Tally>(0).rescue().wait(), "holds no data to rescue");
+    fails(sites.at::<Tally>(0).backup(sites.dir(7)).wait(), "holds no data");
+}
+
+/// M18.
+#[test]
+fn only_the_survivor_with_the_newest_log_is_rescued() {
+    let sites = Sites::new(4);
+    let mut nodes = running(&sites, 4);
+    nodes.truncate(3);
+    nodes[0].propose(1).wait().expect("three of four");
+    nodes.truncate(1);
+    let behind = sites.at::<Tally>(3).rescue().wait();
+    assert!(behind.is_err(), "M18: it lacks an acknowledged command");
+    fails(behind, &format!("{} has a newer log", sites.urls[0]));
+    drop(nodes);
+
+    let _behind = started(sites.at::<Tally>(3).start(&sites.urls));
+    let rescued = started(sites.at::<Tally>(0).rescue());
+    assert_eq!(total(&rescued), 1);
+    fails(sites.at::<Tally>(1).rescue().wait(), "has been rescued already");
+}
+
+/// M18.
+#[test]
+fn of_two_survivors_that_are_rescued_together_one_goes_on() {
+    let sites = Sites::new(4);
+    let nodes = running(&sites, 4);
+    nodes[0].propose(1).wait().expect("it is applied");
+    assert_eq!(total(&nodes[1]), 1);
+    drop(nodes);
+    let listening = |site| sites.at(site).raftnode(|it| it.founding_delay(Duration::from_secs(2)));
+    let results = [0, 1].map(|site| listening(site).rescue()).map(|call| call.wait());
+    let rescued: Vec<_> = results.iter().flatten().map(total).collect();
+    assert_eq!(rescued, [1], "M18: {results:?}");
+}
+
+#[test]
+fn the_check_of_the_program_runs_in_every_kind_of_start() {
+    let sites = Sites::new(2);
+    let checked = |site| -> Setup<Tally> {
+        sites.at(site).raftnode(|node| node.check(|_, _| Err("it is checked".into())))
+    };
+    fails(checked(0).start(&sites.urls[..1]).wait(), "it is checked");
+    fails(checked(0).start(&sites.urls[..1]).wait(), "it is checked");
+    let a = started(sites.at::<Tally>(0).start(&sites.urls));
+    fails(checked(1).start(&sites.urls).wait(), "it is checked");
+    let b = started(sites.at::<Tally>(1).start(&sites.urls));
+    until_voters(&a, 2);
+    drop((a, b));
+    fails(checked(0).rescue().wait(), "it is checked");
+    assert_eq!(total(&started(sites.at(0).rescue())), 0);
+}
+
+/// V7.
+#[test]
+fn the_backup_of_a_stopped_member_has_its_tail_and_changes_nothing() {
+    let (sites, new) = (Sites::new(2), Sites::new(1));
+    let (site, path) = (stopped_with_a_tail(&sites), sites.dir(7));
+    let before = files(&sites.dir(site));
+    let report = sites.at::<Tally>(site).backup(&path).wait().expect("it needs no majority");
+    assert_eq!(files(&sites.dir(site)), before);
+    assert!(has_the_tail(&started(new.at(0).restore(&path, &new.urls))), "V7");
+
+    assert!(report.unconfirmed.contains(&report.last_index), "{report:?}");
+    assert_eq!(report.others, [sites.urls[1 - site].clone()]);
+    let text = report.to_string();
+    assert!(text.contains("not known to be committed") && text.contains("may hold more"), "{text}");
+    let other = sites.at::<Tally>(1 - site).backup(&path).wait().expect("it is written");
+    assert!((other.last_term, other.last_index) < (report.last_term, report.last_index));
+}
+
+#[test]
+fn the_backup_of_a_directory_needs_a_stopped_member_another_place_and_its_version() {
+    let sites = Sites::new(2);
+    let (path, backup) = (sites.dir(7), |path| sites.at::<New>(0).backup(path).wait());
+    fails(backup(path.clone()), "holds no data");
+    assert!(!sites.dir(0).exists());
+    let node = started(sites.at::<New>(0).start(&sites.urls[..1]));
+    let add = || NewCommand::Add { step: 1, twice: true };
+    node.propose(add()).wait().expect("it is applied");
+    node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+    node.propose(add()).wait().expect("it is applied");
+    fails(backup(path.clone()), "stop it, or call `Node::backup`");
+    drop(node);
+    fails(backup(sites.dir(0).join("backup")), "name another place");
+    let old = sites.at::<Old>(0).backup(&path).wait();
+    assert!(matches!(old, Err(Error::TooOld { needed: 1, own: 0 })), "{old:?}");
+    assert!(!path.exists());
+
+    assert!(backup(path.clone()).expect("it is written").others.is_empty());
+    let old = sites.at::<Old>(1).restore(&path, &sites.urls[1..]).wait();
+    assert!(matches!(old, Err(Error::TooOld { needed: 1, own: 0 })), "{old:?}");
+    let restored = started(sites.at::<New>(1).restore(&path, &sites.urls[1..]));
+    assert_eq!(restored.propose(add()).wait().ok(), Some(6));
+}
