@@ -12,7 +12,7 @@ use oarlock_core::driver::after;
 use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
 use oarlock_core::{ApplyError, Committed, RestoreError, SnapshotView, StartError, StateMachine};
 use oarlock_logstore::{LogReader, LogStore, SnapshotId, WalOptions, WalStore};
-use oarlock_membership::{Cluster, UncommittedTail, same_url};
+use oarlock_membership::{Cluster, Member, UncommittedTail, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS};
 use serde::{Deserialize, Serialize};
 
@@ -134,15 +134,7 @@ impl NodeSetup {
         clusters: [&Cluster; 2],
         asker: &Asker,
     ) -> Result<bool, SetupError> {
-        let has_majority = |survivors: &Survivors| {
-            clusters.iter().all(|cluster| {
-                let runs = cluster.voters().filter(|voter| {
-                    voter.id == own.member
-                        || voter.peer_urls.iter().any(|url| survivors.fellows.contains_key(url))
-                });
-                2 * runs.count() > cluster.voters().count()
-            })
-        };
+        let has_majority = |survivors: &Survivors| survivors.are_majority(own.member, clusters);
         let mut survivors = Survivors::default();
         if has_majority(&survivors) {
             return Ok(false);
@@ -204,6 +196,16 @@ impl NodeSetup {
 }
 
 impl Survivors {
+    /// Whether they can go on together with the member `own`, given the members at its commit index and at the end of
+    /// its log. The former count only if it is alone: another survivor may know that the whole log is committed.
+    fn are_majority(&self, own: u64, [committed, whole]: [&Cluster; 2]) -> bool {
+        let runs = |voter: &&Member| {
+            voter.id == own || voter.peer_urls.iter().any(|url| self.fellows.contains_key(url))
+        };
+        let of = |it: &Cluster| 2 * it.voters().filter(runs).count() > it.voters().count();
+        of(whole) && (of(committed) || !self.fellows.is_empty())
+    }
+
     fn ask(&mut self, asker: &Asker, others: &[String], cluster: u64, epoch: u64) {
         let ask = |url: &str| {
             let end = asker.json::<LogEnd>(url, QUERY_LOG_END).ok()?;
@@ -252,6 +254,24 @@ mod tests {
     fn the_end_of_a_log_keeps_its_bytes() {
         let end = LogEnd { cluster: 1, member: 2, term: 3, index: 4, rescues: true };
         assert_eq!(json(&end), r#"{"cluster":1,"member":2,"term":3,"index":4,"rescues":true}"#);
+    }
+
+    /// M18.
+    #[test]
+    fn a_change_of_members_in_the_tail_hides_no_majority_and_feigns_none() {
+        let cluster = |urls: &[&str]| {
+            let listed: Vec<_> = urls.iter().map(|url| (url, [url])).collect();
+            Cluster::from_initial("token", &listed).expect("valid founders")
+        };
+        let [a, b, c] = ["http://a:1", "http://b:1", "http://c:1"];
+        let (alone, other, all) = (cluster(&[a]), cluster(&[c]), cluster(&[a, b, c]));
+        let own = all.member_by_peer_url(a).expect("listed").id;
+        let mut survivors = Survivors::default();
+        assert!(survivors.are_majority(own, [&alone, &alone]));
+        assert!(!survivors.are_majority(own, [&alone, &all]), "it would commit the additions");
+        assert!(!survivors.are_majority(own, [&all, &alone]), "it cannot commit the removals");
+        survivors.fellows.insert(b.into(), None);
+        assert!(survivors.are_majority(own, [&other, &all]));
     }
 
     /// M18.
