@@ -20,6 +20,10 @@ const MAX_CORE_LINES: usize = 9900;
 /// against one backend without a cluster, so that no path to a method escapes the admission.
 const MAX_API_LINES: usize = 9500;
 
+/// The same for the node. `NodeSetup` is released there, and its ways to start share the node's private queries and
+/// weak handles, so that services and plain state machines get the same guards.
+const MAX_RAFTNODE_LINES: usize = 9700;
+
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {
     let mut report = tidy::long_files(root);
@@ -29,6 +33,7 @@ pub(super) fn size(root: &Path) -> Report {
             "server" => MAX_SERVER_LINES,
             "core" => MAX_CORE_LINES,
             "etcd-api" => MAX_API_LINES,
+            "raftnode" => MAX_RAFTNODE_LINES,
             _ => MAX_CRATE_LINES,
         };
         report.notes.push(format!("{name:<16}{lines:>6} lines of code"));
