@@ -150,6 +150,9 @@ impl JoinRequest {
         match cluster.member_by_peer_url(&url) {
             None => Err(SetupError::NotInvited { url }),
             Some(own) if own.is_started() => Err(SetupError::InUse { url }), // M1
+            Some(own) if cluster.birth(own.id).is_some() => {
+                Err(later(member, &"it has not applied its log yet"))
+            }
             Some(own) => Ok(Boot::Join { id: own.id, cluster }),
         }
     }
@@ -235,7 +238,9 @@ impl<R: Send + 'static> JoinHandler<R> {
         let has_run =
             |cluster: &Cluster| Some(cluster.member_by_peer_url(&request.url)?.is_started());
         // A refusal must not rest on an outdated list. A listed member needs no leader: that may take its vote.
-        if has_run(&self.node()?.cluster()) != Some(false) {
+        // But in the middle of a replay, the list may have a member that has run or been removed since.
+        let vitals = self.node()?.vitals();
+        if vitals.applied < vitals.commit || has_run(&self.node()?.cluster()) != Some(false) {
             let read = self.node()?.read_index_by(after(STEP_TIMEOUT));
             read.wait().map_err(|error| error.to_string())?;
         }

@@ -105,6 +105,39 @@ fn a_later_disaster_is_rescued_too() {
     assert_eq!(total(&regrown(&sites)[2]), 3);
 }
 
+/// The snapshot has the invitation, and the rescue withdraws it after other entries.
+#[test]
+fn a_peer_that_asks_during_the_replay_does_not_take_a_removed_id() {
+    let sites = Sites::new(3);
+    let nodes = running(&sites, 2);
+    nodes[0].invite(&sites.urls[2]).wait().expect("it is invited");
+    nodes[0].handle().snapshot_now(BOUND).wait().expect("a snapshot");
+    let calls: Vec<_> = (0..5).map(|number| nodes[0].propose(number)).collect();
+    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    drop(nodes);
+    let waiting = sites.at::<Tally>(2).start(&sites.urls);
+    let _rescued = started(sites.at::<slow::Tally>(0).rescue());
+    assert_eq!(total(&started(waiting)), 5);
+}
+
+mod slow {
+    use serde::{Deserialize, Serialize};
+
+    /// The same service, with a replay that lasts for several of a joiner's questions.
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(transparent)]
+    pub(super) struct Tally(super::Tally);
+
+    impl oarlock_service::Service for Tally {
+        type Command = u64;
+        type Output = u64;
+        fn apply(&mut self, number: u64) -> u64 {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            self.0.apply(number)
+        }
+    }
+}
+
 /// M18.
 #[test]
 fn no_member_is_rescued_while_a_majority_answers() {

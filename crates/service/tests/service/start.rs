@@ -25,6 +25,7 @@ pub(crate) fn start_all(
     nodes
 }
 
+/// Also waits for the level at which members are added.
 pub(crate) fn until_voters(node: &Node<Tally>, count: usize) {
     let handle = node.handle();
     until("all voters have run", || {
@@ -37,7 +38,7 @@ pub(crate) fn until_voters(node: &Node<Tally>, count: usize) {
         };
         let is_known = |id| known.as_ref().is_none_or(|known| known.birth(id).is_some());
         let have_run = cluster.voters().filter(|voter| voter.is_started() && is_known(voter.id));
-        (have_run.count() == count).then_some(())
+        (have_run.count() == count && handle.levels().library >= 4).then_some(())
     });
 }
 
