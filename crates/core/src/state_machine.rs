@@ -309,4 +309,11 @@ pub trait SnapshotView: Send {
     /// # Errors
     /// The errors of `to`. The snapshot is then discarded, and another one is taken later.
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()>;
+
+    /// What [`write_to`](Self::write_to) has found wrong with the state itself, whether it has failed or not, such as a
+    /// value that does not come back unchanged. The node reports it as an error in its log, by
+    /// [`NodeEvent::SnapshotFault`](crate::NodeEvent::SnapshotFault), and in its status. Defaults to `None`.
+    fn fault(&self) -> Option<String> {
+        None
+    }
 }

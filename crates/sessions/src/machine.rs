@@ -324,6 +324,10 @@ impl SnapshotView for SessionsView {
         }
         self.inner.write_to(to)
     }
+
+    fn fault(&self) -> Option<String> {
+        self.inner.fault()
+    }
 }
 
 fn read_records(content: &mut dyn Read) -> Result<Vec<Record>, RestoreError> {

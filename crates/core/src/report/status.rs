@@ -259,6 +259,9 @@ pub struct Status {
     pub comparison: Comparison,
     /// The node's counters since its start.
     pub stats: crate::Stats,
+    /// What the last snapshot has [found wrong](crate::SnapshotView::fault) with the state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_fault: Option<String>,
 }
 
 /// Implements `Debug` with ids in hexadecimal, as in all other output.
@@ -288,7 +291,7 @@ debug!(Status {
     ids cluster_id id vote leader transferee;
     lists voters voters_outgoing learners;
     rest term role commit applied durable first_index last_index snapshot_index log_bytes apply_backlog peers
-        links levels promise_ms leased quarantined disk_stalled handshake_skipped comparison stats
+        links levels promise_ms leased quarantined disk_stalled handshake_skipped comparison stats snapshot_fault
 });
 
 #[cfg(test)]

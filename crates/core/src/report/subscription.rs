@@ -12,7 +12,7 @@ use futures_core::Stream;
 use oarlock_membership::Cluster;
 use parking_lot::{Condvar, Mutex};
 
-use crate::WaitError;
+use crate::{Difference, WaitError};
 
 /// Something that has happened to a node: see `NodeHandle::subscribe`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +62,13 @@ pub enum NodeEvent {
     /// The subscriber was more than [`Subscription::CAPACITY`] events behind, and these were dropped. The next events
     /// lead from what the subscriber has read to the present.
     Lagged,
+    /// A comparison has shown that members have different states. Each further one that does is reported too.
+    StatesDiffer(Difference),
+    /// A snapshot has [found a fault](crate::SnapshotView::fault) in the state.
+    SnapshotFault {
+        /// What is wrong, and what to do.
+        reason: String,
+    },
 }
 
 /// One line for a log, with ids in hexadecimal.
@@ -81,6 +88,10 @@ impl fmt::Display for NodeEvent {
             Self::SnapshotTaken { index } => write!(f, "took a snapshot of entry {index}"),
             Self::SnapshotInstalled { index } => write!(f, "installed a snapshot of entry {index}"),
             Self::Lagged => f.write_str("events were dropped"),
+            Self::StatesDiffer(difference) => {
+                write!(f, "members have different states after entry {}", difference.index)
+            }
+            Self::SnapshotFault { reason } => f.write_str(reason),
         }
     }
 }
@@ -94,6 +105,8 @@ pub struct ObservedState {
     pub cluster: Option<Arc<Cluster>>,
     pub snapshot_taken: u64,
     pub snapshot_installed: u64,
+    pub difference: Option<Difference>,
+    pub snapshot_fault: Option<String>,
 }
 
 impl ObservedState {
@@ -109,6 +122,14 @@ impl ObservedState {
         }
         if self.snapshot_taken != next.snapshot_taken {
             events.push(NodeEvent::SnapshotTaken { index: next.snapshot_taken });
+        }
+        if self.difference != next.difference {
+            events.extend(next.difference.clone().map(NodeEvent::StatesDiffer));
+        }
+        if self.snapshot_fault != next.snapshot_fault {
+            events.extend(
+                next.snapshot_fault.clone().map(|reason| NodeEvent::SnapshotFault { reason }),
+            );
         }
         if self.cluster != next.cluster {
             events.extend(next.cluster.clone().map(NodeEvent::MembersChanged));
@@ -134,7 +155,8 @@ impl ObservedState {
             NodeEvent::MembersChanged(cluster) => self.cluster = Some(Arc::clone(cluster)),
             NodeEvent::SnapshotTaken { index } => self.snapshot_taken = *index,
             NodeEvent::SnapshotInstalled { index } => self.snapshot_installed = *index,
-            NodeEvent::Lagged => {}
+            // An alarm ends without an event. So a subscriber that has lagged is told again of those that stand.
+            NodeEvent::Lagged | NodeEvent::StatesDiffer(_) | NodeEvent::SnapshotFault { .. } => {}
         }
     }
 }

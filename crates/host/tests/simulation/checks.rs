@@ -28,7 +28,7 @@ impl World {
                 None => {}
                 Some(NodeError::Log(_) | NodeError::Snapshot(_) | NodeError::Restore { .. })
                     if self.sites[&host].had_disk_fault => {}
-                Some(NodeError::Panicked { message, .. }) if message == "doomed" => {}
+                Some(NodeError::Panicked { message, .. }) if message.starts_with("doomed") => {}
                 // A fork fails with the disk, and when its host or its parent stops.
                 Some(NodeError::Apply { source, .. })
                     if source

@@ -72,10 +72,13 @@ pub use state::answers::{Question, Reply};
 
 /// The error for a panic.
 fn panicked(thread: &'static str, panic: &(dyn Any + Send)) -> Arc<NodeError> {
-    let message = panic
+    Arc::new(NodeError::Panicked { thread, message: panic_message(panic) })
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> String {
+    panic
         .downcast_ref::<String>()
         .cloned()
         .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string))
-        .unwrap_or_else(|| "a panic without a message".to_string());
-    Arc::new(NodeError::Panicked { thread, message })
+        .unwrap_or_else(|| "a panic without a message".to_string())
 }

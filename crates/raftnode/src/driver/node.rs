@@ -308,5 +308,6 @@ pub(super) fn status(core: &Core, shared: &NodeState, out: &Outbox, unapplied: u
     status.stats = shared.counters.stats();
     status.levels = shared.level_status();
     status.comparison = shared.read(|published| published.comparison.clone());
+    status.snapshot_fault = shared.read(|published| published.snapshot_fault.clone());
     status
 }

@@ -139,6 +139,8 @@ pub(crate) struct Published {
     pub(crate) removed: BTreeSet<u64>,
     /// The last comparison of the members' states.
     pub(crate) comparison: Comparison,
+    /// What the last snapshot has found wrong with the state.
+    pub(crate) snapshot_fault: Option<String>,
     /// The last complete status that was requested.
     pub(crate) status: Option<Box<Status>>,
     pub(crate) end: Option<NodeEnd>,
@@ -225,6 +227,7 @@ impl NodeState {
                 cluster: Arc::new(recovered.cluster.clone()),
                 removed: BTreeSet::new(), // the node thread knows
                 comparison: Comparison::default(),
+                snapshot_fault: None,
                 status: None,
                 end: None,
             }),

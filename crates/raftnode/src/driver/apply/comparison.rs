@@ -53,7 +53,9 @@ impl<R> ApplyQueue<R> {
 
     fn publish_comparison(&self) {
         let known = self.fingerprints.known().clone();
+        let difference = known.difference.clone();
         self.shared.publish(|published| published.comparison = known);
+        self.shared.subscribers.update(|now| now.difference = difference);
     }
 }
 
@@ -84,8 +86,9 @@ fn report(shared: &NodeState, difference: &Difference) {
         let names = names.join(", ");
         log::error!(
             id:%, index, members:? = ids;
-            "after entry {index}, the state of {names} is not that of the majority: check the memory and the disk of \
-             that machine, remove the member, and add it as a new one with an empty data directory"
+            "after entry {index}, the state of {names} is not that of the majority: either the memory or the disk of \
+             that machine is damaged, or the state machine is not deterministic. Find the cause, remove the member, and \
+             add it as a new one with an empty data directory"
         );
     }
     shared.observer.states_differ(difference);

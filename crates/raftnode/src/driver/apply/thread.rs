@@ -1,13 +1,14 @@
 //! The built-in apply loop: calls a [`StateMachine`] for the steps of an [`ApplyQueue`].
 
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use oarlock_core::driver::apply::{Machine, Step};
-use oarlock_core::{ApplyError, StateMachine};
+use oarlock_core::{ApplyError, NodeError, StateMachine};
 
 use super::fingerprint;
 use super::handoff::{Apply, ApplyQueue};
-use crate::driver::panicked;
+use crate::driver::panic_message;
 use crate::driver::runtime::Work;
 
 /// The number of entries for one call of [`StateMachine::prefetch`].
@@ -63,7 +64,8 @@ impl<S: StateMachine> ApplyLoop<S> {
             true
         });
         std::panic::catch_unwind(work).unwrap_or_else(|panic| {
-            self.queue.fail(panicked("oarlock-apply", &*panic));
+            let message = format!("{} (at entry {})", panic_message(&*panic), self.queue.applied());
+            self.queue.fail(Arc::new(NodeError::Panicked { thread: "oarlock-apply", message }));
             false
         })
     }

@@ -38,6 +38,10 @@ impl SnapshotView for Backup {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
         self.view.write_to(to)
     }
+
+    fn fault(&self) -> Option<String> {
+        self.view.fault()
+    }
 }
 
 impl fmt::Debug for Backup {

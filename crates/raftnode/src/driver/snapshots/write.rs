@@ -42,7 +42,10 @@ pub(crate) fn write(
             write_snapshot(worker.id, &*worker.snapshots, &head, view.as_mut(), &stop, &is_urgent)
         }));
         let is_bare = view.is_none();
-        drop(view);
+        let fault = view.and_then(|view| view.fault());
+        if fault.is_some() || matches!(outcome, Ok(Ok(_))) {
+            worker.note_snapshot_fault(head.mark.index, fault);
+        }
         match outcome {
             Ok(Ok(announcement)) => {
                 worker.counters.bare_heads.add(is_bare.into());
@@ -115,6 +118,10 @@ impl SnapshotView for UntilSuperseded<Box<dyn SnapshotView>> {
         self.1.write_to(&mut UntilSuperseded(self.0.clone(), to))?;
         self.0.check() // B2: the view may have ignored the error, as a `BufWriter` does when it is dropped
     }
+
+    fn fault(&self) -> Option<String> {
+        self.1.fault()
+    }
 }
 
 impl Write for UntilSuperseded<&mut dyn Write> {
@@ -131,6 +138,14 @@ impl Write for UntilSuperseded<&mut dyn Write> {
 }
 
 impl NodeState {
+    fn note_snapshot_fault(&self, index: u64, fault: Option<String>) {
+        if let Some(fault) = &fault {
+            log::error!(id:% = Hex(self.id), index; "after entry {index}, {fault}");
+        }
+        self.publish(|published| published.snapshot_fault.clone_from(&fault));
+        self.subscribers.update(|now| now.snapshot_fault = fault);
+    }
+
     fn snapshot_failed(&self) {
         self.counters.snapshots_failed.add(1);
         self.inbox.control(Control::SnapshotFailed);
