@@ -9,13 +9,14 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use oarlock_raftnode::bootstrap::{BootError, ReplayError, Replayed, replay};
 use oarlock_raftnode::membership::UncommittedTail;
 use oarlock_raftnode::wal::{RealVfs, Vfs};
 use oarlock_raftnode::{Backup, Bytes, NodeError, SnapshotView, StateMachine, WalOptions, WalView};
 
-use crate::{Error, Service, machine};
+use crate::{Error, Service, machine, migration};
 
 const MAGIC: [u8; 8] = *b"OARLSVC1";
 
@@ -97,7 +98,15 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
         return Err(refused(ErrorKind::InvalidInput, &"is to stay unchanged: name another place"));
     }
     let log = WalView::open(dir).map_err(|error| unreadable(&error))?;
-    let replayed = replay(&log, &*log.snapshots(), machine::new::<S>().0, UncommittedTail::Keep);
+    let (machine, shared) = machine::new::<S>(&place);
+    let is_reached = |it: Replayed<_>| it.cluster.levels().machine >= S::VERSION;
+    if S::VERSION > 0
+        && migration::dry_run::<S>(&log, &*log.snapshots(), false).is_ok_and(is_reached)
+    {
+        shared.is_upgrade.store(false, Ordering::Relaxed);
+    }
+    drop(shared);
+    let replayed = replay(&log, &*log.snapshots(), machine, UncommittedTail::Keep);
     let Replayed { mut state, id, cluster, commit_index, last_index, last_term, .. } = replayed
         .map_err(|error| match error {
             ReplayError::Boot(BootError::NotInitialised) => no_data(),
@@ -134,6 +143,9 @@ fn write_file(path: &Path, version: u32, content: &mut dyn SnapshotView) -> io::
     if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
         let _ = fs::remove_file(&temporary); // the first error is the one to report
         return Err(error);
+    }
+    if let Some(fault) = content.fault() {
+        log::error!("in the backup {}, {fault}", path.display());
     }
     File::open(parent(path))?.sync_all()
 }

@@ -13,7 +13,7 @@ use crate::Error;
 /// A call in progress. Block on it with [`wait`](Self::wait), or `.await` it on any executor.
 ///
 /// The call runs whether or not it is waited for, so many can be in progress at once. Dropping it discards the result,
-/// and cancels nothing.
+/// and cancels nothing, except that a mere wait, such as [`wait_for`](crate::Node::wait_for), ends.
 #[must_use = "the call continues, but its result is lost"]
 pub struct Call<T>(Arc<Slot<T>>);
 
@@ -93,6 +93,11 @@ impl<T> fmt::Debug for Call<T> {
 impl<T> Resolver<T> {
     pub(crate) fn resolve(mut self, result: Result<T, Error>) {
         self.fill(|| result);
+    }
+
+    /// Whether the caller still has the call.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.0.as_ref().is_some_and(|slot| Arc::strong_count(slot) > 1)
     }
 
     fn fill(&mut self, result: impl FnOnce() -> Result<T, Error>) {

@@ -1,11 +1,14 @@
-//! The bytes of commands, snapshots and answers.
+//! The bytes of commands, snapshots and answers, and the checks that values come back from them unchanged.
 //!
 //! ```text
-//! command, snapshot:  format (1): 1 byte | version needed: u32 LE | writer's version: u32 LE | MessagePack
+//! header:             format: 1 byte | version needed: u32 LE | writer's version: u32 LE
+//! command, snapshot:  header of format 1 | MessagePack
+//! migration:          header of format 2, whose needed version is that of the migration
+//! migrated snapshot:  header of format 2 | version of the last migration: u32 LE | MessagePack
 //! answer:             MessagePack
 //! ```
 
-use std::io;
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
 use oarlock_raftnode::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -13,16 +16,42 @@ use serde::{Deserialize, Serialize};
 
 use crate::Service;
 
-const FORMAT: u8 = 1;
+mod digest;
+use digest::{Detail, digest};
 
-/// Decoding recurses. This depth, which is serde_json's, fits the 2 MiB of a thread's stack, also in a debug build.
-const MAX_DEPTH: usize = 128;
+mod dropped;
+pub(crate) use dropped::Findings;
+
+mod outline;
+use outline::Outline;
+
+const PLAIN: u8 = 1;
+/// Written from the library level `SERVICE_MIGRATIONS` on.
+const MIGRATED: u8 = 2;
+
+/// The most arrays and maps within each other. Decoding recurses, and this depth fits the 2 MiB of a thread's stack,
+/// also in a debug build.
+const MAX_DEPTH: usize = 127;
+/// The limit for new commands, so that a state has 31 levels around the deepest one.
+const MAX_COMMAND_DEPTH: usize = 96;
 
 /// Why a value cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
     #[error("it cannot be encoded: {0}")]
     Encode(#[from] rmp_serde::encode::Error),
+    #[error("it is nested more than {limit} levels deep")]
+    TooDeep { limit: usize },
+    #[error("it is too long")]
+    TooLong,
+    #[error(
+        "{} comes back from serde as another value; look for `Some(None)`, `Some(())`, an untagged enum with an \
+         earlier variant that accepts it, or a hash map or set that is written as one text",
+        subject(.0)
+    )]
+    Changed(String),
+    #[error("{} loses a part when it is decoded", subject(.0))]
+    Shortened(String),
     #[error("it was not written by oarlock-service, or by a newer release of it")]
     Format,
     #[error("it needs version {needed} of the service, and this program is version {own}")]
@@ -35,54 +64,168 @@ pub(crate) enum CodecError {
     Skipped,
 }
 
-/// A command as an entry's data, and the version that it needs. Fails unless this program can read it again, since an
-/// unreadable entry would end every member (V3).
+fn subject(path: &str) -> String {
+    if path.is_empty() { "it".to_owned() } else { format!("the field `{path}`") }
+}
+
+/// What an entry of the log asks for.
+pub(crate) enum Logged<'a, C> {
+    Command(Stored<'a, C>),
+    Migration(u32),
+}
+
+/// A decoded command or state.
+pub(crate) struct Stored<'a, T> {
+    pub(crate) value: T,
+    pub(crate) needed: u32,
+    pub(crate) writer: u32,
+    body: &'a [u8],
+}
+
+impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
+    /// Looks for stored fields that `T` does not read, apart from the `removed` ones.
+    pub(crate) fn unread_fields(&self, removed: &[&str]) -> Result<Findings, CodecError> {
+        let hash = |value: &T| digest(value, Detail::Types, usize::MAX, None);
+        let (expected, again) = (hash(&self.value)?, encode(Vec::new(), &self.value)?);
+        let is_same = |bytes: &[u8]| decode(bytes).and_then(|it| hash(&it)).ok() == Some(expected);
+        Ok(dropped::find(self.body, &again, removed, &is_same))
+    }
+}
+
+/// A command as an entry's data, and the version that it needs. Fails unless the same command comes back, since an
+/// unreadable entry would end every member, and a changed one is not what the caller has asked for (V3).
 pub(crate) fn encode_command<S: Service>(command: &S::Command) -> Result<(Bytes, u32), CodecError> {
     let needed = S::version(command);
-    let bytes = encode(header::<S>(needed), command)?;
-    decode_command::<S>(&bytes)?;
-    Ok((bytes.into(), needed))
+    let header = header::<S>(PLAIN, needed);
+    check_header::<S>(&header)?;
+    Ok((encode_checked(header, command, MAX_COMMAND_DEPTH, usize::MAX)?.into(), needed))
 }
 
-pub(crate) fn decode_command<S: Service>(bytes: &[u8]) -> Result<S::Command, CodecError> {
-    decode_versioned::<S, _>(bytes)
+pub(crate) fn encode_migration<S: Service>(version: u32) -> Bytes {
+    header::<S>(MIGRATED, version).into()
 }
 
-/// `needed` is the version that all members have.
-pub(crate) fn encode_state<S: Service>(state: &S, needed: u32) -> Result<Vec<u8>, CodecError> {
-    encode(header::<S>(needed), state)
+pub(crate) fn decode_entry<S: Service>(bytes: &[u8]) -> Result<Logged<'_, S::Command>, CodecError> {
+    match check_header::<S>(bytes)? {
+        (MIGRATED, Stored { needed, body: [], .. }) => Ok(Logged::Migration(needed)),
+        (MIGRATED, _) => Err(CodecError::Format),
+        (_, header) => decode_versioned::<S, _>(&header).map(Logged::Command),
+    }
 }
 
-pub(crate) fn decode_state<S: Service>(bytes: &[u8]) -> Result<S, CodecError> {
-    decode_versioned::<S, _>(bytes)
+/// A state, and the version of its last migration.
+pub(crate) fn decode_state<S: Service>(bytes: &[u8]) -> Result<(Stored<'_, S>, u32), CodecError> {
+    let (format, mut header) = check_header::<S>(bytes)?;
+    let migrated = if format == MIGRATED { take_number(&mut header.body)? } else { 0 };
+    Ok((decode_versioned::<S, _>(&header)?, migrated))
 }
 
-pub(crate) fn encode_answer(answer: &impl Serialize) -> Result<Vec<u8>, CodecError> {
-    encode(Vec::new(), answer)
+/// Fails for a state that no snapshot can hold. Call it before anything else recurses into the state.
+pub(crate) fn check_depth(state: &impl Serialize) -> Result<(), CodecError> {
+    digest(state, Detail::None, MAX_DEPTH, None).map(drop)
+}
+
+/// The hash by which members compare their states.
+pub(crate) fn fingerprint(state: &impl Serialize) -> Result<u64, CodecError> {
+    digest(state, Detail::Content, MAX_DEPTH, None)
+}
+
+/// Writes a snapshot to `to`, after decoding it once (V4). `needed` is the oldest version that may read it. The
+/// encoding waits in `spool`, so that the state and its decoded copy are never in memory together.
+///
+/// The inner error says what is wrong with the state. After [`CodecError::Changed`], the snapshot is written all the
+/// same: otherwise the log would grow for as long as the state has that value.
+pub(crate) fn write_state<S: Service>(
+    state: S,
+    (needed, migrated): (u32, u32),
+    spool: &mut (impl Read + Write + Seek),
+    to: &mut dyn Write,
+) -> io::Result<Result<(), CodecError>> {
+    let mut outline = Outline::new();
+    let before = match digest(&state, Detail::Types, MAX_DEPTH, Some(&mut outline)) {
+        Ok(before) => before,
+        Err(error) => return Ok(Err(error)),
+    };
+    // The digest has met any error of the state itself, so this one is the disk's.
+    let failed = |error: CodecError| io::Error::other(format!("in a temporary file, {error}"));
+    encode(BufWriter::new(&mut *spool), &state).map_err(failed)?.flush()?;
+    drop(state);
+    let len = spool.stream_position()?;
+    spool.rewind()?;
+    let mut reader =
+        rmp_serde::Deserializer::new(BufReader::new(&mut *spool)).with_human_readable();
+    let verdict = S::deserialize(&mut reader).map_err(CodecError::from).and_then(|again| {
+        outline.begin_second();
+        if digest(&again, Detail::Types, MAX_DEPTH, Some(&mut outline))? == before {
+            return Ok(());
+        }
+        let is_readable = encode(Length(0), &again)?.0 as u64 >= len; // as `decode_versioned` judges it
+        let path = outline.difference();
+        Err(if is_readable { CodecError::Changed(path) } else { CodecError::Shortened(path) })
+    });
+    if matches!(verdict, Ok(()) | Err(CodecError::Changed(_))) {
+        let mut header = header::<S>(if migrated == 0 { PLAIN } else { MIGRATED }, needed);
+        header.extend(migrated.to_le_bytes().into_iter().filter(|_| migrated > 0));
+        to.write_all(&header)?;
+        spool.rewind()?;
+        io::copy(&mut BufReader::with_capacity(64 << 10, spool), to)?;
+    }
+    Ok(verdict)
+}
+
+/// Fails unless the same answer comes back from at most `max_len` bytes.
+pub(crate) fn encode_answer<T: Serialize + DeserializeOwned>(
+    answer: &T,
+    max_len: usize,
+) -> Result<Vec<u8>, CodecError> {
+    encode_checked(Vec::new(), answer, MAX_DEPTH, max_len)
 }
 
 pub(crate) fn decode_answer<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode(bytes)
 }
 
+/// Appends `value` to `bytes`, if what serde sees of it is the same after decoding.
+fn encode_checked<T: Serialize + DeserializeOwned>(
+    bytes: Vec<u8>,
+    value: &T,
+    max_depth: usize,
+    max_len: usize,
+) -> Result<Vec<u8>, CodecError> {
+    let (start, before) = (bytes.len(), digest(value, Detail::Types, max_depth, None)?);
+    let bytes = encode(bytes, value)?;
+    if bytes.len() > max_len {
+        return Err(CodecError::TooLong);
+    }
+    let again: T = decode_shallow(&bytes[start..])?;
+    if digest(&again, Detail::Types, max_depth, None)? == before {
+        return Ok(bytes);
+    }
+    let mut outline = Outline::new();
+    digest(value, Detail::Types, max_depth, Some(&mut outline))?;
+    outline.begin_second();
+    digest(&again, Detail::Types, max_depth, Some(&mut outline))?;
+    Err(CodecError::Changed(outline.difference()))
+}
+
 /// Values of other versions may have fields that this one does not need. One of the same version that has such a field
 /// comes from a changed program, whose members would have another state (V2). The field shows in a shorter encoding,
 /// whatever the order of hash maps, and also in tagged and flattened types, where serde reports no unknown field.
-fn decode_versioned<S: Service, T: Serialize + DeserializeOwned>(
-    bytes: &[u8],
-) -> Result<T, CodecError> {
-    let (writer, body) = check_header::<S>(bytes)?;
+fn decode_versioned<'a, S: Service, T: Serialize + DeserializeOwned>(
+    header: &Stored<'a, ()>,
+) -> Result<Stored<'a, T>, CodecError> {
+    let Stored { needed, writer, body, .. } = *header;
     let value = decode(body)?;
     if writer == S::VERSION && encode(Length(0), &value)?.0 < body.len() {
         return Err(CodecError::Skipped);
     }
-    Ok(value)
+    Ok(Stored { value, needed, writer, body })
 }
 
 /// Counts what is written.
 struct Length(usize);
 
-impl io::Write for Length {
+impl Write for Length {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 += bytes.len();
         Ok(bytes.len())
@@ -93,184 +236,56 @@ impl io::Write for Length {
     }
 }
 
-fn header<S: Service>(needed: u32) -> Vec<u8> {
+fn header<S: Service>(format: u8, needed: u32) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256); // most commands then need one allocation
-    bytes.push(FORMAT);
+    bytes.push(format);
     bytes.extend([needed, S::VERSION].map(u32::to_le_bytes).as_flattened());
     bytes
 }
 
-/// Returns the writer's version, and the rest. The check precedes decoding, because serde skips unknown fields (V2).
-fn check_header<S: Service>(bytes: &[u8]) -> Result<(u32, &[u8]), CodecError> {
-    let rest = bytes.strip_prefix(&[FORMAT]).ok_or(CodecError::Format)?;
-    let (needed, rest) = rest.split_first_chunk().ok_or(CodecError::Format)?;
-    let (writer, rest) = rest.split_first_chunk().ok_or(CodecError::Format)?;
-    let needed = u32::from_le_bytes(*needed);
+/// Returns the format and the header. The check precedes decoding, because serde skips unknown fields (V2).
+fn check_header<S: Service>(bytes: &[u8]) -> Result<(u8, Stored<'_, ()>), CodecError> {
+    let Some((format @ &(PLAIN | MIGRATED), mut body)) = bytes.split_first() else {
+        return Err(CodecError::Format);
+    };
+    let (needed, writer) = (take_number(&mut body)?, take_number(&mut body)?);
     if needed > S::VERSION {
         return Err(CodecError::Version { needed, own: S::VERSION });
     }
-    Ok((u32::from_le_bytes(*writer), rest))
+    Ok((*format, Stored { value: (), needed, writer, body }))
+}
+
+fn take_number(bytes: &mut &[u8]) -> Result<u32, CodecError> {
+    let (number, rest) = bytes.split_first_chunk().ok_or(CodecError::Format)?;
+    *bytes = rest;
+    Ok(u32::from_le_bytes(*number))
 }
 
 /// Uses the human-readable forms of types such as `IpAddr`: serde expects those within `flatten` and tagged enums.
-fn encode<W: io::Write>(mut bytes: W, value: &impl Serialize) -> Result<W, CodecError> {
+fn encode<W: Write>(mut bytes: W, value: &impl Serialize) -> Result<W, CodecError> {
     let to = rmp_serde::Serializer::new(&mut bytes);
     value.serialize(&mut to.with_struct_map().with_human_readable())?;
     Ok(bytes)
 }
 
-fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, CodecError> {
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     // rmp-serde counts the depth of enums only when it skips them. Each level takes a byte.
-    if bytes.len() >= MAX_DEPTH {
+    if bytes.len() > MAX_DEPTH {
         let mut skipping = rmp_serde::Deserializer::from_read_ref(bytes);
-        skipping.set_max_depth(MAX_DEPTH);
+        skipping.set_max_depth(MAX_DEPTH + 1);
         IgnoredAny::deserialize(&mut skipping)?;
     }
+    decode_shallow(bytes)
+}
+
+/// Decodes bytes whose depth is known to be within the limit.
+fn decode_shallow<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, CodecError> {
     let value =
         T::deserialize(&mut rmp_serde::Deserializer::new(&mut bytes).with_human_readable())?;
     if bytes.is_empty() { Ok(value) } else { Err(CodecError::Trailing(bytes.len())) }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-    use std::marker::PhantomData;
-    use std::net::IpAddr;
-
-    use super::*;
-
-    /// A service of version `V` with the commands `C`, which all need version `NEEDED`.
-    #[derive(Serialize, Deserialize)]
-    struct Program<C, const V: u32, const NEEDED: u32>(PhantomData<fn() -> C>);
-
-    impl<C, const V: u32, const NEEDED: u32> Clone for Program<C, V, NEEDED> {
-        fn clone(&self) -> Self {
-            Self::default()
-        }
-    }
-
-    impl<C, const V: u32, const NEEDED: u32> Default for Program<C, V, NEEDED> {
-        fn default() -> Self {
-            Self(PhantomData)
-        }
-    }
-
-    impl<C, const V: u32, const NEEDED: u32> Service for Program<C, V, NEEDED>
-    where
-        C: Serialize + DeserializeOwned + 'static,
-    {
-        type Command = C;
-        type Output = ();
-        const VERSION: u32 = V;
-        fn apply(&mut self, _: C) {}
-        fn version(_: &C) -> u32 {
-            NEEDED
-        }
-    }
-
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum Old {
-        Set { key: u8 },
-    }
-
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum New {
-        Clear,
-        Set {
-            #[serde(default)]
-            ttl: u8,
-            key: u8,
-        },
-    }
-
-    fn entry<S: Service>(command: &S::Command) -> Bytes {
-        encode_command::<S>(command).expect("it decodes again").0
-    }
-
-    #[test]
-    fn a_command_keeps_its_bytes() {
-        let bytes = entry::<Program<Old, 3, 2>>(&Old::Set { key: 7 });
-        assert_eq!(&bytes[..], b"\x01\x02\0\0\0\x03\0\0\0\x81\xa3Set\x81\xa3key\x07");
-    }
-
-    #[test]
-    fn versions_read_each_others_commands_with_added_fields_and_variants() {
-        let old = entry::<Program<Old, 0, 0>>(&Old::Set { key: 7 });
-        let read = decode_command::<Program<New, 1, 1>>(&old).expect("an older command");
-        assert_eq!(read, New::Set { ttl: 0, key: 7 });
-        let new = entry::<Program<New, 1, 0>>(&read);
-        let read = decode_command::<Program<Old, 0, 0>>(&new).expect("it needs only version 0");
-        assert_eq!(read, Old::Set { key: 7 });
-    }
-
-    /// V2.
-    #[test]
-    fn a_newer_command_is_refused_although_serde_could_decode_it() {
-        let new = entry::<Program<New, 1, 1>>(&New::Set { ttl: 5, key: 7 });
-        let read = decode_command::<Program<Old, 0, 0>>(&new);
-        assert!(matches!(read, Err(CodecError::Version { needed: 1, own: 0 })), "V2: {read:?}");
-    }
-
-    /// V2.
-    #[test]
-    fn a_field_that_was_added_without_a_new_version_is_not_skipped() {
-        let new = entry::<Program<New, 0, 0>>(&New::Set { ttl: 5, key: 7 });
-        let read = decode_command::<Program<Old, 0, 0>>(&new);
-        assert!(matches!(read, Err(CodecError::Skipped)), "V2: {read:?}");
-
-        #[derive(Debug, Serialize, Deserialize)]
-        #[serde(tag = "kind")]
-        enum Tagged {
-            Set { key: u8 },
-        }
-        #[derive(Serialize, Deserialize)]
-        #[serde(tag = "kind")]
-        enum NewTagged {
-            Set { key: u8, ttl: u8 },
-        }
-        let new = entry::<Program<NewTagged, 0, 0>>(&NewTagged::Set { key: 7, ttl: 5 });
-        let read = decode_command::<Program<Tagged, 0, 0>>(&new);
-        assert!(matches!(read, Err(CodecError::Skipped)), "V2: {read:?}");
-    }
-
-    #[test]
-    fn what_json_cannot_hold_comes_back() {
-        #[derive(Debug, PartialEq, Serialize, Deserialize)]
-        #[serde(tag = "kind")]
-        enum Tagged {
-            Host { address: IpAddr },
-        }
-        let host = Tagged::Host { address: [10, 0, 0, 1].into() };
-        let value = (BTreeMap::from([((1_u8, -1_i64), f64::INFINITY)]), u128::MAX, host);
-        let bytes = encode_answer(&value).expect("it encodes");
-        assert_eq!(decode_answer(&bytes).ok(), Some(value));
-    }
-
-    #[test]
-    fn bytes_that_are_cut_extended_or_nested_too_deeply_are_refused() {
-        type S = Program<Old, 0, 0>;
-        let bytes = entry::<S>(&Old::Set { key: 7 });
-        for len in 0..bytes.len() {
-            decode_command::<S>(&bytes[..len]).expect_err("it is cut off");
-        }
-        let longer = decode_command::<S>(&[&bytes[..], b"\0"].concat());
-        assert!(matches!(longer, Err(CodecError::Trailing(1))), "{longer:?}");
-
-        #[derive(Debug, Deserialize)]
-        struct Tree(#[expect(dead_code)] Vec<Self>);
-        let nested = |depth| decode_answer::<Tree>(&[vec![0x91; depth], vec![0x90]].concat());
-        nested(MAX_DEPTH - 2).expect("it is within the limit");
-        nested(100_000).expect_err("it would overflow the stack");
-
-        #[derive(Debug, Deserialize)]
-        enum Expression {
-            N(#[expect(dead_code)] Box<Self>),
-            L,
-        }
-        let nested = |depth| {
-            decode_answer::<Expression>(&[&b"\x81\xa1N".repeat(depth)[..], b"\xa1L"].concat())
-        };
-        nested(MAX_DEPTH - 2).expect("it is within the limit");
-        nested(100_000).expect_err("V3: it would overflow the stack");
-    }
-}
+mod data_model;
+#[cfg(test)]
+mod tests;

@@ -38,8 +38,9 @@ pub enum Error {
         /// The version of this program, or its [`max_version`](crate::Setup::max_version).
         own: u32,
     },
-    /// The command was not proposed, because this program could not read it again. Correct its type.
-    #[error("the command was not proposed, because no member could read it: {reason}")]
+    /// The command was not proposed, because it does not come back unchanged from its encoding, or is nested too
+    /// deeply. Correct its type, or refuse the input.
+    #[error("the command was not proposed, because no member could read it as it is: {reason}")]
     Encoding {
         /// What serde objects to, or the version that the command needs.
         reason: String,
@@ -61,7 +62,7 @@ pub enum Error {
     /// The command may have taken effect, or may still do so, at most once. Read the state before you repeat it.
     #[error("outcome unknown: {0}; read the state before you repeat the command")]
     OutcomeUnknown(Unknown),
-    /// An earlier attempt has taken effect, and its answer is lost: it has more than 16 KiB, or does not decode.
+    /// An earlier attempt has taken effect, and its answer is lost: it has more than 16 KiB, or does not survive serde.
     #[error(
         "the command has taken effect, but its answer was too long to keep, or does not decode"
     )]
@@ -111,6 +112,19 @@ pub enum Error {
     /// The service's own code has panicked, in `apply` or in an implementation of serde or `Default`.
     #[error("the service has panicked")]
     Panicked,
+    /// The member was not started, because this version of the program cannot read, or would drop, what an earlier one
+    /// has stored. The earlier one still starts.
+    #[error("the upgrade is refused: {reason}")]
+    Upgrade {
+        /// The field or the entry, and the remedies.
+        reason: String,
+    },
+    /// The [`Leadership`](crate::Leadership) has ended. A command with this error has no effect.
+    #[error("this member no longer leads in term {term}")]
+    LeadershipLost {
+        /// The term of the leadership.
+        term: u64,
+    },
 }
 
 const fn advice(end: &NodeEnd) -> &'static str {
@@ -165,6 +179,7 @@ impl Error {
 impl From<SetupError> for Error {
     fn from(error: SetupError) -> Self {
         let too_old = match error {
+            SetupError::Check(reason) => return Self::Upgrade { reason: reason.to_string() },
             SetupError::Level { needed, reads }
             | SetupError::Start(StartError::Level { needed, reads }) => {
                 Self::too_old(needed, reads)

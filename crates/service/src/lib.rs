@@ -8,7 +8,7 @@ pub use oarlock_raftnode as raftnode;
 pub use oarlock_raftnode::{Config, NodeEvent};
 
 mod service;
-pub use service::Service;
+pub use service::{Entry, Service};
 
 mod setup;
 pub use setup::Setup;
@@ -25,6 +25,9 @@ pub use call::Call;
 mod read;
 pub use read::Read;
 
+mod leadership;
+pub use leadership::Leadership;
+
 mod ending;
 pub use ending::Ending;
 
@@ -37,10 +40,12 @@ mod simulation;
 #[doc(no_inline)]
 pub use fastrand::Rng;
 #[cfg(feature = "testing")]
-pub use simulation::{SimulationError, simulate};
+pub use simulation::{SimulationError, simulate, simulate_upgrade};
 
 mod codec;
 mod machine;
 mod members;
+mod migration;
 mod proposer;
 mod queue;
+mod waits;

@@ -1,17 +1,21 @@
 //! A [`Service`] as a state machine, which shares its state with readers.
 
 use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 
-use oarlock_raftnode::sessions::{Limits, SessionCommand, SessionMachine, Sessions};
+use oarlock_raftnode::sessions::{Limits, Outcome, SessionCommand, SessionMachine, Sessions};
 use oarlock_raftnode::{
-    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::{Service, codec};
-
-/// The standard library's lock, because its poisoning hides a state that a panic has left half changed.
-pub(crate) type SharedState<S> = Arc<RwLock<S>>;
+use crate::codec::{self, CodecError, Logged, Stored};
+use crate::migration::Versions;
+use crate::waits::Waits;
+use crate::{Entry, Service};
 
 const ADVICE: &str =
     "start a program that reads it, and check `Service::VERSION` and `Service::version`";
@@ -24,20 +28,108 @@ pub(crate) const SESSION_LIMITS: Limits = Limits::new(256, 1024, u64::MAX);
 /// The longest answer that is kept for a repeated attempt, in bytes.
 const MAX_KEPT_ANSWER: usize = 16 << 10;
 
-/// The state machine of a member before its first entry, and the state in it.
-pub(crate) fn new<S: Service>() -> (Sessions<Machine<S>>, SharedState<S>) {
-    let state = SharedState::<S>::default();
-    let machine = Sessions::new(Machine { state: Arc::clone(&state), version: 0 });
-    let mut machine = machine.expect("it fails only with data of its own");
-    let limits = SessionCommand::Limits(SESSION_LIMITS).encode();
-    machine.apply(&Committed::new(0, 0, &limits)).expect("it does not reach the service");
-    (machine, state)
+/// A longer encoding of the state waits for its check in a temporary file.
+const MAX_SPOOLED_IN_MEMORY: usize = 4 << 20;
+
+/// What the state machine shares with its member.
+pub(crate) struct Shared<S> {
+    /// The standard library's lock, because its poisoning hides a state that a panic has left half changed.
+    pub(crate) state: RwLock<S>,
+    pub(crate) versions: Arc<Versions>,
+    /// Whether the cluster had yet to reach this program's version when the member started. Otherwise it is too late
+    /// to refuse a field that the version drops.
+    pub(crate) is_upgrade: AtomicBool,
+    pub(crate) waits: Waits,
+}
+
+/// The state machine of a member before its first entry, and what it shares. Temporary files go to `dir`.
+pub(crate) fn new<S: Service>(dir: &Path) -> (SessionedMachine<S>, Arc<Shared<S>>) {
+    let machine = Machine::new(dir);
+    let shared = Arc::clone(&machine.shared);
+    (SessionedMachine::new(machine), shared)
 }
 
 pub(crate) struct Machine<S> {
-    state: SharedState<S>,
-    /// The version that all members have.
-    version: u32,
+    pub(crate) shared: Arc<Shared<S>>,
+    dir: PathBuf,
+    /// Whether commands are only read, and not applied.
+    pub(crate) is_dry_run: bool,
+    /// Whether an older version has stored a field of the state under a name that this one no longer writes.
+    has_alias: bool,
+}
+
+impl<S: Service> Machine<S> {
+    pub(crate) fn new(dir: &Path) -> Self {
+        let shared = Arc::new(Shared {
+            state: RwLock::default(),
+            versions: Arc::new(Versions::of::<S>()),
+            is_upgrade: AtomicBool::new(true),
+            waits: Waits::default(),
+        });
+        Self { shared, dir: dir.to_owned(), is_dry_run: false, has_alias: false }
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut S) -> T) -> Result<T, ApplyError> {
+        let result = change(&mut *self.shared.state.write().map_err(|_| POISONED)?);
+        self.shared.waits.wake();
+        Ok(result)
+    }
+
+    /// Refuses a value of an older version that this one would drop, while the old program can still be started (V10).
+    /// Returns whether a field is read by an alias.
+    pub(crate) fn check_fields<T: Serialize + DeserializeOwned>(
+        &self,
+        what: &str,
+        stored: &Stored<'_, T>,
+    ) -> Result<bool, ApplyError> {
+        let is_upgrade = self.shared.is_upgrade.load(Ordering::Relaxed);
+        if stored.writer >= S::VERSION || self.shared.versions.level() >= S::VERSION || !is_upgrade
+        {
+            return Ok(false);
+        }
+        let findings = stored.unread_fields(S::REMOVED_FIELDS)?;
+        let Some(field) = findings.dropped else { return Ok(findings.has_alias) };
+        Err(format!(
+            "version {} would drop the field `{field}`, in which {what} of version {} has a value. Until the version \
+             rises, the earlier program still starts. If the field was renamed, keep its stored name with \
+             `#[serde(rename)]`, or add an `alias` if no old member has to read it. If its values are to go, list it \
+             in `Service::REMOVED_FIELDS`. To move them, keep the field for one more version, with a migration in \
+             `Service::MIGRATIONS`",
+            S::VERSION,
+            stored.writer
+        )
+        .into())
+    }
+
+    /// Runs a migration, unless an earlier entry has (V11).
+    fn migrate(&self, version: u32) -> Result<(), ApplyError> {
+        if version <= self.shared.versions.migrated() {
+            return Ok(());
+        }
+        let (_, migration) = S::MIGRATIONS.iter().find(|it| it.0 == version).ok_or_else(|| {
+            format!("the entry runs the migration to version {version}, which `Service::MIGRATIONS` lacks: add it")
+        })?;
+        if !self.is_dry_run {
+            self.change(migration)?;
+        }
+        self.shared.versions.note_migration(version);
+        self.shared.waits.wake();
+        Ok(())
+    }
+
+    /// Members of different versions have different types, so only those at the cluster's version are compared (V12).
+    fn state_fingerprint(&self) -> Option<Fingerprint> {
+        if self.shared.versions.level() != S::VERSION {
+            return None;
+        }
+        let state = self.shared.state.read().ok()?;
+        if S::CLONE_IS_SHALLOW {
+            let state = state.clone();
+            return Some(Box::new(move || codec::fingerprint(&state).ok()));
+        }
+        let fingerprint = codec::fingerprint(&*state).ok();
+        Some(Box::new(move || fingerprint))
+    }
 }
 
 impl<S: Service> StateMachine for Machine<S> {
@@ -46,22 +138,56 @@ impl<S: Service> StateMachine for Machine<S> {
     type Output = Option<S::Output>;
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<Self::Output, ApplyError> {
-        let command = codec::decode_command::<S>(entry.data)
+        let logged = codec::decode_entry::<S>(entry.data)
             .map_err(|error| format!("the command cannot be read: {error}; {ADVICE}"))?;
-        Ok(Some(self.state.write().map_err(|_| POISONED)?.apply(command)))
+        let command = match logged {
+            Logged::Command(command) => command,
+            Logged::Migration(version) => return self.migrate(version).map(|()| None),
+        };
+        self.check_fields("a command", &command)?;
+        if let Some(version) =
+            self.shared.versions.next_migration().filter(|it| *it <= command.needed)
+        {
+            return Err(format!(
+                "`Service::MIGRATIONS` has one for version {version}, which was in use without it: raise \
+                 `Service::VERSION`, and give the migration that version"
+            )
+            .into());
+        }
+        if self.is_dry_run {
+            return Ok(None);
+        }
+        let entry = Entry { index: entry.index, version: self.shared.versions.in_force(0) };
+        self.change(|state| Some(state.apply_at(command.value, entry)))
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        let state = self.state.read().map_err(|_| POISONED)?.clone();
-        Ok(Box::new(View { state: Some(state), version: self.version }))
+        let state = self.shared.state.read().map_err(|_| POISONED)?;
+        // `clone` recurses too, and has no limit of its own.
+        let depth = if S::CLONE_IS_SHALLOW { Ok(()) } else { codec::check_depth(&*state) };
+        // An older program would not find the field under its new name, and go on without the value.
+        let needed = if self.has_alias { S::VERSION } else { self.shared.versions.level() };
+        Ok(Box::new(View {
+            state: depth.is_ok().then(|| state.clone()),
+            versions: (needed, self.shared.versions.migrated()),
+            dir: self.dir.clone(),
+            fault: depth.err(),
+        }))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes)?;
-        let mut state = codec::decode_state(&bytes)
+        let (stored, migrated) = codec::decode_state::<S>(&bytes)
             .map_err(|error| format!("the state cannot be read: {error}; {ADVICE}"))?;
-        std::mem::swap(&mut *self.state.write().map_err(|_| POISONED)?, &mut state);
+        let is_ahead = stored.needed > self.shared.versions.level(); // it was written with `has_alias`
+        self.has_alias |= self.check_fields("the state", &stored)? || is_ahead;
+        let mut state = stored.value;
+        drop(bytes);
+        state.after_load();
+        self.change(|old| std::mem::swap(old, &mut state))?;
+        self.shared.versions.set_migrated(migrated);
+        self.shared.waits.wake();
         Ok(()) // the old state is dropped here, while readers go on
     }
 
@@ -70,15 +196,16 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn level_changed(&mut self, level: u32) {
-        self.version = level;
+        self.shared.versions.set_level(level);
+        self.shared.waits.wake();
     }
 }
 
 impl<S: Service> SessionMachine for Machine<S> {
     fn encode_output(&self, output: &Self::Output) -> Vec<u8> {
         // No value is empty in MessagePack.
-        let bytes = output.as_ref().and_then(|it| codec::encode_answer(it).ok());
-        bytes.filter(|bytes| bytes.len() <= MAX_KEPT_ANSWER).unwrap_or_default()
+        let bytes = output.as_ref().and_then(|it| codec::encode_answer(it, MAX_KEPT_ANSWER).ok());
+        bytes.unwrap_or_default()
     }
 
     fn decode_output(&self, bytes: &[u8]) -> Result<Self::Output, ApplyError> {
@@ -86,20 +213,81 @@ impl<S: Service> SessionMachine for Machine<S> {
     }
 }
 
+/// A [`Machine`] with sessions. Unlike [`Sessions`], it leaves the kept answers out of its fingerprint: their bytes
+/// depend on the version that wrote them, and on the order of hash maps.
+pub(crate) struct SessionedMachine<S>(Sessions<Machine<S>>);
+
+impl<S: Service> SessionedMachine<S> {
+    pub(crate) fn new(machine: Machine<S>) -> Self {
+        let mut machine = Sessions::new(machine).expect("it fails only with data of its own");
+        let limits = SessionCommand::Limits(SESSION_LIMITS).encode();
+        machine.apply(&Committed::new(0, 0, &limits)).expect("it does not reach the service");
+        Self(machine)
+    }
+}
+
+impl<S: Service> StateMachine for SessionedMachine<S> {
+    type Output = Outcome<Option<S::Output>>;
+
+    fn apply(&mut self, entry: &Committed<'_>) -> Result<Self::Output, ApplyError> {
+        self.0.apply(entry)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
+        self.0.restore(at, content)
+    }
+
+    fn fingerprint(&mut self) -> Option<Fingerprint> {
+        self.0.inner().state_fingerprint()
+    }
+
+    fn max_level(&self) -> u32 {
+        self.0.max_level()
+    }
+
+    fn level_changed(&mut self, level: u32) {
+        self.0.level_changed(level);
+    }
+}
+
 /// A copy of the state, which is written once.
 struct View<S> {
     state: Option<S>,
-    version: u32,
+    /// The oldest version that may read the snapshot, and that of the last migration.
+    versions: (u32, u32),
+    dir: PathBuf,
+    fault: Option<CodecError>,
 }
 
 impl<S: Service> SnapshotView for View<S> {
     /// Fails unless the snapshot can be read again, because the log would be released for it (V4).
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
-        let state = self.state.take().ok_or_else(|| io::Error::other("it was written before"))?;
-        let encoded = codec::encode_state(&state, self.version);
-        drop(state);
-        let checked = encoded.and_then(|bytes| codec::decode_state::<S>(&bytes).map(|_| bytes));
-        let unfit = |error| io::Error::other(format!("the state is unfit for serde: {error}"));
-        to.write_all(&checked.map_err(unfit)?)
+        let mut is_written = false;
+        if let Some(state) = self.state.take() {
+            let mut spool = tempfile::spooled_tempfile_in(MAX_SPOOLED_IN_MEMORY, &self.dir);
+            self.fault = codec::write_state(state, self.versions, &mut spool, to)?.err();
+            is_written = matches!(self.fault, None | Some(CodecError::Changed(_)));
+        }
+        match is_written {
+            true => Ok(()),
+            false => Err(io::Error::other(self.fault().unwrap_or("it was written before".into()))),
+        }
+    }
+
+    fn fault(&self) -> Option<String> {
+        self.fault.as_ref().map(|fault| match fault {
+            CodecError::Changed(_) => format!(
+                "the state changes when it is loaded from a snapshot or a backup: {fault}. Replace the value with a \
+                 command, before a member restarts"
+            ),
+            _ => format!(
+                "the state is unfit for serde: {fault}. No snapshot or backup succeeds until a command has replaced \
+                 the value"
+            ),
+        })
     }
 }

@@ -7,15 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::sessions::Outcome;
-use oarlock_raftnode::{Bytes, NodeHandle, Subscription};
+use oarlock_raftnode::{Bytes, NodeHandle, ReadError, Subscription, WaitError};
 
 use crate::codec::{self, CodecError};
-use crate::machine::SharedState;
+use crate::machine::Shared;
 use crate::proposer::Proposer;
-use crate::{Call, Ending, Error, Read, Service, Setup, backup};
+use crate::{Call, Ending, Error, Read, Service, Setup, backup, migration};
 
 /// Twice the time after which a node gives up an attempt by default, so that a second one fits.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a failed call waits for the reason, while its member is ending.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer timeouts could overflow a deadline.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -27,13 +29,15 @@ pub type Handle<S> = NodeHandle<Outcome<Option<<S as Service>::Output>>>;
 /// Clones refer to the same member. Dropping the last one stops it, which blocks for a moment; [`stop`](Self::stop)
 /// does not, and hands leadership over first.
 pub struct Node<S: Service> {
-    member: Arc<Member<S>>,
-    timeout: Duration,
+    pub(crate) member: Arc<Member<S>>,
+    pub(crate) timeout: Duration,
+    /// The term of the [`Leadership`](crate::Leadership) that this value comes from.
+    pub(crate) fence: Option<u64>,
 }
 
-struct Member<S: Service> {
-    proposer: Arc<Proposer<S::Output>>,
-    state: SharedState<S>,
+pub(crate) struct Member<S: Service> {
+    pub(crate) proposer: Arc<Proposer<S::Output>>,
+    shared: Arc<Shared<S>>,
     has_tls: bool,
     is_end_wanted: Arc<AtomicBool>,
 }
@@ -46,21 +50,23 @@ impl<S: Service> Drop for Member<S> {
 
 impl<S: Service> Node<S> {
     /// A member whose data is in `dir`, which is created if necessary. The other members reach it at `url`, such as
-    /// `http://10.0.0.1:7001`. Start it with [`found`](Setup::found) or [`join`](Setup::join).
+    /// `http://10.0.0.1:7001`. Start it with [`start`](Setup::start), or with
+    /// [`found`](Setup::found) or [`join`](Setup::join).
     pub fn at(dir: impl Into<PathBuf>, url: impl Into<String>) -> Setup<S> {
         Setup::new(dir.into(), url.into())
     }
 
     pub(crate) fn new(
         handle: Handle<S>,
-        state: SharedState<S>,
+        shared: Arc<Shared<S>>,
         has_tls: bool,
     ) -> Result<Self, Error> {
-        let proposer = Proposer::start(handle).map_err(Error::Thread)?;
-        Ok(Self {
-            member: Arc::new(Member { proposer, state, has_tls, is_end_wanted: Arc::default() }),
-            timeout: DEFAULT_TIMEOUT,
-        })
+        let proposer =
+            Proposer::start(handle, Arc::clone(&shared.versions)).map_err(Error::Thread)?;
+        let member = Arc::new(Member { proposer, shared, has_tls, is_end_wanted: Arc::default() });
+        migration::drive::<S>(&member.proposer.handle, &member.shared.versions)
+            .map_err(Error::Thread)?;
+        Ok(Self { member, timeout: DEFAULT_TIMEOUT, fence: None })
     }
 
     /// Proposes a command, and gives its answer once a majority has it on disk and this member has applied it.
@@ -74,9 +80,12 @@ impl<S: Service> Node<S> {
     /// [is definite](Error::is_definite) it has not. Commands are refused at once while 64 MiB of them are in progress,
     /// counting 256 bytes more for each.
     pub fn propose(&self, command: S::Command) -> Call<S::Output> {
-        match codec::encode_command::<S>(&command) {
-            Ok((data, version)) => self.member.proposer.propose(data, version, self.deadline()),
-            Err(error) => Call::failed(unreadable(&error)),
+        match (codec::encode_command::<S>(&command), self.fence) {
+            (Ok((data, version)), None) => {
+                self.member.proposer.propose(data, version, self.deadline())
+            }
+            (Ok((data, version)), Some(term)) => self.propose_fenced(term, data, version),
+            (Err(error), _) => Call::failed(unreadable(&error)),
         }
     }
 
@@ -95,13 +104,51 @@ impl<S: Service> Node<S> {
     /// # Errors
     /// [`Error::Panicked`], if `apply` has left the state half changed.
     pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, Error> {
-        Ok(look(&*self.member.state.read().map_err(|_| Error::Panicked)?))
+        Ok(look(&*self.shared().state.read().map_err(|_| Error::Panicked)?))
+    }
+
+    /// Resolves with the first `Some` that `condition` returns for this member's state. It is called at once, and again
+    /// after the state has changed, on a thread that all waits of this member share. So keep it short, and make no call
+    /// of the member in it.
+    ///
+    /// Several commands may be applied between two calls, so wait for a condition that stays true. The state is as
+    /// current as that of [`read_stale`](Self::read_stale): let a command, such as one that takes a lock, decide.
+    ///
+    /// ```
+    /// # use oarlock_service::{Error, Node, Service};
+    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Counter(u64);
+    /// # impl Service for Counter { type Command = (); type Output = (); fn apply(&mut self, (): ()) {} }
+    /// async fn until_ten(node: &Node<Counter>) -> Result<u64, Error> {
+    ///     node.wait_for(|counter| (counter.0 >= 10).then_some(counter.0)).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Wait`] after the [timeout](Self::with_timeout); [`Error::Panicked`] if `condition` panics; the reason
+    /// for which the member has ended.
+    pub fn wait_for<T: Send + 'static>(
+        &self,
+        mut condition: impl FnMut(&S) -> Option<T> + Send + 'static,
+    ) -> Call<T> {
+        let (shared, fence) = (Arc::clone(self.shared()), self.fence);
+        self.shared().waits.add(self.handle(), Some(self.deadline()), move |turn| {
+            if let Some(term) = fence.filter(|term| turn.leads_in != Some(*term)) {
+                return Some(Err(Error::LeadershipLost { term }));
+            }
+            shared
+                .state
+                .read()
+                .map(|state| condition(&state))
+                .map_err(|_| Error::Panicked)
+                .transpose()
+        })
     }
 
     /// The same member, with another timeout for the calls that are made through the result. Defaults to 15 s.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { member: Arc::clone(&self.member), timeout: timeout.min(MAX_TIMEOUT) }
+        Self { member: Arc::clone(&self.member), timeout: timeout.min(MAX_TIMEOUT), ..*self }
     }
 
     /// Writes the state to a file, with every command that was answered before this call. The file is replaced as a
@@ -116,7 +163,8 @@ impl<S: Service> Node<S> {
         })
     }
 
-    /// Subscribes to changes of the leader, the members and their connections.
+    /// Subscribes to changes of the leader, the members and their connections, and to two alarms:
+    /// [`StatesDiffer`](crate::NodeEvent::StatesDiffer) and [`SnapshotFault`](crate::NodeEvent::SnapshotFault).
     #[must_use]
     pub fn events(&self) -> Subscription {
         self.handle().subscribe()
@@ -148,10 +196,14 @@ impl<S: Service> Node<S> {
     /// [`Error::Encoding`]; [`Error::Version`] at once, unless all members have the command's version.
     pub fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
         let (data, version) = codec::encode_command::<S>(command).map_err(|it| unreadable(&it))?;
-        if version > self.handle().levels().machine {
+        if version > self.member.proposer.version() {
             return Err(self.member.proposer.lacks_version(version));
         }
         Ok(data)
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared<S>> {
+        &self.member.shared
     }
 
     pub(crate) fn deadline(&self) -> Instant {
@@ -169,6 +221,10 @@ impl<S: Service> Node<S> {
 
     /// The reason for which the member has ended, which explains `error` too; otherwise `error`.
     pub(crate) fn or_end(&self, error: Error) -> Error {
+        if matches!(error, Error::Read(ReadError::Stopped) | Error::Wait(WaitError::Stopped)) {
+            // A node answers its callers first, and publishes its end when it has closed the log.
+            let _ = self.handle().until_end().wait_timeout(END_TIMEOUT);
+        }
         self.handle().end().map_or(error, Error::ended)
     }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use oarlock_raftnode::levels::SERVICE_MIGRATIONS;
 use oarlock_raftnode::sessions::Outcome;
-use oarlock_raftnode::{Applied, Bytes, NodeEnd, NodeHandle, ProposeError, Results};
+use oarlock_raftnode::{Applied, Bytes, Levels, NodeEnd, NodeHandle, ProposeError, Results};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::migration::Versions;
 use crate::queue::{Command, Queue};
 use crate::{Call, Error};
 
@@ -24,6 +26,7 @@ type Output<O> = Outcome<Option<O>>;
 pub(crate) struct Proposer<O> {
     pub(crate) handle: NodeHandle<Output<O>>,
     request_timeout: Duration,
+    versions: Arc<Versions>,
     shared: Arc<Shared<O>>,
     /// `shared` again, as the node takes it.
     results: Arc<dyn Results<Output<O>>>,
@@ -42,11 +45,15 @@ struct State<O> {
 }
 
 impl<O: Send + 'static> Proposer<O> {
-    pub(crate) fn start(handle: NodeHandle<Output<O>>) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(
+        handle: NodeHandle<Output<O>>,
+        versions: Arc<Versions>,
+    ) -> io::Result<Arc<Self>> {
         let state = Mutex::new(State { queue: Queue::new(), is_idle: false, end: None });
         let shared = Arc::new(Shared { state, has_work: Condvar::new() });
         let request_timeout = handle.config().effective_request_timeout().min(MAX_TIMEOUT);
-        let proposer = Arc::new(Self { handle, request_timeout, results: shared.clone(), shared });
+        let proposer =
+            Arc::new(Self { handle, request_timeout, versions, results: shared.clone(), shared });
         let running = Arc::clone(&proposer);
         thread::Builder::new().name("oarlock-service".into()).spawn(move || running.run())?;
         Ok(proposer)
@@ -57,7 +64,7 @@ impl<O: Send + 'static> Proposer<O> {
         let mut state = self.shared.state.lock();
         state.queue.has_leader = has_leader;
         if version > state.queue.version() {
-            let reached = MutexGuard::unlocked(&mut state, || self.handle.levels().machine);
+            let reached = MutexGuard::unlocked(&mut state, || self.version());
             state.queue.raise_version(reached);
         }
         if let Some(end) = &state.end {
@@ -70,6 +77,11 @@ impl<O: Send + 'static> Proposer<O> {
             self.shared.has_work.notify_one();
         }
         call
+    }
+
+    /// The highest version of commands that may be proposed (V2, V11).
+    pub(crate) fn version(&self) -> u32 {
+        self.versions.in_force(self.handle.levels().machine)
     }
 
     /// Ends all commands, and the thread.
@@ -119,7 +131,7 @@ impl<O: Send + 'static> Proposer<O> {
         if let Some(end) = self.handle.end() {
             return self.end(end);
         }
-        let (version, has_leader) = (self.handle.levels().machine, self.handle.leader() != 0);
+        let (version, has_leader) = (self.version(), self.handle.leader() != 0);
         let mut state = self.shared.state.lock();
         state.queue.has_leader = has_leader;
         let late = state.queue.tick(Instant::now(), version);
@@ -132,14 +144,19 @@ impl<O: Send + 'static> Proposer<O> {
     /// Names the members that do not have the version `needed`.
     pub(crate) fn lacks_version(&self, needed: u32) -> Error {
         let (status, cluster) = (self.handle.level_status(), self.handle.cluster());
+        let has_migration = self.versions.next_migration().is_some_and(|version| version <= needed);
         let others = status.held_back_by.iter().map(|member| (member.id, member.reads));
         let lacking =
             others.chain([(self.handle.id(), Some(status.reads))]).filter_map(|(id, reads)| {
                 let url = cluster.member(id)?.peer_urls.join(",");
-                match reads.map(|reads| reads.machine) {
-                    Some(version) => {
-                        (version < needed).then(|| format!("{url} has version {version}"))
+                match reads {
+                    Some(Levels { machine, .. }) if machine < needed => {
+                        Some(format!("{url} has version {machine}"))
                     }
+                    Some(Levels { library, .. }) => (has_migration && library < SERVICE_MIGRATIONS)
+                        .then(|| {
+                            format!("{url} has a release or a `max_levels` without migrations")
+                        }),
                     None => Some(format!("{url} is not connected")),
                 }
             });

@@ -11,22 +11,36 @@ use serde::de::DeserializeOwned;
 ///
 /// # Encoding
 ///
-/// Commands, answers and snapshots are [MessagePack](https://msgpack.org), with the names of fields and variants,
-/// nested at most 128 deep. Keys of maps may be of any type. `Some(None)` and `Some(())` come back as `None`. A
-/// `Vec<u8>` is a list of numbers: `bytes::Bytes` and `serde_bytes` are smaller and faster.
+/// Commands, answers and snapshots are [MessagePack](https://msgpack.org), with the names of fields and variants. Keys
+/// of maps may be of any type. A `Vec<u8>` is a list of numbers: `bytes::Bytes` and `serde_bytes` are smaller and
+/// faster.
+///
+/// Some values do not survive serde: `Some(None)` and `Some(())` come back as `None`, and an untagged enum as the first
+/// variant that accepts it. A command with such a value is refused, with the path of the field. A state with one is
+/// reported when a snapshot finds it, by [`SnapshotFault`](crate::NodeEvent::SnapshotFault). Only differences that serde sees
+/// are found this way; `simulate` compares with `==`.
+///
+/// A command may nest 96 structs, collections and enums, and a state 127. A deeper state gets no snapshot, and is
+/// reported in the same way.
 ///
 /// # Versions
 ///
 /// Members are upgraded one by one, and old commands stay in the log. So a command, once proposed, has to keep its
-/// effect for ever, and the initial state stays the same. To change the service:
+/// effect for ever, and the initial state stays the same. Raise [`VERSION`](Self::VERSION) for each of these changes:
 ///
-/// 1. Add a variant, or a field with `#[serde(default)]`, to the commands or the state. Only the new commands may
-///    change the new part of the state.
-/// 2. Raise [`VERSION`](Self::VERSION).
-/// 3. Return the old version from [`version`](Self::version) for the old commands. Otherwise an upgraded member holds
-///    them back too, until all members are upgraded.
+/// | to | do this |
+/// |---|---|
+/// | add a command | Add a variant. |
+/// | add a field to a command | Give it `#[serde(default)]`. Old members do not see it, so [`version`](Self::version) must return the new version whenever the field differs from its default. |
+/// | add a field to the state | Give it `#[serde(default)]`. Only commands of the new version, or a migration, may change it. |
+/// | change a rule | Keep both rules, and choose by [`Entry::version`] in [`apply_at`](Self::apply_at). |
+/// | rename a field or a variant | Keep the stored name, with `#[serde(rename = "old")]`. An `alias` reads the old name but writes the new one, which old members do not know. |
+/// | remove a field | List it in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS). |
+/// | change the form of the state | Add one of the [`MIGRATIONS`](Self::MIGRATIONS). |
 ///
-/// A member that meets an unknown field of its own version ends, since step 2 was forgotten.
+/// A new version that would drop a stored value [does not start](crate::Error::Upgrade). A member that meets an unknown
+/// field of its own version ends, since `VERSION` was not raised. `simulate_upgrade` (feature `testing`) finds the
+/// other mistakes.
 ///
 /// ```
 /// use oarlock_service::Service;
@@ -67,11 +81,20 @@ use serde::de::DeserializeOwned;
 /// }
 /// ```
 ///
+/// # Members that differ
+///
+/// Members compare a hash of their states every minute, and report a difference in the log, by
+/// [`StatesDiffer`](crate::NodeEvent::StatesDiffer), and in
+/// [`comparison`](oarlock_raftnode::NodeHandle::comparison). The hash covers what serde sees. It ignores the order
+/// within maps, and within sequences other than `Vec`, `VecDeque`, `LinkedList`, slices and tuples. A member takes
+/// part only while its `VERSION` is the cluster's.
+///
 /// # Large states
 ///
-/// A snapshot holds up commands for one `clone`; another thread encodes the copy, checks that it decodes, and writes
-/// it. Meanwhile the memory holds two states and one encoding. If `clone` is too slow, keep large values in an `Arc`,
-/// or use collections that share their structure, such as those of `imbl` or `rpds`. A state that does not fit in
+/// A snapshot holds up commands for one walk over the state and one `clone`; another thread encodes the copy, checks
+/// that it decodes, and writes it. Meanwhile the memory holds two states, and the data directory a temporary file. A
+/// comparison holds up commands for one walk. If that is too slow, keep large values in an `Arc`, or use collections
+/// that share their structure, and set [`CLONE_IS_SHALLOW`](Self::CLONE_IS_SHALLOW). A state that does not fit in
 /// memory belongs into a database: see
 /// [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).
 pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
@@ -86,9 +109,74 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// The version of this program's commands and state. Once all members have it, an older one no longer starts.
     const VERSION: u32 = 0;
 
+    /// The name by which members recognise a joiner that runs another service. Defaults to the name of the type. Set it
+    /// to the former name if you rename the type without raising [`VERSION`](Self::VERSION).
+    const NAME: &'static str = "";
+
+    /// The names of fields whose stored values this version drops on purpose, in the state or in commands. A name
+    /// counts in every struct. Old members
+    /// read what new ones write during the upgrade, so the field must be optional in the previous version.
+    const REMOVED_FIELDS: &'static [&'static str] = &[];
+
+    /// Changes of the state's form, each with the version that brings it, in ascending order.
+    ///
+    /// A migration runs once, at the same entry on all members, soon after all have its version. Commands of that
+    /// version wait for it. Until then the new program serves the old form, so its type keeps the old fields. The next
+    /// version can delete those that are `None` or empty by then, and others with
+    /// [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
+    ///
+    /// Like `apply`, a migration must be deterministic. A new cluster runs it too, and so does a member that replays the
+    /// log from before it. So leave it in the list until no member's log reaches back that far: a member that lacks it
+    /// ends at its entry.
+    ///
+    /// ```
+    /// # use oarlock_service::{Entry, Service};
+    /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// struct Contact {
+    ///     mail: Option<String>, // until version 1
+    ///     #[serde(default)]
+    ///     addresses: Vec<String>,
+    /// }
+    ///
+    /// impl Service for Contact {
+    ///     type Command = String;
+    ///     type Output = ();
+    ///     const VERSION: u32 = 1;
+    ///     const MIGRATIONS: &[(u32, fn(&mut Self))] = &[(1, |it| it.addresses.extend(it.mail.take()))];
+    ///
+    ///     fn apply(&mut self, address: String) {
+    ///         self.addresses.push(address);
+    ///     }
+    ///
+    ///     fn apply_at(&mut self, address: String, entry: Entry) {
+    ///         match entry.version {
+    ///             0 => self.mail = Some(address),
+    ///             _ => self.apply(address),
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    #[expect(clippy::type_complexity)]
+    const MIGRATIONS: &'static [(u32, fn(&mut Self))] = &[];
+
+    /// Whether `clone` shares the state's structure, as `Arc` and the collections of `imbl` or `rpds` do, and so cannot
+    /// overflow the stack. Snapshots and comparisons then hold up commands only for that `clone`.
+    const CLONE_IS_SHALLOW: bool = false;
+
     /// Applies a command. Answer an invalid one with an `Output` that says so: a panic ends every member, also after a
     /// restart, until the program is corrected.
     fn apply(&mut self, command: Self::Command) -> Self::Output;
+
+    /// Applies a command, given its place in the log. Members always call this method, and its default calls
+    /// [`apply`](Self::apply).
+    fn apply_at(&mut self, command: Self::Command, entry: Entry) -> Self::Output {
+        let _ = entry;
+        self.apply(command)
+    }
+
+    /// Rebuilds what serde skips, such as an index, after the state was loaded from a snapshot or a backup. The result
+    /// must be what `apply` would have built.
+    fn after_load(&mut self) {}
 
     /// The oldest version that applies `command` as this one does. It is proposed only when all members have that
     /// version.
@@ -96,4 +184,14 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
         let _ = command;
         Self::VERSION
     }
+}
+
+/// The place of a command in the log, which is the same on every member and at every replay.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The entry's index. It grows with each command, with gaps. A cluster that is restored from a backup counts anew.
+    pub index: u64,
+    /// The [version](Service::VERSION) in force: all members had it, and its migration had run.
+    pub version: u32,
 }

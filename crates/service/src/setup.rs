@@ -2,23 +2,23 @@
 
 use std::marker::PhantomData;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use oarlock_raftnode::membership::check_peer_url;
-use oarlock_raftnode::sessions::Sessions;
 use oarlock_raftnode::transport::TcpOptions;
 #[cfg(feature = "tls")]
 use oarlock_raftnode::transport::tls::{Tls, TlsOptions};
 use oarlock_raftnode::{Config, Levels, NodeSetup, SnapshotId, StartMode, StateMachine};
 
-use crate::machine::{self, Machine};
-use crate::{BackupReport, Call, Error, Handle, Node, Service, backup};
+use crate::machine::{self, SessionedMachine};
+use crate::{BackupReport, Call, Error, Handle, Node, Service, backup, migration};
 
 /// Several members can be invited before the first has caught up.
 const MAX_LEARNERS: u64 = 8;
-
-/// The state machine of a member.
-type MemberMachine<S> = Sessions<Machine<S>>;
+/// How often the members compare their states (V12).
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A member that does not run yet, from [`Node::at`].
 ///
@@ -45,7 +45,9 @@ impl<S: Service> Setup<S> {
             dir,
             url,
             mode: StartMode::Plain,
-            config: Config::new().max_learners(MAX_LEARNERS),
+            config: Config::new()
+                .max_learners(MAX_LEARNERS)
+                .comparison_interval(COMPARISON_INTERVAL),
             transport: TcpOptions::new(),
             tls: None,
             service: PhantomData,
@@ -117,7 +119,8 @@ impl<S: Service> Setup<S> {
 
     /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
     /// which includes their own URL. A majority of the founders is enough for commands of every
-    /// [version](Service::VERSION).
+    /// [version](Service::VERSION), except that [migrations](Service::MIGRATIONS), and the commands that wait for them,
+    /// need every founder to have started.
     ///
     /// A founder that has lost its directory is refused if another member knows it. To notice that, a sole founder
     /// listens for 2.5 s before its first start. That fails while the others are down or cut off, so once the cluster
@@ -149,6 +152,7 @@ impl<S: Service> Setup<S> {
                 return Err(Error::TooOld { needed: content.version, own: S::VERSION });
             }
             // Nothing is written unless this program reads the state.
+            machine.level_changed(content.version);
             let restored = machine.restore(SnapshotId::default(), &mut &content.bytes[..]);
             restored.map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?;
             Ok(node.restore(founders, content.version, &mut content, machine)?)
@@ -209,7 +213,7 @@ impl<S: Service> Setup<S> {
     fn launch(
         self,
         urls: &[impl AsRef<str>],
-        begin: impl FnOnce(NodeSetup, &[String], MemberMachine<S>) -> Result<Handle<S>, Error>
+        begin: impl FnOnce(NodeSetup, &[String], SessionedMachine<S>) -> Result<Handle<S>, Error>
         + Send
         + 'static,
     ) -> Call<Node<S>> {
@@ -229,20 +233,22 @@ impl<S: Service> Setup<S> {
                 }
                 _ => node.transport(self.transport),
             };
-            let (machine, state) = machine::new();
-            Node::new(begin(node, &urls, machine)?, state, has_tls)
+            let (machine, shared) = machine::new(&self.dir);
+            let checked = Arc::clone(&shared);
+            let node =
+                node.check(move |log, reached| migration::check_upgrade(&checked, log, reached));
+            Node::new(begin(node, &urls, machine)?, shared, has_tls)
         })
     }
 }
 
 /// The name by which members tell their service from another (M17).
 fn name<S: Service>() -> &'static str {
-    let given = ""; // S::NAME
-    if !given.is_empty() {
-        return given;
-    }
     let path = std::any::type_name::<S>().split('<').next().unwrap_or_default();
-    path.rsplit("::").next().unwrap_or_default()
+    match S::NAME {
+        "" => path.rsplit("::").next().unwrap_or_default(),
+        given => given,
+    }
 }
 
 /// An `http` URL would be served without TLS, whatever certificates the member has (V5).

@@ -3,6 +3,7 @@
 //! The simulator compares the bytes of snapshots, which differ for equal hash maps. So the members record their states
 //! in one [`History`], which compares them with `==`, and a simulated snapshot only names a record there.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::fmt::{self, Debug};
 use std::io;
@@ -19,7 +20,11 @@ use oarlock_raftnode::{
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::{Service, codec};
+use crate::codec::{self, CodecError, Logged};
+use crate::{Entry, Service};
+
+mod upgrade;
+pub use upgrade::simulate_upgrade;
 
 /// After this time, a clock that counts whole seconds shows another one.
 const CLOCK_STEP: Duration = Duration::from_millis(1100);
@@ -49,9 +54,10 @@ impl Debug for SimulationError {
 /// the members. Clients propose what `command` makes, some hundreds of times in a run. `invariant` sees every state.
 ///
 /// Members that have applied the same commands must have equal states and answers, by `==`. That finds an `apply` that
-/// depends on the order of a hash map, a random number, or a clock that counts seconds or less. It also finds a state
-/// that a snapshot changes, and commands or answers that do not decode. For the clock, the first seed's commands are
-/// applied again a second later. A state with a NaN is compared by its encoding, so it must hold no hash map.
+/// depends on the order of a hash map, a random number, or a clock that counts seconds or less. It also finds a
+/// state, a command or an answer that serde changes or that is nested too deeply, a state that behaves otherwise after
+/// a snapshot, and equal states that members would report as different. For the clock, the first seed's commands are
+/// applied again a second later. The runs begin with the initial state after its migrations.
 ///
 /// ```
 /// # use oarlock_service::{Rng, Service, simulate};
@@ -79,22 +85,21 @@ where
     S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
 {
     let (command, invariant) = (Arc::new(command), Arc::new(invariant));
-    if !invariant(&S::default()) {
+    if !invariant(&initial()) {
         let report =
-            format!("the invariant does not hold for the initial {}", shown(&S::default()));
+            format!("the invariant does not hold for the initial {}", shown(&initial::<S>()));
         return Err(SimulationError { seed: seeds.start, report });
     }
     let mut first = None;
     for seed in seeds {
         let history = Arc::new(Mutex::new(History::new(invariant.clone())));
         let (shared, noting, command) = (history.clone(), history.clone(), command.clone());
-        let member = move || Member { state: S::default(), record: 0, history: shared.clone() };
+        let member = move || Member { state: initial(), record: 0, history: shared.clone() };
         let entry = move |n: u64| {
             let command = command(&mut Rng::with_seed(Rng::with_seed(seed).u64(..) ^ n));
             codec::encode_command::<S>(&command).map_or_else(
                 |error| {
-                    let finding = format!("the command {} is refused: {error}", shown(&command));
-                    noting.lock().finding.get_or_insert(finding);
+                    noting.lock().finding.get_or_insert(refused(&command, &error));
                     Bytes::new()
                 },
                 |(data, _)| data,
@@ -112,6 +117,12 @@ where
     history.lock().replay().map_err(|report| SimulationError { seed, report })
 }
 
+fn initial<S: Service>() -> S {
+    let mut state = S::default();
+    S::MIGRATIONS.iter().for_each(|(_, migration)| migration(&mut state));
+    state
+}
+
 /// The states of a run, as a tree: a forced restart may drop the last commands.
 struct History<S: Service> {
     /// The first is the initial state.
@@ -125,6 +136,8 @@ struct History<S: Service> {
 /// What the first member to apply `entry` after the record `parent` has got.
 struct Record<S: Service> {
     parent: usize,
+    /// The number of commands in the state, which stands for the entry's index.
+    index: u64,
     entry: Bytes,
     state: S,
     answer: Option<S::Output>,
@@ -135,17 +148,20 @@ where
     S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
 {
     fn new(invariant: Arc<dyn Fn(&S) -> bool + Send + Sync>) -> Self {
-        let initial = Record { parent: 0, entry: Bytes::new(), state: S::default(), answer: None };
+        let initial =
+            Record { parent: 0, index: 0, entry: Bytes::new(), state: initial(), answer: None };
         Self { records: vec![initial], next: HashMap::new(), invariant, finding: None }
     }
 
     /// Applies `entry` to a state that is at the record `parent`, and returns the next record.
     fn step(&mut self, parent: usize, entry: &[u8], state: &mut S) -> Result<usize, String> {
         let entry = Bytes::copy_from_slice(entry);
-        let answer = self.apply(state, &entry).map_err(|_| self.shrink(parent, &entry))?;
+        let index = self.records[parent].index + 1;
+        let answer = self.apply(state, index, &entry).map_err(|_| self.shrink(parent, &entry))?;
         let Some(&known) = self.next.get(&(parent, entry.clone())) else {
             return self.record(Record {
                 parent,
+                index,
                 entry,
                 state: state.clone(),
                 answer: Some(answer),
@@ -155,6 +171,13 @@ where
         let (what, one, other) = match &record.answer {
             _ if !is_same(&record.state, state) => ("states", shown(&record.state), shown(state)),
             Some(first) if !is_same(first, &answer) => ("answers", shown(first), shown(&answer)),
+            _ if codec::fingerprint(&record.state).ok() != codec::fingerprint(state).ok() => {
+                return Err(format!(
+                    "serde sees a difference between equal states, which members would report: {}. Look for a \
+                     `Serialize` that collects a hash map into a `Vec`, or a field that `==` ignores",
+                    shown(state)
+                ));
+            }
             _ => return Ok(known),
         };
         Err(format!(
@@ -167,7 +190,8 @@ where
     fn record(&mut self, record: Record<S>) -> Result<usize, String> {
         let number = self.records.len();
         if let Some(answer) = &record.answer {
-            let again = codec::encode_answer(answer).and_then(|it| codec::decode_answer(&it));
+            let again =
+                codec::encode_answer(answer, usize::MAX).and_then(|it| codec::decode_answer(&it));
             survives("answer", answer, again)?;
         }
         self.next.insert((record.parent, record.entry.clone()), number);
@@ -181,23 +205,33 @@ where
     /// The state of a record, as it comes back from a snapshot.
     fn restore(&self, record: usize) -> Result<S, String> {
         let state = &self.records[record].state;
-        let again = codec::encode_state(state, 0).and_then(|bytes| codec::decode_state(&bytes));
+        let (mut spool, mut bytes) = (io::Cursor::new(Vec::new()), Vec::new());
+        let written = codec::write_state(state.clone(), (0, 0), &mut spool, &mut bytes);
+        let again = written.map_err(|error| error.to_string())?.and_then(|()| {
+            let mut again = codec::decode_state::<S>(&bytes)?.0.value;
+            again.after_load();
+            Ok(again)
+        });
         survives("state", state, again)
     }
 
-    /// Fails if `apply` panics, or breaks the invariant.
-    fn apply(&self, state: &mut S, entry: &[u8]) -> Result<S::Output, String> {
-        let command = codec::decode_command::<S>(entry).map_err(|error| error.to_string())?;
-        let applied = AssertUnwindSafe(|| (state.apply(command), (self.invariant)(state)));
-        match catch_unwind(applied) {
-            Ok((answer, true)) => Ok(answer),
-            Ok(_) => Err(format!("the invariant does not hold for {}", shown(state))),
-            Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or(panic.downcast_ref().copied()).unwrap_or("no message");
-                Err(format!("`apply` or the invariant panics: {text}"))
+    /// Fails if `apply` panics, breaks the invariant, or nests the state too deeply.
+    fn apply(&self, state: &mut S, index: u64, entry: &[u8]) -> Result<S::Output, String> {
+        let command = decode_command::<S>(entry).map_err(|error| error.to_string())?;
+        let applied = AssertUnwindSafe(|| {
+            let answer = state.apply_at(command, Entry { index, version: S::VERSION });
+            if let Err(error) = codec::check_depth(state) {
+                std::mem::forget(std::mem::take(state)); // even dropping it may overflow the stack
+                return Err(format!("no snapshot can hold the state: {error}"));
             }
-        }
+            match (self.invariant)(state) {
+                true => Ok(answer),
+                false => Err(format!("the invariant does not hold for {}", shown(state))),
+            }
+        });
+        catch_unwind(applied).unwrap_or_else(|panic| {
+            Err(format!("`apply` or the invariant panics: {}", panic_text(&*panic)))
+        })
     }
 
     /// Reports the failure of `last` after the record `parent`, without the earlier commands that it does not need.
@@ -207,9 +241,11 @@ where
         let mut entries: Vec<_> = [last].into_iter().chain(earlier).collect();
         entries.reverse();
         let failure = |entries: &[&Bytes]| {
-            let mut state = S::default();
-            let mut results = entries.iter().map(|entry| self.apply(&mut state, entry)).enumerate();
-            results.find_map(|(at, result)| Some((at + 1, result.err()?)))
+            let mut state = initial();
+            let mut numbered = (1..).zip(entries);
+            numbered.find_map(|(len, entry)| {
+                Some((len, self.apply(&mut state, len as u64, entry).err()?))
+            })
         };
         let Some((_, mut reason)) = failure(&entries) else {
             let command = shown_command::<S>(last);
@@ -238,7 +274,7 @@ where
     fn replay(&mut self) -> Result<(), String> {
         (1..self.records.len()).try_for_each(|number| {
             let (parent, entry) = (self.records[number].parent, self.records[number].entry.clone());
-            let mut state = if parent == 0 { S::default() } else { self.restore(parent)? };
+            let mut state = if parent == 0 { initial() } else { self.restore(parent)? };
             self.step(parent, &entry, &mut state).map(drop)
         })
     }
@@ -294,7 +330,7 @@ impl SnapshotView for RecordNumber {
 fn survives<T: Debug + PartialEq + Serialize>(
     what: &str,
     value: &T,
-    again: Result<T, codec::CodecError>,
+    again: Result<T, CodecError>,
 ) -> Result<T, String> {
     let after = match again {
         Ok(again) if is_same(value, &again) => return Ok(again),
@@ -307,11 +343,29 @@ fn survives<T: Debug + PartialEq + Serialize>(
     ))
 }
 
-/// A value that holds a NaN is not equal to itself, so its encoding counts.
+/// A value that holds a NaN is not equal to itself, so what serde sees of it counts.
 #[expect(clippy::eq_op)]
 fn is_same<T: PartialEq + Serialize>(one: &T, other: &T) -> bool {
-    let bytes = |value| codec::encode_answer(value).ok();
-    one == other || (one != one && bytes(one) == bytes(other))
+    one == other || (one != one && codec::fingerprint(one).ok() == codec::fingerprint(other).ok())
+}
+
+fn refused(command: &impl Debug, error: &CodecError) -> String {
+    match error {
+        CodecError::TooDeep { .. } => format!("a command is refused: {error}"), // `Debug` recurses too
+        _ => format!("the command {} is refused: {error}", shown(command)),
+    }
+}
+
+fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref().copied()).unwrap_or("no message")
+}
+
+fn decode_command<S: Service>(entry: &[u8]) -> Result<S::Command, CodecError> {
+    match codec::decode_entry::<S>(entry)? {
+        Logged::Command(command) => Ok(command.value),
+        Logged::Migration(_) => Err(CodecError::Format),
+    }
 }
 
 fn shown(value: &impl Debug) -> String {
@@ -323,5 +377,5 @@ fn shown(value: &impl Debug) -> String {
 }
 
 fn shown_command<S: Service<Command: Debug>>(entry: &[u8]) -> String {
-    codec::decode_command::<S>(entry).map_or_else(|error| error.to_string(), |it| shown(&it))
+    decode_command::<S>(entry).map_or_else(|error| error.to_string(), |it| shown(&it))
 }

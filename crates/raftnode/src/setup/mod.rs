@@ -161,12 +161,14 @@ impl NodeSetup {
 
     /// Calls `check` with the member's log, and the levels that its cluster is known to have reached, before the node
     /// starts. The peers have not yet heard which levels this program reads, so an error prevents a level upgrade. The
-    /// start then fails with [`SetupError::Check`].
+    /// start then fails with [`SetupError::Check`]. Several checks are called in order.
     pub fn check(
         mut self,
         check: impl FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send + 'static,
     ) -> Self {
-        self.check = Box::new(check);
+        let earlier = self.check;
+        self.check =
+            Box::new(|log, reached| earlier(log, reached).and_then(|()| check(log, reached)));
         self
     }
 

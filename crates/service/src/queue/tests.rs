@@ -1,13 +1,14 @@
 //! The queue against the real sessions, with attempts that are lost, late, refused or unanswered.
 
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_raftnode::sessions::Sessions;
 use oarlock_raftnode::{Committed, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::machine::{self, Machine, SharedState};
+use crate::machine::{self, SessionedMachine, Shared};
 use crate::{Call, Service, codec};
 
 /// Records the commands, and answers with their position.
@@ -25,16 +26,16 @@ impl Service for Journal {
 
 struct World {
     queue: Queue<usize>,
-    cluster: Sessions<Machine<Journal>>,
-    state: SharedState<Journal>,
+    cluster: SessionedMachine<Journal>,
+    shared: Arc<Shared<Journal>>,
     index: u64,
     now: Instant,
 }
 
 impl World {
     fn new() -> Self {
-        let (cluster, state) = machine::new();
-        Self { queue: Queue::new(), cluster, state, index: 0, now: Instant::now() }
+        let (cluster, shared) = machine::new(Path::new(""));
+        Self { queue: Queue::new(), cluster, shared, index: 0, now: Instant::now() }
     }
 
     fn propose(&mut self, command: u64, version: u32) -> Call<usize> {
@@ -71,7 +72,7 @@ impl World {
     }
 
     fn journal(&self) -> Vec<u64> {
-        self.state.read().expect("no panic").0.clone()
+        self.shared.state.read().expect("no panic").0.clone()
     }
 }
 
@@ -212,7 +213,7 @@ fn long_answers_end_no_session_and_are_not_kept() {
             "x".repeat(len)
         }
     }
-    let (mut cluster, _) = machine::new::<Echo>();
+    let (mut cluster, _) = machine::new::<Echo>(Path::new(""));
     let mut apply = |index, command: SessionCommand| {
         cluster.apply(&Committed::new(index, 1, &command.encode())).expect("it decodes")
     };

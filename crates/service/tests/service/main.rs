@@ -2,6 +2,7 @@
 
 mod backups;
 mod commands;
+mod comparison;
 mod first_program;
 mod members;
 mod nesting;
@@ -14,4 +15,6 @@ mod strangers;
 mod support;
 #[cfg(feature = "tls")]
 mod tls;
+mod upgrades;
 mod versions;
+mod waits;

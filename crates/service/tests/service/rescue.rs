@@ -53,11 +53,11 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
-        match path.is_dir() {
-            true => found.extend(files(&path)),
-            false => {
-                _ = found.insert(path.clone(), crc32fast::hash(&fs::read(path).expect("a file")))
-            }
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else {
+            let crc = crc32fast::hash(&fs::read(&path).expect("a file"));
+            found.insert(path, crc);
         }
     }
     found

@@ -3,8 +3,11 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use oarlock_service::{Rng, Service, simulate};
+use oarlock_service::{Rng, Service, simulate, simulate_upgrade};
 use serde::{Deserialize, Serialize};
+
+use crate::nesting::Folder;
+use crate::upgrades::{Aliased, Contact, Migrated, Renamed};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Store {
@@ -85,7 +88,7 @@ fn a_clock_that_counts_whole_seconds_is_found() {
 
 #[test]
 fn what_serde_changes_or_cannot_read_is_found() {
-    finds(Order::Nest, &["the state does not survive serde", "Some(None)"]);
+    finds(Order::Nest, &["the state does not survive serde", "the field `nested`"]);
     finds(Order::Unreadable, &["the command Unreadable is refused"]);
 }
 
@@ -100,4 +103,108 @@ fn a_panic_and_a_broken_invariant_come_with_the_commands_that_matter() {
     assert!(found.seed == 4 && found.report.contains("after 3 commands"), "{found}");
     simulate(0..1, orders(Order::Seen), |store: &Store| store != &Store::default())
         .expect_err("at once");
+}
+
+#[test]
+fn a_state_that_is_nested_too_deeply_is_found() {
+    let found = simulate(0..1, |_| 50_000, |_: &Folder| true).expect_err("it is found");
+    assert!(found.report.contains("no snapshot can hold the state"), "{found}");
+}
+
+/// Hands out the id that was freed last, which a snapshot forgets, as that of a `Slab` does.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Slots {
+    used: std::collections::BTreeSet<u8>,
+    #[serde(skip)]
+    freed: Option<u8>,
+}
+
+impl PartialEq for Slots {
+    fn eq(&self, other: &Self) -> bool {
+        self.used == other.used
+    }
+}
+
+impl Service for Slots {
+    type Command = Option<u8>;
+    type Output = ();
+    fn apply(&mut self, close: Option<u8>) {
+        if close.is_some_and(|id| self.used.remove(&id)) {
+            self.freed = close;
+        } else {
+            self.used.extend(self.freed.take().or((0..8).find(|id| !self.used.contains(id))));
+        }
+    }
+}
+
+#[test]
+fn a_state_that_behaves_otherwise_after_a_snapshot_is_found() {
+    let found = simulate(0..1, |rng| rng.bool().then(|| rng.u8(..8)), |_: &Slots| true);
+    assert!(found.expect_err("it is found").report.contains("a field that serde skips"));
+}
+
+/// Version 1 adds a discount, and says that old members can apply each sale unless it `IS_CAREFUL`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Till<const IS_CAREFUL: bool>(u32);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct OldTill(u32);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct OldSale {
+    price: u32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Sale {
+    price: u32,
+    #[serde(default)]
+    discount: u32,
+}
+
+impl Service for OldTill {
+    type Command = OldSale;
+    type Output = ();
+    fn apply(&mut self, sale: OldSale) {
+        self.0 += sale.price;
+    }
+}
+
+impl<const IS_CAREFUL: bool> Service for Till<IS_CAREFUL> {
+    type Command = Sale;
+    type Output = ();
+    const VERSION: u32 = 1;
+    fn apply(&mut self, sale: Sale) {
+        self.0 += sale.price - sale.discount;
+    }
+    fn version(sale: &Sale) -> u32 {
+        u32::from(IS_CAREFUL && sale.discount > 0)
+    }
+}
+
+#[test]
+fn a_new_field_in_an_old_command_is_found() {
+    let (old, new) = (
+        |_: &mut Rng| OldSale { price: 9 },
+        |rng: &mut Rng| Sale { price: 9, discount: rng.u32(..2) },
+    );
+    simulate_upgrade::<OldTill, Till<true>>(0..20, old, new, |_| true).expect("it is sound");
+    let found = simulate_upgrade::<OldTill, Till<false>>(0..20, old, new, |_| true)
+        .expect_err("it is found");
+    assert!(found.report.contains("discount: 1 } of version 1 has another effect"), "{found}");
+}
+
+#[test]
+fn a_renamed_field_is_found_and_a_migration_passes() {
+    let mail = |rng: &mut Rng| rng.u8(..).to_string();
+    let found = simulate_upgrade::<Contact, Renamed>(0..20, mail, mail, |_| true)
+        .expect_err("it is dropped");
+    assert!(found.report.contains("would drop the field `mail`"), "{found}");
+    let found = simulate_upgrade::<Contact, Aliased>(0..20, mail, mail, |_| true)
+        .expect_err("old members lack it");
+    assert!(found.report.contains("version 0 refuses a snapshot of version 1"), "{found}");
+    let is_moved = |contact: &Migrated| contact.mail.is_none() && contact.migrations == 1;
+    simulate_upgrade::<Contact, Migrated>(0..20, mail, mail, is_moved).expect("it is sound");
+    simulate_upgrade::<Contact, Migrated>(0..20, mail, mail, |it| it.addresses.len() < 9)
+        .expect_err("it grows");
 }

@@ -3,11 +3,11 @@
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use oarlock_service::Service;
 use oarlock_service::raftnode::WaitError;
+use oarlock_service::{NodeEvent, Service};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::support::{BOUND, Sites, Tally, fails, started, total, until};
+use crate::support::{BOUND, Sites, Tally, event, fails, started, total, until};
 
 /// Encoding a [`Slow`] waits while a test holds this lock.
 static GATE: RwLock<()> = RwLock::new(());
@@ -27,6 +27,7 @@ impl Serialize for Slow {
 impl Service for Slow {
     type Command = ();
     type Output = u64;
+    const CLONE_IS_SHALLOW: bool = true;
     fn apply(&mut self, (): ()) -> u64 {
         self.0 += 1;
         self.0
@@ -87,4 +88,67 @@ fn a_joiner_gets_the_state_by_a_snapshot() {
     let b = started(sites.at(1).join(&sites.urls));
     assert_eq!(total(&b), 100);
     assert_eq!(b.propose(0).wait().ok(), Some(101));
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Door {
+    holder: Option<Option<u8>>,
+    /// Beyond what is checked in memory.
+    padding: String,
+}
+
+impl Service for Door {
+    type Command = Option<u8>;
+    type Output = ();
+    fn apply(&mut self, holder: Option<u8>) {
+        (self.holder, self.padding) = (Some(holder), "x".repeat(5 << 20));
+    }
+}
+
+/// V4.
+#[test]
+fn a_state_that_a_snapshot_changes_is_reported_until_it_is_mended() {
+    let sites = Sites::new(1);
+    let node = sites.found::<Door>(1).remove(0);
+    node.propose(None).wait().expect("it is applied");
+    node.handle().snapshot_now(BOUND).wait().expect("snapshots go on");
+    let fault = node.handle().status().snapshot_fault.expect("V4: it is reported");
+    assert!(fault.contains("the field `holder` comes back"), "{fault}");
+    event(&node, |event| *event == NodeEvent::SnapshotFault { reason: fault.clone() });
+    node.propose(Some(1)).wait().expect("it is applied");
+    node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+    assert_eq!(node.handle().status().snapshot_fault, None);
+    drop(node);
+    let door = sites.found::<Door>(1)[0].read(|door| (door.holder, door.padding.len())).wait();
+    assert_eq!(door.ok(), Some((Some(Some(1)), 5 << 20)));
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Indexed {
+    numbers: Vec<u64>,
+    #[serde(skip)]
+    sum: u64,
+}
+
+impl Service for Indexed {
+    type Command = u64;
+    type Output = u64;
+    fn apply(&mut self, number: u64) -> u64 {
+        self.numbers.push(number);
+        self.sum += number;
+        self.sum
+    }
+    fn after_load(&mut self) {
+        self.sum = self.numbers.iter().sum();
+    }
+}
+
+#[test]
+fn what_serde_skips_is_rebuilt_after_loading() {
+    let sites = Sites::new(1);
+    let node = sites.found::<Indexed>(1).remove(0);
+    node.propose(7).wait().expect("it is applied");
+    node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+    drop(node);
+    assert_eq!(sites.found::<Indexed>(1)[0].propose(1).wait().ok(), Some(8));
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use oarlock_service::{Call, Error, Node, Service, Setup};
+use oarlock_service::{Call, Error, Node, NodeEvent, Service, Setup};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -103,6 +103,15 @@ pub(crate) fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         assert!(Instant::now() < deadline, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
+}
+
+/// Waits for an event. Those that describe the present count too.
+pub(crate) fn event<S: Service>(
+    node: &Node<S>,
+    is_wanted: impl Fn(&NodeEvent) -> bool,
+) -> NodeEvent {
+    let mut events = node.events();
+    until("the event", || std::iter::from_fn(|| events.try_recv()).find(&is_wanted))
 }
 
 /// Asserts that a call fails, and that `main` would print `text` for it.

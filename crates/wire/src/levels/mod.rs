@@ -13,6 +13,7 @@
 //! | 3 | profiles of members, conditions on changes, awaited promotions, demotions, heads without content |
 //! | 4 | changes of the members that carry their limit of learners |
 //! | 5 | the history id, in the entry that raises the levels, in heads of snapshots, and in every Raft message |
+//! | 6 | the migrations of `oarlock-service`, and snapshots that record them |
 //!
 //! When a build can reach a level, the level is final. Later additions need the next one.
 //!
@@ -29,7 +30,7 @@ mod hello;
 pub use hello::Readable;
 
 /// The highest library level that this version reads and writes.
-pub const LIBRARY: u32 = 5;
+pub const LIBRARY: u32 = 6;
 
 /// The library level from which the log may hold a [`Profile`](oarlock_membership::Profile), or a
 /// [`ChangeRequest`](oarlock_membership::ChangeRequest) that is not plain.
@@ -45,3 +46,6 @@ pub const LEARNER_LIMITS: u32 = 4;
 
 /// The library level from which a cluster has a [`History`](oarlock_membership::History).
 pub const HISTORY: u32 = 5;
+
+/// The library level from which a service of `oarlock-service` runs its migrations.
+pub const SERVICE_MIGRATIONS: u32 = 6;

@@ -1,0 +1,206 @@
+//! Finds the stored fields that a new version does not read (V10).
+//!
+//! serde reports no unknown field of tagged, untagged and flattened types, and a field with an alias is missing from a
+//! new encoding just as a dropped one is. So comparing the stored encoding with a new one only yields suspects. Each is
+//! then tried: its value is replaced, and if the result decodes to the same as before, nothing has read the field.
+
+use std::collections::{HashMap, HashSet};
+
+use rmp::Marker;
+use twox_hash::XxHash3_64;
+
+/// A text that no stored field is expected to hold, as MessagePack.
+const REPLACEMENT: &[u8] = b"\xa8\0oarlock";
+
+/// Each trial decodes the whole value. Suspects with the same name, in structs with the same fields, share one.
+const MAX_TRIALS: usize = 256;
+
+/// How many new fields of a struct are considered as the new name of a stored one.
+const MAX_NEW_NAMES: usize = 16;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Findings {
+    /// The name of the first field that has a value, is not read, and is not declared as removed.
+    pub(crate) dropped: Option<String>,
+    /// Whether a field is read under a name that is no longer written.
+    pub(crate) has_alias: bool,
+}
+
+/// Compares `stored` with `again`, the encoding of what it decodes to. Both must be nested within the limit.
+/// `decodes_the_same` tells whether other bytes decode to the same value as `stored`.
+pub(crate) fn find(
+    stored: &[u8],
+    again: &[u8],
+    removed: &[&str],
+    decodes_the_same: &dyn Fn(&[u8]) -> bool,
+) -> Findings {
+    let (trials, findings) = (HashMap::new(), Findings::default());
+    let mut search = Search { stored, again, removed, decodes_the_same, trials, findings };
+    search.compare(stored, again);
+    if search.trials.len() == MAX_TRIALS {
+        log::warn!(
+            "stored fields differ from this version's in too many ways; only {MAX_TRIALS} were checked"
+        );
+    }
+    search.findings
+}
+
+struct Search<'a> {
+    stored: &'a [u8],
+    again: &'a [u8],
+    removed: &'a [&'a str],
+    decodes_the_same: &'a dyn Fn(&[u8]) -> bool,
+    /// Whether a field is read, by its key and the keys of its struct in both encodings.
+    trials: HashMap<(&'a [u8], [u64; 2]), bool>,
+    findings: Findings,
+}
+
+/// A key and its value.
+type Pair<'a> = (&'a [u8], &'a [u8]);
+
+impl<'a> Search<'a> {
+    /// Walks a stored value beside its counterpart, which is empty if there is none. A wrong counterpart, as in a hash
+    /// set, yields more suspects, and their trials clear them.
+    fn compare(&mut self, mut stored: &'a [u8], mut again: &'a [u8]) -> Option<()> {
+        if stored == again || self.findings.dropped.is_some() {
+            return Some(());
+        }
+        match (token(&mut stored)?, token(&mut again)) {
+            (Token::Array(len), other) => (0..len).try_for_each(|_| {
+                let other = matches!(other, Some(Token::Array(_))).then(|| split_value(&mut again));
+                self.compare(split_value(&mut stored)?, other.flatten().unwrap_or_default())
+            }),
+            (Token::Map(len), Some(Token::Map(other))) => {
+                self.compare_maps(&pairs(stored, len)?, &pairs(again, other)?)
+            }
+            (Token::Map(len), _) => self.compare_maps(&pairs(stored, len)?, &[]),
+            _ => Some(()),
+        }
+    }
+
+    fn compare_maps(&mut self, stored: &[Pair<'a>], again: &[Pair<'a>]) -> Option<()> {
+        let (old, new): (HashSet<_>, HashMap<_, _>) =
+            (stored.iter().map(|pair| pair.0).collect(), again.iter().copied().collect());
+        let added: Vec<_> =
+            again.iter().filter(|pair| !old.contains(pair.0)).take(MAX_NEW_NAMES).collect();
+        let hashes = |pairs: &[Pair<'_>]| {
+            pairs.iter().map(|it| XxHash3_64::oneshot(it.0)).fold(0, u64::wrapping_add)
+        };
+        let shapes = [stored, again].map(hashes);
+        stored.iter().try_for_each(|&(key, value)| {
+            if let Some(other) = new.get(key) {
+                return self.compare(value, other);
+            }
+            let kind = token(&mut &*value)?;
+            if let Token::Text(name) = token(&mut &*key)?
+                && !self.is_read((key, value), shapes, !added.is_empty())
+            {
+                let is_empty = matches!(
+                    kind,
+                    Token::Nil
+                        | Token::Array(0)
+                        | Token::Map(0)
+                        | Token::Text([])
+                        | Token::Bytes([])
+                );
+                if !is_empty && !self.removed.iter().any(|removed| removed.as_bytes() == name) {
+                    let name = String::from_utf8_lossy(name).escape_debug().collect();
+                    self.findings.dropped.get_or_insert(name);
+                }
+                return Some(());
+            }
+            let alike =
+                added.iter().find(|pair| token(&mut &*pair.1) == Some(kind)).or(added.first());
+            let (other_key, other) = alike.map_or_else(Pair::default, |pair| **pair);
+            self.compare(key, other_key).and_then(|()| self.compare(value, other))
+        })
+    }
+
+    fn is_read(&mut self, (key, value): Pair<'a>, shapes: [u64; 2], has_new_field: bool) -> bool {
+        if let Some(is_read) = self.trials.get(&(key, shapes)) {
+            return *is_read;
+        } else if self.trials.len() == MAX_TRIALS {
+            return true;
+        }
+        let start = value.as_ptr().addr() - self.stored.as_ptr().addr();
+        let replaced =
+            [&self.stored[..start], REPLACEMENT, &self.stored[start + value.len()..]].concat();
+        let is_read = !(self.decodes_the_same)(&replaced);
+        self.findings.has_alias |=
+            is_read && has_new_field && !self.again.windows(key.len()).any(|it| it == key);
+        self.trials.insert((key, shapes), is_read);
+        is_read
+    }
+}
+
+fn pairs(mut rest: &[u8], len: u64) -> Option<Vec<Pair<'_>>> {
+    (0..len).map(|_| Some((split_value(&mut rest)?, split_value(&mut rest)?))).collect()
+}
+
+/// Takes one value, with all that it contains.
+fn split_value<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (all, mut missing) = (*rest, 1_u64);
+    while missing > 0 {
+        missing -= 1;
+        match token(rest)? {
+            Token::Array(len) => missing += len,
+            Token::Map(len) => missing += 2 * len,
+            _ => {}
+        }
+    }
+    Some(&all[..all.len() - rest.len()])
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Token<'a> {
+    Nil,
+    Text(&'a [u8]),
+    Bytes(&'a [u8]),
+    /// The number of elements that follow.
+    Array(u64),
+    /// The number of pairs that follow.
+    Map(u64),
+    Other,
+}
+
+fn token<'a>(rest: &mut &'a [u8]) -> Option<Token<'a>> {
+    fn take<'a>(rest: &mut &'a [u8], len: u64) -> Option<&'a [u8]> {
+        rest.split_off(..usize::try_from(len).ok()?)
+    }
+    fn length(rest: &mut &[u8], width: u64) -> Option<u64> {
+        Some(take(rest, width)?.iter().fold(0, |len, byte| len << 8 | u64::from(*byte)))
+    }
+    let marker = Marker::from_u8(*rest.split_off_first()?);
+    let len = match marker {
+        Marker::FixStr(len) | Marker::FixArray(len) | Marker::FixMap(len) => len.into(),
+        Marker::Str8 | Marker::Bin8 | Marker::Ext8 => length(rest, 1)?,
+        Marker::Str16 | Marker::Bin16 | Marker::Ext16 | Marker::Array16 | Marker::Map16 => {
+            length(rest, 2)?
+        }
+        Marker::Str32 | Marker::Bin32 | Marker::Ext32 | Marker::Array32 | Marker::Map32 => {
+            length(rest, 4)?
+        }
+        Marker::U8 | Marker::I8 => 1,
+        Marker::U16 | Marker::I16 | Marker::FixExt1 => 2,
+        Marker::FixExt2 => 3,
+        Marker::U32 | Marker::I32 | Marker::F32 => 4,
+        Marker::FixExt4 => 5,
+        Marker::U64 | Marker::I64 | Marker::F64 => 8,
+        Marker::FixExt8 => 9,
+        Marker::FixExt16 => 17,
+        _ => 0,
+    };
+    Some(match marker {
+        Marker::Null => Token::Nil,
+        Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Token::Array(len),
+        Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Token::Map(len),
+        Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
+            Token::Text(take(rest, len)?)
+        }
+        Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => Token::Bytes(take(rest, len)?),
+        Marker::Ext8 | Marker::Ext16 | Marker::Ext32 => {
+            take(rest, len + 1).map(|_| Token::Other)?
+        }
+        _ => take(rest, len).map(|_| Token::Other)?,
+    })
+}

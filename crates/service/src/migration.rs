@@ -1,0 +1,182 @@
+//! The steps of an upgrade: the check of the log before it (V10), and the migrations after it (V11).
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::time::Duration;
+use std::{io, thread};
+
+use oarlock_raftnode::bootstrap::{ReplayError, Replayed, replay};
+use oarlock_raftnode::levels::SERVICE_MIGRATIONS;
+use oarlock_raftnode::membership::UncommittedTail;
+use oarlock_raftnode::sessions::SessionCommand;
+use oarlock_raftnode::{
+    ApplyError, Levels, LogStore, NodeError, Payload, SnapshotStore, StartError, WalStore,
+};
+
+use crate::codec::Logged;
+use crate::machine::{Machine, SessionedMachine, Shared};
+use crate::{Handle, Service, codec};
+
+/// The longest pause between two attempts to propose a migration. An event of the node ends it.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Bytes of the log that are read at a time.
+const CHUNK_BYTES: u64 = 4 << 20;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How far the cluster has come on its way to this program's version. Only the state machine changes it.
+pub(crate) struct Versions {
+    /// The versions of this program's migrations, ascending.
+    migrations: Vec<u32>,
+    /// The machine level: the version that all members have.
+    level: AtomicU32,
+    /// The version of the last migration in the state.
+    migrated: AtomicU32,
+    /// Whether a migration has run since the last snapshot that was asked for.
+    wants_snapshot: AtomicBool,
+}
+
+impl Versions {
+    pub(crate) fn of<S: Service>() -> Self {
+        const {
+            let (mut at, mut last) = (0, 0);
+            while at < S::MIGRATIONS.len() {
+                let version = S::MIGRATIONS[at].0;
+                assert!(
+                    last < version && version <= S::VERSION,
+                    "`Service::MIGRATIONS` needs ascending versions from 1 up to `Service::VERSION`"
+                );
+                (at, last) = (at + 1, version);
+            }
+        }
+        Self {
+            migrations: S::MIGRATIONS.iter().map(|it| it.0).collect(),
+            level: AtomicU32::new(0),
+            migrated: AtomicU32::new(0),
+            wants_snapshot: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn level(&self) -> u32 {
+        self.level.load(Acquire)
+    }
+
+    pub(crate) fn set_level(&self, level: u32) {
+        self.level.store(level, Release);
+    }
+
+    pub(crate) fn migrated(&self) -> u32 {
+        self.migrated.load(Acquire)
+    }
+
+    pub(crate) fn set_migrated(&self, version: u32) {
+        self.migrated.store(version, Release);
+    }
+
+    pub(crate) fn note_migration(&self, version: u32) {
+        self.wants_snapshot.store(true, Release);
+        self.set_migrated(version);
+    }
+
+    /// The version of the first migration that has yet to run.
+    pub(crate) fn next_migration(&self) -> Option<u32> {
+        let migrated = self.migrated();
+        self.migrations.iter().copied().find(|version| *version > migrated)
+    }
+
+    /// The highest version that all members have, and whose migrations have run. The node may know a higher `level`
+    /// than it has told the state machine.
+    pub(crate) fn in_force(&self, level: u32) -> u32 {
+        let level = level.max(self.level());
+        self.next_migration().map_or(level, |next| level.min(next - 1))
+    }
+}
+
+/// Reads a member's snapshot and commands, if the cluster has not `reached` this program's version. Once the member
+/// runs, the version may rise at any moment, and the earlier program no longer starts.
+pub(crate) fn check_upgrade<S: Service>(
+    shared: &Shared<S>,
+    log: &WalStore,
+    reached: Levels,
+) -> Result<(), ApplyError> {
+    let is_upgrade = reached.machine < S::VERSION;
+    shared.is_upgrade.store(is_upgrade, Relaxed);
+    if !is_upgrade {
+        return Ok(());
+    }
+    match dry_run::<S>(log, &*log.snapshots(), true) {
+        Err(ReplayError::Start(StartError::Restore(source))) => Err(source),
+        Err(ReplayError::Apply(NodeError::Apply { index, source })) => {
+            Err(format!("at entry {index}, {source}").into())
+        }
+        Err(_) => Ok(()), // the start reports what is wrong with the log itself
+        Ok(_) => check_retained::<S>(log, reached.machine),
+    }
+}
+
+/// Checks the commands of the `reached` version that the snapshot covers, since a lagging member may still get them.
+fn check_retained<S: Service>(log: &WalStore, reached: u32) -> Result<(), ApplyError> {
+    let (machine, state, reader) = (Machine::<S>::new(Path::new("")), log.state()?, log.reader());
+    let (mut next, end) = (state.first_index, state.snapshot_index().min(state.last_index) + 1);
+    while next < end {
+        let entries = reader.entries(next, end, CHUNK_BYTES)?;
+        next += entries.len().max(1) as u64;
+        for (index, entry) in entries.into_iter().map(|entry| (entry.index, entry)) {
+            let Ok(Payload::Application { data, .. }) = Payload::from_entry(entry) else {
+                continue;
+            };
+            let data = match SessionCommand::decode(&data) {
+                Some(SessionCommand::Request(request)) => request.data,
+                _ => data,
+            };
+            if let Ok(Logged::Command(command)) = codec::decode_entry::<S>(&data)
+                && command.writer >= reached
+            {
+                machine
+                    .check_fields("a command", &command)
+                    .map_err(|it| format!("at entry {index}, {it}"))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reads a stopped member's snapshot and commands, and applies none.
+pub(crate) fn dry_run<S: Service>(
+    log: &dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    is_upgrade: bool,
+) -> Result<Replayed<SessionedMachine<S>>, ReplayError> {
+    let mut machine = Machine::<S>::new(Path::new("")); // it writes no snapshot
+    machine.is_dry_run = true;
+    machine.shared.is_upgrade.store(is_upgrade, Relaxed);
+    replay(log, snapshots, SessionedMachine::new(machine), UncommittedTail::Keep)
+}
+
+/// Starts the thread that proposes each migration while this member leads, and ends after the last one.
+///
+/// It takes a snapshot after each, so that the next version need not read the fields that a migration has emptied.
+pub(crate) fn drive<S: Service>(handle: &Handle<S>, versions: &Arc<Versions>) -> io::Result<()> {
+    if versions.migrations.is_empty() {
+        return Ok(());
+    }
+    let (handle, versions) = (handle.clone(), Arc::clone(versions));
+    let run = move || {
+        let mut events = handle.subscribe();
+        while handle.end().is_none() {
+            let next = versions.next_migration();
+            if versions.wants_snapshot.swap(false, Acquire) {
+                // The request outlives its timeout, and the node reports and repeats a snapshot that fails.
+                let _ = handle.snapshot_now(SNAPSHOT_TIMEOUT).wait();
+            }
+            let Some(version) = next else { return };
+            let is_due = handle.levels().covers(Levels::new(SERVICE_MIGRATIONS, version))
+                && handle.leader() == handle.id();
+            if !(is_due && handle.propose(codec::encode_migration::<S>(version)).wait().is_ok()) {
+                let _ = events.wait(PAUSE);
+            }
+        }
+    };
+    thread::Builder::new().name("oarlock-migrate".into()).spawn(run).map(drop)
+}
