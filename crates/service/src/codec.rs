@@ -130,31 +130,33 @@ pub(crate) fn fingerprint(state: &impl Serialize) -> Result<u64, CodecError> {
     digest(state, Detail::Content, MAX_DEPTH, None)
 }
 
-/// Writes a snapshot to `to`, after decoding it once (V4). `needed` is the oldest version that may read it. The
-/// encoding waits in `spool`, so that the state and its decoded copy are never in memory together.
+/// Writes a snapshot to `spool`, and decodes it from there (V4), so that the state and its decoded copy are never in
+/// memory together. `needed` is the oldest version that may read it.
 ///
-/// The inner error says what is wrong with the state. After [`CodecError::Changed`], the snapshot is written all the
-/// same: otherwise the log would grow for as long as the state has that value.
+/// The inner error says what is wrong with the state. After [`CodecError::Changed`] alone, the snapshot can be read.
 pub(crate) fn write_state<S: Service>(
     state: S,
     (needed, migrated): (u32, u32),
     spool: &mut (impl Read + Write + Seek),
-    to: &mut dyn Write,
 ) -> io::Result<Result<(), CodecError>> {
     let mut outline = Outline::new();
     let before = match digest(&state, Detail::Types, MAX_DEPTH, Some(&mut outline)) {
         Ok(before) => before,
         Err(error) => return Ok(Err(error)),
     };
+    let mut header = header::<S>(if migrated == 0 { PLAIN } else { MIGRATED }, needed);
+    header.extend(migrated.to_le_bytes().into_iter().filter(|_| migrated > 0));
+    spool.write_all(&header)?;
     // The digest has met any error of the state itself, so this one is the disk's.
     let failed = |error: CodecError| io::Error::other(format!("in a temporary file, {error}"));
     encode(BufWriter::new(&mut *spool), &state).map_err(failed)?.flush()?;
     drop(state);
-    let len = spool.stream_position()?;
-    spool.rewind()?;
+    let start = header.len() as u64;
+    let len = spool.stream_position()? - start;
+    spool.seek(io::SeekFrom::Start(start))?;
     let mut reader =
         rmp_serde::Deserializer::new(BufReader::new(&mut *spool)).with_human_readable();
-    let verdict = S::deserialize(&mut reader).map_err(CodecError::from).and_then(|again| {
+    Ok(S::deserialize(&mut reader).map_err(CodecError::from).and_then(|again| {
         outline.begin_second();
         if digest(&again, Detail::Types, MAX_DEPTH, Some(&mut outline))? == before {
             return Ok(());
@@ -162,15 +164,7 @@ pub(crate) fn write_state<S: Service>(
         let is_readable = encode(Length(0), &again)?.0 as u64 >= len; // as `decode_versioned` judges it
         let path = outline.difference();
         Err(if is_readable { CodecError::Changed(path) } else { CodecError::Shortened(path) })
-    });
-    if matches!(verdict, Ok(()) | Err(CodecError::Changed(_))) {
-        let mut header = header::<S>(if migrated == 0 { PLAIN } else { MIGRATED }, needed);
-        header.extend(migrated.to_le_bytes().into_iter().filter(|_| migrated > 0));
-        to.write_all(&header)?;
-        spool.rewind()?;
-        io::copy(&mut BufReader::with_capacity(64 << 10, spool), to)?;
-    }
-    Ok(verdict)
+    }))
 }
 
 /// Fails unless the same answer comes back from at most `max_len` bytes.

@@ -48,4 +48,5 @@ mod members;
 mod migration;
 mod proposer;
 mod queue;
+mod view;
 mod waits;

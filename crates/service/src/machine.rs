@@ -1,5 +1,6 @@
 //! A [`Service`] as a state machine, which shares its state with readers.
 
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +13,9 @@ use oarlock_raftnode::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{self, CodecError, Logged, Stored};
+use crate::codec::{self, Logged, Stored};
 use crate::migration::Versions;
+use crate::view::View;
 use crate::waits::Waits;
 use crate::{Entry, Service};
 
@@ -27,9 +29,6 @@ pub(crate) const SESSION_LIMITS: Limits = Limits::new(256, 1024, u64::MAX);
 
 /// The longest answer that is kept for a repeated attempt, in bytes.
 const MAX_KEPT_ANSWER: usize = 16 << 10;
-
-/// A longer encoding of the state waits for its check in a temporary file.
-const MAX_SPOOLED_IN_MEMORY: usize = 4 << 20;
 
 /// What the state machine shares with its member.
 pub(crate) struct Shared<S> {
@@ -56,6 +55,8 @@ pub(crate) struct Machine<S> {
     pub(crate) is_dry_run: bool,
     /// Whether an older version has stored a field of the state under a name that this one no longer writes.
     has_alias: bool,
+    /// The fingerprint of the state, if it has not changed since one was computed.
+    fingerprint: Cell<Option<u64>>,
 }
 
 impl<S: Service> Machine<S> {
@@ -66,11 +67,18 @@ impl<S: Service> Machine<S> {
             is_upgrade: AtomicBool::new(true),
             waits: Waits::default(),
         });
-        Self { shared, dir: dir.to_owned(), is_dry_run: false, has_alias: false }
+        Self {
+            shared,
+            dir: dir.to_owned(),
+            is_dry_run: false,
+            has_alias: false,
+            fingerprint: Cell::new(None),
+        }
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut S) -> T) -> Result<T, ApplyError> {
         let result = change(&mut *self.shared.state.write().map_err(|_| POISONED)?);
+        self.fingerprint.set(None);
         self.shared.waits.wake();
         Ok(result)
     }
@@ -127,7 +135,8 @@ impl<S: Service> Machine<S> {
             let state = state.clone();
             return Some(Box::new(move || codec::fingerprint(&state).ok()));
         }
-        let fingerprint = codec::fingerprint(&*state).ok();
+        let fingerprint = self.fingerprint.get().or_else(|| codec::fingerprint(&*state).ok());
+        self.fingerprint.set(fingerprint);
         Some(Box::new(move || fingerprint))
     }
 }
@@ -162,17 +171,10 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        let state = self.shared.state.read().map_err(|_| POISONED)?;
-        // `clone` recurses too, and has no limit of its own.
-        let depth = if S::CLONE_IS_SHALLOW { Ok(()) } else { codec::check_depth(&*state) };
         // An older program would not find the field under its new name, and go on without the value.
         let needed = if self.has_alias { S::VERSION } else { self.shared.versions.level() };
-        Ok(Box::new(View {
-            state: depth.is_ok().then(|| state.clone()),
-            versions: (needed, self.shared.versions.migrated()),
-            dir: self.dir.clone(),
-            fault: depth.err(),
-        }))
+        let versions = (needed, self.shared.versions.migrated());
+        Ok(Box::new(View::take(Arc::clone(&self.shared), versions, self.dir.clone())))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
@@ -251,43 +253,5 @@ impl<S: Service> StateMachine for SessionedMachine<S> {
 
     fn level_changed(&mut self, level: u32) {
         self.0.level_changed(level);
-    }
-}
-
-/// A copy of the state, which is written once.
-struct View<S> {
-    state: Option<S>,
-    /// The oldest version that may read the snapshot, and that of the last migration.
-    versions: (u32, u32),
-    dir: PathBuf,
-    fault: Option<CodecError>,
-}
-
-impl<S: Service> SnapshotView for View<S> {
-    /// Fails unless the snapshot can be read again, because the log would be released for it (V4).
-    fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
-        let mut is_written = false;
-        if let Some(state) = self.state.take() {
-            let mut spool = tempfile::spooled_tempfile_in(MAX_SPOOLED_IN_MEMORY, &self.dir);
-            self.fault = codec::write_state(state, self.versions, &mut spool, to)?.err();
-            is_written = matches!(self.fault, None | Some(CodecError::Changed(_)));
-        }
-        match is_written {
-            true => Ok(()),
-            false => Err(io::Error::other(self.fault().unwrap_or("it was written before".into()))),
-        }
-    }
-
-    fn fault(&self) -> Option<String> {
-        self.fault.as_ref().map(|fault| match fault {
-            CodecError::Changed(_) => format!(
-                "the state changes when it is loaded from a snapshot or a backup: {fault}. Replace the value with a \
-                 command, before a member restarts"
-            ),
-            _ => format!(
-                "the state is unfit for serde: {fault}. No snapshot or backup succeeds until a command has replaced \
-                 the value"
-            ),
-        })
     }
 }

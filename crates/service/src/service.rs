@@ -93,7 +93,7 @@ use serde::de::DeserializeOwned;
 ///
 /// A snapshot holds up commands for one walk over the state and one `clone`; another thread encodes the copy, checks
 /// that it decodes, and writes it. Meanwhile the memory holds two states, and the data directory a temporary file. A
-/// comparison holds up commands for one walk. If that is too slow, keep large values in an `Arc`, or use collections
+/// comparison of a state that has changed holds up commands for one walk. If that is too slow, keep large values in an `Arc`, or use collections
 /// that share their structure, and set [`CLONE_IS_SHALLOW`](Self::CLONE_IS_SHALLOW). A state that does not fit in
 /// memory belongs into a database: see
 /// [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).

@@ -205,10 +205,10 @@ where
     /// The state of a record, as it comes back from a snapshot.
     fn restore(&self, record: usize) -> Result<S, String> {
         let state = &self.records[record].state;
-        let (mut spool, mut bytes) = (io::Cursor::new(Vec::new()), Vec::new());
-        let written = codec::write_state(state.clone(), (0, 0), &mut spool, &mut bytes);
+        let mut spool = io::Cursor::new(Vec::new());
+        let written = codec::write_state(state.clone(), (0, 0), &mut spool);
         let again = written.map_err(|error| error.to_string())?.and_then(|()| {
-            let mut again = codec::decode_state::<S>(&bytes)?.0.value;
+            let mut again = codec::decode_state::<S>(spool.get_ref())?.0.value;
             again.after_load();
             Ok(again)
         });

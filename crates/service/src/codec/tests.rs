@@ -152,10 +152,11 @@ fn migrations_and_migrated_snapshots_keep_their_bytes() {
     type S = Program<Old, 3, 0>;
     assert_eq!(&encode_migration::<S>(2)[..], b"\x02\x02\0\0\0\x03\0\0\0");
     let snapshot = |migrated| {
-        let (mut spool, mut bytes) = (io::Cursor::new(Vec::new()), Vec::new());
-        write_state(S::default(), (3, migrated), &mut spool, &mut bytes)
+        let mut spool = io::Cursor::new(Vec::new());
+        write_state(S::default(), (3, migrated), &mut spool)
             .expect("no disk")
             .expect("a sound state");
+        let bytes = spool.into_inner();
         assert_eq!(decode_state::<S>(&bytes).expect("it decodes").1, migrated);
         bytes
     };
