@@ -1,8 +1,8 @@
 //! [`Survey`]: gets the answers that an [`Admission`] judges, over TCP (M9, M13).
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,12 +13,15 @@ use oarlock_transport::{
     FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, TcpError, TcpOptions, TcpTransport,
     Transport, query_with,
 };
+use parking_lot::Mutex;
 
 use crate::ask::{ask_all, ask_members_with};
 
 /// The query for the cluster that a founder waits to bootstrap. It is not that for the members, since a joiner would
 /// join that cluster, and a member with data would take itself for the stranger.
 pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
+/// How many peers a member without a node keeps track of.
+pub(crate) const MAX_PEERS: usize = 256;
 /// How long one peer may take to answer. It may be starting too, and then it accepts connections without answering.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -156,12 +159,17 @@ impl Survey {
 /// A member without a node. It refuses all peers, and has a fixed answer for some kinds of queries.
 pub(crate) struct Waiting {
     answers: Vec<(&'static str, Bytes)>,
-    is_greeted: AtomicBool,
+    /// The URLs of the members of its own cluster that have dialled, by their ids.
+    diallers: Mutex<BTreeMap<u64, Vec<String>>>,
 }
 
 impl Waiting {
     pub(crate) const fn new(answers: Vec<(&'static str, Bytes)>) -> Self {
-        Self { answers, is_greeted: AtomicBool::new(false) }
+        Self { answers, diallers: Mutex::new(BTreeMap::new()) }
+    }
+
+    pub(crate) fn diallers(&self) -> BTreeMap<u64, Vec<String>> {
+        self.diallers.lock().clone()
     }
 
     /// Whether a member of any cluster has dialled this address. The transport itself refuses those that expect another
@@ -172,7 +180,7 @@ impl Waiting {
             Refusal::WrongCluster { ours: 0, theirs: 0 },
             Refusal::WrongMember { expected: 0, actual: 0 },
         ];
-        self.is_greeted.load(Ordering::Relaxed)
+        !self.diallers.lock().is_empty()
             || mismatches.iter().any(|refusal| refused.contains_key(refusal.label()))
     }
 }
@@ -182,8 +190,11 @@ impl Handler for Waiting {
         Bytes::new()
     }
 
-    fn admit(&self, _: &PeerInfo) -> Result<(), Refusal> {
-        self.is_greeted.store(true, Ordering::Relaxed);
+    fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
+        let mut diallers = self.diallers.lock();
+        if diallers.len() < MAX_PEERS {
+            diallers.insert(peer.id, peer.urls.clone());
+        }
         Err(Refusal::Busy)
     }
 

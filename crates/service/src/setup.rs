@@ -91,13 +91,13 @@ impl<S: Service> Setup<S> {
     ///
     /// Leave the other survivors running, because the call asks them for 2.5 s. A sole voter just restarts.
     ///
-    /// If the member's last start was this call too, it may have been left in the program, so it does not rescue again:
-    /// it restarts the member once a majority answers, and fails after 30 s otherwise. One start of another kind allows
-    /// the next rescue, and so does deleting the file that the error names.
+    /// If the member's last start was this call too, also one that was refused, it may have been left in the program,
+    /// so it does not rescue: it restarts the member once a majority answers, and fails after 30 s otherwise. One start
+    /// of another kind allows the next rescue, and so does deleting the file that the error names.
     ///
     /// # Errors
-    /// Nothing is rescued if a majority answers, if another survivor has a newer log or has been rescued, or if the
-    /// directory has no data.
+    /// Nothing is rescued if a majority answers, if another survivor has a newer log or has been rescued, if a process
+    /// at a member's URL cannot be asked, or if the directory has no data.
     pub fn rescue(self) -> Call<Node<S>> {
         self.launch(&[] as &[&str], |node, peers, machine| {
             Ok(node.start(peers, StartMode::Rescue, machine)?)

@@ -10,6 +10,9 @@ use oarlock_logstore::WalStoreError;
 use oarlock_membership::{InitialError, Levels, UrlFault};
 use oarlock_transport::{QueryError, TcpError};
 
+/// A refused rescue leaves its marker, so that a supervisor's repetitions rescue nothing (M18).
+const RETRY: &str = "before another rescue, start this member as usual, or delete the file `rescued` in its directory";
+
 /// Why a member was not started. `Debug` shows the message with all its causes, so `main` can return it.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
@@ -169,7 +172,7 @@ pub enum SetupError {
     /// The member was not rescued, because a majority of the voters answers, counting itself.
     #[error(
         "no rescue is needed, because this member is a majority with {}: start it as usual, and replace the members \
-         that are lost",
+         that are lost; {RETRY}",
         urls.join(", ")
     )]
     MajorityAnswers {
@@ -179,7 +182,7 @@ pub enum SetupError {
     /// The member was not rescued, because another has a newer log, or an equal one that is being rescued.
     #[error(
         "the survivor at {url} has a newer log, or is being rescued: rescue that one, and let this one join it with an \
-         empty directory"
+         empty directory; {RETRY}"
     )]
     SurvivorAhead {
         /// The URL of that survivor.
@@ -187,13 +190,14 @@ pub enum SetupError {
     },
     /// The member was not rescued, because another has been.
     #[error(
-        "the member at {url} has been rescued already: move this directory away, and join it with an empty one"
+        "the member at {url} has been rescued already: move this directory away, and join it with an empty one; \
+         {RETRY}"
     )]
     RescuedElsewhere {
         /// The URL of that member.
         url: String,
     },
-    /// The last start was a rescue too, and no majority answers. The other members may only be starting late.
+    /// The last start was a rescue too, or a refused one, and no majority answers. The others may only start late.
     #[error(
         "no majority answers, and the last start was a rescue too, so the call may have been left in the program: \
          start this member as usual; if the majority is lost again, delete {} and repeat the rescue",
@@ -218,6 +222,18 @@ pub enum SetupError {
         dir: PathBuf,
         /// What is wrong with the log.
         source: Box<ReplayError>,
+    },
+    /// The member was not rescued, because a process that may be a member runs, and cannot be asked.
+    #[error(
+        "a process runs at {url}, and cannot be asked whether a rescue is needed ({reason}): correct that, for \
+         example the certificates, or stop that process; {RETRY}"
+    )]
+    #[non_exhaustive]
+    SurvivorNotAsked {
+        /// The URL of that process.
+        url: String,
+        /// Why it cannot be asked.
+        reason: String,
     },
 }
 

@@ -11,6 +11,7 @@ use oarlock_core::bootstrap::Boot;
 use oarlock_core::driver::after;
 use oarlock_membership::{Change, ChangeRequest, Cluster, Levels, Member, same_url};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal, TcpOptions, query_with};
+use oarlock_wire::levels::LEARNER_LIMITS;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -258,21 +259,19 @@ impl<R: Send + 'static> JoinHandler<R> {
             Some(false) => Ok(JoinAnswer::Listed),
             Some(true) => {
                 let _one = self.replacing.try_lock().ok_or("another member is being replaced")?;
-                self.add(&request.url, &*self.remove_predecessor(&request.url, &cluster)?)
+                self.replace(&request.url, &cluster)
             }
             None => self.add(&request.url, &cluster),
         }
     }
 
     fn add(&self, url: &str, cluster: &Cluster) -> Result<JoinAnswer, String> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let added = self.node()?.add_voter(cluster.new_member([url], now.as_secs()));
+        let added = self.node()?.add_voter(new_member(url, cluster));
         changed(added).map(|_| JoinAnswer::Listed)
     }
 
-    /// Removes the member that has run at `url` (M16), and returns the remaining ones. A majority has just confirmed
-    /// `cluster`.
-    fn remove_predecessor(&self, url: &str, cluster: &Cluster) -> Result<Arc<Cluster>, String> {
+    /// Replaces the member that has run at `url` (M16). A majority has just confirmed `cluster`.
+    fn replace(&self, url: &str, cluster: &Cluster) -> Result<JoinAnswer, String> {
         let old = cluster.member_by_peer_url(url).ok_or("the members have changed")?;
         let (own, links) = self.node().map(|node| (node.id(), node.status().links))?;
         let runs = |member: &Member| {
@@ -292,10 +291,38 @@ impl<R: Send + 'static> JoinHandler<R> {
         }
         let ready = cluster.ready_to_remove(old.id, runs);
         ready.map_err(|error| format!("the earlier member cannot be removed: {error}"))?;
-        let removal = ChangeRequest::new(Change::Remove(old.id)).expecting(cluster); // M5
-        let removed = self.node()?.request_change(removal);
-        changed(removed)
+        let (removal, mut rest) = (Change::Remove(old.id), cluster.clone());
+        rest.apply(&removal).map_err(|error| error.to_string())?;
+        self.check_room(&rest)?;
+        if old.is_voter() || cluster.awaits_promotion(old.id) {
+            let removed =
+                self.node()?.request_change(ChangeRequest::new(removal).expecting(cluster)); // M5
+            return self.add(url, &*changed(removed)?);
+        }
+        // In one change, because after the removal alone, a repeated request would add a voter.
+        let both = ChangeRequest::joint(vec![removal, Change::AddLearner(new_member(url, &rest))]);
+        let replaced = self.node()?.request_change(both.expecting(cluster));
+        changed(replaced).map(|_| JoinAnswer::Listed)
     }
+
+    /// Checks that this member can add a learner to `cluster`, as which every new member begins.
+    fn check_room(&self, cluster: &Cluster) -> Result<(), String> {
+        let limit = self.node()?.config().max_learners.unwrap_or(cluster.max_learners());
+        if cluster.learners().count() as u64 >= limit {
+            return Err(format!(
+                "the limit of learners, {limit}, is reached: raise `max_learners`, or promote or remove a learner"
+            ));
+        }
+        if limit != cluster.max_learners() && cluster.levels().library < LEARNER_LIMITS {
+            return Err(format!("its `max_learners` needs library level {LEARNER_LIMITS}"));
+        }
+        Ok(())
+    }
+}
+
+fn new_member(url: &str, cluster: &Cluster) -> Member {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    cluster.new_member([url], now.as_secs())
 }
 
 fn changed(change: Pending<Arc<Cluster>, ChangeMembersError>) -> Result<Arc<Cluster>, String> {

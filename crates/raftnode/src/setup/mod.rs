@@ -26,6 +26,8 @@ use join::{JoinHandler, JoinRequest, JoinRules};
 mod peers;
 use peers::{Application, Asker, QUERY_APPLICATION, json};
 
+mod replay;
+
 mod rescue;
 use rescue::{LogEnd, QUERY_LOG_END};
 

@@ -26,7 +26,8 @@ pub enum StartMode {
     Plain,
     /// A member with an empty directory replaces the one that had its URL, under a new id. Give this to all members:
     /// the one that is asked needs it too. That one removes the predecessor only if it is not connected, the new member
-    /// answers at its URL, a majority runs without it, and no other member is still joining.
+    /// answers at its URL, a majority runs without it, no other member is still joining, and the limit of learners
+    /// leaves room for the new one. A learner that was not to become a voter is replaced by a learner.
     ///
     /// The URL has to be in the list of the member that is asked, which proves no identity: any process that takes
     /// over the address can read the state. With an `https` URL and [open joins](NodeSetup::open_joins), a trusted
@@ -36,13 +37,15 @@ pub enum StartMode {
     /// known to be committed. Entries that only other members had are gone. The former members' URLs count as invited,
     /// like those of the list, which may be empty.
     ///
-    /// The member first asks the others for the [founding delay](NodeSetup::founding_delay). It is refused if a
-    /// majority answers, if another survivor has a newer log or has been rescued, or if the directory has no data. A
-    /// sole voter just restarts.
+    /// For the [founding delay](NodeSetup::founding_delay), the member first asks the members of its log and of the
+    /// list, those that the answers name, and those that dial it. It is refused if a majority answers, if another
+    /// survivor has a newer log or has been rescued, if a process at one of the URLs cannot be asked, or if the
+    /// directory has no data. A sole voter just restarts.
     ///
-    /// If the directory's last start had this mode too, the call may have been left in the program, so it never
-    /// rescues: it restarts the member once a majority answers, and fails after the
-    /// [timeout](NodeSetup::join_timeout) otherwise. One start of another kind allows the next rescue.
+    /// If the directory's last start had this mode too, also one that was refused, the call may have been left in the
+    /// program, so it never rescues: it restarts the member once a majority answers, and fails after the
+    /// [timeout](NodeSetup::join_timeout) otherwise. One start of another kind allows the next rescue, and ends the
+    /// invitation of the former members.
     Rescue,
 }
 

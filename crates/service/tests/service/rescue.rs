@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use oarlock_service::raftnode::bootstrap::ask_members;
+use oarlock_service::raftnode::membership::Change;
 use oarlock_service::{Error, Node, Setup};
 
 use crate::start::{brief, start_all, until_voters};
@@ -151,6 +154,129 @@ fn no_member_is_rescued_while_a_majority_answers() {
     assert!(rescued.is_err(), "M18: it leaves a cluster that could go on");
     fails(rescued, &format!("a majority with {}", sites.urls[0]));
     assert_eq!(total(&started(sites.at(1).start(&sites.urls))), 1);
+}
+
+/// M18. A supervisor repeats the call, also after a power cut.
+#[test]
+fn a_rescue_that_was_refused_does_not_happen_later_by_itself() {
+    let sites = Sites::new(3);
+    let mut nodes = running(&sites, 3);
+    drop(nodes.pop());
+    let refused = sites.at::<Tally>(2).rescue().wait();
+    drop(nodes);
+    let repeated = impatient(sites.at::<Tally>(2)).rescue().wait();
+    assert!(repeated.is_err(), "M18: the others only start later");
+    fails(repeated, "may have been left in the program");
+    fails(refused, "delete the file `rescued`");
+    fs::remove_file(sites.dir(2).join("rescued")).expect("it exists");
+    assert_eq!(total(&started(sites.at(2).rescue())), 0);
+}
+
+/// M18.
+#[test]
+fn no_survivor_is_rescued_while_a_rescued_one_replays_its_log() {
+    let sites = Sites::new(2);
+    let nodes = running(&sites, 2);
+    let calls: Vec<_> = (0..30).map(|number| nodes[0].propose(number)).collect();
+    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    drop(nodes);
+    let first = sites.at::<slow::Tally>(0).rescue();
+    until("it replays", || ask_members(&[sites.urls[..1].to_vec()], BOUND).pop()?);
+    let second = sites.at::<Tally>(1).rescue().wait();
+    assert!(second.is_err(), "M18: there are two clusters");
+    fails(second, "has been rescued already");
+    drop(started(first));
+}
+
+/// M18. The system accepts connections for a process that is frozen.
+#[test]
+fn a_process_that_does_not_answer_is_no_lost_member() {
+    let sites = Sites::new(2);
+    drop(running(&sites, 2));
+    let _frozen = TcpListener::bind(&sites.urls[1]["http://".len()..]).expect("it is free");
+    let rescued = sites.at::<Tally>(0).rescue().wait();
+    assert!(rescued.is_err(), "M18: it may go on");
+    fails(rescued, &format!("a process runs at {}", sites.urls[1]));
+}
+
+/// M18.
+#[cfg(feature = "tls")]
+#[test]
+fn members_with_another_authority_are_not_lost() {
+    use oarlock_transport::tls::{Authority, Request};
+    let mut sites = Sites::new(3);
+    sites.urls.iter_mut().for_each(|url| *url = url.replace("http:", "https:"));
+    let [ours, other] = ["ours", "other"].map(|name| {
+        let files = ["crt", "key", "ca"].map(|it| sites.root.path().join(name).with_extension(it));
+        let authority = Authority::new(name).expect("a CA");
+        let issued = authority.issue(&Request::new(["127.0.0.1"])).expect("a certificate");
+        issued.write(&files[0], &files[1]).expect("they are written");
+        fs::write(&files[2], authority.pem()).expect("it is written");
+        files
+    });
+    let with = |site, [cert, key, ca]: &[PathBuf; 3]| sites.at::<Tally>(site).tls(cert, key, ca);
+    let mut nodes = start_all(&sites, 3, |site| with(site, &ours));
+    drop(nodes.pop());
+    let rescued = with(2, &other).rescue().wait();
+    assert!(rescued.is_err(), "M18: a majority runs");
+    fails(rescued, "no TLS connection");
+}
+
+/// M18.
+#[test]
+fn a_stale_log_is_not_rescued_beside_members_that_it_does_not_know() {
+    let sites = Sites::new(6);
+    let mut nodes = running(&sites, 3);
+    drop(nodes.pop());
+    let later = [3, 4].map(|site| sites.grow(&nodes[0], site));
+    drop(nodes);
+    let rescue = || {
+        let listening = sites.at::<Tally>(2).raftnode(|it| it.founding_delay(BOUND / 12));
+        let rescued = listening.rescue().wait();
+        assert!(rescued.is_err(), "M18: the members that dial it have more");
+        rescued
+    };
+    fails(rescue(), "has a newer log");
+
+    drop(later);
+    fs::remove_file(sites.dir(2).join("rescued")).expect("it exists");
+    let elsewhere = sites.at::<Tally>(3).listen(&sites.urls[5]["http://".len()..]);
+    let _unreachable = started(elsewhere.join(&sites.urls[..1]));
+    fails(rescue(), &format!("a process runs at {}", sites.urls[3]));
+}
+
+#[test]
+fn a_repeated_rescue_still_invites_the_former_members() {
+    let sites = Sites::new(2);
+    drop(running(&sites, 2));
+    sites.wipe(1);
+    (0..2).for_each(|_| drop(started(sites.at::<Tally>(0).rescue())));
+    let marker = fs::read_to_string(sites.dir(0).join("rescued")).expect("it exists");
+    assert_eq!(marker, format!(r#"["{}"]"#, sites.urls[1]));
+    let _rescued = started(sites.at::<Tally>(0).rescue());
+    assert_eq!(total(&started(sites.at(1).start(&sites.urls))), 0);
+}
+
+/// M18.
+#[test]
+fn the_last_voter_of_a_joint_configuration_needs_the_outgoing_ones_or_a_rescue() {
+    for has_snapshot in [false, true] {
+        let sites = Sites::new(3);
+        let mut nodes = running(&sites, 3);
+        let removals = nodes[1..].iter().map(|node| Change::Remove(node.handle().id()));
+        nodes[0].handle().enter_joint(removals.collect()).wait().expect("it is entered");
+        nodes[0].propose(1).wait().expect("both halves have a majority");
+        if has_snapshot {
+            nodes[0].handle().snapshot_now(BOUND).wait().expect("a snapshot");
+        }
+        drop(nodes.remove(0));
+        if !has_snapshot {
+            fails(sites.at::<Tally>(0).rescue().wait(), "no rescue is needed");
+            fs::remove_file(sites.dir(0).join("rescued")).expect("it exists");
+        }
+        drop(nodes);
+        assert_eq!(total(&started(sites.at(0).rescue())), 1, "M18");
+    }
 }
 
 #[test]

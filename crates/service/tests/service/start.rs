@@ -254,6 +254,32 @@ fn a_replacement_waits_for_another_joiner() {
     assert_eq!(total(&started(waiting)), 1);
 }
 
+/// M16.
+#[test]
+fn a_replacement_respects_the_limit_of_learners_and_keeps_a_learner_one() {
+    let sites = Sites::new(4);
+    let replacing =
+        |site| sites.at::<Tally>(site).config(|it| it.max_learners(1)).replace_if_lost();
+    let mut nodes = start_all(&sites, 4, replacing);
+    let learner = nodes[3].handle().id();
+    nodes[0].handle().demote(learner).wait().expect("it is demoted");
+    drop(nodes.pop());
+    sites.wipe(3);
+    let new = started(replacing(3).start(&sites.urls));
+    let (id, cluster) = (new.handle().id(), new.handle().cluster());
+    let is_plain = cluster.learners().any(|it| it.id == id) && !cluster.awaits_promotion(id);
+    assert!(is_plain && cluster.is_removed(learner), "M16: it was not to vote");
+
+    let voter = nodes.pop().expect("three").handle().id();
+    sites.wipe(2);
+    assert_eq!(total(&nodes[0]), 0);
+    until("the limit is named", || {
+        let error = brief(replacing(2)).start(&sites.urls).wait().expect_err("there is no room");
+        assert!(!nodes[0].handle().cluster().is_removed(voter), "M16: nothing can be added");
+        format!("{error:?}").contains("raise `max_learners`").then_some(())
+    });
+}
+
 /// Two members whose list has only themselves, and a third that has joined them and then lost its directory.
 fn replace_outside_the_list(
     sites: &Sites,
