@@ -1,4 +1,4 @@
-//! [`Leadership`]: work that only the leader does, fenced by its term (V13).
+//! [`Leadership`]: work that only the leader does, fenced by its term (V11).
 
 use std::fmt;
 use std::ops::Deref;

@@ -83,7 +83,7 @@ impl<S: Service> Machine<S> {
         Ok(result)
     }
 
-    /// Refuses a value of an older version that this one would drop, while the old program can still be started (V10).
+    /// Refuses a value of an older version that this one would drop, while the old program can still be started (V8).
     /// Returns whether a field is read by an alias.
     pub(crate) fn check_fields<T: Serialize + DeserializeOwned>(
         &self,
@@ -109,7 +109,7 @@ impl<S: Service> Machine<S> {
         .into())
     }
 
-    /// Runs a migration, unless an earlier entry has (V11).
+    /// Runs a migration, unless an earlier entry has (V9).
     fn migrate(&self, version: u32) -> Result<(), ApplyError> {
         if version <= self.shared.versions.migrated() {
             return Ok(());
@@ -125,7 +125,7 @@ impl<S: Service> Machine<S> {
         Ok(())
     }
 
-    /// Members of different versions have different types, so only those at the cluster's version are compared (V12).
+    /// Members of different versions have different types, so only those at the cluster's version are compared (V10).
     fn state_fingerprint(&self) -> Option<Fingerprint> {
         if self.shared.versions.level() != S::VERSION {
             return None;

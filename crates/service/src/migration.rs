@@ -1,4 +1,4 @@
-//! The steps of an upgrade: the check of the log before it (V10), and the migrations after it (V11).
+//! The steps of an upgrade: the check of the log before it (V8), and the migrations after it (V9).
 
 use std::path::Path;
 use std::sync::Arc;

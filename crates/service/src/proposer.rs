@@ -79,7 +79,7 @@ impl<O: Send + 'static> Proposer<O> {
         call
     }
 
-    /// The highest version of commands that may be proposed (V2, V11).
+    /// The highest version of commands that may be proposed (V2, V9).
     pub(crate) fn version(&self) -> u32 {
         self.versions.in_force(self.handle.levels().machine)
     }

@@ -17,7 +17,7 @@ use crate::{BackupReport, Call, Error, Handle, Node, Service, backup, migration}
 
 /// Several members can be invited before the first has caught up.
 const MAX_LEARNERS: u64 = 8;
-/// How often the members compare their states (V12).
+/// How often the members compare their states (V10).
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A member that does not run yet, from [`Node::at`].

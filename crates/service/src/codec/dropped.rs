@@ -1,4 +1,4 @@
-//! Finds the stored fields that a new version does not read (V10).
+//! Finds the stored fields that a new version does not read (V8).
 //!
 //! serde reports no unknown field of tagged, untagged and flattened types, and a field with an alias is missing from a
 //! new encoding just as a dropped one is. So comparing the stored encoding with a new one only yields suspects. Each is

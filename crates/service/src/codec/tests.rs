@@ -228,7 +228,7 @@ fn a_command_leaves_room_in_the_state_and_any_depth_is_refused_without_recursion
     std::mem::forget(list);
 }
 
-/// V12.
+/// V10.
 #[test]
 fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
     #[derive(Clone, Serialize)]
@@ -262,7 +262,7 @@ fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
         assert_eq!(
             state([up; 3]),
             6_358_594_062_623_105_935,
-            "V12: members of all releases compare this number"
+            "V10: members of all releases compare this number"
         );
     }
     for lists in [[down, up, up], [up, down, up], [up, up, down]] {
@@ -287,7 +287,7 @@ fn findings<T: Serialize + DeserializeOwned>(
     (dropped, has_alias)
 }
 
-/// V10.
+/// V8.
 #[test]
 fn a_dropped_field_is_told_from_an_alias_and_from_one_without_a_value() {
     #[derive(Default, Serialize, Deserialize)]
@@ -324,18 +324,18 @@ fn a_dropped_field_is_told_from_an_alias_and_from_one_without_a_value() {
         (r#"{"kind":"Joined","old":{"a":1,"b":2}}"#, &["old"], &nothing),
         (r#"{"kind":"Joined","old":{"a":1},"older":0}"#, &["old"], &dropped("older")),
     ] {
-        assert_eq!(&findings::<Event>(json, removed), expected, "V10: {json}");
+        assert_eq!(&findings::<Event>(json, removed), expected, "V8: {json}");
         let many = (0..300).map(|n| format!(r#""key {n}":{{"kind":"Joined","name":"{n}"}},"#));
         let many = format!(r#"{{{}"last":{json}}}"#, many.collect::<String>());
         assert_eq!(
             findings::<HashMap<String, Event>>(&many, removed).0,
             expected.0,
-            "V10: {json} among many"
+            "V8: {json} among many"
         );
     }
 }
 
-/// V10.
+/// V8.
 #[test]
 fn a_field_is_dropped_by_one_of_two_variants_or_by_its_move_or_below_an_alias() {
     #[derive(Serialize, Deserialize)]
@@ -346,7 +346,7 @@ fn a_field_is_dropped_by_one_of_two_variants_or_by_its_move_or_below_an_alias() 
     }
     let events =
         r#"[{"kind":"Deposit","amount":1,"note":"a"},{"kind":"Withdraw","amount":1,"note":"a"}]"#;
-    assert_eq!(findings::<Vec<Event>>(events, &[]).0.as_deref(), Some("note"), "V10");
+    assert_eq!(findings::<Vec<Event>>(events, &[]).0.as_deref(), Some("note"), "V8");
 
     #[derive(Default, Serialize, Deserialize)]
     #[serde(default)]
@@ -360,10 +360,10 @@ fn a_field_is_dropped_by_one_of_two_variants_or_by_its_move_or_below_an_alias() 
         #[serde(alias = "people")]
         users: HashMap<String, Settings>,
     }
-    assert_eq!(findings::<State>(r#"{"limits":[5,6]}"#, &[]).0.as_deref(), Some("limits"), "V10");
+    assert_eq!(findings::<State>(r#"{"limits":[5,6]}"#, &[]).0.as_deref(), Some("limits"), "V8");
     let users = (0..2 * 256).map(|n| format!(r#""{n}":{{}},"#)).collect::<String>();
     let state = format!(r#"{{"people":{{{users}"last":{{"age":3}}}}}}"#);
-    assert_eq!(findings::<State>(&state, &[]), (Some("age".into()), true), "V10");
+    assert_eq!(findings::<State>(&state, &[]), (Some("age".into()), true), "V8");
     assert_eq!(
         findings::<State>(r#"{"people":{}}"#, &[]),
         (None, true),

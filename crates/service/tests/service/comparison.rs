@@ -1,4 +1,4 @@
-//! Members notice that their states differ, and raise no false alarm (V12).
+//! Members notice that their states differ, and raise no false alarm (V10).
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ fn compared<S: Service>(sites: &Sites, site: usize) -> Node<S> {
     let setup = sites.at(site).config(|config| {
         assert!(
             format!("{config:?}").contains("comparison_interval: 60s"),
-            "V12: it is on by default"
+            "V10: it is on by default"
         );
         config.comparison_interval(Duration::from_millis(100))
     });
@@ -28,7 +28,7 @@ fn assert_equal<S: Service>(node: &Node<S>, answers: usize) {
         Some(node.handle().comparison())
             .filter(|it| it.index > begun && it.answered.len() >= answers)
     });
-    assert_eq!(comparison.difference, None, "V12: a false alarm");
+    assert_eq!(comparison.difference, None, "V10: a false alarm");
 }
 
 static CALLS: AtomicU64 = AtomicU64::new(0);
@@ -74,7 +74,7 @@ fn a_rolling_upgrade_raises_no_alarm() {
     (0..3).for_each(|_| assert_equal(&a, 2));
     assert!(
         !a.handle().comparison().answered.contains(&c.handle().id()),
-        "V12: it has another type"
+        "V10: it has another type"
     );
     drop((a, b));
     let _others = [0, 1].map(|site| compared::<New>(&sites, site));

@@ -102,12 +102,12 @@ fn with_mail(count: usize) -> Sites {
     sites
 }
 
-/// V10.
+/// V8.
 #[test]
 fn a_version_that_would_drop_a_field_does_not_start_and_the_old_one_does() {
     let sites = with_mail(1);
     let refused = alone::<Renamed>(&sites);
-    assert!(matches!(refused, Err(Error::Upgrade { .. })), "V10: {refused:?}");
+    assert!(matches!(refused, Err(Error::Upgrade { .. })), "V8: {refused:?}");
     let refused = fails(refused, "would drop the field `mail`").to_string();
     assert!(
         ["alias", "REMOVED_FIELDS", "MIGRATIONS"].iter().all(|it| refused.contains(it)),
@@ -125,7 +125,7 @@ fn a_version_that_would_drop_a_field_does_not_start_and_the_old_one_does() {
     );
 }
 
-/// V10.
+/// V8.
 #[test]
 fn a_joiner_that_would_drop_a_field_ends() {
     let sites = with_mail(2);
@@ -137,7 +137,7 @@ fn a_joiner_that_would_drop_a_field_ends() {
     fails(joined.and_then(|node| node.read(Clone::clone).wait()), "would drop the field `mail`");
 }
 
-/// V10.
+/// V8.
 #[test]
 fn a_field_of_a_command_in_the_log_is_checked_before_the_member_runs() {
     #[derive(Clone, Default, Serialize, Deserialize)]
@@ -155,7 +155,7 @@ fn a_field_of_a_command_in_the_log_is_checked_before_the_member_runs() {
     old.propose(Contact { mail: Some("ann".into()) }).wait().expect("it is applied");
     drop(old);
     let refused = alone::<Book<Renamed, 1>>(&sites);
-    assert!(matches!(refused, Err(Error::Upgrade { .. })), "V10: {refused:?}");
+    assert!(matches!(refused, Err(Error::Upgrade { .. })), "V8: {refused:?}");
 
     // The snapshot of this state has no such field, but a lagging member would still get the command.
     #[derive(Clone, Default, Serialize, Deserialize)]
@@ -191,7 +191,7 @@ fn a_declared_removal_passes_and_a_version_that_was_reached_is_never_refused() {
     );
 }
 
-/// V10.
+/// V8.
 #[test]
 fn the_old_program_refuses_a_snapshot_in_which_its_field_has_a_new_name() {
     let sites = with_mail(1);
@@ -204,7 +204,7 @@ fn the_old_program_refuses_a_snapshot_in_which_its_field_has_a_new_name() {
     }
 }
 
-/// V11.
+/// V9.
 #[test]
 fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version() {
     let sites = Sites::new(3);
@@ -223,19 +223,19 @@ fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version()
     let expected =
         Migrated { mail: None, addresses: vec!["during".into(), "new".into()], migrations: 1 };
     for node in &nodes {
-        assert_eq!(state(node), expected, "V11");
+        assert_eq!(state(node), expected, "V9");
         until("a snapshot", || (node.handle().status().snapshot_index > 0).then_some(()));
     }
     // As a second leader may propose it.
     nodes[0].handle().propose(&b"\x02\x01\0\0\0\x01\0\0\0"[..]).wait().expect("it is applied");
-    assert_eq!(state(&nodes[0]), expected, "V11: it has run twice");
+    assert_eq!(state(&nodes[0]), expected, "V9: it has run twice");
     nodes.iter().for_each(|node| _ = (state(node), node.handle().snapshot_now(BOUND).wait()));
     drop(nodes);
-    assert_eq!(state(&sites.found::<Migrated>(3)[1]), expected, "V11");
+    assert_eq!(state(&sites.found::<Migrated>(3)[1]), expected, "V9");
     assert_eq!(state(&sites.found::<Cleaned>(3)[2]).addresses, expected.addresses);
 }
 
-/// V11.
+/// V9.
 #[test]
 fn a_migration_waits_for_the_library_level_and_holds_back_its_commands() {
     let sites = with_mail(1);
@@ -243,7 +243,7 @@ fn a_migration_waits_for_the_library_level_and_holds_back_its_commands() {
     let node = started(setup.found(&sites.urls));
     until("the rise", || (node.handle().levels().machine == 1).then_some(()));
     let held = node.with_timeout(Duration::from_millis(300)).propose("new".into()).wait();
-    assert!(matches!(held, Err(Error::Version { .. })), "V11: {held:?}");
+    assert!(matches!(held, Err(Error::Version { .. })), "V9: {held:?}");
     fails(held, "without migrations");
     node.propose("old".into()).wait().expect("it gets the old rule");
     assert_eq!(state(&node), Migrated { mail: Some("old".into()), ..Migrated::default() });
@@ -264,7 +264,7 @@ fn a_member_that_lacks_a_migration_in_its_log_ends_and_says_so() {
     assert!(matches!(error, Error::Ended(NodeEnd::Failed(_))));
 }
 
-/// V11.
+/// V9.
 #[test]
 fn a_migration_that_is_added_without_a_new_version_ends_the_member() {
     let sites = Sites::new(1);

@@ -48,7 +48,7 @@ fn a_wait_for_leadership_does_not_keep_its_member_running() {
     assert!(matches!(leadership.wait(), Err(Error::Ended(_))));
 }
 
-/// V13.
+/// V11.
 #[test]
 fn a_former_leader_is_fenced_also_when_it_leads_again() {
     let sites = Sites::new(3);
@@ -70,7 +70,7 @@ fn a_former_leader_is_fenced_also_when_it_leads_again() {
     let fenced = old.with_timeout(BOUND).propose(2).wait();
     assert!(
         matches!(&fenced, Err(error @ Error::LeadershipLost { .. }) if error.is_definite()),
-        "V13: {fenced:?}"
+        "V11: {fenced:?}"
     );
     assert_eq!(again.propose(3).wait().ok(), Some(2));
 }
