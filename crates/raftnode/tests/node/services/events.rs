@@ -53,6 +53,23 @@ fn every_subscriber_hears_of_leadership_peers_members_and_snapshots() {
 }
 
 #[test]
+fn a_subscriber_hears_of_an_installed_snapshot() {
+    let mut cluster = TestCluster::new(3, config().snapshot_count(20).snapshot_catchup_entries(5));
+    let (away, leader) = cluster.leave_behind(100);
+    cluster.network.isolate(away);
+    cluster.restart(away);
+    let mut events = cluster.handle(away).subscribe();
+    let first_index = cluster.handle(leader).status().first_index;
+    cluster.network.heal();
+    let installed =
+        std::iter::from_fn(|| events.wait(PATIENCE).ok()).find_map(|event| match event {
+            NodeEvent::SnapshotInstalled { index } => Some(index),
+            _ => None,
+        });
+    assert!(installed.expect("the event") + 1 >= first_index);
+}
+
+#[test]
 fn leadership_is_gained_only_when_earlier_entries_are_applied() {
     let cluster = TestCluster::new(2, config());
     let [first, second] = cluster.ids()[..] else { panic!("two members") };
