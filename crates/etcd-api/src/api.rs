@@ -106,7 +106,6 @@ impl EtcdApi {
         let access = UserAccess::new(users, tokens, refusals);
         let caught_up = Arc::clone(&access.caught_up);
         let is_strict = access.config.strict_check;
-        tokio::spawn(node.metrics.measure_round_trips(Arc::clone(&node.transport)));
         let counts = Arc::new(ClientCounts::new(extensive_metrics));
         let (node, questions) = Node::new(node, Arc::clone(&counts));
         let (stop, stopping) = watch::channel(false);

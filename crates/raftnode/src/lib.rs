@@ -16,11 +16,15 @@
 
 #[cfg(feature = "wal")]
 pub use oarlock_wal as wal;
+#[cfg(feature = "metrics")]
+pub use prometheus;
 pub use {
     bytes::Bytes, oarlock_membership as membership, oarlock_transport as transport, raft, slog,
 };
 
 mod driver;
+#[cfg(feature = "metrics")]
+pub use driver::Metrics;
 pub use driver::{Apply, ApplyQueue, Backup, NodeBuilder, NodeHandle, Question, Reply, Results};
 
 mod waiter;

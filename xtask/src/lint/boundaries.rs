@@ -36,7 +36,7 @@ const LAYERS: &[Layer] = &[
     layer("core", &["wire"]),
     layer("sessions", &["core"]),
     layer("sim", &["core", "linearizability"]),
-    layer("raftnode", &["sessions", "sim"]),
+    Layer { brings: &["prometheus"], ..layer("raftnode", &["sessions", "sim"]) },
     layer("host", &["raftnode", "grouplog"]),
     layer("service", &["raftnode"]),
     Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
@@ -49,6 +49,9 @@ const LAYERS: &[Layer] = &[
 /// The crates whose users can bring a log of their own, and the arguments that then leave ours out.
 const LOG_IS_OPTIONAL: &[&str] = &["logstore", "wire", "core", "sessions", "sim", "raftnode"];
 const WITHOUT_LOG: &[&str] = &["--no-default-features", "--features", "protobuf-codec"];
+
+/// The crates that have `prometheus` only if their user asks for it.
+const METRICS_ARE_OPTIONAL: &[&str] = &["raftnode", "host", "service"];
 
 pub(super) fn boundaries(root: &Path) -> Report {
     let mut report = Report::default();
@@ -69,6 +72,9 @@ pub(super) fn boundaries(root: &Path) -> Report {
         check(&["--all-features"], &layer.forbidden());
         if LOG_IS_OPTIONAL.contains(&layer.name) {
             check(WITHOUT_LOG, &["oarlock-wal".to_owned(), "memmap2".to_owned()]);
+        }
+        if METRICS_ARE_OPTIONAL.contains(&layer.name) {
+            check(&[], &["prometheus".to_owned()]);
         }
     }
     report

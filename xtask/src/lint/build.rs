@@ -34,6 +34,7 @@ const ALONE: &[&str] = &[
     "raftnode-protobuf-codec,raftnode-wal",
     "raftnode-protobuf-codec,raftnode-testing",
     "raftnode-protobuf-codec,raftnode-tls",
+    "raftnode-protobuf-codec,raftnode-metrics",
     "raftnode-protobuf-codec,raftnode-failpoints",
     "grouplog-protobuf-codec",
     "host,service",

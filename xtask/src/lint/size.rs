@@ -21,8 +21,9 @@ const MAX_CORE_LINES: usize = 9900;
 const MAX_API_LINES: usize = 9500;
 
 /// The same for the node. `NodeSetup` is released there, and its ways to start share the node's private queries and
-/// weak handles, so that services and plain state machines get the same guards.
-const MAX_RAFTNODE_LINES: usize = 9700;
+/// weak handles, so that services and plain state machines get the same guards. Its metrics read the state that its
+/// threads share, so that they neither wait for a thread nor keep the node running.
+const MAX_RAFTNODE_LINES: usize = 10_400;
 
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {

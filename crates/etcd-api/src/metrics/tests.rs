@@ -1,20 +1,38 @@
 //! Tests the page, and its table in the docs.
 
+use std::sync::Arc;
+
+use oarlock_membership::Cluster;
+use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::{ApplyQueue, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle};
+use oarlock_transport::MemNetwork;
+
 use super::*;
 
+/// A member whose only peer never runs.
+fn node() -> (NodeHandle<()>, ApplyQueue<()>) {
+    let members = [("a", ["http://127.0.0.1:1"]), ("b", ["http://127.0.0.1:2"])];
+    let cluster = Cluster::from_initial("test", &members).expect("a valid list");
+    let id = cluster.member_by_name("a").expect("listed").id;
+    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+    let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
+    let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));
+    let builder = NodeBuilder::new(Config::new(), recovered, Box::new(log), Arc::new(snapshots));
+    let started = builder.start_handoff(0, |handler| {
+        transport.start(handler);
+        Ok(transport)
+    });
+    started.expect("it starts")
+}
+
 fn reading<'a>(
-    cluster: &'a Cluster,
+    node: &'a oarlock_raftnode::Metrics,
     applied: &'a OperationCounts,
     clients: &'a ClientCounts,
 ) -> Reading<'a> {
     Reading {
         id: 0x8e9e,
-        vitals: Vitals::default(),
-        stats: Stats::default(),
-        pending: 2,
-        cluster,
-        levels: LevelStatus::default(),
-        comparison: Comparison::default(),
+        node,
         log_bytes: 5,
         log_written: 9,
         state_bytes: 7,
@@ -25,8 +43,6 @@ fn reading<'a>(
         clients,
         lease_count: 3,
         leases: LeaseStats { granted: 4, expired: 1, ..Default::default() },
-        transport: oarlock_transport::Stats::default(),
-        stuck: BTreeMap::from([(0xab, Duration::from_millis(7100))]),
     }
 }
 
@@ -35,15 +51,15 @@ fn the_page_has_etcds_names_and_buckets() {
     let metrics = Metrics::new(Some(100)).expect("valid names");
     metrics.fsync(Duration::from_millis(3));
     metrics.refusals().note("ada", None, &crate::error::Error::AuthFailed);
-    let (cluster, applied, clients) =
-        (Cluster::new(1), Default::default(), ClientCounts::new(false));
-    let reading = reading(&cluster, &applied, &clients);
+    let (handle, _queue) = node();
+    let (node, applied, clients) = (handle.metrics(), Default::default(), ClientCounts::new(false));
+    let reading = reading(&node, &applied, &clients);
     let text = metrics.text(&reading).expect("valid names");
     for line in [
         "etcd_server_has_leader 0",
         "etcd_server_version{server_version=\"3.5.30\"} 1",
         concat!("oarlock_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
-        "etcd_server_proposals_pending 2",
+        "etcd_server_proposals_pending 0",
         "oarlock_library_level 0",
         "etcd_server_id{server_id=\"8e9e\"} 1",
         "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.002\"} 0",
@@ -63,11 +79,11 @@ fn the_page_has_etcds_names_and_buckets() {
         "oarlock_auth_refused_total{reason=\"permission_denied\"} 0",
         "etcd_debugging_lease_granted_total 4",
         "etcd_debugging_server_lease_expired_total 1",
-        "oarlock_follower_stuck_seconds{To=\"ab\"} 7",
         "# TYPE etcd_server_leader_changes_seen_total counter",
     ] {
         assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
     }
+    assert!(!text.contains("member_id") && !text.contains("cluster_id"), "{text}");
     assert!(!text.contains("grpc_server_handling_seconds"), "only on request");
     let unlimited = Metrics::new(None).expect("valid names").text(&reading);
     assert!(!unlimited.expect("valid names").contains("quota_backend_bytes"));
@@ -77,16 +93,18 @@ fn the_page_has_etcds_names_and_buckets() {
 #[cfg(target_os = "linux")]
 #[test]
 fn the_table_in_the_docs_lists_every_metric() {
-    const HEAD: &str = "| metric | type | labels | meaning |\n|---|---|---|---|\n";
-    let (cluster, applied, clients) =
-        (Cluster::new(1), Default::default(), ClientCounts::new(true));
+    const HEAD: &str = "| metric | type | labels | meaning | any node |\n|---|---|---|---|---|\n";
+    let (handle, _queue) = node();
+    let (node, applied, clients) = (handle.metrics(), Default::default(), ClientCounts::new(true));
     let metrics = Metrics::new(Some(100)).expect("valid names");
-    let page = metrics.page(&reading(&cluster, &applied, &clients)).expect("valid names");
+    let page = metrics.page(&reading(&node, &applied, &clients)).expect("valid names");
     let row = |metric: Box<dyn Collector>| {
         let (about, kind) = (metric.desc()[0], metric.collect()[0].get_field_type());
         let labels: Vec<_> = about.variable_labels.iter().map(|it| format!("`{it}`")).collect();
         let (kind, labels) = (format!("{kind:?}").to_lowercase(), labels.join(", "));
-        format!("| `{}` | {kind} | {labels} | {} |\n", about.fq_name, about.help)
+        let is_shared = node.desc().iter().any(|shared| shared.fq_name == about.fq_name);
+        let shared = if is_shared { "yes" } else { "" };
+        format!("| `{}` | {kind} | {labels} | {} | {shared} |\n", about.fq_name, about.help)
     };
     let mut rows: Vec<_> = page.0.take().into_iter().map(row).collect();
     rows.sort();

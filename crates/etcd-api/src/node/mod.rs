@@ -73,6 +73,7 @@ struct Inner {
     wal: Wal,
     published: PublishedState,
     metrics: Metrics,
+    node_metrics: oarlock_raftnode::Metrics,
     clients: Arc<ClientCounts>,
     /// The upper limit for waiting for the node.
     timeout: Duration,
@@ -87,7 +88,9 @@ impl Node {
         let NodeParts { handle, transport, wal, published, metrics, request_timeout, questions } =
             parts;
         let timeout = request_timeout.saturating_add(GRACE);
-        let inner = Inner { handle, transport, wal, published, metrics, clients, timeout };
+        let node_metrics = handle.metrics();
+        let inner =
+            Inner { handle, transport, wal, published, metrics, node_metrics, clients, timeout };
         (Self(Arc::new(inner)), questions)
     }
 
@@ -265,12 +268,7 @@ impl Observed for Node {
         });
         let reading = Reading {
             id: self.0.handle.id(),
-            vitals: self.0.handle.vitals(),
-            stats: self.0.handle.stats(),
-            pending: self.0.handle.proposals_pending(),
-            cluster: &self.0.handle.cluster(),
-            levels: self.0.handle.level_status(),
-            comparison: self.0.handle.comparison(),
+            node: &self.0.node_metrics,
             log_bytes: self.0.wal.size(),
             log_written: self.0.wal.stats().bytes,
             state_bytes: used,
@@ -281,8 +279,6 @@ impl Observed for Node {
             clients: &self.0.clients,
             lease_count,
             leases: self.leases().stats(),
-            transport: self.0.transport.stats(),
-            stuck: self.0.handle.followers_stuck(),
         };
         self.0.metrics.text(&reading).unwrap_or_else(|error| format!("# {error}\n"))
     }

@@ -32,6 +32,11 @@ mod many;
 mod members;
 mod waits;
 
+#[cfg(feature = "metrics")]
+mod metrics;
+#[cfg(feature = "metrics")]
+pub use metrics::Metrics;
+
 #[cfg(feature = "wal")]
 mod weak;
 #[cfg(feature = "wal")]

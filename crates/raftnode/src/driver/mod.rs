@@ -15,6 +15,7 @@
 //! * `oarlock-search`, while no leader is known, and its `oarlock-ask`: waits for the answers of the other members.
 //! * `oarlock-watch`, while a node starts with a restore, or the node thread writes: waits for the end of the restore
 //!   or write, for an election timeout.
+//! * `oarlock-probe`, once the owner has asked for metrics: waits for the next round, and for the peers' answers.
 //!
 //! The node thread never waits for another of these threads, so no two can wait for each other. It does not wait for a
 //! disk either, except that a sole member has no writer thread, so its node thread writes.
@@ -24,7 +25,7 @@
 //! this iteration.
 //!
 //! A [node without threads](crate::hosted) runs the same code. Its owner runs the parts of `oarlock-node`, `-writer`
-//! and `-apply`; the next five are jobs; and it has none of the last three.
+//! and `-apply`; the next five are jobs; and it has none of the last four.
 //!
 //! Each folder imports only from earlier ones:
 //!
@@ -49,6 +50,8 @@ pub use builder::NodeBuilder;
 mod disk;
 
 mod handle;
+#[cfg(feature = "metrics")]
+pub use handle::Metrics;
 pub use handle::NodeHandle;
 #[cfg(feature = "wal")]
 pub(crate) use handle::WeakHandle;

@@ -29,6 +29,8 @@ use crate::waiter::{Pending, Resolver, pending};
 
 pub(super) mod answers;
 mod attributes;
+#[cfg(feature = "metrics")]
+pub(super) mod histograms;
 mod levels;
 mod links;
 pub(super) mod membership_check;
@@ -76,6 +78,9 @@ pub(crate) struct NodeState {
     pub(crate) counters: Counters,
     pub(crate) snapshots: Arc<dyn SnapshotStore>,
     pub(crate) observer: Arc<dyn Observer>,
+    /// Empty until the owner asks for metrics.
+    #[cfg(feature = "metrics")]
+    pub(crate) histograms: OnceLock<histograms::Histograms>,
     /// The size of the log in bytes, as the writer last reported it.
     pub(crate) log_bytes: AtomicU64,
     /// The number of steps that the apply loop has taken. The node thread uses it to detect a stall.
@@ -197,6 +202,8 @@ impl NodeState {
             counters: Counters::default(),
             snapshots,
             observer,
+            #[cfg(feature = "metrics")]
+            histograms: OnceLock::new(),
             apply_steps: Padded::default(),
             begins_with_restore: AtomicBool::new(false),
             inline_write: InlineWrite::default(),

@@ -20,6 +20,7 @@ mod learners;
 mod levels;
 mod log_lines;
 mod many;
+mod metrics;
 mod order;
 mod outputs;
 mod questions;

@@ -123,7 +123,12 @@ impl Writer {
             fail_point!("raftBeforeSync", self.shared.id, Err(injected()));
             self.store.sync()?; // an error poisons the log for good, and ends the node (O13)
             self.shared.counters.syncs.add(1);
-            self.shared.observer.log_synced(self.shared.now().saturating_duration_since(began));
+            let took = self.shared.now().saturating_duration_since(began);
+            #[cfg(feature = "metrics")]
+            if let Some(histograms) = self.shared.histograms.get() {
+                histograms.syncs.observe(took.as_secs_f64());
+            }
+            self.shared.observer.log_synced(took);
         }
         fail_point!("raftAfterSave", self.shared.id, Err(injected()));
         for job in after_sync {

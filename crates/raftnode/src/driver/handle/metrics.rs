@@ -1,0 +1,126 @@
+//! [`Metrics`]: a node's figures for Prometheus.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{Registry, TextEncoder};
+
+use super::NodeHandle;
+use crate::driver::requests::waiters::WaiterTable;
+use crate::driver::state::NodeState;
+use crate::driver::state::histograms::Histograms;
+
+mod page;
+use page::{Page, Reading};
+
+/// The metrics of a node, from [`NodeHandle::metrics`]. `to_string` gives their present values in Prometheus's text
+/// format, and a [`Registry`] takes them as a [`Collector`].
+///
+/// They have the names of the Oarlock server's, which are etcd's where etcd has them, so its
+/// [alert rules](https://github.com/oarlock-rs/oarlock/blob/main/docs/metrics.md) apply. Every series has the labels
+/// `cluster_id` and `member_id`, in hexadecimal, so one registry can hold several nodes.
+///
+/// Collecting waits for no thread of the node, and so may run on an executor. This value does not keep the node
+/// running: once the last [`NodeHandle`] is dropped, it has no series. Before you register a member that was restarted
+/// in the same process, unregister its old metrics.
+///
+/// ```
+/// use oarlock_raftnode::NodeHandle;
+/// use oarlock_raftnode::prometheus::{Registry, Result, TextEncoder};
+///
+/// fn page_of_one(node: &NodeHandle<u64>) -> String {
+///     node.metrics().to_string()
+/// }
+///
+/// fn page_of_all(nodes: &[NodeHandle<u64>], registry: &Registry) -> Result<String> {
+///     for node in nodes {
+///         registry.register(Box::new(node.metrics()))?; // once
+///     }
+///     TextEncoder::new().encode_to_string(&registry.gather()) // for each request
+/// }
+/// ```
+#[derive(Clone)]
+pub struct Metrics {
+    /// Never upgraded: the collector could then hold the last handle, whose drop waits for the node.
+    handles: Weak<dyn Send + Sync>,
+    node: Weak<NodeState>,
+    waiters: Weak<dyn WaiterTable>,
+    labels: HashMap<String, String>,
+    histograms: Histograms,
+    descriptions: Arc<[Desc]>,
+}
+
+impl<R: Send + 'static> NodeHandle<R> {
+    /// This node's metrics for Prometheus. They need no [`Observer`](crate::Observer), so yours stays in place.
+    ///
+    /// Counters begin at the node's start, and histograms at the first call of this method. From that call on, a thread
+    /// probes each connected peer every 5 s, unless the node is [hosted](crate::hosted).
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        let ids = [("cluster_id", self.cluster().id()), ("member_id", self.id())];
+        let labels = ids.map(|(label, id)| (label.to_owned(), format!("{id:x}"))).into();
+        let histograms = self.shared().record_durations(&labels);
+        let blank = Page::of(&Reading::default(), &histograms, &labels);
+        Metrics {
+            handles: Arc::downgrade(&self.node) as _,
+            node: Arc::downgrade(self.shared()),
+            waiters: Arc::downgrade(&self.node.waiters) as _,
+            descriptions: blank.iter().flat_map(|metric| metric.desc()).cloned().collect(),
+            labels,
+            histograms,
+        }
+    }
+}
+
+impl Metrics {
+    /// Reads only counters and published values, whose locks no thread holds across I/O or a callback.
+    fn read(&self) -> Option<Reading> {
+        let node = self.node.upgrade().filter(|_| self.handles.strong_count() > 0)?;
+        let (now, cluster) = (node.now(), node.cluster());
+        let (vitals, comparison, stuck) =
+            node.read(|it| (it.vitals, it.comparison.clone(), it.stuck.clone()));
+        Some(Reading {
+            vitals,
+            is_learner: cluster.member(node.id).is_some_and(|member| member.is_learner),
+            stats: node.counters.stats(),
+            pending: self.waiters.upgrade()?.len() as u64,
+            log_bytes: node.log_bytes.load(Ordering::Relaxed),
+            stuck: stuck.into_iter().map(|(id, since)| (id, now - since)).collect(),
+            levels: node.level_status(),
+            comparison,
+            transport: node.transport.get()?.stats(),
+        })
+    }
+}
+
+impl Collector for Metrics {
+    fn desc(&self) -> Vec<&Desc> {
+        self.descriptions.iter().collect()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let page = self.read().map(|reading| Page::of(&reading, &self.histograms, &self.labels));
+        page.iter().flatten().flat_map(|metric| metric.collect()).collect()
+    }
+}
+
+impl fmt::Display for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A registry sorts the series, and leaves out the metrics that have none, which the encoder refuses.
+        let registry = Registry::new();
+        let registered = registry.register(Box::new(self.clone()));
+        let text =
+            registered.and_then(|()| TextEncoder::new().encode_to_string(&registry.gather()));
+        f.write_str(&text.map_err(|_| fmt::Error)?)
+    }
+}
+
+impl fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Metrics").field("labels", &self.labels).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,249 @@
+//! The names and help texts of the metrics, from plain values. They are part of the table in `docs/metrics.md`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use oarlock_core::{Comparison, LevelStatus, Role, Stats, Vitals};
+use oarlock_transport::PeerStats;
+use prometheus::core::Collector;
+use prometheus::{IntCounterVec, IntGaugeVec, Opts};
+
+use crate::driver::state::histograms::Histograms;
+
+const VALID: &str = "the names of metrics and labels are constants";
+
+/// The values of a node at one time.
+#[derive(Default)]
+pub(super) struct Reading {
+    pub(super) vitals: Vitals,
+    pub(super) is_learner: bool,
+    pub(super) stats: Stats,
+    pub(super) pending: u64,
+    pub(super) log_bytes: u64,
+    /// Followers that accept no entries, and for how long.
+    pub(super) stuck: BTreeMap<u64, Duration>,
+    pub(super) levels: LevelStatus,
+    pub(super) comparison: Comparison,
+    pub(super) transport: oarlock_transport::Stats,
+}
+
+/// The metrics for one request.
+pub(super) struct Page<'a> {
+    /// The labels of every series.
+    labels: &'a HashMap<String, String>,
+    metrics: Vec<Box<dyn Collector>>,
+}
+
+impl<'a> Page<'a> {
+    /// Every metric, also one that has no series now.
+    pub(super) fn of(
+        reading: &Reading,
+        histograms: &Histograms,
+        labels: &'a HashMap<String, String>,
+    ) -> Vec<Box<dyn Collector>> {
+        let Histograms { syncs, round_trips } = histograms.clone();
+        let mut page = Self { labels, metrics: vec![Box::new(syncs), Box::new(round_trips)] };
+        page.progress(reading);
+        page.events(&reading.stats);
+        page.members(reading);
+        page.network(&reading.transport);
+        page.metrics
+    }
+
+    fn progress(&mut self, reading: &Reading) {
+        let Reading { vitals, levels, .. } = reading;
+        for (name, help, value) in [
+            ("has_leader", "Whether or not a leader exists.", (vitals.leader != 0).into()),
+            (
+                "is_leader",
+                "Whether or not this member is a leader.",
+                (vitals.role == Role::Leader).into(),
+            ),
+            ("is_learner", "Whether or not this member is a learner.", reading.is_learner.into()),
+            ("proposals_committed_total", "The commit index.", vitals.commit),
+            ("proposals_applied_total", "The applied index.", vitals.applied),
+            ("proposals_pending", "Proposals that wait for their result.", reading.pending),
+        ] {
+            self.gauges(&format!("etcd_server_{name}"), help, [], [([], value)]);
+        }
+        for (name, help, value) in [
+            ("oarlock_log_bytes", "Bytes of the log on disk.", reading.log_bytes),
+            (
+                "oarlock_library_level",
+                "The level of the library's entries and snapshots that the cluster has risen to.",
+                levels.now.library.into(),
+            ),
+            (
+                "oarlock_machine_level",
+                "The level of the state machine's commands and snapshots that the cluster has risen to.",
+                levels.now.machine.into(),
+            ),
+            (
+                "oarlock_states_compared_index",
+                "The entry at which the members' states were last compared.",
+                reading.comparison.index,
+            ),
+        ] {
+            self.gauges(name, help, [], [([], value)]);
+        }
+        let help = "The version of oarlock that runs, as a label.";
+        let version = [env!("CARGO_PKG_VERSION").to_owned()];
+        self.gauges("oarlock_build_info", help, ["version"], [(version, 1)]);
+    }
+
+    fn events(&mut self, stats: &Stats) {
+        for (name, help, value) in [
+            ("leader_changes_seen", "Leader changes seen.", stats.leader_changes),
+            ("proposals_failed", "Proposals that ended without a result.", stats.proposals_failed),
+            ("heartbeat_send_failures", "Heartbeats that left late.", stats.heartbeats_late),
+            ("slow_read_indexes", "Linearizable reads that had to ask again.", stats.read_retries),
+            ("read_indexes_failed", "Linearizable reads that failed.", stats.reads_failed),
+        ] {
+            self.counters(&format!("etcd_server_{name}_total"), help, [], [([], value)]);
+        }
+        for (name, help, value) in [
+            ("proposals_forwarded", "Proposals sent on to the leader.", stats.forwards),
+            ("entries_applied", "Entries applied.", stats.applied),
+            ("log_writes", "Writes to the log.", stats.writes),
+            (
+                "log_syncs",
+                "Syncs of the log: fewer than writes means that writers share them.",
+                stats.syncs,
+            ),
+            (
+                "disk_stalls",
+                "Times that the disk stalled for an election timeout.",
+                stats.disk_stalls,
+            ),
+            ("snapshots_taken", "Snapshots of the own state.", stats.snapshots_taken),
+            ("snapshots_failed", "Snapshots of the own state given up.", stats.snapshots_failed),
+            ("snapshots_installed", "Snapshots received and installed.", stats.snapshots_installed),
+            (
+                "messages_refused",
+                "Raft messages that the validator refused.",
+                stats.messages_refused,
+            ),
+        ] {
+            self.counters(&format!("oarlock_{name}_total"), help, [], [([], value)]);
+        }
+    }
+
+    /// The metrics that have a series only for members that need attention.
+    fn members(&mut self, reading: &Reading) {
+        self.gauges(
+            "oarlock_follower_stuck_seconds",
+            "For how long a follower has answered this leader and taken no entries.",
+            ["To"],
+            reading.stuck.iter().map(|(id, since)| (hex(*id), since.as_secs())),
+        );
+        self.gauges(
+            "oarlock_levels_held_back",
+            "1 for each member that keeps the levels from rising: upgrade or start it, or lift its limit.",
+            ["By"],
+            reading.levels.held_back_by.iter().map(|member| (hex(member.id), 1)),
+        );
+        let differing = reading.comparison.difference.iter().flat_map(|difference| {
+            if difference.members.is_empty() { &[0][..] } else { &difference.members }
+        });
+        self.gauges(
+            "oarlock_state_differs",
+            "1 for each member whose state is not that of the majority; member 0 if there is no majority.",
+            ["Member"],
+            differing.map(|member| (hex(*member), 1)),
+        );
+    }
+
+    fn network(&mut self, stats: &oarlock_transport::Stats) {
+        let mut by_peer = |name: &str, help: &str, label: &str, count: fn(&PeerStats) -> u64| {
+            let counts = stats.peers.iter().map(|(id, peer)| (hex(*id), count(peer)));
+            self.counters(name, help, [label], counts);
+        };
+        let help = "Bytes sent to peers.";
+        by_peer("etcd_network_peer_sent_bytes_total", help, "To", |it| it.sent_bytes);
+        let help = "Bytes received from peers.";
+        by_peer("etcd_network_peer_received_bytes_total", help, "From", |it| it.received_bytes);
+        by_peer("etcd_network_peer_sent_failures_total", "Messages dropped.", "To", |it| {
+            it.dropped
+        });
+        let help = "Times that a peer refused this member; the node's status says why.";
+        by_peer("oarlock_network_peer_refused_total", help, "By", |it| {
+            it.refused_us.values().sum()
+        });
+        let help = "Messages that a peer's frames, or ours, cannot hold: give all members the same limits.";
+        by_peer("oarlock_network_peer_too_large_total", help, "To", |it| it.too_large);
+        let help = "Snapshots that peers accepted.";
+        by_peer("etcd_network_snapshot_send_success", help, "To", |it| it.snapshots_sent);
+        let help = "Snapshots that did not arrive.";
+        by_peer("etcd_network_snapshot_send_failures", help, "To", |it| it.snapshots_failed);
+        let help = "Snapshots accepted.";
+        by_peer("etcd_network_snapshot_receive_success", help, "From", |it| it.snapshots_received);
+        let help = "Snapshots refused, or not completed.";
+        by_peer("etcd_network_snapshot_receive_failures", help, "From", |it| it.snapshots_refused);
+
+        for (name, help, label, counts) in [
+            ("refused", "Handshakes, snapshots and queries refused.", "reason", &stats.refused),
+            ("faults", "Connections ended for what they sent.", "fault", &stats.faults),
+        ] {
+            let counts = counts.iter().map(|(kind, count)| ([(*kind).to_owned()], *count));
+            self.counters(&format!("oarlock_network_{name}_total"), help, [label], counts);
+        }
+    }
+
+    fn gauges<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: [&str; N],
+        series: impl IntoIterator<Item = ([String; N], u64)>,
+    ) {
+        let gauges = IntGaugeVec::new(self.options(name, help), &labels).expect(VALID);
+        for (labels, value) in series {
+            gauges.with_label_values(&labels).set(value.try_into().unwrap_or(i64::MAX));
+        }
+        self.metrics.push(Box::new(gauges));
+    }
+
+    fn counters<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: [&str; N],
+        series: impl IntoIterator<Item = ([String; N], u64)>,
+    ) {
+        let counters = IntCounterVec::new(self.options(name, help), &labels).expect(VALID);
+        for (labels, value) in series {
+            counters.with_label_values(&labels).inc_by(value);
+        }
+        self.metrics.push(Box::new(counters));
+    }
+
+    fn options(&self, name: &str, help: &str) -> Opts {
+        Opts::new(name, help).const_labels(self.labels.clone())
+    }
+}
+
+/// A member's id as the value of a label.
+fn hex(id: u64) -> [String; 1] {
+    [format!("{id:x}")]
+}
+
+#[cfg(test)]
+mod tests {
+    use oarlock_core::HeldBack;
+    use prometheus::TextEncoder;
+
+    use super::*;
+
+    #[test]
+    fn members_that_need_attention_are_named_in_hexadecimal() {
+        let stuck = BTreeMap::from([(0xab, Duration::from_millis(7100))]);
+        let mut reading = Reading { stuck, ..Reading::default() };
+        reading.levels.held_back_by.push(HeldBack::new(0xcd, None));
+        let mut page = Page { labels: &HashMap::new(), metrics: Vec::new() };
+        page.members(&reading);
+        let families: Vec<_> = page.metrics[..2].iter().flat_map(|it| it.collect()).collect();
+        let text = TextEncoder::new().encode_to_string(&families).expect("both have a series");
+        assert!(text.contains("oarlock_follower_stuck_seconds{To=\"ab\"} 7\n"), "{text}");
+        assert!(text.contains("oarlock_levels_held_back{By=\"cd\"} 1\n"), "{text}");
+    }
+}
