@@ -6,15 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::{NodeEvent, ProposeError};
-use tokio::task::JoinSet;
-
-use crate::machine::{Shared, State, encode};
-use crate::session::Node;
+use oarlock_service::{Leadership, Node, Service};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Keeps a proposal small when many leases end together.
-const MAX_LEASES_PER_PROPOSAL: usize = 1024;
+/// Keeps a command small when many leases end together.
+const MAX_LEASES_PER_COMMAND: usize = 1024;
 
 /// A right that ends after some time. A renewal is a new lease, so a late expiry of the old lease has no effect.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
@@ -24,37 +20,28 @@ pub struct Lease {
     pub ttl_ms: u32,
 }
 
-/// A state with leases.
-pub trait Leases: State {
-    fn leases(&self) -> impl Iterator<Item = Lease>;
+/// A service with leases.
+pub trait Leases: Service {
+    fn leases(&self) -> Vec<Lease>;
     /// The command that ends these leases, if they still exist.
     fn expire(ids: Vec<u64>) -> Self::Command;
 }
 
-/// Spawn this on every member. Ends with the node.
-pub async fn expire_while_leading<S: Leases>(node: Node, state: Shared<S>) {
-    let mut events = node.subscribe();
-    let mut work = JoinSet::new();
-    while let Some(event) = events.recv().await {
-        match event {
-            NodeEvent::LeadershipGained { term } => {
-                log::info!("timing leases in term {term}");
-                work.spawn(expire_in_term(node.clone(), state.clone(), term));
-            }
-            NodeEvent::LeadershipLost { term } => {
-                work.shutdown().await;
-                log::info!("stopped timing leases of term {term}");
-            }
-            _ => {}
+/// Runs on every member, and ends with it.
+pub(crate) async fn expire_while_leading<S: Leases>(node: &Node<S>) {
+    while let Ok(leader) = node.leadership().await {
+        tokio::select! {
+            _ = leader.until_lost() => {}
+            () = expire(&leader) => {}
         }
     }
 }
 
-async fn expire_in_term<S: Leases>(node: Node, state: Shared<S>, term: u64) {
+async fn expire<S: Leases>(leader: &Leadership<S>) {
     let mut deadlines = BTreeMap::new();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let leases: Vec<_> = state.lock().leases().collect();
+        let Ok(leases) = leader.read_stale(S::leases) else { return };
         let now = Instant::now(); // after reading, so that no lease is timed from before its grant
         let deadline = |lease: &Lease| {
             let fresh = now + Duration::from_millis(lease.ttl_ms.into());
@@ -63,16 +50,12 @@ async fn expire_in_term<S: Leases>(node: Node, state: Shared<S>, term: u64) {
         deadlines = leases.iter().map(deadline).collect();
 
         let due = deadlines.iter().filter(|(_, deadline)| **deadline <= now);
-        let due: Vec<_> = due.map(|(&id, _)| id).take(MAX_LEASES_PER_PROPOSAL).collect();
-        if due.is_empty() {
-            continue;
-        }
-        // `propose` would forward a deposed leader's decision, and cut short the time that the next leader grants.
-        let data = encode(&S::expire(due.clone()));
-        match node.propose_in_term(term, data).await {
-            Ok(applied) => log::info!("ended leases {due:?} in term {}", applied.term),
-            Err(ProposeError::NotLeaderInTerm { .. }) => return,
-            Err(error) => log::warn!("cannot end leases, trying again: {error}"),
+        let due: Vec<_> = due.map(|(&id, _)| id).take(MAX_LEASES_PER_COMMAND).collect();
+        // This takes effect only in the leader's term, so it cannot cut short the time that a successor grants.
+        if !due.is_empty()
+            && let Err(error) = leader.propose(S::expire(due)).await
+        {
+            log::warn!("cannot end leases: {error}");
         }
     }
 }

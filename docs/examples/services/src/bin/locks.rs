@@ -2,22 +2,20 @@
 
 use std::{collections::BTreeMap, process::ExitCode};
 
-use clap::Parser;
-use oarlock_raftnode::sessions::Sessions;
-use oarlock_services::expiry::{Lease, Leases, expire_while_leading};
-use oarlock_services::machine::{Machine, Output, Shared, State};
-use oarlock_services::reply::{Failure, Reply, number, refused};
-use oarlock_services::server::{Service, serve};
-use oarlock_services::session::{self, Node};
-use oarlock_services::start::{Args, start};
+use axum::extract::{Path, State};
+use axum::routing::{get, put};
+use axum::{Json, Router};
+use oarlock_service::{Node, Service};
+use oarlock_services::{Answer, Answers, Caller, Lease, Leases, Refusal, Reply, Request, Terms};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Locks {
     held: BTreeMap<String, Lock>,
-    /// Not a log index: indexes begin again in a cluster that is founded from a backup.
+    /// Not an entry's index: indexes begin again in a cluster that is restored from a backup.
     last_lease: u64,
+    answers: Answers<Command>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -27,7 +25,7 @@ struct Lock {
     lease: Lease,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Command {
     Acquire { name: String, ttl_ms: u32 },
     Renew { name: String, token: u64, ttl_ms: u32 },
@@ -35,99 +33,75 @@ enum Command {
     Expire { leases: Vec<u64> },
 }
 
-impl Locks {
-    fn new_lease(&mut self, ttl_ms: u32) -> Lease {
-        self.last_lease += 1;
-        Lease { id: self.last_lease, ttl_ms }
-    }
+impl Service for Locks {
+    type Command = Request<Command>;
+    type Output = Answer;
+    const NAME: &str = "locks";
 
-    fn token(&self, name: &str) -> Option<u64> {
-        self.held.get(name).map(|lock| lock.token)
-    }
-}
-
-impl State for Locks {
-    type Command = Command;
-
-    fn apply(&mut self, command: Command) -> Output {
-        match command {
-            Command::Acquire { name, .. } if self.held.contains_key(&name) => {
-                Err("the lock is held".into())
-            }
-            Command::Acquire { name, ttl_ms } => {
-                let lease = self.new_lease(ttl_ms);
-                self.held.insert(name, Lock { token: lease.id, lease });
-                Ok(json!(lease.id))
-            }
+    fn apply(&mut self, request: Request<Command>) -> Answer {
+        let Self { held, last_lease, answers } = self;
+        answers.once(request, |command| match command {
+            Command::Acquire { name, .. } if held.contains_key(&name) => Err(Refusal::Unavailable),
             Command::Renew { name, token, .. } | Command::Release { name, token }
-                if self.token(&name) != Some(token) =>
+                if held.get(&name).is_none_or(|lock| lock.token != token) =>
             {
-                Err("the token does not hold the lock".into())
+                Err(Refusal::NotHeld)
             }
-            Command::Renew { name, token, ttl_ms } => {
-                let lease = self.new_lease(ttl_ms);
-                self.held.insert(name, Lock { token, lease });
-                Ok(json!(token))
+            Command::Acquire { name, ttl_ms } | Command::Renew { name, ttl_ms, .. } => {
+                *last_lease += 1;
+                let lease = Lease { id: *last_lease, ttl_ms };
+                let token = held.get(&name).map_or(lease.id, |renewed| renewed.token);
+                held.insert(name, Lock { token, lease });
+                Ok(json!({"token": token}))
             }
-            Command::Release { name, .. } => {
-                self.held.remove(&name);
-                Ok(Value::Null)
+            Command::Release { name, token } => {
+                held.remove(&name);
+                Ok(json!({"token": token}))
             }
             Command::Expire { leases } => {
-                self.held.retain(|_, lock| !leases.contains(&lock.lease.id));
+                held.retain(|_, lock| !leases.contains(&lock.lease.id));
                 Ok(Value::Null)
             }
-        }
+        })
     }
 }
 
 impl Leases for Locks {
-    fn leases(&self) -> impl Iterator<Item = Lease> {
-        self.held.values().map(|lock| lock.lease)
+    fn leases(&self) -> Vec<Lease> {
+        self.held.values().map(|lock| lock.lease).collect()
     }
 
-    fn expire(leases: Vec<u64>) -> Command {
-        Command::Expire { leases }
+    fn expire(leases: Vec<u64>) -> Request<Command> {
+        Request { key: None, command: Command::Expire { leases } }
     }
 }
 
-fn parse(words: &[&str]) -> Result<Command, Failure> {
-    Ok(match *words {
-        ["acquire", name, ttl_ms] => {
-            Command::Acquire { name: name.into(), ttl_ms: number(ttl_ms)? }
-        }
-        ["renew", name, token, ttl_ms] => {
-            Command::Renew { name: name.into(), token: number(token)?, ttl_ms: number(ttl_ms)? }
-        }
-        ["release", name, token] => Command::Release { name: name.into(), token: number(token)? },
-        _ => return Err(refused("unknown command")),
-    })
+async fn acquire(caller: Caller<Locks>, Path(name): Path<String>, terms: Json<Terms>) -> Reply {
+    let command = Command::Acquire { name: name.clone(), ttl_ms: terms.ttl_ms };
+    caller.propose_when(command, terms.wait_ms, move |it| !it.held.contains_key(&name)).await
 }
 
-#[derive(Clone)]
-struct LockService {
-    node: Node,
-    locks: Shared<Locks>,
+async fn renew(
+    caller: Caller<Locks>,
+    Path((name, token)): Path<(String, u64)>,
+    terms: Json<Terms>,
+) -> Reply {
+    caller.propose(Command::Renew { name, token, ttl_ms: terms.ttl_ms }).await
 }
 
-impl Service for LockService {
-    async fn handle(&self, words: &[&str]) -> Reply {
-        let ["holder", name] = words else {
-            return session::handle(&self.node, words, parse).await;
-        };
-        self.node.read_index().await?;
-        Ok(json!(self.locks.lock().token(name)))
-    }
+async fn release(caller: Caller<Locks>, Path((name, token)): Path<(String, u64)>) -> Reply {
+    caller.propose(Command::Release { name, token }).await
+}
+
+async fn holder(State(node): State<Node<Locks>>, Path(name): Path<String>) -> Reply {
+    let token = node.read(|locks| locks.held.get(&name).map(|lock| lock.token)).await?;
+    Ok(Json(json!({"token": token})))
 }
 
 fn main() -> ExitCode {
-    let args = Args::parse();
-    oarlock_services::run(async {
-        let locks = Shared::<Locks>::default();
-        let machine = Sessions::new(Machine::new(locks.clone(), args.hold_restores.clone()))?;
-        let started = start("locks", args, machine).await?;
-        let node = started.node.clone();
-        tokio::spawn(expire_while_leading(node.clone(), locks.clone()));
-        serve(started, LockService { node, locks }).await
-    })
+    oarlock_services::run(
+        Router::new()
+            .route("/locks/{name}", get(holder).post(acquire))
+            .route("/locks/{name}/{token}", put(renew).delete(release)),
+    )
 }

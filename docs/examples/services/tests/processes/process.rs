@@ -1,9 +1,8 @@
-//! One member's process, and connections to it.
+//! The members' processes. Any of them may lead at any time, because a loaded machine causes elections.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, ExitStatus};
+use std::net::SocketAddr;
+use std::process::{Child, Command};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,8 +10,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
+use crate::client::{receive, send};
+
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 #[track_caller]
 pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
@@ -27,7 +28,7 @@ pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
 }
 
 /// A free port. On Linux a bound socket keeps the port reserved across restarts, while the member can listen on it.
-fn reserve_port() -> (SocketAddr, Option<TcpSocket>) {
+pub fn reserve_port() -> (SocketAddr, Option<TcpSocket>) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -36,38 +37,44 @@ fn reserve_port() -> (SocketAddr, Option<TcpSocket>) {
 
 /// Dropping it kills and reaps the process.
 pub struct Process {
-    pub name: &'static str,
-    pub url: String,
-    program: &'static str,
-    address: SocketAddr,
+    pub peer: SocketAddr,
+    pub http: SocketAddr,
+    /// The command line of every start.
+    pub args: String,
     dir: TempDir,
     child: Option<Child>,
     _ports: [Option<TcpSocket>; 2],
 }
 
+/// Three members that do not run yet.
+pub fn plan() -> [Process; 3] {
+    let ports = [(); 3].map(|()| (reserve_port(), reserve_port()));
+    let peers = ports.each_ref().map(|((peer, _), _)| format!("http://{peer}")).join(",");
+    ports.map(|((peer, peer_port), (http, http_port))| {
+        let args = format!("--dir data --url http://{peer} --peers {peers} --http {http}");
+        let dir = TempDir::new().unwrap();
+        Process { peer, http, args, dir, child: None, _ports: [peer_port, http_port] }
+    })
+}
+
+/// Starts all members, and waits until each has a leader.
+pub fn start_all(members: &mut [Process; 3], program: &str) {
+    members.iter_mut().for_each(|member| member.start(program));
+    members.iter().for_each(|member| member.until("etcd_server_has_leader", "1"));
+}
+
+pub fn leader_first(members: &mut [Process; 3]) -> &mut [Process; 3] {
+    let leader = eventually("a leader", || members.iter().position(Process::leads));
+    members.swap(0, leader);
+    members
+}
+
 impl Process {
-    pub fn new(program: &'static str, name: &'static str) -> Self {
-        let ((peer, peer_port), (address, client_port)) = (reserve_port(), reserve_port());
-        let (url, dir) = (format!("http://{peer}"), TempDir::new().unwrap());
-        Self { name, url, program, address, dir, child: None, _ports: [peer_port, client_port] }
-    }
-
-    pub fn start(&mut self, args: &[&str]) {
-        assert!(!self.is_running());
+    pub fn start(&mut self, program: &str) {
         let log = File::options().create(true).append(true).open(self.dir.path().join("log"));
-        let child = Command::new(self.program)
-            .args(["--name", self.name, "--peer-url", &self.url, "--dir", "data"])
-            .args(["--listen", &self.address.to_string()])
-            .args(args)
-            .current_dir(&self.dir)
-            .env_remove("RUST_LOG")
-            .stderr(log.unwrap())
-            .spawn();
-        self.child = Some(child.unwrap());
-    }
-
-    pub fn is_running(&self) -> bool {
-        self.child.is_some()
+        let mut command = Command::new(program);
+        command.args(self.args.split(' ')).current_dir(&self.dir).env_remove("RUST_LOG");
+        assert!(self.child.replace(command.stderr(log.unwrap()).spawn().unwrap()).is_none());
     }
 
     /// `kill -9`.
@@ -78,65 +85,37 @@ impl Process {
         }
     }
 
+    pub fn stop(&mut self) {
+        self.signal("TERM");
+        assert!(eventually("exit", || self.child.as_mut()?.try_wait().unwrap()).success());
+        self.child = None;
+    }
+
     pub fn signal(&self, name: &str) {
         let command = format!("kill -{name} {}", self.child.as_ref().unwrap().id());
         assert!(Command::new("sh").args(["-c", &command]).status().unwrap().success());
     }
 
-    #[track_caller]
-    pub fn exit_status(&mut self) -> ExitStatus {
-        let status = eventually("exit", || self.child.as_mut().unwrap().try_wait().unwrap());
-        self.child = None;
-        status
+    pub fn wipe(&self) {
+        fs::remove_dir_all(self.dir.path().join("data")).unwrap();
     }
 
-    pub fn log(&self) -> String {
-        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
-    }
-
-    #[track_caller]
-    pub fn send(&self, bytes: impl AsRef<[u8]>) -> Connection {
-        let mut stream = eventually("connect", || TcpStream::connect(self.address).ok());
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.write_all(bytes.as_ref()).unwrap();
-        Connection(BufReader::new(stream))
-    }
-
-    /// One attempt; `None` if the reply is `retry`.
-    #[track_caller]
-    pub fn attempt(&self, line: &str) -> Option<Value> {
-        let reply = self.send(format!("{line}\n")).reply();
-        println!("{}: {line:.100} -> {:.300}", self.name, reply.to_string());
-        reply.get("retry").is_none().then_some(reply)
+    /// Whether the member answers, and its metric has this value.
+    fn has(&self, metric: &str, value: &str) -> bool {
+        let page = send(self.http, "", "GET /metrics", &Value::Null).and_then(receive);
+        let (start, end) = (format!("{metric}{{"), format!("}} {value}"));
+        page.is_ok_and(|(_, text)| {
+            text.lines().any(|it| it.starts_with(&start) && it.ends_with(&end))
+        })
     }
 
     #[track_caller]
-    pub fn ok(&self, line: &str) -> Value {
-        expect("ok", eventually(line, || self.attempt(line)))
-    }
-
-    #[track_caller]
-    pub fn refuses(&self, line: &str, reason: &str) {
-        let given = expect("refused", eventually(line, || self.attempt(line))).to_string();
-        assert!(given.contains(reason), "{given} lacks `{reason}`");
-    }
-
-    /// A number in the status, by its path.
-    pub fn status(&self, path: &str) -> u64 {
-        self.ok("node status").pointer(&format!("/{path}")).unwrap().as_u64().unwrap()
+    pub fn until(&self, metric: &str, value: &str) {
+        eventually(metric, || self.has(metric, value).then_some(()));
     }
 
     pub fn leads(&self) -> bool {
-        self.is_running() && self.ok("node status")["role"] == "leader"
-    }
-
-    /// Opens a session, and returns a function that makes its next request from a command.
-    pub fn session(&self) -> impl FnMut(&str) -> String + use<> {
-        let (id, mut sequence) = (self.ok("open"), 0);
-        move |command| {
-            sequence += 1;
-            format!("once {} {sequence} {command}", id.as_str().unwrap())
-        }
+        self.has("etcd_server_is_leader", "1")
     }
 }
 
@@ -144,30 +123,8 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
         if thread::panicking() {
-            println!("--- log of {}\n{}", self.name, self.log());
+            let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
+            println!("--- {}\n{log}", self.args);
         }
-    }
-}
-
-#[track_caller]
-pub fn expect(kind: &str, reply: Value) -> Value {
-    assert!(reply.get(kind).is_some(), "expected `{kind}`, got {reply}");
-    reply[kind].clone()
-}
-
-pub struct Connection(pub BufReader<TcpStream>);
-
-impl Connection {
-    #[track_caller]
-    pub fn reply(&mut self) -> Value {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("a reply in time");
-        serde_json::from_str(&line).expect("a line of JSON")
-    }
-
-    /// Skips events until one contains `text`.
-    #[track_caller]
-    pub fn until_event(&mut self, text: &str) {
-        while !self.reply().to_string().contains(text) {}
     }
 }
