@@ -92,6 +92,7 @@ impl Metrics {
             stuck: stuck.into_iter().map(|(id, since)| (id, now - since)).collect(),
             levels: node.level_status(),
             comparison,
+            has_snapshot_fault: node.read(|it| it.snapshot_fault.is_some()),
             transport: node.transport.get()?.stats(),
         })
     }

@@ -24,6 +24,7 @@ pub(super) struct Reading {
     pub(super) stuck: BTreeMap<u64, Duration>,
     pub(super) levels: LevelStatus,
     pub(super) comparison: Comparison,
+    pub(super) has_snapshot_fault: bool,
     pub(super) transport: oarlock_transport::Stats,
 }
 
@@ -151,6 +152,12 @@ impl<'a> Page<'a> {
             ["Member"],
             differing.map(|member| (hex(*member), 1)),
         );
+        self.gauges(
+            "oarlock_snapshot_fault",
+            "1 while the last snapshot has found a fault in the state; the node's status says which.",
+            [],
+            reading.has_snapshot_fault.then_some(([], 1)),
+        );
     }
 
     fn network(&mut self, stats: &oarlock_transport::Stats) {
@@ -237,12 +244,14 @@ mod tests {
     #[test]
     fn members_that_need_attention_are_named_in_hexadecimal() {
         let stuck = BTreeMap::from([(0xab, Duration::from_millis(7100))]);
-        let mut reading = Reading { stuck, ..Reading::default() };
+        let mut reading = Reading { stuck, has_snapshot_fault: true, ..Reading::default() };
         reading.levels.held_back_by.push(HeldBack::new(0xcd, None));
         let mut page = Page { labels: &HashMap::new(), metrics: Vec::new() };
         page.members(&reading);
-        let families: Vec<_> = page.metrics[..2].iter().flat_map(|it| it.collect()).collect();
-        let text = TextEncoder::new().encode_to_string(&families).expect("both have a series");
+        let families = page.metrics.iter().flat_map(|it| it.collect());
+        let families: Vec<_> = families.filter(|it| !it.get_metric().is_empty()).collect();
+        let text = TextEncoder::new().encode_to_string(&families).expect("valid");
+        assert!(text.contains("oarlock_snapshot_fault 1\n"), "{text}");
         assert!(text.contains("oarlock_follower_stuck_seconds{To=\"ab\"} 7\n"), "{text}");
         assert!(text.contains("oarlock_levels_held_back{By=\"cd\"} 1\n"), "{text}");
     }
