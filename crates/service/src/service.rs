@@ -17,8 +17,8 @@ use serde::de::DeserializeOwned;
 ///
 /// Some values do not survive serde: `Some(None)` and `Some(())` come back as `None`, and an untagged enum as the first
 /// variant that accepts it. A command with such a value is refused, with the path of the field. A state with one is
-/// reported when a snapshot finds it, by [`SnapshotFault`](crate::NodeEvent::SnapshotFault). Only differences that serde sees
-/// are found this way; `simulate` compares with `==`.
+/// reported when a snapshot finds it, by [`SnapshotFault`](crate::NodeEvent::SnapshotFault). Only differences that
+/// serde sees are found this way; `simulate` compares with `==`.
 ///
 /// A command may nest 96 structs, collections and enums, and a state 127. A deeper state gets no snapshot, and is
 /// reported in the same way.
@@ -28,15 +28,16 @@ use serde::de::DeserializeOwned;
 /// Members are upgraded one by one, and old commands stay in the log. So a command, once proposed, has to keep its
 /// effect for ever, and the initial state stays the same. Raise [`VERSION`](Self::VERSION) for each of these changes:
 ///
-/// | to | do this |
-/// |---|---|
-/// | add a command | Add a variant. |
-/// | add a field to a command | Give it `#[serde(default)]`. Old members do not see it, so [`version`](Self::version) must return the new version whenever the field differs from its default. |
-/// | add a field to the state | Give it `#[serde(default)]`. Only commands of the new version, or a migration, may change it. |
-/// | change a rule | Keep both rules, and choose by [`Entry::version`] in [`apply_at`](Self::apply_at). |
-/// | rename a field or a variant | Keep the stored name, with `#[serde(rename = "old")]`. An `alias` reads the old name but writes the new one, which old members do not know. |
-/// | remove a field | List it in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS). |
-/// | change the form of the state | Add one of the [`MIGRATIONS`](Self::MIGRATIONS). |
+/// - **A new command.** Add a variant.
+/// - **A new field in a command.** Give it `#[serde(default)]`. Old members do not see it, so
+///   [`version`](Self::version) must return the new version whenever the field differs from its default.
+/// - **A new field in the state.** Give it `#[serde(default)]`. Only commands of the new version, or a migration, may
+///   change it.
+/// - **A changed rule.** Keep both rules, and choose by [`Entry::version`] in [`apply_at`](Self::apply_at).
+/// - **A renamed field or variant.** Keep the stored name, with `#[serde(rename = "old")]`. An `alias` reads the old
+///   name but writes the new one, which old members do not know.
+/// - **A removed field.** List it in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
+/// - **Another form of the state.** Add one of the [`MIGRATIONS`](Self::MIGRATIONS).
 ///
 /// A new version that would drop a stored value [does not start](crate::Error::Upgrade). A member that meets an unknown
 /// field of its own version ends, since `VERSION` was not raised. `simulate_upgrade` (feature `testing`) finds the
@@ -93,9 +94,9 @@ use serde::de::DeserializeOwned;
 ///
 /// A snapshot holds up commands for one walk over the state and one `clone`; another thread encodes the copy, checks
 /// that it decodes, and writes it. Meanwhile the memory holds two states, and the data directory a temporary file. A
-/// comparison of a state that has changed holds up commands for one walk. If that is too slow, keep large values in an `Arc`, or use collections
-/// that share their structure, and set [`CLONE_IS_SHALLOW`](Self::CLONE_IS_SHALLOW). A state that does not fit in
-/// memory belongs into a database: see
+/// comparison of a state that has changed holds up commands for one walk. If that is too slow, keep large values in an
+/// `Arc`, or use collections that share their structure, and set [`CLONE_IS_SHALLOW`](Self::CLONE_IS_SHALLOW). A state
+/// that does not fit in memory belongs into a database: see
 /// [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).
 pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// What callers propose. Encoded, a command may have up to 8 MiB.
@@ -125,9 +126,9 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// version can delete those that are `None` or empty by then, and others with
     /// [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
     ///
-    /// Like `apply`, a migration must be deterministic. A new cluster runs it too, and so does a member that replays the
-    /// log from before it. So leave it in the list until no member's log reaches back that far: a member that lacks it
-    /// ends at its entry.
+    /// Like `apply`, a migration must be deterministic. A new cluster runs it too, and so does a member that replays
+    /// the log from before it. So leave it in the list until no member's log reaches back that far: a member that lacks
+    /// it ends at its entry.
     ///
     /// ```
     /// # use oarlock_service::{Entry, Service};

@@ -29,7 +29,8 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// Returns when the state is copied. `versions` are those of the snapshot's header, and `dir` takes a temporary file.
+    /// Returns when the state is copied. `versions` are those of the snapshot's header, and `dir` takes a temporary
+    /// file.
     pub(crate) fn take<S: Service>(
         shared: Arc<Shared<S>>,
         versions: (u32, u32),

@@ -83,7 +83,7 @@ impl Waits {
             match (result, resolver.take()) {
                 (Some(result), Some(resolver)) => resolver.resolve(result),
                 (_, waiting) => {
-                    resolver = waiting.filter(|it| it.is_awaited() || turn.has_work_left)
+                    resolver = waiting.filter(|it| it.is_awaited() || turn.has_work_left);
                 }
             }
             turn.has_work_left = false;

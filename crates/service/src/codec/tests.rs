@@ -231,6 +231,7 @@ fn a_command_leaves_room_in_the_state_and_any_depth_is_refused_without_recursion
 /// V10.
 #[test]
 fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
+    type Rest = (Result<f32, ()>, Option<Option<char>>, i64, bool, Vec<u32>);
     #[derive(Clone, Serialize)]
     #[serde(into = "Vec<u32>")]
     struct Listed(HashSet<u32>);
@@ -245,7 +246,7 @@ fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
         listed: Listed,
         list: Box<[u32]>,
         queue: Option<std::collections::VecDeque<u32>>,
-        rest: (Result<f32, ()>, Option<Option<char>>, i64, bool, Vec<u32>),
+        rest: Rest,
     }
     let state = |[list, queue, vec]: [[u32; 2]; 3]| {
         let state = State {
