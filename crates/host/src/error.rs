@@ -167,9 +167,10 @@ pub enum Error {
         /// Their ids.
         groups: Vec<u64>,
     },
-    /// The id of a fork's child belongs to another group.
+    /// The id of a fork's child belongs to another group on this host, or did. The parent is paused.
     #[error(
-        "group {group} exists, and is not the child of this split: give each child an id that was never used"
+        "group {group} exists or has existed here, and is not the child of this split: call `Host::rename_child` for \
+         the parent, and take ids from `Host::new_group_id`"
     )]
     ChildExists {
         /// The id of both.
@@ -233,6 +234,28 @@ pub enum Error {
     /// The system refused a thread.
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
+    /// What the host has noted about its groups cannot be read. Nothing was changed.
+    #[error(
+        "cannot read the host's journal: mend the disk, or replace this host by one with a new id"
+    )]
+    Journal(#[source] LogError),
+    /// The group's member here has not met a split whose child's id is taken.
+    #[error("group {group} is not paused at a split on this host")]
+    NotPaused {
+        /// The group.
+        group: u64,
+    },
+    /// Some hosts have not confirmed a deletion in time. It goes on.
+    #[error(
+        "the hosts {hosts:?} have not confirmed the removal of group {group}: check that they run this version or a \
+         later one, and repeat the call on one of them"
+    )]
+    Unconfirmed {
+        /// The group.
+        group: u64,
+        /// Their ids.
+        hosts: Vec<u32>,
+    },
 }
 
 oarlock_grouplog::logstore::debug_as_message!(Error);

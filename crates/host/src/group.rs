@@ -80,10 +80,11 @@ impl Group {
 
     /// Founds the group `child` from a part of this group's state. Call it in [`StateMachine::apply`], for that
     /// `entry`, and give up the part afterwards. Each member does so on its own host, so nothing is sent. The child has
-    /// a member wherever this group has one at that entry, so it continues a move that is under way. Its id must never
-    /// have been used.
+    /// a member wherever this group has one at that entry, so it continues a move that is under way. Take its id from
+    /// [`Host::new_group_id`](crate::Host::new_group_id), and put it into the command.
     ///
-    /// `make` returns a state machine with the child's state. The host takes its snapshot, or flushes it if it
+    /// `make` returns a state machine with the child's state, under the id of the group that it gets: that differs from
+    /// `child` after a [rename](crate::Host::rename_child). The host takes its snapshot, or flushes it if it
     /// [keeps its own data](StateMachine::keeps_own_data), drops it, and [opens](crate::Machines::open) the child as
     /// after a restart. The child is durable when this returns `true`.
     ///
@@ -99,8 +100,8 @@ impl Group {
     /// bounds, after `false` or in a restore, needs a sync.
     ///
     /// # Errors
-    /// Return them from `apply`: this member cannot go on without the child. After [`Error::ZeroId`] and
-    /// [`Error::ChildExists`] it never can, so make sure of the id before you propose the split.
+    /// Return them from `apply`: this member cannot go on without the child. After [`Error::ChildExists`], it keeps its
+    /// data, and waits for [`Host::rename_child`](crate::Host::rename_child). After [`Error::ZeroId`] it never goes on.
     pub fn fork<S: StateMachine>(
         &self,
         entry: &Committed<'_>,

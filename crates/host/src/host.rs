@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 
 use crate::groups::Groups;
 use crate::machines::Output;
-use crate::members::{member_on, next_member};
 use crate::threads::{Threads, run_within};
 use crate::{Error, GroupStatus, HostStatus, Machines};
 
@@ -21,8 +20,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A running host. Clones refer to the same host; dropping the last one [shuts it down](Self::shutdown). The handles
 /// of its groups do not keep it running.
 ///
-/// [`create`](Self::create), [`restart`](Self::restart), [`remove`](Self::remove), [`shutdown`](Self::shutdown) and
-/// [`wait_failure`](Self::wait_failure) block, and so have no place on an executor.
+/// The methods that create, restart, rename or [`remove`](Self::remove) a group, or add or remove a host, wait for the
+/// disk. They, [`shutdown`](Self::shutdown) and [`wait_failure`](Self::wait_failure) have no place on an executor.
 pub struct Host<M: Machines>(Arc<Running<M>>);
 
 struct Running<M: Machines> {
@@ -83,12 +82,51 @@ impl<M: Machines> Host<M> {
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let created = self.0.groups.create(group, &founders.into_iter().collect());
-        // The same error, whether the objection came before this call or during it.
-        created.map_err(|error| match (error, self.0.groups.engine.guard.failure().as_deref()) {
+        created.map_err(|error| self.name_objection(error))
+    }
+
+    /// As [`create`](Self::create), by one call on one of the `founders`. The others are invited by any member, also
+    /// if they are away now, and the group serves once a majority has started. Their [`Machines::open`] must know the
+    /// group's first state. A host of an earlier version takes no such invitation until it is upgraded.
+    ///
+    /// # Errors
+    /// As for [`create`](Self::create).
+    pub fn create_everywhere(
+        &self,
+        group: u64,
+        founders: impl IntoIterator<Item = u32>,
+    ) -> Result<NodeHandle<Output<M>>, Error> {
+        let created = self.0.groups.create_everywhere(group, &founders.into_iter().collect());
+        created.map_err(|error| self.name_objection(error))
+    }
+
+    /// The same error, whether the objection came before a call or during it.
+    fn name_objection(&self, error: Error) -> Error {
+        match (error, self.0.groups.engine.guard.failure().as_deref()) {
             (Error::Stopped, Some(&Error::Wiped { by })) => Error::Wiped { by },
             (Error::Stopped, Some(&Error::RolledBack { by })) => Error::RolledBack { by },
             (error, _) => error,
-        })
+        }
+    }
+
+    /// An id for a new group or a [child](crate::Group::fork). It has the highest bit set, and 63 random ones, so it
+    /// needs no other host, and a restored directory does not repeat it. Among a million such ids, two are equal with
+    /// a chance of one in 18 million, and that [loses nothing](Self::rename_child).
+    #[must_use]
+    pub fn new_group_id(&self) -> u64 {
+        self.0.groups.new_group_id()
+    }
+
+    /// Resumes a member that has ended with [`Error::ChildExists`], and returns the id that its child gets instead.
+    ///
+    /// Call it on each host where the `parent` is paused; all derive the same id. If the first id was free on a
+    /// majority of the parent's voters, the child serves under that one: [move](Self::move_member) its member away from
+    /// this host. Only one of the two ids ever gets a leader, and the hosts remove their members of the other.
+    ///
+    /// # Errors
+    /// [`Error::NotPaused`]; as for [`restart`](Self::restart). The call may be repeated.
+    pub fn rename_child(&self, parent: u64) -> Result<u64, Error> {
+        self.0.groups.rename_child(parent)
     }
 
     /// This host's node of a group. It may have [ended](NodeHandle::end), for example by a panic of its state machine.
@@ -113,16 +151,35 @@ impl<M: Machines> Host<M> {
         self.0.groups.restart(group)
     }
 
-    /// Removes this host's member of a group for good. The decision is durable when this returns. The node stops, and
-    /// its log, snapshots and [data](Machines::destroy) are destroyed in the background, also across restarts.
+    /// Removes this host's member of a group for good. The decision is durable when this returns, and the group is no
+    /// longer found here. In the background, also across restarts, the node stops, and its log, snapshots and
+    /// [data](Machines::destroy) are destroyed.
     ///
-    /// To delete a group, call it on all its hosts. The other members are not told, and count this one as failed. To
-    /// shrink a group, use [`NodeHandle::change_members`] instead: a member that its group removes is removed here too.
+    /// The node first applies what its log has, and stays while a split's child is not on a majority yet. That usually
+    /// takes up to two seconds, in which handles that you have kept still work. If its last entries are not committed,
+    /// it waits until its group has a majority again, or until most voters are gone or on hosts that were
+    /// [removed](Self::remove_host).
+    ///
+    /// The other members count this one as failed. To delete a group, use
+    /// [`remove_everywhere`](Self::remove_everywhere). To shrink one, use [`NodeHandle::change_members`]: a member that
+    /// its group removes is removed here too.
     ///
     /// # Errors
     /// [`Error::NotFound`], also once a removal is complete; [`Error::Record`], after which it may be decided.
     pub fn remove(&self, group: u64) -> Result<(), Error> {
         self.0.groups.remove(group)
+    }
+
+    /// Deletes a group that has a member here: all its hosts [`remove`](Self::remove) theirs, and its children stay.
+    ///
+    /// The call resolves when this host, and each host of a member that is [linked](HostStatus::linked), has recorded
+    /// that durably. It needs no majority, unless the member here knows no history id yet. A host that is away is told
+    /// when it returns. Another group with the same id, such as one that was rescued or restored, is not affected.
+    ///
+    /// # Errors
+    /// [`Error::Unconfirmed`] after `timeout`; as for [`group`](Self::group).
+    pub fn remove_everywhere(&self, group: u64, timeout: Duration) -> Pending<(), Error> {
+        self.0.groups.remove_everywhere(group, timeout)
     }
 
     /// Adds a member on `host` to a group that has one here, as [`NodeHandle::add_voter`] does. That host starts it by
@@ -136,15 +193,7 @@ impl<M: Machines> Host<M> {
         group: u64,
         host: u32,
     ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
-        let node = self.group(group)?;
-        let cluster = node.cluster();
-        if host == self.id() || member_on(&cluster, host).is_some() {
-            return Err(Error::HasMember { group, host });
-        }
-        if !self.0.groups.engine.links.contains(host) {
-            return Err(Error::UnknownHost { host });
-        }
-        Ok(node.add_voter(next_member(&cluster, host, None)))
+        self.0.groups.add_member(group, host)
     }
 
     /// Moves a group's voter from the host `from` to the host `to`. Call it on any host that has a member of the group.
@@ -183,18 +232,27 @@ impl<M: Machines> Host<M> {
         self.0.groups.hand_over(timeout)
     }
 
-    /// Adds another host, or replaces its URL, until this one stops. Hosts hear only hosts that they know.
+    /// Adds another host, or replaces its URL. Hosts hear only hosts that they know.
+    ///
+    /// This host remembers it across restarts, until the host is removed, or its entry in
+    /// [the list](crate::HostBuilder::hosts) changes.
     ///
     /// # Errors
-    /// [`Error::Url`], also for 0 and for this host's own id.
+    /// [`Error::Url`], also for 0 and for this host's own id. After [`Error::Record`], the host is added until this
+    /// one stops.
     pub fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
-        self.0.groups.engine.add_host(host, url)
+        self.0.groups.engine.add_host(host, url)?;
+        self.0.groups.remember_host(host, Some(url))
     }
 
-    /// Stops dialling and hearing another host. Its members count as failed.
+    /// Stops dialling and hearing another host. Its members count as failed. One that is
+    /// [listed](crate::HostBuilder::hosts) returns with the next start.
     pub fn remove_host(&self, host: u32) {
         self.0.groups.engine.links.remove(host);
         self.0.groups.engine.guard.forget(host);
+        if let Err(error) = self.0.groups.remember_host(host, None) {
+            log::warn!("host {} may know host {host} again after a restart: {error:?}", self.id());
+        }
     }
 
     /// The state and the counters of one group. Never waits for its node.

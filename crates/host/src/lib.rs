@@ -27,6 +27,8 @@ mod guard;
 mod host;
 pub use host::Host;
 
+mod journal;
+
 mod machines;
 pub use machines::Machines;
 

@@ -38,12 +38,12 @@ pub trait Machines: Send + Sync + 'static {
     /// member is invited, and before its first snapshot. After `false`, the question comes again. The default takes
     /// all.
     ///
-    /// Groups that [fork](Group::fork) need it. Refuse what overlaps another group here: a parent that has yet to
-    /// split, also if it is down, or a group that this host has yet to [create](crate::Host::create), since invitations
-    /// come from the start. In the same atomic step, reserve what you accept, in addition to what you have accepted for
-    /// the group before. That holds until its state machine is restored, opened with a state, or
-    /// [destroyed](Self::destroy). Keep reservations in memory: after a restart, the host asks again for those that
-    /// matter.
+    /// The host itself defers a child whose parent here has yet to [fork](Group::fork). You need this if groups share
+    /// their keys in one store. Refuse what overlaps another group here: an ancestor that lags, is down or is not
+    /// destroyed yet, or a group that this host has yet to [create](crate::Host::create) by a call of its own. In the
+    /// same atomic step, reserve what you accept, in addition to what you have accepted for the group before. That
+    /// holds until its state machine is restored, opened with a state, or [destroyed](Self::destroy). Keep reservations
+    /// in memory: after a restart, the host asks again for those that matter.
     fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
         let _ = (group, descriptor);
         true

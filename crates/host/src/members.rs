@@ -103,6 +103,14 @@ fn derive_id(text: &str, hosts: &BTreeSet<u32>) -> u64 {
     Cluster::from_initial(text, &listed).map_or(0, |cluster| cluster.id())
 }
 
+/// Set in the ids that hosts hand out, which thus differ from those that programs count.
+pub(crate) const HANDED_OUT: u64 = 1 << 63;
+
+/// The other id of a child whose first one is taken. Each host derives the same.
+pub(crate) fn renamed_id(cluster: u64) -> u64 {
+    derive_id(&format!("renamed/{cluster:x}"), &[1].into()) | HANDED_OUT
+}
+
 /// The cluster id with which hosts of this token greet each other.
 pub(crate) fn token_id(token: &str) -> u64 {
     derive_id(&format!("hosts/{token}"), &[1].into())

@@ -11,10 +11,11 @@ use oarlock_raftnode::Levels;
 use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::Refusal;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message;
 
 use crate::Error;
+use crate::journal::{Fact, Journal};
 use crate::members::GroupMember;
 use crate::verdicts::Break;
 
@@ -70,6 +71,18 @@ struct Stored {
     /// The host to which this one has given way as wiped. Each further start would serve until that is reached again.
     #[prost(uint32, tag = "11")]
     wiped_by: u32,
+    /// The hosts that were added while this one ran.
+    #[prost(btree_map = "uint32, message", tag = "12")]
+    added_hosts: BTreeMap<u32, AddedHost>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct AddedHost {
+    #[prost(string, tag = "1")]
+    url: String,
+    /// Its URL in the list with which this host had started; empty for none.
+    #[prost(string, tag = "2")]
+    listed: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -145,7 +158,8 @@ pub(crate) struct Checked {
     pub(crate) theirs: Result<u64, Break>,
 }
 
-pub(crate) struct Record(Mutex<(GroupStore, Stored)>);
+/// The journal has a lock of its own, so that its readers wait for no sync.
+pub(crate) struct Record(Mutex<(GroupStore, Stored)>, RwLock<Journal>);
 
 impl Record {
     /// Reads or creates the record, and makes this start durable. If the directory `is_trusted`, a mark is cleared.
@@ -178,7 +192,8 @@ impl Record {
             Stored { wiped_by: by @ 1.., .. } if !is_trusted => return Err(Error::Wiped { by }),
             _ => {}
         }
-        let record = Self(Mutex::new((store, stored)));
+        let journal = RwLock::new(Journal::read(&store)?);
+        let record = Self(Mutex::new((store, stored)), journal);
         record.update(|Stored { start, lineage, outdated_by, wiped_by, .. }| {
             (*outdated_by, *wiped_by) = (0, 0);
             lineage.truncate(LINEAGE - 1);
@@ -200,6 +215,49 @@ impl Record {
             *stored = next;
         }
         Ok(result)
+    }
+
+    /// Call nothing that locks or waits while you hold it.
+    pub(crate) fn journal(&self) -> RwLockReadGuard<'_, Journal> {
+        self.1.read()
+    }
+
+    /// Adds facts to the journal. They are durable before anything that any group appends later.
+    pub(crate) fn add(&self, facts: Vec<Fact>) -> Result<(), Error> {
+        let (store, _) = &mut *self.0.lock();
+        Journal::write(store, &facts).map(|()| self.1.write().add(facts))
+    }
+
+    /// Returns when the facts are durable. After an error, they may be.
+    pub(crate) fn add_durably(&self, facts: Vec<Fact>) -> Result<(), Error> {
+        if !facts.is_empty() {
+            let (store, _) = &mut *self.0.lock();
+            Journal::write(store, &facts)?;
+            store.sync()?;
+            self.1.write().add(facts);
+        }
+        Ok(())
+    }
+
+    /// Records durably that a host has another URL than the `listed` one, or forgets that.
+    pub(crate) fn set_host(&self, host: u32, url: Option<&str>, listed: &str) -> Result<(), Error> {
+        self.update(|Stored { added_hosts, .. }| match url.filter(|url| *url != listed) {
+            Some(url) => {
+                added_hosts.insert(host, AddedHost { url: url.into(), listed: listed.into() });
+            }
+            None => _ = added_hosts.remove(&host),
+        })
+    }
+
+    /// The hosts that were added. Those about which the list says something new are forgotten.
+    pub(crate) fn added_hosts(
+        &self,
+        listed: &BTreeMap<u32, String>,
+    ) -> Result<Vec<(u32, String)>, Error> {
+        self.update(|Stored { added_hosts, .. }| {
+            added_hosts.retain(|host, it| listed.get(host).map_or("", String::as_str) == it.listed);
+            added_hosts.iter().map(|(host, it)| (*host, it.url.clone())).collect()
+        })
     }
 
     /// The number of this start.

@@ -9,15 +9,16 @@ use oarlock_grouplog::{Error as LogFault, GroupStore};
 use oarlock_raftnode::bootstrap::{
     Admission, Answer, Boot, BootError, Decision, Metadata, Recovered, boot, is_initialised,
 };
-use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::{
     LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeEnd, NodeHandle,
     SnapshotStore, StateMachine,
 };
 
 use super::table::{Claim, Entry, Groups, Removal, State};
+use crate::journal::Kind;
 use crate::machines::Output;
-use crate::members::{GroupMember, founders, name_of};
+use crate::members::{GroupMember, founders, generation_of, name_of};
 use crate::peers::{Descriptor, Endpoint, Invitation};
 use crate::record::RECORD_GROUP;
 use crate::run::{Mode, Replica};
@@ -66,6 +67,7 @@ impl LogStore for DeferredSync {
 impl<M: Machines> Groups<M> {
     /// Starts the members that the log holds, and resumes removals. A member that cannot start is down.
     pub(crate) fn reopen(self: &Arc<Self>) -> Result<(), Error> {
+        self.recall_hosts()?;
         for group in self.engine.guard.record.removals() {
             self.set(
                 group.id,
@@ -84,6 +86,7 @@ impl<M: Machines> Groups<M> {
                 }
             }
         }
+        self.begin_journal(booted.iter().filter_map(|(booted, ..)| booted.as_ref().ok()))?;
         self.engine.log.sync()?;
         for (booted, group, claim) in booted {
             let _ = claim.start(group, booted); // the table has the error
@@ -95,7 +98,24 @@ impl<M: Machines> Groups<M> {
         for child in self.engine.guard.record.forks() {
             self.claim(child)?.settle_fork();
         }
-        Ok(())
+        self.resume_orders();
+        self.resume_leaving()
+    }
+
+    /// The tombstones of a version without a journal do not say whose they are. So the splits that it has left keep
+    /// their effect: they take any tombstone for that of their child (H14).
+    fn begin_journal<'a>(&self, members: impl Iterator<Item = &'a Booted>) -> Result<(), Error> {
+        let record = &self.engine.guard.record;
+        if record.journal().has_begun {
+            return Ok(());
+        }
+        let has_removed = self.engine.log.stats().tombstones > 0 || !record.removals().is_empty();
+        let inherit = |Booted { store, recovered, .. }: &Booted| {
+            Kind::Inherited(store.reader().last_index())
+                .about(store.group(), recovered.identity().cluster)
+        };
+        let inherited = members.filter(|_| has_removed).map(inherit);
+        record.add(inherited.chain([Kind::Begun(()).about(RECORD_GROUP, 0)]).collect())
     }
 
     pub(crate) fn create(
@@ -117,6 +137,9 @@ impl<M: Machines> Groups<M> {
             Ok(_) => return Err(Error::OtherFounders { group: id }),
             Err(Error::NotFound { .. }) => {}
             Err(error) => return Err(error),
+        }
+        if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None) {
+            return Err(Error::Removed { group: id });
         }
         if let Some(&host) =
             hosts.iter().find(|host| **host != own && !self.engine.links.contains(**host))
@@ -149,6 +172,9 @@ impl<M: Machines> Groups<M> {
 
     pub(crate) fn restart(self: &Arc<Self>, id: u64) -> Result<NodeHandle<Output<M>>, Error> {
         let claim = self.claim(id)?;
+        if self.is_leaving(id) && !self.collisions.lock().contains_key(&id) {
+            return Err(Error::Removed { group: id });
+        }
         let group = match self.table.read().get(&id) {
             None => return Err(Error::NotFound { group: id }),
             Some(Entry { state: State::Removing(_), .. }) => {
@@ -172,12 +198,19 @@ impl<M: Machines> Claim<M> {
     /// Starts the member that another host has greeted. Only a member that has never run begins empty (H4).
     pub(super) fn join(
         &self,
-        Invitation { member, members, descriptor }: Invitation,
+        Invitation { member, members, descriptor, origin }: Invitation,
     ) -> Result<(), Error> {
         self.resume_fork()?;
         let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
         let group = GroupMember { id: self.id, member };
         if cluster.member(member).is_none() || cluster.birth(member).is_some() {
+            return Ok(());
+        }
+        let record = &self.groups.engine.guard.record;
+        // With a claim on the cluster id, so that a child is not taken under both its ids at once.
+        let Some(_cluster) = self.groups.try_claim(cluster.id()) else { return Ok(()) };
+        let is_deleted = record.journal().is_deleted(self.id, cluster.id(), cluster.history());
+        if is_deleted || self.has_rival(&cluster)? {
             return Ok(());
         }
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
@@ -190,10 +223,20 @@ impl<M: Machines> Claim<M> {
             {
                 self.begin_removal()
             }
+            Some(_) if self.cluster_id().is_some_and(|own| own != cluster.id()) => {
+                let (host, id) = (self.groups.engine.guard.host, self.id);
+                log::warn!(
+                    "host {host} does not join group {id}, because it has another group with this id: move the new \
+                     member to another host"
+                );
+                Ok(())
+            }
+            None if self.awaits_split(&origin) => Ok(()),
             None if self.groups.accepts(group, &descriptor) => {
-                let booted = self
-                    .empty_log(member)
-                    .and_then(|log| self.boot(log, &Boot::Join { id: member, cluster }));
+                let booted = self.empty_log(member).and_then(|log| {
+                    self.groups.add_origin(self.id, cluster.id(), &origin)?;
+                    self.boot(log, &Boot::Join { id: member, cluster })
+                });
                 // That frees what `accept` has reserved. Nothing else is there, so an error loses nothing.
                 let booted =
                     booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
@@ -205,18 +248,25 @@ impl<M: Machines> Claim<M> {
 
     /// Whether the member here is of this cluster. Founders with another list make another one under the same group id.
     pub(super) fn is_of(&self, cluster: &Cluster) -> bool {
-        let id = self.groups.node(self.id).map(|node| node.cluster().id()).ok().or_else(|| {
+        self.cluster_id() == Some(cluster.id())
+    }
+
+    pub(super) fn cluster_id(&self) -> Option<u64> {
+        self.groups.started_node(self.id).map(|node| node.cluster().id()).ok().or_else(|| {
             let state = self.groups.engine.log.open_group(self.id).ok()?.state().ok()?; // it is down
             Some(Metadata::decode(state.metadata).ok()?.cluster_id)
-        });
-        id == Some(cluster.id())
+        })
+    }
+
+    /// The history that the member here knows.
+    pub(super) fn history(&self) -> Option<History> {
+        let logged = self.groups.replica(self.id).and_then(|it| it.endpoint.history());
+        logged.or_else(|| self.groups.started_node(self.id).ok()?.cluster().history())
     }
 
     /// Whether the member here is of this cluster's history, or knows none (H12).
     fn shares_history(&self, cluster: &Cluster) -> bool {
-        let logged = self.groups.replica(self.id).and_then(|it| it.endpoint.history());
-        let own = logged.or_else(|| self.groups.node(self.id).ok()?.cluster().history());
-        own.is_none() || own == cluster.history()
+        self.history().is_none_or(|own| Some(own) == cluster.history())
     }
 
     /// The log for a member that this host has never started. The table has no entry for the group.
@@ -254,6 +304,10 @@ impl<M: Machines> Claim<M> {
         let recovered =
             (self.groups.engine.scheduler.mode.with_ids(|| boot(&mut log, &*snapshots)))
                 .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
+        let (record, cluster) = (&self.groups.engine.guard.record, recovered.identity().cluster);
+        if generation_of(group.member) > 0 && !record.journal().has_booted(cluster) {
+            record.add(vec![Kind::Booted(()).about(self.id, cluster)])?;
+        }
         Ok(Booted { store: log.0, snapshots, recovered })
     }
 
@@ -294,6 +348,9 @@ impl<M: Machines> Claim<M> {
         let Booted { mut store, snapshots, recovered } = booted;
         store.sync()?; // the boot is durable before the node relies on it (H3)
         let (host, descriptor) = (Arc::downgrade(&self.groups), Arc::<Descriptor>::default());
+        let cluster = recovered.identity().cluster;
+        let origin = engine.guard.record.journal().origin(group.id, cluster).cloned();
+        origin.into_iter().for_each(|origin| descriptor.set_origin(origin));
         let machine =
             (machines.open(Group::attached(group, host.clone(), Arc::clone(&descriptor))))
                 .map_err(|source| Error::Machine { group: group.id, source })?;
@@ -311,7 +368,7 @@ impl<M: Machines> Claim<M> {
                 &engine.scheduler.clock,
             )
         });
-        let endpoint = Arc::clone(&replica.endpoint);
+        let (endpoint, log) = (Arc::clone(&replica.endpoint), store.reader());
         let builder =
             NodeBuilder::new(settings.config.clone(), recovered, Box::new(store), snapshots)
                 .publish(name_of(group.id, engine.guard.host), Vec::new());
@@ -325,7 +382,7 @@ impl<M: Machines> Claim<M> {
         let earlier = engine.router.endpoints.write().insert(group.id, endpoint);
         drop(earlier);
         // Before its first entry is applied, which may be a split.
-        let state = State::Started { node, replica: Arc::clone(&replica) };
+        let state = State::Started { node, replica: Arc::clone(&replica), log };
         self.groups.set(group.id, Some(Entry { group, state }));
         replica.start(hosted, self.groups.has_reopened.load(Relaxed));
         Ok(())

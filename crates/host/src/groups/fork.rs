@@ -2,18 +2,22 @@
 //!
 //! The state machine's data and the host's log are two stores. So the host's record names the child before the data
 //! is divided, and until the child's log is durable. After a crash in between, the data says how far the fork has come.
+//!
+//! A child whose id is taken on a host pauses its parent there, until it gets its one other id (H14).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use oarlock_grouplog::GroupStore;
 use oarlock_raftnode::bootstrap::found_from_state;
+use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{ApplyError, StateMachine};
 
 use super::table::{Claim, Groups, State};
 use crate::group::{FirstState, Fork, MakeChild, first_state};
-use crate::members::{GroupMember, forked, member_on};
+use crate::journal::{Kind, Origin, Split};
+use crate::members::{GroupMember, HANDED_OUT, forked, member_on, renamed_id};
 use crate::record::RECORD_GROUP;
 use crate::{Error, Group, Machines};
 
@@ -29,14 +33,28 @@ impl<M: Machines> Fork for Groups<M> {
             return Err(Error::ZeroId);
         }
         // A change of the members is published before the next entry is applied, so these are those at the entry.
-        let node = self.node(parent.id)?;
+        let node = self.started_node(parent.id)?;
         let (cluster, leads) =
             (forked(&node.cluster(), index, child), node.leader() == parent.member);
         if leads {
             drop(node.read_index()); // its heartbeats tell the followers of the commit, so that they fork now
         }
+        let split = Split { parent: parent.id, cluster: node.cluster().id(), index };
+        let (child, origin) = self.name_child(split, child, cluster.id());
         let claim = self.claim(child)?;
-        let founded = claim.fork(&cluster, make);
+        let founded = claim.fork(&cluster, &origin, make);
+        match founded {
+            Err(Error::ChildExists { .. }) => {
+                let (host, id) = (self.engine.guard.host, parent.id);
+                log::error!(
+                    "host {host} pauses group {id} and keeps its data, because its split names the id {child}, which \
+                     is taken here: call `Host::rename_child({id})`"
+                );
+                self.collisions.lock().insert(id, (cluster.id(), origin));
+            }
+            Ok(_) => _ = self.collisions.lock().remove(&parent.id),
+            Err(_) => {}
+        }
         if founded.is_err() {
             self.engine.scheduler.unsettled.lock().insert(child);
         } else if leads && matches!(founded, Ok(true)) {
@@ -46,15 +64,62 @@ impl<M: Machines> Fork for Groups<M> {
     }
 }
 
-impl<M: Machines> Claim<M> {
-    fn fork(&self, cluster: &Cluster, make: MakeChild<'_>) -> Result<bool, Error> {
-        self.resume_fork()?;
-        let is_removing =
-            self.groups.table.read().get(&self.id).map(|it| matches!(it.state, State::Removing(_)));
-        if is_removing == Some(false) && !self.is_of(cluster) {
-            return Err(Error::ChildExists { group: self.id });
+impl<M: Machines> Groups<M> {
+    pub(crate) fn new_group_id(&self) -> u64 {
+        self.engine.scheduler.mode.with_ids(random_id) | HANDED_OUT
+    }
+
+    /// The id and the origin of the child with this cluster id.
+    fn name_child(&self, split: Split, named: u64, cluster: u64) -> (u64, Origin) {
+        let journal = self.engine.guard.record.journal();
+        let renamed = journal.ids_of(cluster).find(|(_, it)| it.is_renamed).map(|(id, _)| id);
+        let creation =
+            journal.origin(split.parent, split.cluster).and_then(|it| it.creation.clone());
+        // One or two founders have all taken part in this split's commit, so none of them is still to come.
+        let creation = creation.filter(|it| it.founders.len() > 2);
+        let origin = Origin { split: Some(split), creation, is_renamed: renamed.is_some() };
+        (renamed.unwrap_or(named), origin)
+    }
+
+    pub(crate) fn rename_child(self: &Arc<Self>, parent: u64) -> Result<u64, Error> {
+        self.started_node(parent)?;
+        let collision = self.collisions.lock().get(&parent).cloned();
+        let (cluster, origin) = collision.ok_or(Error::NotPaused { group: parent })?;
+        let (id, origin) = (renamed_id(cluster), Origin { is_renamed: true, ..origin });
+        self.engine.guard.record.add_durably(vec![Kind::Origin(origin).about(id, cluster)])?;
+        match self.restart(parent) {
+            Ok(_) | Err(Error::Removed { .. }) => Ok(id), // a parent that is leaving splits first
+            Err(error) => Err(error),
         }
-        let Some((group, log)) = self.unfounded(cluster)? else { return Ok(false) };
+    }
+}
+
+impl<M: Machines> Claim<M> {
+    fn fork(&self, cluster: &Cluster, origin: &Origin, make: MakeChild<'_>) -> Result<bool, Error> {
+        self.resume_fork()?;
+        let journal = self.groups.engine.guard.record.journal();
+        if journal.has_booted(cluster.id())
+            || journal.is_deleted(self.id, cluster.id(), cluster.history())
+            || member_on(cluster, self.groups.engine.guard.host).is_none()
+        {
+            return Ok(false);
+        }
+        let is_inherited = origin.split.is_some_and(|split| journal.is_inherited(split));
+        let was_invited = journal.origin(self.id, cluster.id()).is_some();
+        drop(journal);
+        let Some((group, log)) = self.unfounded(cluster)? else {
+            let table = self.groups.table.read();
+            let is_removing = table.get(&self.id).map(|it| matches!(it.state, State::Removing(_)));
+            drop(table);
+            let is_taken = match is_removing {
+                Some(false) => !self.is_of(cluster),
+                // The start of a later member was cut short.
+                None if was_invited && self.groups.engine.log.open_group(self.id).is_ok() => false,
+                _ => !is_inherited,
+            };
+            return if is_taken { Err(Error::ChildExists { group: self.id }) } else { Ok(false) };
+        };
+        self.groups.add_origin(self.id, cluster.id(), origin)?;
         self.groups.engine.guard.record.set_fork(self.id, Some(cluster))?;
         let state = self.guarded(|| make(group.into(), cluster.levels().machine))?;
         self.found(group, log, cluster, state).map(|()| true)

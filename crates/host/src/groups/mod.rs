@@ -1,8 +1,12 @@
 //! The life of a host's groups: creating, starting, inviting, moving, forking and removing their members.
 
+mod additions;
 mod boot;
+mod deletion;
 mod fork;
 mod hand_over;
+mod invitations;
+mod leaving;
 mod moves;
 mod removal;
 mod reservations;

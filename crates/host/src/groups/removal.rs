@@ -25,7 +25,7 @@ enum Step {
 impl<R: Send + 'static> Entry<R> {
     fn due_step(&self) -> Option<Step> {
         match &self.state {
-            State::Started { node, replica } => {
+            State::Started { node, replica, .. } => {
                 // A node believes only members that it knows, and one that is far behind may know none of them.
                 let is_told = || {
                     replica
@@ -47,10 +47,6 @@ impl<R: Send + 'static> Entry<R> {
 }
 
 impl<M: Machines> Groups<M> {
-    pub(crate) fn remove(self: &Arc<Self>, id: u64) -> Result<(), Error> {
-        self.claim(id)?.begin_removal()
-    }
-
     /// Among these groups, queues the jobs that remove the members which their groups have removed, and that continue
     /// removals.
     pub(super) fn follow_removals(self: &Arc<Self>, ids: &BTreeSet<u64>) {
@@ -103,9 +99,9 @@ impl<M: Machines> Groups<M> {
     }
 
     /// The removal of a claimed member was recorded.
-    fn stop_for_removal(&self, group: GroupMember) {
+    pub(super) fn stop_for_removal(&self, group: GroupMember) {
         let started = match self.table.read().get(&group.id).map(|entry| &entry.state) {
-            Some(State::Started { node, replica }) => Some((node.clone(), Arc::clone(replica))),
+            Some(State::Started { node, replica, .. }) => Some((node.clone(), Arc::clone(replica))),
             _ => None,
         };
         let replica = started.map(|(node, replica)| {
@@ -116,6 +112,8 @@ impl<M: Machines> Groups<M> {
             group.id,
             Some(Entry { group, state: State::Removing(Removal::Decided(replica)) }),
         );
+        self.leavers.write().members.remove(&group.id);
+        self.collisions.lock().remove(&group.id);
         self.engine.scheduler.unsettled.lock().insert(group.id);
     }
 }

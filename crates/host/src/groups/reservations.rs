@@ -29,7 +29,7 @@ impl<M: Machines> Groups<M> {
 
     /// Whether a member takes a snapshot. Those after its first cover no more than its state does.
     pub(super) fn takes_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
-        let Ok(node) = self.node(group.id) else { return false };
+        let Ok(node) = self.started_node(group.id) else { return false };
         if node.vitals().applied > 0 {
             return true;
         }

@@ -1,16 +1,19 @@
 //! The table of a host's groups.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
-use oarlock_raftnode::{Config, NodeHandle};
+use oarlock_raftnode::{Config, LogReader, NodeHandle};
 use parking_lot::{Condvar, Mutex, RwLock};
 
+use super::deletion::Deletions;
+use super::leaving::Leavers;
 use super::snapshots::SnapshotDirs;
 use super::upkeep::Upkeep;
 use crate::engine::Engine;
+use crate::journal::Origin;
 use crate::machines::Output;
 use crate::members::GroupMember;
 use crate::run::Replica;
@@ -30,6 +33,7 @@ pub(super) enum State<R> {
     Started {
         node: NodeHandle<R>,
         replica: Arc<Replica>,
+        log: Arc<dyn LogReader>,
     },
     Down(Arc<Error>),
     Removing(Removal),
@@ -46,6 +50,9 @@ pub(super) struct Entry<R> {
     pub(super) group: GroupMember,
     pub(super) state: State<R>,
 }
+
+/// A caller that waits. It is called at each tick, until it returns `false`.
+type Call<M> = Box<dyn FnMut(&Arc<Groups<M>>, Instant) -> bool + Send>;
 
 pub(crate) struct Groups<M: Machines> {
     pub(crate) engine: Engine,
@@ -66,6 +73,15 @@ pub(crate) struct Groups<M: Machines> {
     pub(super) upkeep: Mutex<Option<Upkeep<Output<M>>>>,
     /// The members for which the host's record has a reservation.
     pub(super) reserved: Mutex<BTreeSet<GroupMember>>,
+    /// The members that are removed, and still run. Locked after the table.
+    pub(super) leavers: RwLock<Leavers>,
+    pub(super) deletions: Mutex<Deletions>,
+    /// For each parent that is paused, the cluster id and the origin of the child whose id is taken.
+    pub(super) collisions: Mutex<BTreeMap<u64, (u64, Origin)>>,
+    /// `None` once the host stops.
+    calls: Mutex<Option<Vec<Call<M>>>>,
+    /// The other hosts as they were listed for this start.
+    listed: OnceLock<BTreeMap<u32, String>>,
 }
 
 /// The right to start or remove one group's member.
@@ -98,7 +114,49 @@ impl<M: Machines> Groups<M> {
             has_reopened: AtomicBool::new(false),
             upkeep,
             reserved: Mutex::default(),
+            leavers: RwLock::default(),
+            deletions: Mutex::default(),
+            collisions: Mutex::default(),
+            calls: Mutex::new(Some(Vec::new())),
+            listed: OnceLock::new(),
         })
+    }
+
+    /// Adds the hosts that earlier starts have added.
+    pub(super) fn recall_hosts(&self) -> Result<(), Error> {
+        let listed = self.listed.get_or_init(|| self.engine.links.urls());
+        for (host, url) in self.engine.guard.record.added_hosts(listed)? {
+            if let Err(error) = self.engine.add_host(host, &url) {
+                let own = self.engine.guard.host;
+                log::warn!("host {own} cannot dial host {host} at {url} any more: {error:?}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Records durably that a host was added with this URL, or removed.
+    pub(crate) fn remember_host(&self, host: u32, url: Option<&str>) -> Result<(), Error> {
+        let listed = self.listed.get().and_then(|it| it.get(&host)).map_or("", String::as_str);
+        self.engine.guard.record.set_host(host, url, listed)
+    }
+
+    pub(super) fn follow_call(
+        &self,
+        call: impl FnMut(&Arc<Self>, Instant) -> bool + Send + 'static,
+    ) {
+        if let Some(calls) = &mut *self.calls.lock() {
+            calls.push(Box::new(call));
+        }
+    }
+
+    /// Without the lock, because a caller's waker may call the host.
+    pub(super) fn follow_calls(self: &Arc<Self>, now: Instant) {
+        let Some(mut due) = self.calls.lock().as_mut().map(std::mem::take) else { return };
+        let _hold = (!due.is_empty()).then(|| self.engine.links.hold());
+        due.retain_mut(|call| call(self, now));
+        if let Some(calls) = &mut *self.calls.lock() {
+            calls.append(&mut due);
+        }
     }
 
     pub(super) fn check_running(&self) -> Result<(), Error> {
@@ -145,6 +203,14 @@ impl<M: Machines> Groups<M> {
     }
 
     pub(crate) fn node(&self, group: u64) -> Result<NodeHandle<Output<M>>, Error> {
+        if self.is_leaving(group) {
+            return self.check_running().and(Err(Error::Removed { group }));
+        }
+        self.started_node(group)
+    }
+
+    /// Also that of a member that is leaving.
+    pub(super) fn started_node(&self, group: u64) -> Result<NodeHandle<Output<M>>, Error> {
         self.check_running()?;
         match self.table.read().get(&group).map(|entry| &entry.state) {
             Some(State::Started { node, .. }) => Ok(node.clone()),
@@ -157,11 +223,14 @@ impl<M: Machines> Groups<M> {
     pub(crate) fn ids(&self) -> Vec<u64> {
         let table = self.table.read();
         let kept = table.values().filter(|entry| !matches!(entry.state, State::Removing(_)));
-        kept.map(|entry| entry.group.id).collect()
+        kept.map(|entry| entry.group.id).filter(|id| !self.is_leaving(*id)).collect()
     }
 
     pub(crate) fn removals(&self) -> usize {
-        self.table.read().values().filter(|entry| matches!(entry.state, State::Removing(_))).count()
+        let is_removed = |entry: &&Entry<_>| {
+            matches!(entry.state, State::Removing(_)) || self.is_leaving(entry.group.id)
+        };
+        self.table.read().values().filter(is_removed).count()
     }
 
     pub(crate) fn status(&self, group: u64) -> Result<GroupStatus, Error> {
@@ -170,7 +239,8 @@ impl<M: Machines> Groups<M> {
             .get(&group)
             .ok_or_else(|| self.check_running().err().unwrap_or(Error::NotFound { group }))?;
         match &entry.state {
-            State::Started { node, replica } => Ok(GroupStatus {
+            _ if self.is_leaving(group) => Err(Error::Removed { group }),
+            State::Started { node, replica, .. } => Ok(GroupStatus {
                 group: entry.group.into(),
                 is_asleep: replica.is_asleep(),
                 vitals: node.vitals(),
@@ -194,7 +264,7 @@ impl<M: Machines> Groups<M> {
     /// The groups that were started.
     pub(super) fn started(&self) -> Vec<(NodeHandle<Output<M>>, Arc<Replica>)> {
         let started = |entry: &Entry<Output<M>>| match &entry.state {
-            State::Started { node, replica } => Some((node.clone(), Arc::clone(replica))),
+            State::Started { node, replica, .. } => Some((node.clone(), Arc::clone(replica))),
             State::Down(_) | State::Removing(_) => None,
         };
         self.table.read().values().filter_map(started).collect()
@@ -208,7 +278,8 @@ impl<M: Machines> Groups<M> {
         drop(self.claims.lock()); // a caller of `claim` has seen the flag, or waits
         self.claim_ended.notify_all();
         let upkeep = self.upkeep.lock().take();
-        drop(upkeep); // answers the callers that wait
+        let calls = self.calls.lock().take();
+        drop((upkeep, calls)); // answers the callers that wait
         let stop = |(node, _): (NodeHandle<_>, _)| node.request_shutdown(Duration::ZERO);
         let stopping: Vec<_> = self.started().into_iter().map(stop).collect();
         stopping.into_iter().filter(|_| wait).for_each(|stopping| _ = stopping.wait());

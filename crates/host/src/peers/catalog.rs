@@ -24,7 +24,7 @@ pub(super) fn encode(groups: impl Iterator<Item = (u64, u64)>) -> Bytes {
 /// The last answer of one host.
 #[derive(Default)]
 pub(super) struct Catalog {
-    urls: Vec<String>,
+    pub(super) urls: Vec<String>,
     answer: Bytes,
     asked: Option<Instant>,
 }

@@ -1,15 +1,25 @@
-//! What a member's state covers, in the words of its state machine (H9).
+//! What a member's state covers, in the words of its state machine (H9), and where it came from (H13).
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// The bytes of the descriptor, and the index from which they hold.
+use crate::journal::Origin;
+
+/// The bytes of the descriptor, and the index from which they hold; and the origin of the group.
 #[derive(Debug, Default)]
-pub(crate) struct Descriptor(Mutex<(Bytes, u64)>);
+pub(crate) struct Descriptor(Mutex<(Bytes, u64)>, Mutex<Option<Box<Origin>>>);
 
 impl Descriptor {
     pub(crate) fn set(&self, bytes: Bytes) {
         self.0.lock().0 = bytes;
+    }
+
+    pub(crate) fn set_origin(&self, origin: Origin) {
+        *self.1.lock() = Some(Box::new(origin));
+    }
+
+    pub(crate) fn origin(&self) -> Option<Box<Origin>> {
+        self.1.lock().clone()
     }
 
     /// A state before `index` may cover more than the present one.

@@ -205,14 +205,25 @@ impl Endpoint {
         let Some(handler) = self.handler() else { return due };
         for member in greeted {
             let mut greeting = self.greeting(&*handler, member);
-            if generation_of(member) > 0 {
-                greeting.members = handler.members().unwrap_or_default();
-                greeting.descriptor = self.descriptor.at(u64::MAX).unwrap_or_default();
-            }
+            self.invite(&*handler, member, &mut greeting);
             self.send_row(member, self.run, Body::Hello(greeting));
         }
         lost.into_iter().for_each(|member| handler.unreachable(member));
         due
+    }
+
+    /// Adds what the member's host needs to start it. A founder is invited only if its group was created everywhere.
+    fn invite(&self, handler: &dyn Handler, member: u64, greeting: &mut Greeting) {
+        let origin = self.descriptor.origin();
+        let created = origin.as_ref().and_then(|it| it.creation.as_ref()).map(|it| it.group);
+        if generation_of(member) > 0 || created == Some(self.group) {
+            let is_renamed = origin.as_ref().is_some_and(|it| it.is_renamed);
+            let members =
+                if is_renamed { &mut greeting.renamed_members } else { &mut greeting.members };
+            *members = handler.members().unwrap_or_default();
+            greeting.descriptor = self.descriptor.at(u64::MAX).unwrap_or_default();
+            greeting.origin = origin;
+        }
     }
 
     /// Asks all hosts whether this member was removed. It may know none of the present members.
@@ -232,7 +243,7 @@ impl Endpoint {
         }
     }
 
-    pub(super) const fn cluster_id(&self) -> u64 {
+    pub(crate) const fn cluster_id(&self) -> u64 {
         self.identity.cluster
     }
 
@@ -326,7 +337,7 @@ impl Endpoint {
                 handler.refused(from, &refusal);
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
-            Body::Beat(_) | Body::RemovalQuery(_) => {} // the router's
+            Body::Beat(_) | Body::RemovalQuery(_) | Body::Note(_) => {} // the router's
             _ if !self.is_admitted(from, row.session) => {}
             Body::Absent(()) => self.end_session(from),
             Body::Message(head) => return handler.receive(from, lane, head, payloads),

@@ -128,6 +128,16 @@ impl Links {
         self.get(host)?.catalog.lock().cluster_of(group, host, &*self.transport)
     }
 
+    pub(crate) fn ids(&self) -> Vec<u32> {
+        self.hosts.read().keys().copied().collect()
+    }
+
+    /// The URL of each host.
+    pub(crate) fn urls(&self) -> BTreeMap<u32, String> {
+        let hosts = self.hosts.read().clone();
+        hosts.into_iter().map(|(host, link)| (host, link.catalog.lock().urls.concat())).collect()
+    }
+
     pub(crate) fn contains(&self, host: u32) -> bool {
         self.hosts.read().contains_key(&host)
     }

@@ -16,6 +16,9 @@ pub(crate) use endpoint::{Endpoint, Owner};
 mod links;
 pub(crate) use links::Links;
 
+mod notes;
+pub(crate) use notes::{Note, Subject};
+
 mod router;
 pub(crate) use router::{Admission, Invitation, Router};
 

@@ -14,12 +14,16 @@ use prost::Message;
 use super::catalog;
 use super::endpoint::Endpoint;
 use super::links::Links;
+use super::notes::{Note, NoteBody};
 use super::row::{Beat, Body, Notice, Row, unbundle};
+use crate::journal::Origin;
 use crate::members::{host_of, member_id};
 
 /// The most invitations that wait, and the most bytes of one. Others are sent again.
 const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
+/// The most notes that wait. Others are sent again.
+const MAX_NOTES: usize = 32_768;
 /// The most large snapshots that are received at a time.
 const MAX_RECEIVING: usize = 2;
 /// The most groups that one tick checks for a member on a host whose link has changed.
@@ -35,12 +39,13 @@ pub(crate) trait Admission: Send + Sync + 'static {
     fn unreachable(&self, peer: u32);
 }
 
-/// A hello to a member that is no founder, and that this host does not run.
+/// A hello that asks this host to start a member.
 pub(crate) struct Invitation {
     pub(crate) member: u64,
     /// The group's members, encoded.
     pub(crate) members: Bytes,
     pub(crate) descriptor: Bytes,
+    pub(crate) origin: Origin,
 }
 
 type Batch = fn(&mut dyn FnMut());
@@ -55,6 +60,7 @@ pub(crate) struct Router {
     /// By group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
+    pub(crate) notes: Mutex<Vec<Note>>,
     /// For each host whose link has changed, the first group that has not been woken for it.
     unwoken: Mutex<BTreeMap<u32, u64>>,
     receiving: AtomicUsize,
@@ -74,6 +80,7 @@ impl Router {
             batch,
             endpoints: RwLock::default(),
             invitations: Mutex::default(),
+            notes: Mutex::default(),
             unwoken: Mutex::default(),
             receiving: AtomicUsize::new(0),
         }
@@ -145,13 +152,24 @@ impl Router {
             Some(Body::RemovalQuery(cluster)) => {
                 let endpoint = self.endpoints.read().get(&row.group).cloned();
                 endpoint.inspect(|it| it.answer_removal_query(sender, *cluster, row.session));
+                self.keep_note(from, &row, NoteBody { cluster: *cluster, ..NoteBody::default() });
             }
+            Some(Body::Note(note)) => self.keep_note(from, &row, *note),
             _ => match self.endpoint(row.group, row.to) {
                 Some(endpoint) => return endpoint.receive(sender, lane, row, payloads),
                 None => self.receive_unrouted(from, row),
             },
         }
         Ok(())
+    }
+
+    fn keep_note(&self, from: u32, row: &Row, body: NoteBody) {
+        let (NoteBody { cluster, history, .. }, group) = (body, row.group);
+        let (from, to) = (member_id(from, row.from), member_id(self.host, row.to));
+        let mut notes = self.notes.lock();
+        if notes.len() < MAX_NOTES && group != 0 {
+            notes.push(Note { subject: body.subject(), group, cluster, history, from, to });
+        }
     }
 
     /// Takes a row from the host `from` for a member that does not run here.
@@ -162,19 +180,19 @@ impl Router {
             links.push(from, (Lane::Message, Shed::First), &answer, Vec::new());
             return links.flush_unless_held();
         }
-        let Some(Body::Hello(greeting)) = row.body else { return };
+        let Some(Body::Hello(greeting)) = &row.body else { return };
+        self.keep_note(from, &row, NoteBody { cluster: greeting.cluster, ..NoteBody::default() });
+        let origin = greeting.origin.as_deref().cloned().unwrap_or_default();
+        let members = if origin.is_renamed { &greeting.renamed_members } else { &greeting.members };
         let mut invitations = self.invitations.lock();
-        if row.to > 0
-            && !greeting.members.is_empty()
-            && greeting.members.len() + greeting.descriptor.len() <= MAX_INVITATION_BYTES
+        if !members.is_empty()
+            && greeting.encoded_len() <= MAX_INVITATION_BYTES
             && invitations.len() < MAX_INVITATIONS
         {
             let [members, descriptor] =
-                [&greeting.members, &greeting.descriptor].map(|it| Bytes::copy_from_slice(it));
-            invitations.insert(
-                row.group,
-                Invitation { member: member_id(self.host, row.to), members, descriptor },
-            );
+                [members, &greeting.descriptor].map(|it| Bytes::copy_from_slice(it));
+            let member = member_id(self.host, row.to);
+            invitations.insert(row.group, Invitation { member, members, descriptor, origin });
         }
     }
 }

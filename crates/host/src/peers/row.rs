@@ -4,6 +4,9 @@ use bytes::{Bytes, BytesMut};
 use oarlock_raftnode::transport::{FrameFault, Refusal};
 use prost::{Message, Oneof};
 
+use super::notes::NoteBody;
+use crate::journal::Origin;
+
 /// The longest reason of a refusal, in characters.
 const MAX_REASON: usize = 512;
 
@@ -24,7 +27,7 @@ pub(super) struct Row {
     #[prost(uint32, tag = "5")]
     pub(super) payloads: u32,
     /// `None` for a kind of a later version, which is skipped.
-    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub(super) body: Option<Body>,
 }
 
@@ -56,6 +59,8 @@ pub(super) enum Body {
     /// row's session is the sender's run, and only a refusal answers it.
     #[prost(fixed64, tag = "14")]
     RemovalQuery(u64),
+    #[prost(message, tag = "15")]
+    Note(NoteBody),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -114,7 +119,7 @@ pub(super) struct Greeting {
     /// The node's own hello.
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) hello: Bytes,
-    /// In a hello to a member that is no founder: the group's members, with which its host can start it.
+    /// In a hello that invites its receiver: the group's members, with which its host can start it.
     #[prost(bytes = "bytes", tag = "5")]
     pub(super) members: Bytes,
     #[prost(uint64, tag = "6")]
@@ -122,6 +127,12 @@ pub(super) struct Greeting {
     /// With `members`: the descriptor of the sender's state.
     #[prost(bytes = "bytes", tag = "7")]
     pub(super) descriptor: Bytes,
+    /// With `members`, if the sender knows it.
+    #[prost(message, optional, boxed, tag = "8")]
+    pub(super) origin: Option<Box<Origin>>,
+    /// In the place of `members`, for a child that was renamed. A host that does not know H14 must not join it.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub(super) renamed_members: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -226,7 +237,9 @@ mod tests {
             \x2a\x11\x08\x07\x10\x01\x18\x02\x21session!\x28\x09\
         \x09\x71cluster.\
         \x05\x3a\x03\x3a\x01d\
-        \x05\x52\x03\x1a\x01d";
+        \x05\x52\x03\x1a\x01d\
+        \x09\x3a\x07\x42\x02\x18\x01\x4a\x01m\
+        \x16\x7a\x14\x08\x01\x11cluster.\x19history.";
 
     #[test]
     fn version_1_of_the_rows_is_read_and_written_unchanged() {

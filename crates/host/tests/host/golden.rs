@@ -65,6 +65,16 @@ fn a_fork_that_was_cut_short_before_its_data_is_undone() {
 }
 
 #[test]
+fn an_added_host_is_read_from_the_record() {
+    let sites = Sites::new(1);
+    plant(&sites, [RECORD, b"\x62\x0e\x08\x02\x12\x0a\x0a\x08http://h"].concat());
+    let connect = |identity| Arc::new(MemNetwork::new(1).endpoint(identity));
+    let process =
+        sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
+    process.host().create(7, [1, 2]).expect("host 2 is known");
+}
+
+#[test]
 fn a_record_of_a_later_version_is_refused() {
     let sites = Sites::new(1);
     plant(&sites, [b"\x08\x02", &RECORD[2..]].concat());

@@ -9,7 +9,8 @@ use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
 use oarlock_host::{Error, HostBuilder, host_of};
 
 use crate::support::{
-    PATIENCE, Quirk, Sites, add_voter, append, config, leader, wait_for, wait_until,
+    PATIENCE, Quirk, Sites, add_voter, append, config, leader, log_options, split, wait_for,
+    wait_until,
 };
 
 #[test]
@@ -293,4 +294,138 @@ fn a_member_that_is_down_makes_way_for_its_successor() {
         host.group(1).is_ok() && sites.lists(3).commands(1).first() == Some(&5)
     });
     assert!(sites.lists(3).has_destroyed(1));
+}
+
+#[test]
+fn one_call_creates_a_group_also_on_a_founder_that_was_away_while_the_caller_is_lost() {
+    let sites = Sites::new(3);
+    let (first, second) = (sites.start(1), sites.start(2));
+    assert!(matches!(first.create_everywhere(1, [0, 1]), Err(Error::ZeroId)));
+    assert!(matches!(first.create_everywhere(1, [2]), Err(Error::NotAFounder { group: 1 })));
+    first.create(2, 1..=3).expect("it is founded");
+    first.create_everywhere(1, 1..=3).expect("it is founded");
+    append(&first, 1, 5);
+    drop((first, second));
+    let hosts = [2, 3].map(|host| sites.start(host));
+    wait_until("host 3 is invited (H15)", || hosts[1].group(1).is_ok());
+    append(&hosts[1], 1, 6);
+    assert_eq!(sites.lists(3).commands(1)[0], 5);
+    assert!(hosts.iter().all(|host| host.groups() == [1]), "`create` stays local");
+}
+
+#[test]
+fn one_call_deletes_a_parent_also_on_a_host_that_was_away_while_the_caller_is_lost() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=1, |it| it);
+    append(&hosts[2], 1, 5);
+    drop(hosts.pop());
+    wait_until("it splits", || {
+        let _ = leader(&hosts, 1).propose(split(2)).wait();
+        hosts[0].group(1).expect("it runs").read_index().wait().is_ok() && hosts[0].group(2).is_ok()
+    });
+    hosts[0].remove_everywhere(1, PATIENCE).wait().expect("two hosts run");
+    assert!(hosts.iter().all(|host| host.group(1).is_err()));
+    wait_until("it is destroyed", || (1..=2).all(|host| sites.lists(host).has_destroyed(1)));
+    hosts.clear();
+    let hosts = [2, 3].map(|host| sites.start(host));
+    wait_until("host 3 has just the child (H15)", || hosts[1].groups() == [2]);
+    append(&hosts[1], 2, 6);
+    assert_eq!(sites.lists(3).commands(2)[0], 5);
+    let absent = hosts[0].remove_everywhere(1, PATIENCE).wait();
+    assert!(matches!(absent, Err(Error::NotFound { group: 1 } | Error::Removed { group: 1 })));
+}
+
+#[test]
+fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id() {
+    let sites = Sites::new(3);
+    let mut hosts = vec![sites.start(1), sites.start(2)];
+    let nodes = [0, 1].map(|it| hosts[it].create(1, [1, 2]).expect("it is founded"));
+    wait_until("it has a history", || nodes[0].cluster().history().is_some());
+    drop(hosts.pop());
+    hosts[0].remove_everywhere(1, PATIENCE).wait().expect("it needs no majority");
+    hosts.clear();
+    // A member that is down asks nobody.
+    sites.lists(2).set(1, Quirk::FailsToOpen, true);
+    let hosts = [3, 2, 1].map(|host| {
+        let host = sites.start(host);
+        let _ = (host.id() == 3).then(|| host.create(1, [3]).expect("it is founded"));
+        host
+    });
+    wait_until("host 2 is told (H15)", || sites.lists(2).has_destroyed(1));
+    // A later deletion follows the same path.
+    hosts[2].create_everywhere(2, [1, 3]).expect("it is founded");
+    append(&hosts[2], 2, 5);
+    hosts[2].remove_everywhere(2, PATIENCE).wait().expect("both run");
+    wait_until("host 3 is told", || sites.lists(3).has_destroyed(2));
+    assert_eq!(hosts[0].groups(), [1], "another group was deleted (H15)");
+}
+
+#[test]
+fn a_child_that_is_deleted_before_other_hosts_have_split_never_starts_there() {
+    let sites = Sites::new(3);
+    let hosts = sites.found(1..=1, |it| it);
+    hosts.iter().for_each(|host| _ = append(host, 1, 5));
+    wait_until("all are linked", || hosts[0].status().linked.len() == 2);
+    (2..=3).for_each(|host| sites.lists(host).set(1, Quirk::HangsInApply, true));
+    append(&hosts[0], 1, 6);
+    let parent = hosts[0].group(1).expect("it runs");
+    wait_until("it splits", || {
+        let _ = parent.propose(split(2)).wait();
+        parent.read_index().wait().is_ok() && hosts[0].group(2).is_ok()
+    });
+    hosts[0].remove_everywhere(2, PATIENCE).wait().expect("all hosts run");
+    for host in &hosts[1..] {
+        sites.lists(host.id()).set(1, Quirk::HangsInApply, false);
+        append(host, 1, 7);
+        assert!(sites.lists(host.id()).commands(2).is_empty(), "it has returned (H15)");
+    }
+}
+
+#[test]
+fn a_host_that_lags_adds_a_member_of_a_generation_that_is_new() {
+    let sites = Sites::new(5);
+    let mut hosts = sites.found(1..=1, |it| it);
+    hosts.extend([4, 5].map(|host| sites.start(host)));
+    append(&hosts[2], 1, 5);
+    let [first, behind] = [0, 2].map(|it| hosts[it].group(1).expect("it runs"));
+    behind.pause();
+    append(&hosts[0], 1, 6);
+    for host in [5, 4] {
+        let member = add_voter(&hosts[0], 1, host);
+        wait_until("it is removed", || {
+            let _ = first.change_members(Change::Remove(member)).wait();
+            first.cluster().is_removed(member)
+        });
+    }
+    wait_until("it has left a tombstone", || sites.lists(4).has_destroyed(1));
+    let adding = hosts[2].add_member(1, 4).expect("it runs");
+    behind.resume();
+    let cluster = adding.wait().expect("a majority runs");
+    let added =
+        cluster.members().map(|it| it.id).find(|id| host_of(*id) == 4).expect("it is listed");
+    assert_eq!(added >> 32, 3);
+    first.until_voter(added, PATIENCE).wait().expect("it starts");
+}
+
+#[test]
+fn added_hosts_are_remembered_until_they_are_removed_or_listed_anew() {
+    let sites = Sites::new(3);
+    let start = |listed: &[(u32, String)]| {
+        let builder = HostBuilder::new(1, sites.path(1)).hosts(listed.to_vec());
+        builder.config(config()).log(log_options()).start(sites.lists(1)).expect("it starts")
+    };
+    let (_second, alone) = (sites.start(2), &sites.urls[..1]);
+    start(alone).add_host(2, &sites.urls[1].1).expect("a URL");
+    let host = start(alone);
+    wait_until("it remembers host 2", || host.status().linked == [2]);
+    host.remove_host(2);
+    drop(host);
+    assert!(matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 })));
+
+    let outdated = [sites.urls[0].clone(), (2, sites.urls[2].1.clone())];
+    start(&outdated).add_host(2, &sites.urls[1].1).expect("a URL");
+    let host = start(&outdated);
+    wait_until("it remembers the new URL", || host.status().linked == [2]);
+    drop(host);
+    assert!(matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 })));
 }

@@ -1,10 +1,11 @@
 //! Groups that fork. The simulation has the crashes, and state machines with their own data.
 
 use oarlock_host::raftnode::{NodeEnd, NodeError};
-use oarlock_host::{Error, Group};
+use oarlock_host::{Error, Group, Host};
 
 use crate::support::{
-    PATIENCE, Quirk, Sites, add_voter, append, leader, split, wait_asleep, wait_for, wait_until,
+    Lists, PATIENCE, Quirk, Sites, add_voter, append, leader, split, wait_asleep, wait_for,
+    wait_until,
 };
 
 #[test]
@@ -70,19 +71,140 @@ fn a_learner_splits_only_after_a_voter_has() {
 }
 
 #[test]
-fn a_split_into_an_id_that_is_taken_ends_the_parent_and_spares_the_other_group() {
+fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group() {
     let sites = Sites::new(1);
     let host = sites.start(1);
     let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is founded"));
     append(&host, 2, 7);
+    append(&host, 1, 5);
+    assert!(matches!(host.rename_child(1), Err(Error::NotPaused { group: 1 })));
     parent.propose(split(2)).wait().expect_err("it cannot be applied (H9)");
     let NodeEnd::Failed(error) = parent.wait_end() else { panic!("it has failed") };
     let NodeError::Apply { source, .. } = &*error else { panic!("{error:?}") };
     assert!(matches!(source.downcast_ref(), Some(Error::ChildExists { group: 2 })));
     assert_eq!(append(&host, 2, 8), 2);
+    let child = wait_for("it is renamed", || host.rename_child(1).ok());
+    wait_until("it has split", || host.group(child).is_ok());
+    assert_eq!([1, 2, child].map(|group| append(&host, group, 9)), [2, 3, 2]);
+    drop(host);
+    let host = sites.start(1);
+    assert_eq!([1, 2, child].map(|group| append(&host, group, 9)), [3, 4, 3]);
     let long =
         host.group_status(2).expect("it runs").group.describe(vec![0; Group::MAX_DESCRIPTOR + 1]);
     assert!(matches!(long, Err(Error::LongDescriptor { group: 2, .. })));
+}
+
+/// Splits the child 2 off group 1, which then has one command, and removes it.
+fn host_with_a_removed_child(sites: &Sites) -> Host<Lists> {
+    let host = sites.start(1);
+    let parent = host.create(1, [1]).expect("it is founded");
+    append(&host, 1, 5);
+    parent.propose(split(2)).wait().expect("it splits");
+    host.remove(2).expect("it exists");
+    wait_until("it is destroyed", || host.status().removals == 0);
+    host
+}
+
+#[test]
+fn a_tombstone_counts_only_for_the_split_whose_child_it_was() {
+    let sites = Sites::new(1);
+    drop(host_with_a_removed_child(&sites));
+    let host = sites.start(1);
+    assert_eq!((append(&host, 1, 6), host.groups()), (2, vec![1]), "the split is applied again");
+    let second = host.group(1).expect("it runs").propose(split(2)).wait();
+    second.expect_err("a tombstone has taken the child's data (H14)");
+    host.remove(1).expect("it exists");
+    drop(host);
+
+    let host = sites.start(1);
+    let child = wait_for("the paused parent is kept (H13)", || host.rename_child(1).ok());
+    wait_until("the parent splits, and leaves", || sites.lists(1).has_destroyed(1));
+    assert_eq!((host.groups(), append(&host, child, 7)), (vec![child], 3));
+}
+
+#[test]
+fn a_split_of_a_version_without_a_journal_keeps_its_effect() {
+    use oarlock_host::grouplog::{LogBatch, LogStore};
+    use oarlock_host::raftnode::SnapshotMark;
+
+    let sites = Sites::new(1);
+    drop(host_with_a_removed_child(&sites));
+    let log = crate::support::log_options().open(sites.path(1).join("log")).expect("it opens");
+    let mut journal = log.open_group(0).expect("it exists");
+    let mark = SnapshotMark { index: journal.reader().last_index(), term: 1, ..<_>::default() };
+    let forget = LogBatch { install: Some(mark), ..LogBatch::default() };
+    journal.append(&forget).and_then(|()| journal.sync()).expect("no fault");
+    drop((journal, log));
+    for length in 2..=3 {
+        let host = sites.start(1);
+        assert_eq!((append(&host, 1, 6), host.groups()), (length, vec![1]));
+    }
+    let host = sites.start(1);
+    append(&host, 1, 6);
+    host.group(1).expect("it runs").propose(split(2)).wait().expect_err("a new one collides (H14)");
+}
+
+#[test]
+fn hosts_hand_out_ids_that_differ_whatever_the_program_seeds() {
+    let sites = Sites::new(1);
+    let ids = [(); 2].map(|()| {
+        fastrand::seed(1);
+        sites.start(1).new_group_id()
+    });
+    assert!(ids[0] != ids[1] && ids.iter().all(|id| id >> 63 == 1), "{ids:?}");
+}
+
+/// Host 1 has split the child 2 off group 1. The state machines of the other two hang before that entry.
+fn split_on_one_of_three(sites: &Sites) -> Vec<Host<Lists>> {
+    let hosts = sites.found(1..=1, |it| it);
+    hosts.iter().for_each(|host| _ = append(host, 1, 5));
+    (2..=3).for_each(|host| sites.lists(host).set(1, Quirk::HangsInApply, true));
+    append(&hosts[0], 1, 6);
+    let parent = hosts[0].group(1).expect("it runs");
+    wait_until("it splits", || {
+        let _ = parent.propose(split(2)).wait();
+        parent.read_index().wait().is_ok() && hosts[0].group(2).is_ok()
+    });
+    hosts
+}
+
+fn assert_child_outlives_host_1(sites: &Sites, mut hosts: Vec<Host<Lists>>) {
+    drop(hosts.remove(0));
+    (2..=3).for_each(|host| sites.lists(host).set(1, Quirk::HangsInApply, false));
+    for host in &hosts {
+        wait_until("the others split too (H13)", || host.group(2).is_ok());
+        append(host, 2, 7);
+        assert!(sites.lists(host.id()).commands(2).contains(&6));
+    }
+}
+
+#[test]
+fn a_child_waits_for_its_parent_although_the_state_machines_accept_all() {
+    let sites = Sites::new(3);
+    let hosts = split_on_one_of_three(&sites);
+    for host in &hosts[1..] {
+        wait_until("it is invited", || host.status().deferrals > 0 || host.group(2).is_ok());
+        assert_eq!(host.groups(), [1], "the child has begun empty (H13)");
+    }
+    assert_child_outlives_host_1(&sites, hosts);
+}
+
+#[test]
+fn a_parent_that_is_removed_on_all_hosts_at_once_splits_first() {
+    let sites = Sites::new(3);
+    let hosts = split_on_one_of_three(&sites);
+    for host in &hosts {
+        host.remove(1).expect("it exists");
+        assert!(matches!(host.group(1), Err(Error::Removed { group: 1 })));
+    }
+    // Its removal takes as long as that of the parent would.
+    for host in &hosts {
+        host.create(9, [host.id()]).and_then(|_| host.remove(9)).expect("it is new");
+    }
+    wait_until("a later removal is complete", || {
+        (1..=3).all(|it| sites.lists(it).has_destroyed(9))
+    });
+    assert_child_outlives_host_1(&sites, hosts);
 }
 
 #[test]

@@ -150,6 +150,28 @@ fn a_removal_in_another_history_destroys_no_member() {
 }
 
 #[test]
+fn a_deletion_in_another_history_destroys_no_member() {
+    let mut fleet = founded(&[1], 1);
+    fleet.start(&[2]);
+    fleet.add_voter(1, 1, 2);
+    fleet.partition(&[2]);
+    fleet.wipe(1);
+    fleet.start(&[1, 3]);
+    fleet.found(1, &[1]);
+    fleet.add_voter(1, 1, 3);
+    // This one has another cluster id, and no history.
+    let namesake = fleet.create(2, 2, &[2, 3]).expect("it is admitted");
+    fleet.found(2, &[3]);
+    fleet.ledger.lock().deleted.insert(2);
+    let _calls =
+        [1, 2].map(|group| fleet.host(3).remove_everywhere(group, std::time::Duration::MAX));
+    fleet.partition(&[]);
+    fleet.steps(200);
+    assert!(fleet.host(3).groups().is_empty());
+    assert!(fleet.host(2).groups() == [1, 2] && namesake.end().is_none(), "(H15)");
+}
+
+#[test]
 fn the_members_of_a_child_derive_one_history_from_their_parents() {
     let [one, other] = [1, 2].map(|seed| {
         let mut fleet = founded(&[1, 2], seed);

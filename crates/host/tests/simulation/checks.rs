@@ -39,10 +39,9 @@ impl World {
         }
         let observed = &mut *self.lists.0.lock();
         for (group, member) in observed.destroyed.difference(&observed.removed) {
-            assert_eq!(
-                self.deleted,
-                Some(*group),
-                "member {member:x} was destroyed without a removal (H4)"
+            assert!(
+                self.deleted == Some(*group) || self.dropped.contains_key(group),
+                "member {member:x} of group {group} was destroyed without a removal (H4)"
             );
         }
         for (group, witness) in &mut observed.witnesses {

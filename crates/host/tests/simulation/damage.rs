@@ -39,6 +39,17 @@ impl World {
                 ) => return self.count("damage that refused a start", 1),
                 Err(error) => panic!("{rot:?} is not named as damage: {error:?} (G4)"),
             }
+            if affected.contains(&0) {
+                let (network, now) = (Network::new(self.random.fork()), Instant::now());
+                let started = (self.builder(host, &damaged).log(log_options(&damaged, None)))
+                    .start_manual(
+                        self.lists.blank(),
+                        move || now,
+                        |own| network.transport(own.id, <_>::default()),
+                    );
+                assert!(matches!(started, Err(oarlock_host::Error::Journal(_))), "{rot:?}");
+                return self.count("damage that refused a start", 1);
+            }
             self.count("damage to old entries", affected.len() as u64);
         } else {
             let is_in = |group: &u64| rot.path.to_string_lossy().contains(&format!("s/{group}-"));

@@ -1,6 +1,6 @@
 //! Hosts whose directories can be exchanged. Their disks do not fail and their threads do not lag, so runs are short.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,16 +30,18 @@ pub(crate) struct Fleet {
     pub(crate) ledger: Arc<Mutex<Ledger>>,
     directories: BTreeMap<u32, Directory>,
     pub(crate) processes: BTreeMap<u32, ManualHost<Tallies>>,
+    /// The hosts whose state machines get no turns.
+    pub(crate) held: BTreeSet<u32>,
 }
 
 impl Fleet {
     /// So many hosts are listed, and none runs.
     pub(crate) fn new(hosts: u32, seed: u64) -> Self {
         fastrand::seed(seed);
-        let (now, ledger, directories, processes) = Default::default();
+        let (now, ledger, directories, processes, held) = Default::default();
         let (clock, network) = (Arc::new(Mutex::new(Instant::now())), Network::new(Rng::new()));
         network.0.lock().max_delay_ms = 0;
-        let mut fleet = Self { now, clock, network, ledger, directories, processes };
+        let mut fleet = Self { now, clock, network, ledger, directories, processes, held };
         fleet.directories = (1..=hosts).map(|host| (host, fleet.empty(ORIGINAL))).collect();
         fleet
     }
@@ -145,10 +147,10 @@ impl Fleet {
         for _ in 0..4 {
             self.network.step(self.now, |_| true);
             let mut has_worked = false;
-            for it in self.processes.values_mut() {
+            for (host, it) in &mut self.processes {
                 while it.pass()
                     | (it.write() && it.sync())
-                    | it.apply(|_| true)
+                    | it.apply(|_| !self.held.contains(host))
                     | it.job()
                     | it.long_job()
                 {

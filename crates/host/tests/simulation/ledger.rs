@@ -23,6 +23,8 @@ pub(crate) type Labelled = (u64, u64);
 pub(crate) struct Ledger {
     pub(crate) commands: BTreeMap<Labelled, Vec<u64>>,
     removed: BTreeSet<(Labelled, u64)>,
+    /// The groups of which any member may be destroyed.
+    pub(crate) deleted: BTreeSet<u64>,
     pub(crate) violations: Vec<String>,
 }
 
@@ -85,6 +87,7 @@ impl Machines for Tallies {
         let is_original =
             self.states.lock().remove(&group.id).is_some_and(|it| it.label == ORIGINAL);
         let is_removed = self.ledger.lock().removed.contains(&((group.id, ORIGINAL), group.member));
+        let is_removed = is_removed || self.ledger.lock().deleted.contains(&group.id);
         self.demand(!is_original || is_removed, &group, "is destroyed by another history (H12)");
         Ok(())
     }

@@ -29,9 +29,15 @@ pub(crate) struct Kinds {
     /// Its snapshots are padded.
     pub(crate) large: u64,
     pub(crate) own_data: u64,
+    /// Only its first founder is called, and invites the others.
+    pub(crate) invites: u64,
 }
 
 impl Kinds {
+    pub(crate) const fn invites(self, family: u64) -> bool {
+        self.invites >> family & 1 == 1
+    }
+
     pub(crate) const fn keeps_own_data(self, group: u64) -> bool {
         self.own_data >> family_of(group) & 1 == 1
     }
@@ -48,6 +54,8 @@ pub(crate) struct Observed {
     pub(crate) reserved: Vec<(Place, Range<u64>)>,
     /// The groups that a split has made.
     pub(crate) children: BTreeSet<u64>,
+    /// By child.
+    pub(crate) parents: BTreeMap<u64, u64>,
     /// The members that each node has published last.
     published: BTreeMap<Place, Vec<u64>>,
     pub(crate) witnesses: BTreeMap<u64, Witness>,
@@ -75,6 +83,10 @@ impl Observed {
 
     pub(crate) fn witness(&mut self, group: u64) -> &mut Witness {
         self.witnesses.entry(group).or_default()
+    }
+
+    pub(crate) fn has_started(&self, group: u64) -> bool {
+        self.started.range((group, 0)..(group + 1, 0)).next().is_some()
     }
 
     /// The newest state that any member of the group has had.
@@ -256,6 +268,7 @@ impl List {
             return Ok(());
         }
         self.lists.0.lock().children.insert(child);
+        self.lists.0.lock().parents.insert(child, self.group.id);
         let lower = Change::Replace(self.state(|it| it.part(entry.index, keys.start..key)));
         let upper = Change::Replace(self.state(|it| it.part(Group::FORK_INDEX, key..keys.end)));
         let mut is_made = false;

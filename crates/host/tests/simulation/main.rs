@@ -10,6 +10,7 @@ mod fleet;
 #[path = "../host/history.rs"]
 mod history;
 mod ledger;
+mod lives;
 mod machine;
 mod mistakes;
 mod nemesis;
@@ -29,6 +30,7 @@ use world::World;
 
 const FAULT_SEEDS: u64 = 100;
 const MISTAKE_SEEDS: u64 = 30;
+const LIFE_SEEDS: u64 = 20;
 
 type Seen = BTreeMap<&'static str, u64>;
 
@@ -79,6 +81,8 @@ fn hosts_lose_nothing_whatever_fails() {
         "damage that refused a start",
         "damage to old entries",
         "deferred invitations",
+        "deletions",
+        "deletions of parents",
         "failed hosts",
         "failovers",
         "forks",
@@ -116,6 +120,18 @@ fn hosts_keep_their_history_whatever_the_operator_mistakes() {
         "wiped majorities",
     ];
     assert_covers(MISTAKE_SEEDS, &run_seeds(seeds(MISTAKE_SEEDS), mistakes::run), &expected);
+}
+
+#[test]
+fn a_child_outlives_its_deleted_parent_and_the_host_that_has_split_first() {
+    let expected = ["deletions by one call", "deletions on each host", "hosts that lack the split"];
+    assert_covers(LIFE_SEEDS, &run_seeds(seeds(LIFE_SEEDS), lives::delete_parent), &expected);
+}
+
+#[test]
+fn a_child_whose_id_is_taken_serves_under_exactly_one_id() {
+    let expected = ["first ids that won", "live ids", "new ids that won", "tombstones"];
+    assert_covers(LIFE_SEEDS, &run_seeds(seeds(LIFE_SEEDS), lives::collide), &expected);
 }
 
 #[test]

@@ -7,7 +7,8 @@ use oarlock_host::raftnode::membership::{Change, ChangeRequest, Cluster, Member,
 use oarlock_host::raftnode::{ChangeMembersError, Pending, ProposeError};
 use oarlock_host::{Error, host_of};
 
-use crate::state::KEYS;
+use crate::state::{KEYS, State};
+use crate::store;
 use crate::world::{HOSTS, World};
 
 pub(crate) type PendingChange = Pending<Arc<Cluster>, ChangeMembersError>;
@@ -36,6 +37,7 @@ impl World {
         let members: Vec<_> = node.cluster().members().map(|member| member.id).collect();
         let (member, timeout) =
             (self.random.choice(&members).copied().unwrap_or(0), Duration::from_secs(20));
+        let is_parent = self.lists.0.lock().parents.values().any(|parent| *parent == group);
         match what {
             _ if self.deleted == Some(group) => self.ensure(id, group),
             0 if !is_last => _ = host.add_member(group, other),
@@ -43,6 +45,10 @@ impl World {
             2 => drop(node.transfer_leader(member)),
             3 => drop(node.request_shutdown(Duration::ZERO)),
             4 if is_last && other == 1 => self.deleted = Some(group),
+            4 | 24 | 25 if !is_last && (is_parent || what == 4 && other == 1) => {
+                self.count("deletions of parents", is_parent.into());
+                self.drop_group(id, group);
+            }
             5 if other == 1 => self.operations.push(("hand-overs", host.hand_over(timeout))),
             6..=8 if !is_last => {
                 let is_free = |host: &u32| members.iter().all(|member| host_of(*member) != *host);
@@ -71,7 +77,26 @@ impl World {
         }
     }
 
+    fn drop_group(&mut self, id: u32, group: u64) {
+        let (Some(host), Some(node)) = (self.host(id), self.node(id, group)) else { return };
+        let call = host.remove_everywhere(group, Duration::from_secs(5));
+        self.drops.push((group, node.cluster().history().is_some(), call));
+        self.dropped.entry(group).or_default();
+    }
+
     pub(crate) fn collect_operations(&mut self) {
+        let drops: Vec<_> = self.drops.extract_if(.., |(.., it)| it.is_ready()).collect();
+        for (group, has_history, call) in drops {
+            match call.wait() {
+                // From here on, the operator does nothing for it.
+                Ok(()) if has_history => {
+                    self.dropped.insert(group, true);
+                    self.count("deletions", 1);
+                }
+                Ok(()) | Err(Error::Unconfirmed { .. } | Error::Stopped) => {}
+                Err(error) => panic!("{error:?}"),
+            }
+        }
         let changed: Vec<_> = self.changes.extract_if(.., |(_, it)| it.is_ready()).collect();
         changed.into_iter().for_each(|(what, it)| self.count(what, it.wait().is_ok().into()));
         let ended: Vec<_> =
@@ -105,12 +130,26 @@ impl World {
         if self.deleted == Some(group) {
             let _ = host.remove(group);
         } else if matches!(host.group(group), Err(Error::NotFound { .. })) {
-            let _ = self
-                .families
-                .get(&group)
-                .map(|founders| host.create(group, founders.iter().copied()));
+            let Some(founders) = self.families.get(&group).cloned() else { return };
+            if self.lists.0.lock().kinds.invites(group) {
+                let _ = (founders.first() == Some(&id))
+                    .then(|| host.create_everywhere(group, founders));
+            } else if matches!(host.create(group, founders), Err(Error::Removed { .. })) {
+                // The keys were kept for a group that was deleted before this host has created it.
+                let observed = &mut *self.lists.0.lock();
+                if observed.store(id).current.get(&group).is_some_and(|it| !it.keys.is_empty()) {
+                    observed
+                        .store(id)
+                        .commit(vec![(group, store::Change::Replace(State::default()))]);
+                    observed.store(id).flush();
+                }
+            }
         } else if host.restart(group).is_ok() {
             self.count("restarted groups", 1);
+        } else if self.dropped.get(&group) == Some(&false)
+            && self.drops.iter().all(|it| it.0 != group)
+        {
+            self.drop_group(id, group);
         }
     }
 }

@@ -62,7 +62,7 @@ impl World {
     /// Why a group is not at rest: asleep, with the same state on all members, and no data of others.
     fn unrest(&self, group: u64) -> Option<&'static str> {
         let mut members = BTreeSet::new();
-        if self.deleted != Some(group) {
+        if !self.is_deleted(group) {
             let Some(cluster) = self.leader(group).map(|it| it.cluster()) else {
                 return Some("has no leader (H7)");
             };
@@ -129,7 +129,11 @@ impl World {
             (!world.clients.is_idle() || !world.operations.is_empty() || !world.changes.is_empty())
                 .then(|| "a caller has no answer".to_owned())
                 .or_else(|| {
-                    world.serving_groups().into_iter().chain(world.deleted).find_map(unrest)
+                    world
+                        .groups()
+                        .into_iter()
+                        .filter(|it| !world.stranded.contains(it))
+                        .find_map(unrest)
                 })
                 .or_else(|| (1..=HOSTS).find(is_busy).map(|host| format!("host {host} is busy")))
         });
@@ -214,7 +218,7 @@ impl World {
     }
 
     fn live_groups(&self) -> Vec<u64> {
-        self.groups().into_iter().filter(|it| Some(*it) != self.deleted).collect()
+        self.groups().into_iter().filter(|it| !self.is_deleted(*it)).collect()
     }
 
     fn serving_groups(&self) -> Vec<u64> {
@@ -241,6 +245,12 @@ impl World {
                 check_history(history, &state.list(key).collect::<Vec<_>>(), self.now)
                     .unwrap_or_else(|error| panic!("group {group}, key {key}: {error}"));
             }
+        }
+        let mut dropped = self.groups();
+        dropped.retain(|it| self.is_deleted(*it) && self.deleted != Some(*it));
+        for group in dropped {
+            let state = self.lists.0.lock().newest_state(group).cloned().unwrap_or_default();
+            owned.extend(state.keys.map(|key| (family_of(group), key)));
         }
         let families = self.families.len() as u64 - u64::from(self.deleted.is_some());
         assert_eq!(owned.len() as u64, families * KEYS, "a key has no owner (H9)");

@@ -73,6 +73,10 @@ pub(crate) struct World {
     pub(crate) operations: Vec<(&'static str, Pending<(), Error>)>,
     /// The group that is being removed from all hosts, if one is.
     pub(crate) deleted: Option<u64>,
+    /// The groups that the operator deletes by one call, and whether one has succeeded for certain.
+    pub(crate) dropped: BTreeMap<u64, bool>,
+    /// Such calls, and whether their member knew its history.
+    pub(crate) drops: Vec<(u64, bool, Pending<(), Error>)>,
     /// The operator's changes of members that wait, with what they count as.
     pub(crate) changes: Vec<(&'static str, PendingChange)>,
     /// The groups that have met the limit of O19, and never serve again.
@@ -157,12 +161,18 @@ impl World {
             apply_every: [1, 1, 1, 6][random.usize(..4)],
             has_leases: random.u8(..3) == 0,
         };
-        let lists = Lists::new(Kinds { large: random.u64(..), own_data: random.u64(..) });
+        let lists = Lists::new(Kinds {
+            large: random.u64(..),
+            own_data: random.u64(..),
+            invites: random.u64(..),
+        });
         // Own data covers the keys of a group from before its creation, so that `accept` takes no child first.
         for (&family, founders) in &families {
             let observed = &mut *lists.0.lock();
             let kinds = observed.kinds;
-            for &host in founders.iter().filter(|_| kinds.keeps_own_data(family)) {
+            for &host in
+                founders.iter().filter(|_| kinds.keeps_own_data(family) && !kinds.invites(family))
+            {
                 observed.store(host).commit(vec![(family, Change::Replace(State::whole()))]);
                 observed.store(host).flush();
             }
@@ -180,6 +190,8 @@ impl World {
             max_splits,
             operations,
             deleted,
+            dropped: BTreeMap::new(),
+            drops: Vec::new(),
             changes: Vec::new(),
             stranded: BTreeSet::new(),
             clients,
@@ -196,6 +208,16 @@ impl World {
     /// The families, and the groups that were split from them.
     pub(crate) fn groups(&self) -> Vec<u64> {
         self.families.keys().chain(&self.lists.0.lock().children).copied().collect()
+    }
+
+    /// Whether the group is deleted, or is the child of a split that was deleted before any host had completed it.
+    pub(crate) fn is_deleted(&self, group: u64) -> bool {
+        let observed = self.lists.0.lock();
+        let is_orphan =
+            observed.parents.get(&group).is_some_and(|it| self.dropped.contains_key(it));
+        self.deleted == Some(group)
+            || self.dropped.contains_key(&group)
+            || is_orphan && !observed.has_started(group)
     }
 
     pub(crate) fn site(&mut self, host: u32) -> &mut Site {

@@ -1,0 +1,55 @@
+//! Adds a member to a group, with a generation that no member has had.
+
+use std::sync::Arc;
+
+use oarlock_raftnode::hosted::pending;
+use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::{ChangeMembersError, Pending, ProposeError, ReadError};
+
+use super::table::Groups;
+use crate::members::{member_on, next_member};
+use crate::{Error, Machines};
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn add_member(
+        &self,
+        group: u64,
+        host: u32,
+    ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
+        let node = self.node(group)?;
+        if host == self.engine.guard.host || member_on(&node.cluster(), host).is_some() {
+            return Err(Error::HasMember { group, host });
+        }
+        if !self.engine.links.contains(host) {
+            return Err(Error::UnknownHost { host });
+        }
+        // A member that lags may not know the generations that have come and gone, and left tombstones.
+        let (resolver, added) = pending();
+        let (mut read, mut change, mut resolver) = (Some(node.read_index()), None, Some(resolver));
+        self.follow_call(move |_, _| {
+            let outcome = match read.take_if(|it| it.is_ready()).map(Pending::wait) {
+                Some(Ok(_)) => {
+                    change = Some(node.add_voter(next_member(&node.cluster(), host, None)));
+                    None
+                }
+                Some(Err(error)) => Some(Err(not_proposed(error).into())),
+                None => change.take_if(|it| it.is_ready()).map(Pending::wait),
+            };
+            let Some(outcome) = outcome else { return true };
+            if let Some(resolver) = resolver.take() {
+                resolver.resolve(outcome);
+            }
+            false
+        });
+        Ok(added)
+    }
+}
+
+const fn not_proposed(error: ReadError) -> ProposeError {
+    match error {
+        ReadError::Busy(limit) => ProposeError::Busy(limit),
+        ReadError::Quarantined => ProposeError::Quarantined,
+        ReadError::Stopped => ProposeError::Stopped,
+        _ => ProposeError::NoLeader,
+    }
+}

@@ -1,0 +1,256 @@
+//! Removes a group from all its hosts (H15).
+//!
+//! The caller's host repeats the deletion until every host has confirmed it, also after a restart. Each host keeps it
+//! in its journal for ever, and answers with it when a member of that group greets it. So a host that was away is told
+//! also if the caller's is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use oarlock_raftnode::Pending;
+use oarlock_raftnode::hosted::pending;
+use oarlock_raftnode::membership::{Cluster, Member};
+
+use super::table::Groups;
+use crate::journal::{Kind, is_of_history};
+use crate::members::host_of;
+use crate::peers::{Note, Subject};
+use crate::{Error, Machines};
+
+/// The most deletions that wait to be recorded. Others are sent again.
+const MAX_UNRECORDED: usize = 16_384;
+/// The most deletions that one visit repeats.
+const MAX_PER_VISIT: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct Deletions {
+    /// One job records all that have gathered.
+    unrecorded: Vec<Note>,
+    has_job: bool,
+    /// The deletions that were called here, by group and cluster id.
+    orders: BTreeMap<(u64, u64), Order>,
+    /// The one with which the next visit begins.
+    next: (u64, u64),
+}
+
+#[derive(Clone, Default)]
+struct Order {
+    /// The id of the history that the member here has known; 0 for none.
+    history: u64,
+    confirmed: BTreeSet<u32>,
+}
+
+impl Order {
+    /// The hosts for which the caller waits.
+    fn awaited(&self, members: &Cluster, own: u32, linked: &[u32]) -> Vec<u32> {
+        let has_confirmed = |member: &&Member| self.confirmed.contains(&host_of(member.id));
+        // Members that know a history ignore a deletion without one. So a majority has to say that there is none.
+        let is_sure = self.history != 0
+            || 2 * members.voters().filter(has_confirmed).count() > members.voters().count();
+        let hosts = members.members().map(|member| host_of(member.id));
+        let hosts: BTreeSet<_> =
+            hosts.filter(|host| !is_sure || linked.contains(host)).chain([own]).collect();
+        hosts.difference(&self.confirmed).copied().collect()
+    }
+}
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn remove_everywhere(&self, group: u64, timeout: Duration) -> Pending<(), Error> {
+        let (resolver, removed) = pending();
+        // A member that leaves is found too, so that the call can be repeated.
+        let (node, endpoint) = match (self.started_node(group), self.replica(group)) {
+            (Ok(node), Some(replica)) => (node, Arc::clone(&replica.endpoint)),
+            (found, _) => {
+                resolver.resolve(Err(found.err().unwrap_or(Error::Removed { group })));
+                return removed;
+            }
+        };
+        let (own, cluster) = (self.engine.guard.host, endpoint.cluster_id());
+        let (key, members) = ((group, cluster), node.cluster());
+        let (mut next, deadline) = (self.after(Duration::ZERO), self.after(timeout));
+        let mut resolver = Some(resolver);
+        self.deletions.lock().orders.entry(key).or_default();
+        self.follow_call(move |groups, now| {
+            let history = endpoint.history().or_else(|| node.cluster().history());
+            let order = groups.deletions.lock().orders.get_mut(&key).map(|order| {
+                order.history = history.map_or(order.history, |it| it.id);
+                order.clone()
+            });
+            let linked = groups.engine.links.linked();
+            let hosts = order.map_or_else(Vec::new, |it| it.awaited(&members, own, &linked));
+            let outcome = match now >= deadline {
+                _ if hosts.is_empty() => Ok(()),
+                true => Err(Error::Unconfirmed { group, hosts }),
+                false => {
+                    if now >= next {
+                        next = now + groups.engine.links.timing.retry();
+                        groups.send_order(key, &linked);
+                    }
+                    return true;
+                }
+            };
+            if let Some(resolver) = resolver.take() {
+                resolver.resolve(outcome);
+            }
+            false
+        });
+        removed
+    }
+
+    /// Tells this host and the `linked` ones, unless they have confirmed.
+    fn send_order(self: &Arc<Self>, key @ (group, cluster): (u64, u64), linked: &[u32]) {
+        let Some(order) = self.deletions.lock().orders.get(&key).cloned() else { return };
+        let recorded = self.engine.guard.record.journal().deletions(group, cluster).max();
+        let history = if order.history == 0 { recorded.unwrap_or(0) } else { order.history };
+        let (own, subject) = (self.engine.guard.host, Subject::Delete);
+        for &host in linked.iter().chain([&own]).filter(|host| !order.confirmed.contains(host)) {
+            self.tell(Note { subject, group, cluster, history, from: own.into(), to: host.into() });
+        }
+    }
+
+    /// At the start.
+    pub(super) fn resume_orders(&self) {
+        let undelivered = self.engine.guard.record.journal().undelivered.clone();
+        self.deletions
+            .lock()
+            .orders
+            .extend(undelivered.into_iter().map(|it| (it, Order::default())));
+    }
+
+    /// Repeats some deletions, and forgets those that all hosts have confirmed.
+    pub(super) fn follow_orders(self: &Arc<Self>) {
+        let links = &self.engine.links;
+        let (linked, mut hosts) = (links.linked(), links.ids());
+        hosts.push(self.engine.guard.host);
+        let (delivered, due): (Vec<_>, Vec<_>) = {
+            let Deletions { orders, next, .. } = &mut *self.deletions.lock();
+            let mut keys = orders.range(*next..).map(|(key, _)| *key);
+            let visited: Vec<_> = keys.by_ref().take(MAX_PER_VISIT).collect();
+            *next = keys.next().unwrap_or_default();
+            visited.into_iter().partition(|key| {
+                let is_delivered = hosts.iter().all(|host| orders[key].confirmed.contains(host));
+                is_delivered && orders.remove(key).is_some()
+            })
+        };
+        let _hold = (!due.is_empty()).then(|| links.hold());
+        due.into_iter().for_each(|key| self.send_order(key, &linked));
+        if !delivered.is_empty() {
+            let fact = |(group, cluster)| Kind::Undelivered(false).about(group, cluster);
+            let (guard, facts) =
+                (Arc::clone(&self.engine.guard), delivered.into_iter().map(fact).collect());
+            // If this is lost, the next start repeats them.
+            self.engine.jobs.short.push(Box::new(move || _ = guard.record.add(facts)));
+        }
+    }
+
+    /// Sends a note, also to this host.
+    pub(super) fn tell(self: &Arc<Self>, note: Note) {
+        if host_of(note.to) == self.engine.guard.host {
+            self.take_note(note);
+        } else {
+            self.engine.links.send_note(note);
+        }
+    }
+
+    pub(super) fn take_notes(self: &Arc<Self>) {
+        let notes = std::mem::take(&mut *self.engine.router.notes.lock());
+        let _hold = (!notes.is_empty()).then(|| self.engine.links.hold());
+        notes.into_iter().for_each(|note| self.take_note(note));
+    }
+
+    fn take_note(self: &Arc<Self>, note: Note) {
+        let Note { subject, group, cluster, .. } = note;
+        match subject {
+            Subject::Query => {
+                let journal = self.engine.guard.record.journal();
+                let histories: Vec<_> = journal.deletions(group, cluster).collect();
+                drop(journal);
+                for history in histories {
+                    self.tell(Note { history, ..note.answer(Subject::Deleted) });
+                }
+            }
+            Subject::Delete | Subject::Deleted => self.queue_deletion(note),
+            Subject::Confirmed => {
+                if let Some(order) = self.deletions.lock().orders.get_mut(&(group, cluster)) {
+                    order.confirmed.insert(host_of(note.from));
+                }
+            }
+            Subject::Leaving => self.answer_leaver(note),
+            Subject::LeavingDeleted => {
+                self.queue_deletion(note);
+                self.answer_leaver(note);
+            }
+            Subject::Gone | Subject::Needed | Subject::NotNeeded => self.hear_answer(note),
+        }
+    }
+
+    fn queue_deletion(self: &Arc<Self>, note: Note) {
+        if note.subject != Subject::Delete && !self.table.read().contains_key(&note.group) {
+            return;
+        }
+        let mut deletions = self.deletions.lock();
+        if deletions.unrecorded.len() < MAX_UNRECORDED {
+            deletions.unrecorded.push(note);
+        }
+        if std::mem::replace(&mut deletions.has_job, true) {
+            return;
+        }
+        drop(deletions);
+        let groups = Arc::clone(self);
+        self.engine.jobs.short.push(Box::new(move || {
+            while let Some(notes) = groups.next_deletions() {
+                if let Err(error) = groups.record_deletions(&notes) {
+                    let host = groups.engine.guard.host;
+                    log::warn!("host {host} cannot record the deletion of groups yet: {error:?}");
+                }
+            }
+        }));
+    }
+
+    fn next_deletions(&self) -> Option<Vec<Note>> {
+        let Deletions { unrecorded, has_job, .. } = &mut *self.deletions.lock();
+        *has_job = !unrecorded.is_empty();
+        has_job.then(|| std::mem::take(unrecorded))
+    }
+
+    /// Records these deletions with one sync, lets their members leave, and confirms.
+    fn record_deletions(self: &Arc<Self>, notes: &[Note]) -> Result<(), Error> {
+        let record = &self.engine.guard.record;
+        let ids: BTreeSet<u64> = notes.iter().map(|note| note.group).collect();
+        let claims = ids.into_iter().filter_map(|id| self.try_claim(id));
+        // A fork that was cut short would make its member later.
+        let claims: BTreeMap<_, _> =
+            claims.filter(|it| it.resume_fork().is_ok()).map(|it| (it.id, it)).collect();
+        let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
+        for note @ &Note { subject, group, cluster, history, .. } in notes {
+            let Some(claim) = claims.get(&group) else { continue };
+            let member = self.table.read().get(&group).map(|entry| entry.group.member);
+            let member = member.filter(|_| claim.cluster_id() == Some(cluster));
+            match member {
+                Some(_) if !is_of_history(claim.history(), history) => continue,
+                None if subject != Subject::Delete => continue,
+                Some(member) if !self.is_leaving(group) && !leaving.contains_key(&group) => {
+                    facts.push(Kind::Leaving(member).about(group, cluster));
+                    leaving.insert(group, claim);
+                }
+                _ => {}
+            }
+            if !record.journal().deletions(group, cluster).any(|known| known == history) {
+                facts.push(Kind::Deleted(history).about(group, cluster));
+            }
+            if subject == Subject::Delete
+                && host_of(note.from) == self.engine.guard.host
+                && !record.journal().undelivered.contains(&(group, cluster))
+            {
+                facts.push(Kind::Undelivered(true).about(group, cluster));
+            }
+            recorded.extend((subject == Subject::Delete).then_some(*note));
+        }
+        record.add_durably(facts)?;
+        leaving.into_values().for_each(|claim| claim.begin_leaving());
+        let _hold = self.engine.links.hold();
+        recorded.into_iter().for_each(|note| self.tell(note.answer(Subject::Confirmed)));
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! Makes the members that other hosts ask for: founders that were not called (H15), and members that begin empty (H4).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use oarlock_raftnode::NodeHandle;
+use oarlock_raftnode::membership::Cluster;
+
+use super::table::{Claim, Groups};
+use crate::journal::{Creation, Kind, Origin};
+use crate::machines::Output;
+use crate::members::{founders, generation_of};
+use crate::peers::Invitation;
+use crate::{Error, Machines};
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn create_everywhere(
+        self: &Arc<Self>,
+        id: u64,
+        hosts: &BTreeSet<u32>,
+    ) -> Result<NodeHandle<Output<M>>, Error> {
+        if hosts.contains(&0) || !hosts.contains(&self.engine.guard.host) {
+            return self.create(id, hosts); // which names the mistake
+        }
+        let creation = Some(Creation { group: id, founders: hosts.iter().copied().collect() });
+        let origin = Origin { creation, ..Origin::default() };
+        self.add_origin(id, founders(self.settings.token_id, id, hosts).id(), &origin)?;
+        let node = self.create(id, hosts)?;
+        // The member may be from an earlier call of `create`.
+        self.engine.log.sync()?;
+        self.replica(id).inspect(|replica| replica.endpoint.descriptor.set_origin(origin));
+        Ok(node)
+    }
+
+    /// The origin is durable with the next sync, and so no later than a member that boots after this call.
+    pub(super) fn add_origin(&self, id: u64, cluster: u64, origin: &Origin) -> Result<(), Error> {
+        let record = &self.engine.guard.record;
+        if record.journal().origin(id, cluster) == Some(origin) {
+            return Ok(());
+        }
+        record.add(vec![Kind::Origin(origin.clone()).about(id, cluster)])
+    }
+
+    /// Queues the job for an invitation.
+    pub(super) fn take_invitation(self: &Arc<Self>, id: u64, invitation: Invitation) {
+        let (own, is_founder) = (self.engine.guard.host, generation_of(invitation.member) == 0);
+        // A founder begins with the keys of all its group's descendants, so it comes before each of them.
+        let missed = invitation.origin.creation.clone().filter(|it| {
+            (it.group == id) == is_founder
+                && it.founders.contains(&own)
+                && !self.table.read().contains_key(&it.group)
+        });
+        let Some(Creation { group: first, founders }) = missed else {
+            return self.queue_join(id, invitation);
+        };
+        let groups = Arc::clone(self);
+        self.engine.jobs.long.push(Box::new(move || {
+            let is_new = |it: Cluster| it.birth(own.into()).is_none();
+            if is_founder && !Cluster::decode(&invitation.members).is_ok_and(is_new) {
+                return; // it has run, on another directory
+            }
+            match groups.create_everywhere(first, &founders.into_iter().collect()) {
+                Ok(_) | Err(Error::Removed { .. }) => {}
+                Err(Error::Stopped) => return,
+                Err(error) => {
+                    log::warn!("host {own} cannot found group {first}: {error:?}");
+                    if !matches!(error, Error::UnknownHost { .. } | Error::OtherFounders { .. }) {
+                        return;
+                    }
+                }
+            }
+            groups.queue_join(id, invitation);
+        }));
+    }
+
+    fn queue_join(self: &Arc<Self>, id: u64, invitation: Invitation) {
+        let (host, member) = (self.engine.guard.host, invitation.member);
+        if generation_of(member) == 0 {
+            return;
+        }
+        self.in_job(id, move |claim| match claim.join(invitation) {
+            Ok(()) | Err(Error::Stopped) => {}
+            Err(Error::Removed { .. }) => log::warn!(
+                "host {host} does not start member {member:x} of group {id}, because it has removed that one or a \
+                 later one under this id: remove the member from its group, and add another"
+            ),
+            Err(error) => log::warn!("host {host} cannot join group {id}: {error:?}"),
+        });
+    }
+}
+
+impl<M: Machines> Claim<M> {
+    /// Whether a member here is going to make the group from its own data (H13).
+    pub(super) fn awaits_split(&self, origin: &Origin) -> bool {
+        let is_down = |id| matches!(self.groups.started_node(id), Err(Error::Down { .. }));
+        let is_behind = origin.split.is_some_and(|split| {
+            let cluster = self.groups.replica(split.parent).map(|it| it.endpoint.cluster_id());
+            let applied = self.groups.started_node(split.parent).map(|it| it.vitals().applied);
+            is_down(split.parent)
+                || cluster == Some(split.cluster) && applied.is_ok_and(|it| it < split.index)
+        });
+        let first = origin.creation.as_ref().map(|it| it.group).filter(|it| *it != self.id);
+        let awaits = is_behind || first.is_some_and(is_down);
+        if awaits {
+            self.groups.deferrals.fetch_add(1, Relaxed);
+            let (host, id) = (self.groups.engine.guard.host, self.id);
+            log::info!("host {host} defers group {id}, because its parent here has yet to split");
+        }
+        awaits
+    }
+
+    /// Whether this host has taken the same child under its other id, and so must not help this one to a majority
+    /// (H14). Once this one has had a leader, the other never gets one, and is removed.
+    pub(super) fn has_rival(&self, cluster: &Cluster) -> Result<bool, Error> {
+        let journal = self.groups.engine.guard.record.journal();
+        let rival = journal.ids_of(cluster.id()).map(|(id, _)| id).find(|id| *id != self.id);
+        drop(journal);
+        let Some(rival) = rival else { return Ok(false) };
+        let has_won = cluster.members().any(|member| cluster.birth(member.id).is_some());
+        let Some(rival) = self.groups.try_claim(rival).filter(|_| has_won) else { return Ok(true) };
+        rival.resume_fork()?;
+        if rival.is_of(cluster) {
+            rival.begin_removal()?;
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,258 @@
+//! Keeps a removed member running, out of its program's sight, while a split needs it (H13).
+//!
+//! A committed split is in the logs of a majority. Each of these members stays until it has applied its log, and until
+//! its children have committed an entry, which takes a majority with their data. So the parent keeps a majority for as
+//! long as it needs one, and a parent without a majority has no split left to complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use oarlock_raftnode::NodeHandle;
+use oarlock_raftnode::transport::Transport;
+
+use super::table::{Claim, Entry, Groups, State};
+use crate::journal::Kind;
+use crate::machines::Output;
+use crate::members::{GroupMember, host_of};
+use crate::peers::{Note, Subject};
+use crate::record::RECORD_GROUP;
+use crate::run::Replica;
+use crate::{Error, Group, Machines};
+
+/// The most members that one visit looks at.
+const MAX_PER_VISIT: usize = 4096;
+/// After so many visits in which no other member has needed this one, it does not wait for those that are silent.
+const QUIET_VISITS: u32 = 3;
+/// After so many visits, a member does not wait for entries that came after its removal. Its group goes on without it.
+const BUSY_VISITS: u32 = 10;
+/// After so many visits, the operator is told.
+const WARN_VISITS: u32 = 60;
+
+#[derive(Default)]
+pub(super) struct Leavers {
+    pub(super) members: BTreeMap<u64, Leaver>,
+    /// The group with which the next visit begins.
+    next: u64,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Leaver {
+    /// The last index at its removal, or at the host's start.
+    last_index: u64,
+    visits: u32,
+    quiet_visits: u32,
+    /// The other members, by their last answers.
+    gone: BTreeSet<u64>,
+    unconcerned: BTreeSet<u64>,
+}
+
+/// A member that can still apply entries: it runs, or is paused by a collision.
+struct Able<R> {
+    node: NodeHandle<R>,
+    replica: Arc<Replica>,
+    last_index: u64,
+    is_paused: bool,
+}
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn remove(self: &Arc<Self>, id: u64) -> Result<(), Error> {
+        let claim = self.claim(id)?;
+        if self.is_leaving(id) {
+            return Ok(());
+        }
+        let is_alone_and_done = |it: &Able<Output<M>>| {
+            it.node.cluster().members().len() == 1 && it.node.vitals().applied >= it.last_index
+        };
+        let Some(Able { node, replica, .. }) = self.able(id).filter(|it| !is_alone_and_done(it))
+        else {
+            return claim.begin_removal();
+        };
+        let leaving = Kind::Leaving(node.id()).about(id, replica.endpoint.cluster_id());
+        self.engine.guard.record.add_durably(vec![leaving])?;
+        claim.begin_leaving();
+        Ok(())
+    }
+
+    pub(super) fn is_leaving(&self, id: u64) -> bool {
+        self.leavers.read().members.contains_key(&id)
+    }
+
+    /// After the members have started.
+    pub(super) fn resume_leaving(self: &Arc<Self>) -> Result<(), Error> {
+        let leaving = self.engine.guard.record.journal().leaving();
+        for (id, member, cluster) in leaving {
+            if self.table.read().get(&id).is_some_and(|it| it.group.member == member) {
+                let claim = self.claim(id)?;
+                if claim.cluster_id().is_none_or(|own| own == cluster) {
+                    claim.begin_leaving();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn able(&self, id: u64) -> Option<Able<Output<M>>> {
+        let (node, replica, log) = match &self.table.read().get(&id)?.state {
+            State::Started { node, replica, log } => {
+                (node.clone(), Arc::clone(replica), Arc::clone(log))
+            }
+            State::Down(_) | State::Removing(_) => return None,
+        };
+        // In this order, because a collision is noted before the node ends.
+        let (runs, is_paused) = (node.end().is_none(), self.collisions.lock().contains_key(&id));
+        (runs || is_paused).then(|| Able { node, replica, last_index: log.last_index(), is_paused })
+    }
+
+    /// Whether a child here has committed nothing yet. Until then, its data may be on this host alone.
+    fn has_young_child(&self, parent: u64) -> bool {
+        let children = self.engine.guard.record.journal().children(parent);
+        let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
+        nodes.any(|node| node.end().is_none() && node.vitals().commit <= Group::FORK_INDEX)
+    }
+
+    fn may_leave(&self, id: u64) -> bool {
+        let Some(leaver) = self.leavers.read().members.get(&id).cloned() else { return false };
+        let Some(Able { node, last_index, is_paused, .. }) = self.able(id) else { return true };
+        let (vitals, cluster) = (node.vitals(), node.cluster());
+        let is_gone = |member: u64| {
+            member != node.id()
+                && (leaver.gone.contains(&member) || !self.engine.links.contains(host_of(member)))
+        };
+        let voters_left = cluster.voters().filter(|voter| !is_gone(voter.id)).count();
+        if leaver.visits > 0 && 2 * voters_left <= cluster.voters().count() {
+            return is_paused || vitals.applied >= vitals.commit.min(last_index);
+        }
+        let awaited = if leaver.visits < BUSY_VISITS {
+            last_index
+        } else {
+            last_index.min(leaver.last_index)
+        };
+        let is_unconcerned =
+            |member| member == node.id() || is_gone(member) || leaver.unconcerned.contains(&member);
+        let is_released = leaver.quiet_visits >= QUIET_VISITS
+            || cluster.members().all(|member| is_unconcerned(member.id));
+        is_released && vitals.applied >= awaited && !self.has_young_child(id)
+    }
+
+    /// Queues the removal of the members that may leave, and lets the others ask their peers.
+    pub(super) fn follow_leavers(self: &Arc<Self>) {
+        let ids: Vec<u64> = {
+            let Leavers { members, next } = &mut *self.leavers.write();
+            let mut due = members.range(*next..).map(|(id, _)| *id);
+            let ids = due.by_ref().take(MAX_PER_VISIT).collect();
+            *next = due.next().unwrap_or(0);
+            ids
+        };
+        let _hold = (!ids.is_empty()).then(|| self.engine.links.hold());
+        let ready: Vec<_> = ids.iter().copied().filter(|id| self.may_leave(*id)).collect();
+        ids.into_iter().for_each(|id| self.ask_peers(id));
+        if !ready.is_empty() {
+            self.in_job(RECORD_GROUP, move |claim| {
+                if let Err(error) = claim.groups.leave(&ready) {
+                    let host = claim.groups.engine.guard.host;
+                    log::warn!("host {host} cannot remove groups, and will try again: {error:?}");
+                }
+            });
+        }
+    }
+
+    fn ask_peers(self: &Arc<Self>, group: u64) {
+        let Some(Able { node, replica, .. }) = self.able(group) else { return };
+        let visits = self.leavers.write().members.get_mut(&group).map(|leaver| {
+            leaver.quiet_visits = leaver.quiet_visits.saturating_add(1);
+            leaver.visits = leaver.visits.saturating_add(1);
+            leaver.visits
+        });
+        if visits == Some(WARN_VISITS) {
+            log::warn!(
+                "host {} keeps the removed group {group}, which may have a split to complete: start its other hosts, \
+                 and resume its paused members",
+                self.engine.guard.host
+            );
+        }
+        let (cluster, from) = (replica.endpoint.cluster_id(), node.id());
+        let deleted = self.engine.guard.record.journal().deletions(group, cluster).max();
+        let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
+        // The history may have begun since the deletion.
+        let history = deleted.map_or(0, |id| replica.endpoint.history().map_or(id, |it| it.id));
+        if deleted == Some(0) && history != 0 {
+            self.tell(Note { subject: Subject::Deleted, group, cluster, history, from, to: from });
+        }
+        for to in node.cluster().members().map(|member| member.id).filter(|id| *id != from) {
+            self.engine.links.send_note(Note { subject, group, cluster, history, from, to });
+        }
+    }
+
+    /// Answers a member that is about to leave.
+    pub(super) fn answer_leaver(&self, note: Note) {
+        let is_here = |entry: &Entry<_>| match &entry.state {
+            _ if entry.group.member != note.to => false,
+            State::Started { replica, .. } => replica.endpoint.cluster_id() == note.cluster,
+            State::Down(_) => true,
+            State::Removing(_) => false,
+        };
+        let is_here = self.table.read().get(&note.group).is_some_and(is_here);
+        let leaves_too = note.subject == Subject::LeavingDeleted || self.is_leaving(note.group);
+        let needs = |it: Able<_>| {
+            leaves_too && it.node.vitals().applied < it.last_index
+                || self.has_young_child(note.group)
+        };
+        let subject = match self.able(note.group).is_some_and(needs) {
+            _ if !is_here => Subject::Gone,
+            true => Subject::Needed,
+            false => Subject::NotNeeded,
+        };
+        self.engine.links.send_note(note.answer(subject));
+    }
+
+    pub(super) fn hear_answer(&self, Note { subject, group, cluster, from, to, .. }: Note) {
+        let is_asker =
+            |it: Arc<Replica>| (it.group.member, it.endpoint.cluster_id()) == (to, cluster);
+        if self.replica(group).is_some_and(is_asker)
+            && let Some(leaver) = self.leavers.write().members.get_mut(&group)
+        {
+            leaver.gone.remove(&from);
+            leaver.unconcerned.remove(&from);
+            match subject {
+                Subject::Gone => _ = leaver.gone.insert(from),
+                Subject::NotNeeded => _ = leaver.unconcerned.insert(from),
+                _ => leaver.quiet_visits = 0,
+            }
+        }
+    }
+
+    /// Begins the removal of those of these members that may still leave.
+    fn leave(self: &Arc<Self>, ids: &[u64]) -> Result<(), Error> {
+        let claims: Vec<_> = ids.iter().filter_map(|id| self.try_claim(*id)).collect();
+        let pause = |id, is_paused: bool| match self.replica(id) {
+            Some(replica) if is_paused => replica.endpoint.pause(),
+            Some(replica) => replica.endpoint.resume(),
+            None => {}
+        };
+        let mut decided: Vec<GroupMember> = Vec::new();
+        for id in claims.iter().map(|claim| claim.id).filter(|id| self.is_leaving(*id)) {
+            pause(id, true); // so that it acknowledges no entry after the check
+            if self.may_leave(id) {
+                decided.extend(self.table.read().get(&id).map(|entry| entry.group));
+            } else {
+                pause(id, false);
+            }
+        }
+        let recorded = self.engine.guard.record.change_removals(&decided, &[]);
+        recorded.inspect_err(|_| decided.iter().for_each(|group| pause(group.id, false)))?;
+        decided.into_iter().for_each(|group| self.stop_for_removal(group));
+        Ok(())
+    }
+}
+
+impl<M: Machines> Claim<M> {
+    /// Hides a member whose removal is in the journal.
+    pub(super) fn begin_leaving(&self) {
+        let is_kept = |entry: &Entry<_>| !matches!(entry.state, State::Removing(_));
+        if self.groups.table.read().get(&self.id).is_some_and(is_kept) {
+            let last_index = self.groups.able(self.id).map_or(0, |it| it.last_index);
+            let leaver = Leaver { last_index, ..Leaver::default() };
+            self.groups.leavers.write().members.entry(self.id).or_insert(leaver);
+        }
+    }
+}

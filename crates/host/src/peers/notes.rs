@@ -1,0 +1,67 @@
+//! Rows from host to host about the end of a group's members. They need no session, and their senders repeat them.
+
+use oarlock_raftnode::transport::{Lane, Shed};
+use prost::{Enumeration, Message};
+
+use super::links::Links;
+use super::row::{Body, Row};
+use crate::members::{generation_of, host_of};
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct NoteBody {
+    #[prost(enumeration = "Subject", tag = "1")]
+    pub(super) subject: i32,
+    #[prost(fixed64, tag = "2")]
+    pub(super) cluster: u64,
+    #[prost(fixed64, tag = "3")]
+    pub(super) history: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub(crate) enum Subject {
+    /// Asks whether the group was deleted. A hello to a member that does not run counts as that, and so does a
+    /// subject of a later version.
+    Query = 0,
+    /// The group is deleted. The receiver records that, also if it has no member yet, and confirms.
+    Delete = 1,
+    Confirmed = 2,
+    /// The group is deleted. That concerns only a host with a member.
+    Deleted = 3,
+    /// The sender is about to leave. One of the last three answers it.
+    Leaving = 4,
+    /// The same, because the group is deleted.
+    LeavingDeleted = 5,
+    /// The member that was asked is not on its host, or has stopped for its removal.
+    Gone = 6,
+    /// The member has yet to split, or a child that is not on a majority.
+    Needed = 7,
+    NotNeeded = 8,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Note {
+    pub(crate) subject: Subject,
+    pub(crate) group: u64,
+    pub(crate) cluster: u64,
+    /// The id of the history in which the group was deleted; 0 for none.
+    pub(crate) history: u64,
+    /// Members. Of those of a deletion, only the hosts count.
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+}
+
+impl Note {
+    pub(crate) const fn answer(self, subject: Subject) -> Self {
+        Self { subject, from: self.to, to: self.from, ..self }
+    }
+}
+
+impl Links {
+    pub(crate) fn send_note(&self, Note { subject, group, cluster, history, from, to }: Note) {
+        let body = Some(Body::Note(NoteBody { subject: subject.into(), cluster, history }));
+        let row =
+            Row { group, from: generation_of(from), to: generation_of(to), body, ..Row::default() };
+        self.push(host_of(to), (Lane::Message, Shed::Normal), &row, Vec::new());
+        self.flush_unless_held();
+    }
+}

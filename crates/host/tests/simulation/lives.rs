@@ -1,0 +1,178 @@
+//! Splits whose parent is deleted at once, and splits whose child's id is taken on some hosts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use fastrand::Rng;
+use oarlock_host::raftnode::Role;
+use oarlock_host::{Error, host_of};
+
+use crate::Seen;
+use crate::fleet::{Fleet, PATIENCE};
+use crate::ledger::{CHILD, ORIGINAL, encode};
+
+const PARENT: u64 = 1;
+
+fn founded(hosts: &[u32], seed: u64) -> Fleet {
+    let mut fleet = Fleet::new(hosts.len() as u32, seed);
+    fleet.start(hosts);
+    fleet.found(PARENT, hosts);
+    fleet.meet();
+    fleet.until("it is led", |it| it.leader(hosts, PARENT).is_some());
+    fleet
+}
+
+#[track_caller]
+fn write(fleet: &mut Fleet, host: u32, group: u64, what: &str) {
+    for _ in 0..PATIENCE / 20 {
+        let written = fleet.node(host, group).map(|it| it.propose(encode(ORIGINAL, 7)));
+        for _ in 0..20 {
+            if written.as_ref().is_none_or(|it| !it.is_ready()) {
+                fleet.step();
+            }
+        }
+        if written.is_some_and(|it| it.is_ready() && it.wait().is_ok()) {
+            return;
+        }
+    }
+    panic!("waited in vain until {what}");
+}
+
+/// One host splits, the parent is deleted, and that host is lost. The others have not applied the split by then.
+pub(crate) fn delete_parent(seed: u64) -> Seen {
+    let (hosts, mut random) = ([1, 2, 3], Rng::with_seed(!seed));
+    let (mut fleet, mut seen) = (founded(&hosts, seed), Seen::new());
+    fleet.ledger.lock().deleted.insert(PARENT);
+    let leader = fleet.leader(&hosts, PARENT).expect("it is led");
+    let first = host_of(leader.id());
+    let mut others: Vec<_> = hosts.into_iter().filter(|host| *host != first).collect();
+    random.shuffle(&mut others);
+    fleet.held.extend(&others);
+    if random.bool() {
+        fleet.partition(&others[1..]);
+        seen.insert("hosts that lack the split", 1);
+    }
+    let split = leader.propose(encode(ORIGINAL, CHILD));
+    fleet.until("it splits", |_| split.is_ready());
+    split.wait().expect("a majority runs");
+    if random.bool() {
+        hosts.iter().for_each(|host| fleet.host(*host).remove(PARENT).expect("it exists"));
+        seen.insert("deletions on each host", 1);
+    } else {
+        let caller = [first, others[0]][random.usize(..2)];
+        let removed = fleet.host(caller).remove_everywhere(PARENT, Duration::MAX);
+        fleet.until("it is deleted", |_| removed.is_ready());
+        removed.wait().expect("no host fails");
+        seen.insert("deletions by one call", 1);
+    }
+    fleet.partition(&[]);
+    let lost_at = if random.bool() { 0 } else { random.u32(..100) };
+    for step in 0..120 {
+        if step == lost_at {
+            fleet.stop(first);
+        }
+        if random.u8(..60) == 0 {
+            fleet.start(&[others[random.usize(..2)]]);
+        }
+        fleet.step();
+    }
+    assert!(fleet.node(others[0], CHILD).is_none(), "the child has begun empty (H13)");
+    fleet.held.clear();
+    for &host in &others {
+        fleet.host(host).remove_host(first);
+    }
+    others.iter().for_each(|host| write(&mut fleet, *host, CHILD, "the child serves (H13)"));
+    fleet.until("the parent is gone (H15)", |it| {
+        let is_done =
+            |host| it.host(host).groups() == [CHILD] && it.host(host).status().removals == 0;
+        others.iter().copied().all(is_done)
+    });
+    seen
+}
+
+/// Gives a host another group with the child's id, or the tombstone of one. Returns its cluster id if it stays.
+fn take_id(fleet: &mut Fleet, host: u32, stays: bool) -> Option<u64> {
+    if stays {
+        return Some(fleet.create(host, CHILD, &[host]).expect("it is new").cluster().id());
+    }
+    let parent = u64::from(host) + PARENT;
+    let _split =
+        fleet.create(host, parent, &[host]).expect("it is new").propose(encode(ORIGINAL, CHILD));
+    fleet.until("it splits", |it| it.node(host, CHILD).is_some());
+    fleet.host(host).remove(CHILD).expect("it exists");
+    fleet.until("it is destroyed", |it| it.host(host).status().removals == 0);
+    None
+}
+
+/// The operator resumes the paused members at random times, among power cuts and partitions.
+pub(crate) fn collide(seed: u64) -> Seen {
+    let mut random = Rng::with_seed(!seed);
+    let hosts: Vec<u32> = (1..=[3, 3, 5][random.usize(..3)]).collect();
+    let (mut fleet, mut seen) = (founded(&hosts, seed), Seen::new());
+    fleet.ledger.lock().deleted.insert(CHILD);
+    let count = random.usize(1..=hosts.len());
+    let taken = random.choose_multiple(hosts.iter().copied(), count);
+    let mut namesakes = Vec::new();
+    for &host in &taken {
+        let stays = random.bool();
+        *seen.entry(if stays { "live ids" } else { "tombstones" }).or_default() += 1;
+        namesakes.extend(take_id(&mut fleet, host, stays).map(|cluster| (host, cluster)));
+    }
+    let leader = fleet.leader(&hosts, PARENT).expect("it is led");
+    let split = leader.propose(encode(ORIGINAL, CHILD));
+    fleet.until("it is applied", |_| split.is_ready());
+
+    let (mut paused, mut renamed, mut led) = (BTreeSet::from_iter(taken), None, BTreeSet::new());
+    for step in 0.. {
+        assert!(step < PATIENCE, "the hosts {paused:?} have dropped the child's data (H14)");
+        let (host, is_faulty) = (hosts[random.usize(..hosts.len())], step < 120);
+        match random.u8(..40) {
+            0 if is_faulty => fleet.start(&[host]),
+            1 if is_faulty => fleet.partition(&[host]),
+            2 => fleet.partition(&[]),
+            3..=8 => match fleet.host(host).rename_child(PARENT) {
+                Ok(id) => {
+                    assert_eq!(*renamed.get_or_insert(id), id, "the hosts derive different ids");
+                    fleet.ledger.lock().deleted.insert(id);
+                    paused.remove(&host);
+                }
+                Err(Error::NotPaused { .. }) => {}
+                Err(error) => panic!("{error:?}"),
+            },
+            _ => {}
+        }
+        fleet.step();
+        for id in renamed.into_iter().chain([CHILD]) {
+            let mut nodes = hosts.iter().filter_map(|host| fleet.node(*host, id));
+            let leads = nodes.any(|it| it.vitals().role == Role::Leader && it.id() >> 32 > 0);
+            led.extend(leads.then_some(id));
+        }
+        assert!(led.len() < 2, "the child serves under both its ids (H14)");
+        if !is_faulty && paused.is_empty() {
+            break;
+        }
+    }
+
+    fleet.partition(&[]);
+    let renamed = renamed.expect("one host has collided");
+    let is_first = 2 * count < hosts.len();
+    seen.insert(if is_first { "first ids that won" } else { "new ids that won" }, 1);
+    let (winner, loser) = if is_first { (CHILD, renamed) } else { (renamed, CHILD) };
+    let has = |it: &Fleet, host, id| it.node(host, id).is_some_and(|node| node.id() >> 32 > 0);
+    fleet.until("one id is left (H14)", |it| {
+        let holders = hosts.iter().filter(|host| has(it, **host, winner)).count();
+        holders == hosts.len() - if is_first { count } else { 0 }
+            && hosts.iter().all(|host| !has(it, *host, loser))
+    });
+    for &host in &hosts {
+        write(&mut fleet, host, PARENT, "the parent serves");
+        if has(&fleet, host, winner) {
+            write(&mut fleet, host, winner, "the child serves");
+        }
+    }
+    for (host, cluster) in namesakes {
+        let node = fleet.node(host, CHILD).filter(|it| it.end().is_none());
+        assert_eq!(node.map(|it| it.cluster().id()), Some(cluster), "the other group is harmed");
+    }
+    seen
+}
