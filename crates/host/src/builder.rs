@@ -77,7 +77,8 @@ impl HostBuilder {
     }
 
     /// Adds hosts with their URLs, such as `http://10.0.0.1:7001`. This host must be among them. The list is not
-    /// stored, and may differ at the next start. A later URL for the same host replaces an earlier one.
+    /// stored, and may differ at the next start. A later URL for the same host replaces an earlier one. Those of
+    /// [`Host::add_host`] are stored, and come in addition.
     pub fn hosts(mut self, hosts: impl IntoIterator<Item = (u32, impl Into<String>)>) -> Self {
         self.hosts.extend(hosts.into_iter().map(|(id, url)| (id, url.into())));
         self

@@ -27,7 +27,7 @@ pub struct HostStatus {
     pub memory: Memory,
     /// The threads that a state machine or a job has held for so long that a spare one was started.
     pub stuck_threads: usize,
-    /// How often [`Machines::accept`](crate::Machines::accept) has returned `false`.
+    /// How often a new member was put off: for its parent, or by [`Machines::accept`](crate::Machines::accept).
     pub deferrals: u64,
     /// Passes of all nodes.
     pub passes: u64,

@@ -59,6 +59,8 @@ impl<M: Machines> Groups<M> {
         if !engine.guard.follow_probe(now) {
             self.take_invitations();
         }
+        self.take_notes();
+        self.follow_calls(now);
 
         // Without the lock, because a caller's waker may call the host.
         let Some(mut due) =
@@ -96,6 +98,8 @@ impl<M: Machines> Groups<M> {
                     .long
                     .push(Box::new(move || _ = groups.claim(child).map(|it| it.settle_fork())));
             }
+            self.follow_leavers();
+            self.follow_orders();
             self.end_reservations();
             self.limit_log();
         }
@@ -108,10 +112,7 @@ impl<M: Machines> Groups<M> {
             *id != RECORD_GROUP && !matches!(self.node(*id), Err(Error::Removed { .. }))
         };
         for (id, invitation) in invitations.into_iter().filter(may_join) {
-            self.in_job(id, move |claim| match claim.join(invitation) {
-                Ok(()) | Err(Error::Removed { .. } | Error::Stopped) => {}
-                Err(error) => log::warn!("cannot join group {id}: {error:?}"),
-            });
+            self.take_invitation(id, invitation);
         }
     }
 

@@ -211,15 +211,17 @@ fn a_handler_of_questions_that_hangs_holds_one_thread() {
 fn a_removal_waits_for_a_state_machine_that_hangs() {
     let sites = Sites::new(1);
     let (host, lists) = (sites.start(1), sites.lists(1));
-    lists.set(1, Quirk::HangsInApply, true);
-    drop(host.create(1, [1]).expect("it is founded").propose(vec![0; 8]));
-    wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInApply));
+    lists.set(1, Quirk::HangsInSnapshot, true);
+    let node = host.create(1, [1]).expect("it is founded");
+    append(&host, 1, 5);
+    drop(node.snapshot_now(PATIENCE));
+    wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInSnapshot));
     for group in 1..=3 {
         drop(host.create(group, [1]).expect("it is founded"));
         host.remove(group).expect("it exists");
         wait_until("a later removal is complete", || group == 1 || lists.has_destroyed(group));
     }
     assert!(!lists.has_destroyed(1), "it is destroyed under its state machine (H4)");
-    lists.set(1, Quirk::HangsInApply, false);
+    lists.set(1, Quirk::HangsInSnapshot, false);
     wait_until("it is destroyed", || lists.has_destroyed(1));
 }
