@@ -80,7 +80,7 @@ impl Range {
             self.commit(entry.index, Durability::None, |tables, record| {
                 let keys = shrink(tables, record)?;
                 let first = Record { bounds: upper.clone(), applied: Group::FORK_INDEX, keys };
-                tables.set_record(child, &first)
+                tables.set_record(group.id, &first)
             })?;
             Self::open(Arc::clone(&self.store), group)
         })?;

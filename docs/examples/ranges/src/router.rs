@@ -33,7 +33,7 @@ pub fn serve_here(host: &Host<Ranges>, key: &str, action: Action<'_>) -> Result<
         let Ok(node) = host.group(range) else { return Ok(RETRY.into()) };
         let command = match action {
             Action::Put(value) => format!("put {key} {value}"),
-            Action::Split => format!("split {key} {}", store.new_range_id(host.id())?),
+            Action::Split => format!("split {key} {}", host.new_group_id()),
             Action::Get => {
                 if node.read_index().wait().is_err() {
                     return Ok(RETRY.into());

@@ -21,8 +21,6 @@ const KEYS: TableDefinition<&str, &str> = TableDefinition::new("keys");
 const RANGES: TableDefinition<u64, Row> = TableDefinition::new("ranges");
 /// The id of each range by its start, which never changes.
 const STARTS: TableDefinition<&str, u64> = TableDefinition::new("starts");
-/// How many ids this host has given to ranges.
-const IDS: TableDefinition<(), u32> = TableDefinition::new("ids");
 
 /// What is stored of a range beside its keys. A new member has none until its first snapshot.
 #[derive(Clone, Debug, Default)]
@@ -47,14 +45,10 @@ impl Store {
         fs::create_dir_all(dir)?;
         let store = Self(Database::create(dir.join("ranges.redb"))?);
         File::open(dir)?.sync_all()?; // redb does not sync the name of a new file
-        store.write(Durability::Immediate, |tables| {
-            if tables.ids.is_empty()? {
-                tables.ids.insert((), 0)?;
-                if is_founder {
-                    tables.set_record(FIRST_RANGE, &Record::default())?;
-                }
-            }
-            Ok(())
+        let is_new = store.0.begin_read()?.list_tables()?.next().is_none();
+        store.write(Durability::Immediate, |tables| match is_new && is_founder {
+            true => tables.set_record(FIRST_RANGE, &Record::default()),
+            false => Ok(()),
         })?;
         Ok(store)
     }
@@ -79,19 +73,9 @@ impl Store {
             keys: transaction.open_table(KEYS)?,
             ranges: transaction.open_table(RANGES)?,
             starts: transaction.open_table(STARTS)?,
-            ids: transaction.open_table(IDS)?,
         })?;
         transaction.commit()?;
         Ok(result)
-    }
-
-    /// A group id that no host has used or will use: this host's id, and a durable counter.
-    pub fn new_range_id(&self, host: u32) -> Result<u64, Failure> {
-        self.write(Durability::Immediate, |tables| {
-            let used = tables.ids.get(())?.map_or(0, |used| used.value());
-            tables.ids.insert((), used.checked_add(1).ok_or("this host has no ids left")?)?;
-            Ok(u64::from(host) << 32 | u64::from(used))
-        })
     }
 }
 
@@ -137,7 +121,6 @@ pub struct Tables<'a> {
     keys: Table<'a, &'static str, &'static str>,
     ranges: Table<'a, u64, Row>,
     starts: Table<'a, &'static str, u64>,
-    ids: Table<'a, (), u32>,
 }
 
 impl Tables<'_> {

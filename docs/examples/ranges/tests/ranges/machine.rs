@@ -47,15 +47,17 @@ fn commands_behind_a_split_change_nothing() -> Result {
 }
 
 #[test]
-fn a_split_whose_child_was_removed_deletes_the_childs_keys() -> Result {
+fn a_split_onto_the_id_of_a_removed_range_keeps_the_keys() -> Result {
     let (_dir, host) = lone_host()?;
     propose(&host, ["put a 1", "put m 1", "put x 1", "split t 2"])?;
     remove(&host, 2)?;
     assert_eq!(host.machines().store.read()?.key_count()?, 2);
-    propose(&host, ["split m 2"])?; // the tombstone makes `fork` return false
+    assert!(propose(&host, ["split m 2"]).is_err());
+    eventually(|| Ok(host.rename_child(FIRST_RANGE).map(drop)?))?;
+    eventually(|| require(host.groups().len() == 2, "the range has not split"))?;
     let reader = host.machines().store.read()?;
-    assert_eq!((reader.key_count()?, reader.get("a")?), (1, Some("1".into())));
-    assert_eq!(reader.owner("m")?, None);
+    assert_eq!((reader.key_count()?, reader.get("m")?), (2, Some("1".into())));
+    assert_eq!(reader.owner("m")?, Some(host.groups()[1]));
     Ok(())
 }
 
