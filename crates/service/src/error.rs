@@ -68,7 +68,9 @@ pub enum Error {
     )]
     Answer,
     /// The read was not confirmed. Try again.
-    #[error("no majority of the members has confirmed the read: {0}")]
+    #[error(
+        "no majority of the members has confirmed the read, or this member has yet to catch up: {0}"
+    )]
     Read(ReadError),
     /// The members were not changed, or that is unknown. The call can be repeated.
     #[error("cannot change the members: {0}")]
@@ -90,8 +92,9 @@ pub enum Error {
         "the removal would stop the cluster: {0}; first start or remove the members that are down"
     )]
     Majority(NotReady),
-    /// The member did not reach the awaited state in time.
-    #[error("the member did not finish the call: {0}")]
+    /// The member did not reach the awaited state in time, such as the condition of a
+    /// [`wait_for`](crate::Node::wait_for).
+    #[error("the wait has ended without its result: {0}")]
     Wait(WaitError),
     /// A backup cannot be written or read.
     #[error("cannot {op} the backup {}: {source}", path.display())]

@@ -154,6 +154,13 @@ pub(crate) fn dry_run<S: Service>(
     replay(log, snapshots, SessionedMachine::new(machine), UncommittedTail::Keep)
 }
 
+/// Makes a new member copy this member's state. Otherwise it would replay the whole log, with a program that may no
+/// longer have the old rules and migrations. A restart undoes a compaction as far as the log's files still hold the
+/// entries, so each start from a snapshot calls this. Members that only lag still get entries.
+pub(crate) fn forget_first_entry<S: Service>(handle: &Handle<S>) {
+    drop(handle.compact_log(1, SNAPSHOT_TIMEOUT)); // it goes on without a caller
+}
+
 /// Starts the thread that proposes each migration while this member leads, and ends after the last one.
 ///
 /// It takes a snapshot after each, so that the next version need not read the fields that a migration has emptied.
@@ -169,6 +176,7 @@ pub(crate) fn drive<S: Service>(handle: &Handle<S>, versions: &Arc<Versions>) ->
             if versions.wants_snapshot.swap(false, Acquire) {
                 // The request outlives its timeout, and the node reports and repeats a snapshot that fails.
                 let _ = handle.snapshot_now(SNAPSHOT_TIMEOUT).wait();
+                forget_first_entry::<S>(&handle);
             }
             let Some(version) = next else { return };
             let is_due = handle.levels().covers(Levels::new(SERVICE_MIGRATIONS, version))

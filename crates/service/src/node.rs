@@ -64,6 +64,9 @@ impl<S: Service> Node<S> {
         let proposer =
             Proposer::start(handle, Arc::clone(&shared.versions)).map_err(Error::Thread)?;
         let member = Arc::new(Member { proposer, shared, has_tls, is_end_wanted: Arc::default() });
+        if member.proposer.handle.status().snapshot_index > 0 {
+            migration::forget_first_entry::<S>(&member.proposer.handle);
+        }
         migration::drive::<S>(&member.proposer.handle, &member.shared.versions)
             .map_err(Error::Thread)?;
         Ok(Self { member, timeout: DEFAULT_TIMEOUT, fence: None })
@@ -98,8 +101,8 @@ impl<S: Service> Node<S> {
         Read { node: self.clone(), confirmation, look: Some(look) }
     }
 
-    /// Reads this member's state at once, also without a majority. It may be outdated by any amount, and after a
-    /// restart even older than before.
+    /// Reads this member's state at once, also without a majority. It may be outdated by any amount. Just after
+    /// a start it is that of the last snapshot, or the initial state.
     ///
     /// # Errors
     /// [`Error::Panicked`], if `apply` has left the state half changed.

@@ -151,7 +151,7 @@ impl<O: Send + 'static> Proposer<O> {
                 let url = cluster.member(id)?.peer_urls.join(",");
                 match reads {
                     Some(Levels { machine, .. }) if machine < needed => {
-                        Some(format!("{url} has version {machine}"))
+                        Some(format!("{url} has version {machine}, or that `max_version`"))
                     }
                     Some(Levels { library, .. }) => (has_migration && library < SERVICE_MIGRATIONS)
                         .then(|| {

@@ -126,9 +126,9 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// version can delete those that are `None` or empty by then, and others with
     /// [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
     ///
-    /// Like `apply`, a migration must be deterministic. A new cluster runs it too, and so does a member that replays
-    /// the log from before it. So leave it in the list until no member's log reaches back that far: a member that lacks
-    /// it ends at its entry.
+    /// Like `apply`, a migration must be deterministic. A new cluster runs it too. Each member takes a snapshot after
+    /// it, so a later version can leave it out, once every member has run it. A member that lacks a migration in its
+    /// log ends at that entry.
     ///
     /// ```
     /// # use oarlock_service::{Entry, Service};

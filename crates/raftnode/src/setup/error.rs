@@ -55,7 +55,7 @@ pub enum SetupError {
     },
     /// A backup is restored only into a directory without a member.
     #[error(
-        "{} holds a member: restart it with `found` or `join`, or restore into an empty directory",
+        "{} holds a member: restart it with `found` or `join`, or with `start`; or restore into an empty directory",
         dir.display()
     )]
     NotEmpty {
@@ -68,7 +68,8 @@ pub enum SetupError {
     /// A running cluster has a member at this URL, and the directory is empty.
     #[error(
         "a running cluster has a member at {url}, and this directory is empty: use that member's directory; if it is \
-         lost, remove the member on another one, invite it again, and let it join; for a new cluster, stop the old one"
+         lost, remove the member on another one, invite it again, and let it join, or let all members replace \
+         lost ones; for a new cluster, stop the old one; for a restore, give all founders the same backup"
     )]
     InUse {
         /// This member's URL.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use oarlock_service::{Node, NodeEvent, Service};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{Sites, event, started, until};
+use crate::support::{BOUND, Sites, event, started, until};
 use crate::versions::{New, NewCommand, Old, OldCommand};
 
 fn compared<S: Service>(sites: &Sites, site: usize) -> Node<S> {
@@ -80,4 +80,32 @@ fn a_rolling_upgrade_raises_no_alarm() {
     let _others = [0, 1].map(|site| compared::<New>(&sites, site));
     c.propose(NewCommand::Reset).wait().expect("a new command");
     assert_equal(&c, 3);
+}
+
+/// Its rule depends on the program, and not on the version.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Scaled<const FACTOR: u64>(u64);
+
+impl<const FACTOR: u64> Service for Scaled<FACTOR> {
+    type Command = u64;
+    type Output = ();
+    fn apply(&mut self, step: u64) {
+        self.0 += FACTOR * step;
+    }
+}
+
+/// A restart brings back the entries that were compacted, as far as the log's files still hold them.
+#[test]
+fn a_new_member_copies_the_state_of_a_leader_that_has_started_from_a_snapshot() {
+    let sites = Sites::new(2);
+    let old = sites.found::<Scaled<1>>(1).remove(0);
+    old.propose(5).wait().expect("it is applied");
+    old.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+    drop(old);
+    let leader = sites.found::<Scaled<2>>(1).remove(0);
+    assert_eq!(
+        sites.grow(&leader, 1).read(|it| it.0).wait().ok(),
+        Some(5),
+        "it has replayed the log"
+    );
 }

@@ -87,8 +87,9 @@ fn report(shared: &NodeState, difference: &Difference) {
         log::error!(
             id:%, index, members:? = ids;
             "after entry {index}, the state of {names} is not that of the majority: either the memory or the disk of \
-             that machine is damaged, or the state machine is not deterministic. Find the cause, remove the member, \
-             and add it as a new one with an empty data directory"
+             that machine is damaged, or the state machine is not deterministic, or has changed between versions. Back \
+             up each member and find the cause; then remove the member, and add it as a new one with an empty data \
+             directory"
         );
     }
     shared.observer.states_differ(difference);
