@@ -47,15 +47,25 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
     let first = host_of(leader.id());
     let mut others: Vec<_> = hosts.into_iter().filter(|host| *host != first).collect();
     random.shuffle(&mut others);
+    fleet.until("all have applied their logs", |it| {
+        hosts.iter().all(|host| it.host(*host).status().asleep == 1)
+    });
     fleet.held.extend(&others);
     if random.bool() {
         fleet.partition(&others[1..]);
         seen.insert("hosts that lack the split", 1);
     }
-    let split = leader.propose(encode(ORIGINAL, CHILD));
+    let (commit, split) = (leader.vitals().commit, leader.propose(encode(ORIGINAL, CHILD)));
+    let is_cut_off = random.bool(); // before it can tell the others of the commit
+    if is_cut_off {
+        fleet.held.insert(first);
+        fleet.until("it is committed", |_| leader.vitals().commit > commit);
+        fleet.partition(&[first]);
+        fleet.held.remove(&first);
+    }
     fleet.until("it splits", |_| split.is_ready());
     split.wait().expect("a majority runs");
-    if random.bool() {
+    if is_cut_off || random.bool() {
         hosts.iter().for_each(|host| fleet.host(*host).remove(PARENT).expect("it exists"));
         seen.insert("deletions on each host", 1);
     } else {
