@@ -2,6 +2,10 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
+// So that each `log::warn!` of this crate names the host and the group for which its thread works.
+extern crate self as log;
+use oarlock_logstore::log_scope::macros::*;
+
 pub use oarlock_logstore::raft_logger;
 pub use {
     oarlock_logstore as logstore, oarlock_membership as membership, oarlock_wire as wire, raft,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use oarlock_grouplog::GroupLog;
-use oarlock_raftnode::hosted::{Job, Work};
+use oarlock_raftnode::hosted::{Job, LogScope, Work};
 use oarlock_raftnode::membership::is_unspecified;
 
 use crate::Error;
@@ -41,6 +41,11 @@ pub(crate) struct Round {
 }
 
 impl Engine {
+    /// Names this host in the thread's log lines, and the group unless it is 0.
+    pub(crate) fn log_scope(&self, group: u64) -> LogScope {
+        LogScope::new(self.guard.host.into(), group)
+    }
+
     /// Lists another host, or replaces its URL.
     pub(crate) fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
         let is_new = self.guard.verdicts.lock().add(host); // before its first handshake

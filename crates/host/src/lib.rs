@@ -2,6 +2,10 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
+// So that each `log::warn!` of this crate names the host and the group for which its thread works.
+extern crate self as log;
+use oarlock_grouplog::logstore::log_scope::macros::*;
+
 /// The log of all groups, for its options and statistics.
 pub use oarlock_grouplog as grouplog;
 /// Bytes of caches and backlogs, for [`HostBuilder::memory`].

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use oarlock_raftnode::hosted::{Job, JobKind};
+use oarlock_raftnode::hosted::{Job, JobKind, LogScope};
 use parking_lot::{Condvar, Mutex};
 
 pub(crate) type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
@@ -106,7 +106,9 @@ impl MemberJobs {
         let is_long = matches!(kind, JobKind::Snapshot | JobKind::Fingerprint);
         let (queue, counted) =
             (if is_long { &self.jobs.long } else { &self.jobs.short }, self.enter());
+        let scope = LogScope::current();
         queue.push(Box::new(move || {
+            let _scope = scope.map(LogScope::enter);
             job();
             drop(counted);
         }))

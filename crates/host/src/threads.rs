@@ -120,6 +120,7 @@ impl Threads {
             let serve = Arc::new(move |begin: &dyn Fn()| {
                 let is_open = wait(&groups.engine);
                 if is_open {
+                    let _scope = groups.engine.log_scope(0).enter();
                     begin();
                     turn(&groups.engine);
                 }

@@ -27,6 +27,8 @@ pub mod group_commit;
 #[doc(hidden)]
 pub mod hex;
 #[doc(hidden)]
+pub mod log_scope;
+#[doc(hidden)]
 pub mod until_stop;
 
 mod error;

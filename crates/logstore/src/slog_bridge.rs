@@ -5,6 +5,7 @@ use std::fmt::{self, Write};
 use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
 use crate::hex::Hex;
+use crate::log_scope::Scoped;
 
 /// A logger for raft-rs whose records go to `log`, under target `raft`.
 ///
@@ -49,7 +50,8 @@ impl Drain for ToLog {
         let _ = record.kv().serialize(record, &mut line);
         let _ = values.serialize(record, &mut line);
         let text = with_hex_ids(&line.0);
-        log::logger().log(
+        log::Log::log(
+            &Scoped,
             &log::Record::builder()
                 .metadata(metadata)
                 .args(format_args!("{text}"))

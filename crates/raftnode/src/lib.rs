@@ -14,6 +14,10 @@
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
+// So that each `log::warn!` of this crate names the host and the group for which its thread works.
+extern crate self as log;
+use oarlock_logstore::log_scope::macros::*;
+
 #[cfg(feature = "wal")]
 pub use oarlock_wal as wal;
 #[cfg(feature = "metrics")]
@@ -103,6 +107,7 @@ pub mod bootstrap {
 /// One thread can do all of it, as in a simulation. The handle's methods that block then have no place on that thread.
 pub mod hosted {
     pub use oarlock_core::util::ids::{random_id, with_seeded_ids};
+    pub use oarlock_logstore::log_scope::LogScope;
 
     pub use crate::driver::hosted::Hosted;
     pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};

@@ -298,6 +298,7 @@ impl<M: Machines> Claim<M> {
         store: GroupStore,
         boot: impl FnOnce(&mut dyn LogStore, &dyn SnapshotStore) -> Result<Recovered, BootError>,
     ) -> Result<Booted, Error> {
+        let _scope = self.groups.engine.log_scope(self.id).enter();
         let group = GroupMember { id: self.id, member: store.member() };
         let (mut log, snapshots) =
             (DeferredSync(store), self.groups.settings.snapshots.store(group));
@@ -317,6 +318,7 @@ impl<M: Machines> Claim<M> {
         group: GroupMember,
         booted: Result<Booted, Error>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
+        let _scope = self.groups.engine.log_scope(self.id).enter();
         let started = booted.and_then(|booted| {
             let start =
                 || self.groups.engine.scheduler.mode.with_ids(|| self.start_node(group, booted));

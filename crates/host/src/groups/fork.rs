@@ -183,6 +183,7 @@ impl<M: Machines> Claim<M> {
 
     /// As [`resume_fork`](Self::resume_fork); after an error, the next visit tries again.
     pub(super) fn settle_fork(&self) {
+        let _scope = self.groups.engine.log_scope(self.id).enter();
         if let Err(error) = self.resume_fork() {
             log::warn!(
                 "cannot complete the fork of group {}, and will try again: {error:?}",

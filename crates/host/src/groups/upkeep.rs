@@ -44,6 +44,7 @@ impl<M: Machines> Groups<M> {
     /// Wakes the nodes whose deadline has come, and begins the host's own work that is due.
     pub(crate) fn tick(self: &Arc<Self>) {
         let (engine, timing) = (&self.engine, self.engine.links.timing);
+        let _scope = engine.log_scope(0).enter();
         let now = (engine.scheduler.clock)();
         let wakes = engine.scheduler.spare_wakes();
         engine.scheduler.fire_timers(now, wakes);

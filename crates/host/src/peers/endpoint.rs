@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
-use oarlock_raftnode::hosted::random_id;
+use oarlock_raftnode::hosted::{LogScope, random_id};
 use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::transport::{
     Envelope, FrameFault, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, Shed,
@@ -97,6 +97,10 @@ impl Endpoint {
 
     pub(super) const fn member(&self) -> u64 {
         self.identity.id
+    }
+
+    pub(crate) fn log_scope(&self) -> LogScope {
+        LogScope::new(host_of(self.member()).into(), self.group)
     }
 
     pub(crate) fn timing(&self) -> Timing {
@@ -374,6 +378,11 @@ impl Transport for Endpoint {
         if self.is_paused.load(Relaxed) {
             return done(Err(SnapshotSendError::Paused));
         }
+        let scope = self.log_scope();
+        let done = Box::new(move |outcome| {
+            let _scope = scope.enter(); // on a thread of the transport
+            done(outcome);
+        });
         self.begin_snapshot(envelope, content, done);
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use oarlock_raftnode::hosted::LogScope;
 use oarlock_raftnode::transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Shed};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -146,6 +147,7 @@ impl Router {
         row: Row,
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
+        let _scope = LogScope::new(self.host.into(), row.group).enter();
         let sender = member_id(from, row.from);
         match &row.body {
             Some(Body::Beat(beat)) => self.receive_beat(from, beat),
@@ -262,6 +264,7 @@ impl Handler for Router {
         let row =
             Row::decode(head).map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
         let endpoint = self.endpoint(row.group, row.to).ok_or(Refusal::UnknownMember)?;
+        let _scope = endpoint.log_scope().enter();
         let Some(Body::Snapshot(snapshot)) = row.body else {
             return Err(Refusal::Protocol { reason: "expected a snapshot".into() });
         };

@@ -221,6 +221,7 @@ impl Replica {
     }
 
     pub(crate) fn pass(self: &Arc<Self>) {
+        let _scope = self.endpoint.log_scope().enter();
         let due = self.begin(Work::Pass).and_then(Hosted::pass);
         match due {
             Some(due) => {
@@ -249,15 +250,18 @@ impl Replica {
 
     /// Appends to the log. Returns the bytes, and whether they need a sync. [`sync`](Self::sync) must follow.
     pub(crate) fn write(&self) -> (u64, bool) {
+        let _scope = self.endpoint.log_scope().enter();
         self.begin(Work::Write).map_or((0, false), |node| (node.write(), node.needs_sync()))
     }
 
     pub(crate) fn sync(self: &Arc<Self>) {
+        let _scope = self.endpoint.log_scope().enter();
         self.node.get().map(Hosted::sync);
         self.end(Work::Write);
     }
 
     pub(crate) fn apply(self: &Arc<Self>) {
+        let _scope = self.endpoint.log_scope().enter();
         self.begin(Work::Apply).map(Hosted::apply);
         self.end(Work::Apply);
     }

@@ -413,9 +413,10 @@ impl<R> Running<R> {
         let timeout = self.shared.config.stop_timeout.saturating_add(patience);
         let end = self.shared.wait(Some(timeout), |published| published.end.clone());
         let Some(end) = end else {
+            let me = self.shared.own_label(); // the caller's thread is in no scope
             log::warn!(
                 id:% = Hex(self.shared.id);
-                "the node did not stop within {timeout:?}; its threads are left behind"
+                "the node did not stop within {timeout:?}, as member {me}; its threads are left behind"
             );
             return NodeEnd::Stopped;
         };
