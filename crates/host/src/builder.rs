@@ -280,8 +280,9 @@ impl HostBuilder {
             batch_wakes,
         ));
         let scheduler = Arc::new(Scheduler::new(mode, clock, Budgets::new(memory), workers));
-        let (watchdog, passes, syncs) = Default::default();
-        let engine = Engine { guard, log, scheduler, jobs, links, router, watchdog, passes, syncs };
+        let (watchdog, passes, syncs, meters) = Default::default();
+        let engine =
+            Engine { guard, log, scheduler, jobs, links, router, watchdog, passes, syncs, meters };
         let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: snapshot_vfs };
         let groups =
             Groups::new(engine, machines, Settings { config, token_id, snapshots, log_bytes });

@@ -10,6 +10,7 @@ use oarlock_raftnode::membership::is_unspecified;
 
 use crate::Error;
 use crate::guard::Guard;
+use crate::meters::Meters;
 use crate::peers::{Links, Router};
 use crate::queue::{Jobs, Queue};
 use crate::run::{Replica, Scheduler, Watchdog, batch_wakes};
@@ -29,6 +30,7 @@ pub(crate) struct Engine {
     pub(crate) watchdog: Watchdog,
     pub(crate) passes: AtomicU64,
     pub(crate) syncs: AtomicU64,
+    pub(crate) meters: Meters,
 }
 
 /// The groups that have written, and wait for the sync.
@@ -90,7 +92,7 @@ impl Engine {
     pub(crate) fn sync(&self, round: &mut Round) -> bool {
         if std::mem::take(&mut round.needs_sync) {
             self.syncs.fetch_add(1, Relaxed);
-            if let Err(error) = self.log.sync() {
+            if let Err(error) = self.meters.time_sync(|| self.log.sync()) {
                 self.guard.fail(error.into());
             }
         }

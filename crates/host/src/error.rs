@@ -256,6 +256,28 @@ pub enum Error {
         /// Their ids.
         hosts: Vec<u32>,
     },
+    /// A drain has left members on the host. Mend the causes, and repeat the call.
+    #[error(
+        "host {host} still has members of {} groups{}",
+        stayed.len(),
+        stayed.first().map(|(group, why)| format!(", such as group {group}, because {why}")).unwrap_or_default()
+    )]
+    NotDrained {
+        /// The host that is drained.
+        host: u32,
+        /// Each group with its reason, ascending.
+        stayed: Vec<(u64, crate::Stayed)>,
+    },
+    /// The leaders are not even. Those that have moved stay where they are now.
+    #[error(
+        "the leaders are not even, and {} groups have not changed theirs or have none: check that their members run, \
+         and that no host is of an older version; then repeat the call",
+        groups.len()
+    )]
+    NotBalanced {
+        /// The groups whose leader was to move and has not, and those without one, ascending.
+        groups: Vec<u64>,
+    },
 }
 
 oarlock_grouplog::logstore::debug_as_message!(Error);

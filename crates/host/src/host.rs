@@ -2,11 +2,10 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use oarlock_raftnode::membership::Cluster;
-use oarlock_raftnode::{ChangeMembersError, NodeEnd, NodeHandle, Pending, Role};
+use oarlock_raftnode::{ChangeMembersError, NodeHandle, Pending};
 use parking_lot::Mutex;
 
 use crate::groups::Groups;
@@ -47,6 +46,16 @@ impl<M: Machines> fmt::Debug for Host<M> {
 impl<M: Machines> Host<M> {
     pub(crate) fn new(groups: Arc<Groups<M>>, threads: Option<Threads>) -> Self {
         Self(Arc::new(Running { groups, threads, is_stopped: Mutex::new(false) }))
+    }
+
+    pub(crate) fn inner(&self) -> &Arc<Groups<M>> {
+        &self.0.groups
+    }
+
+    /// Counts the threads that are stuck, without keeping the host running.
+    pub(crate) fn stuck_threads(&self) -> impl Fn() -> usize + Send + Sync + use<M> {
+        let count = self.0.threads.as_ref().map(Threads::stuck);
+        move || count.as_ref().map_or(0, |count| count())
     }
 
     /// This host's id.
@@ -263,42 +272,10 @@ impl<M: Machines> Host<M> {
         self.0.groups.status(group)
     }
 
-    /// The state and the counters of the host. This visits every group, and waits for none.
+    /// The state and the counters of the host. This visits every group, and neither wakes nor waits for any.
     #[must_use]
     pub fn status(&self) -> HostStatus {
-        let Running { groups, threads, .. } = &*self.0;
-        let (engine, ids) = (&groups.engine, groups.ids());
-        let mut status = HostStatus {
-            groups: ids.len(),
-            leading: 0,
-            leaderless: 0,
-            asleep: 0,
-            down: Vec::new(),
-            linked: engine.links.linked(),
-            removals: groups.removals(),
-            memory: engine.scheduler.budgets.held(),
-            stuck_threads: threads.as_ref().map_or(0, Threads::stuck),
-            deferrals: groups.deferrals.load(Relaxed),
-            passes: engine.passes.load(Relaxed),
-            syncs: engine.syncs.load(Relaxed),
-            rows_sent: engine.links.rows_sent.load(Relaxed),
-            bundles_sent: engine.links.bundles_sent.load(Relaxed),
-            log: engine.log.stats(),
-            transport: engine.links.transport.stats(),
-        };
-        for id in ids {
-            match groups.status(id) {
-                Ok(GroupStatus { end: None, vitals, is_asleep, .. }) => {
-                    status.asleep += usize::from(is_asleep);
-                    status.leading += usize::from(vitals.role == Role::Leader);
-                    status.leaderless += usize::from(vitals.leader == 0);
-                }
-                Ok(GroupStatus { end: Some(NodeEnd::Removed), .. }) => status.removals += 1,
-                Ok(_) | Err(Error::Down { .. }) => status.down.push(id),
-                Err(_) => {} // removed meanwhile
-            }
-        }
-        status
+        self.0.groups.host_status(self.stuck_threads()())
     }
 
     /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, or its

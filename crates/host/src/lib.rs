@@ -36,11 +36,20 @@ mod journal;
 mod machines;
 pub use machines::Machines;
 
+mod maintenance;
+
 mod manual;
 pub use manual::ManualHost;
 
 mod members;
 pub use members::host_of;
+
+mod meters;
+
+#[cfg(feature = "metrics")]
+mod metrics;
+#[cfg(feature = "metrics")]
+pub use metrics::Metrics;
 
 mod peers;
 mod queue;
@@ -49,6 +58,9 @@ mod run;
 
 mod status;
 pub use status::{GroupStatus, HostStatus};
+
+mod stayed;
+pub use stayed::Stayed;
 
 mod threads;
 mod verdicts;

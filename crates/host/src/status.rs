@@ -19,6 +19,9 @@ pub struct HostStatus {
     pub asleep: usize,
     /// The ids of those whose node has stopped or failed, or did not start.
     pub down: Vec<u64>,
+    /// The ids of those that are down here or [miss a voter](GroupStatus::missing), ascending, whether they sleep or
+    /// not. While this is empty on all hosts, every voter of every group serves.
+    pub short_of_copies: Vec<u64>,
     /// The other hosts that have answered this one's beats within an election timeout.
     pub linked: Vec<u32>,
     /// Removed groups whose data is not destroyed yet.
@@ -54,6 +57,11 @@ pub struct GroupStatus {
     pub vitals: Vitals,
     /// Whether it gets no ticks, because it has no work.
     pub is_asleep: bool,
+    /// The hosts of its voters that are out of service, ascending. Each member knows of hosts that do not answer, and
+    /// of voters that it has not met since their host started. The leader also knows of those that have ended, do not
+    /// follow it, or are [stuck](crate::NodeHandle::followers_stuck); a new one needs a heartbeat interval or two to
+    /// hear of its followers. A voter that the group has removed is not missing.
+    pub missing: Vec<u32>,
     /// The node's counters since its start.
     pub stats: Stats,
     /// Its part of the host's [budgets](crate::HostBuilder::memory).

@@ -173,8 +173,9 @@ impl Threads {
         Ok(())
     }
 
-    pub(crate) fn stuck(&self) -> usize {
-        self.pools.lock().iter().map(Pool::stuck).sum()
+    pub(crate) fn stuck(&self) -> impl Fn() -> usize + Send + Sync + use<> {
+        let pools = Arc::clone(&self.pools);
+        move || pools.lock().iter().map(Pool::stuck).sum()
     }
 
     /// Waits for the threads, whose queues are closed. Returns whether all have ended; this may be one of them.

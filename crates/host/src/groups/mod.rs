@@ -1,8 +1,10 @@
 //! The life of a host's groups: creating, starting, inviting, moving, forking and removing their members.
 
 mod additions;
+mod balance;
 mod boot;
 mod deletion;
+mod drain;
 mod fork;
 mod hand_over;
 mod invitations;
@@ -10,9 +12,12 @@ mod leaving;
 mod moves;
 mod removal;
 mod reservations;
+mod search;
 
 mod snapshots;
 pub(crate) use snapshots::SnapshotDirs;
+
+mod summary;
 
 mod table;
 pub(crate) use table::{Groups, Settings};

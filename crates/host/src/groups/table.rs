@@ -11,6 +11,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use super::deletion::Deletions;
 use super::leaving::Leavers;
 use super::snapshots::SnapshotDirs;
+use super::summary::missing_voters;
 use super::upkeep::Upkeep;
 use crate::engine::Engine;
 use crate::journal::Origin;
@@ -200,6 +201,9 @@ impl<M: Machines> Groups<M> {
             None => table.remove(&id),
         };
         drop(table);
+        if let Some(Entry { state: State::Started { node, .. }, .. }) = &before {
+            self.engine.meters.retire(node);
+        }
         drop(before); // may drop a state machine
     }
 
@@ -245,6 +249,7 @@ impl<M: Machines> Groups<M> {
                 group: entry.group.into(),
                 is_asleep: replica.is_asleep(),
                 vitals: node.vitals(),
+                missing: missing_voters(node, replica),
                 stats: node.stats(),
                 memory: replica.memory(),
                 log_bytes: replica.log_bytes(),

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use super::balance::Balance;
+use super::drain::Drain;
 use super::hand_over::HandOver;
 use super::moves::{Move, PendingChange};
 use super::table::Groups;
@@ -24,14 +26,16 @@ pub(super) struct Upkeep<R> {
     next_moves: Instant,
     pub(super) moves: Vec<Move<R>>,
     pub(super) hand_overs: Vec<HandOver>,
+    pub(super) drains: Vec<Drain>,
+    pub(super) balances: Vec<Balance>,
     /// The removals that successors here have proposed, by group.
     removals: BTreeMap<u64, Option<PendingChange>>,
 }
 
 impl<R> Upkeep<R> {
     pub(super) fn new(now: Instant) -> Self {
-        let (moves, hand_overs, removals) = Default::default();
-        Self { next_visit: now, next_moves: now, moves, hand_overs, removals }
+        let (moves, hand_overs, drains, balances, removals) = Default::default();
+        Self { next_visit: now, next_moves: now, moves, hand_overs, drains, balances, removals }
     }
 }
 
@@ -73,6 +77,8 @@ impl<M: Machines> Groups<M> {
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             due.moves.append(&mut upkeep.moves);
             due.hand_overs.append(&mut upkeep.hand_overs);
+            due.drains.append(&mut upkeep.drains);
+            due.balances.append(&mut upkeep.balances);
             std::mem::swap(upkeep, &mut due);
         }
     }
@@ -81,11 +87,15 @@ impl<M: Machines> Groups<M> {
         let hand_overs = std::mem::take(&mut upkeep.hand_overs).into_iter();
         upkeep.hand_overs = hand_overs.filter_map(|it| self.follow_hand_over(it, now)).collect();
         self.engine.scheduler.elections.is_draining.store(!upkeep.hand_overs.is_empty(), Relaxed);
+        self.take_transfer_requests();
         if now >= upkeep.next_moves {
             upkeep.next_moves = now + self.engine.links.timing.retry();
             let moves = std::mem::take(&mut upkeep.moves).into_iter();
             upkeep.moves = moves.filter_map(|it| self.follow_move(it, now)).collect();
             self.remove_replaced(&mut upkeep.removals);
+            self.follow_drains(&mut upkeep.drains, now);
+            let balances = std::mem::take(&mut upkeep.balances).into_iter();
+            upkeep.balances = balances.filter_map(|it| self.follow_balance(it, now)).collect();
         }
         if now >= upkeep.next_visit {
             upkeep.next_visit = now + VISIT_INTERVAL;

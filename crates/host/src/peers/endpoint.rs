@@ -341,7 +341,7 @@ impl Endpoint {
                 handler.refused(from, &refusal);
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
-            Body::Beat(_) | Body::RemovalQuery(_) | Body::Note(_) => {} // the router's
+            Body::Beat(_) | Body::RemovalQuery(_) | Body::Note(_) | Body::Transfer(_) => {} // the router's
             _ if !self.is_admitted(from, row.session) => {}
             Body::Absent(()) => self.end_session(from),
             Body::Message(head) => return handler.receive(from, lane, head, payloads),

@@ -26,3 +26,4 @@ mod row;
 mod session;
 mod snapshots;
 mod support;
+mod transfers;

@@ -62,6 +62,8 @@ pub(crate) struct Router {
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
     pub(crate) notes: Mutex<Vec<Note>>,
+    /// By group, the term in which its leader here was asked to hand over, and to which member.
+    pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
     /// For each host whose link has changed, the first group that has not been woken for it.
     unwoken: Mutex<BTreeMap<u32, u64>>,
     receiving: AtomicUsize,
@@ -82,6 +84,7 @@ impl Router {
             endpoints: RwLock::default(),
             invitations: Mutex::default(),
             notes: Mutex::default(),
+            transfers: Mutex::default(),
             unwoken: Mutex::default(),
             receiving: AtomicUsize::new(0),
         }
@@ -157,6 +160,10 @@ impl Router {
                 self.keep_note(from, &row, NoteBody { cluster: *cluster, ..NoteBody::default() });
             }
             Some(Body::Note(note)) => self.keep_note(from, &row, *note),
+            Some(Body::Transfer(request)) => {
+                let endpoint = self.endpoint(row.group, row.to);
+                endpoint.inspect(|it| self.receive_transfer(it, sender, row.session, *request));
+            }
             _ => match self.endpoint(row.group, row.to) {
                 Some(endpoint) => return endpoint.receive(sender, lane, row, payloads),
                 None => self.receive_unrouted(from, row),

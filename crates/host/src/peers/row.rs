@@ -27,7 +27,7 @@ pub(super) struct Row {
     #[prost(uint32, tag = "5")]
     pub(super) payloads: u32,
     /// `None` for a kind of a later version, which is skipped.
-    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 30")]
     pub(super) body: Option<Body>,
 }
 
@@ -61,6 +61,19 @@ pub(super) enum Body {
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
     Note(NoteBody),
+    /// Asks the leader to hand over.
+    #[prost(message, tag = "30")]
+    Transfer(Transfer),
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Transfer {
+    /// The term in which the receiver leads.
+    #[prost(uint64, tag = "1")]
+    pub(super) term: u64,
+    /// The id of the member that is to lead.
+    #[prost(uint64, tag = "2")]
+    pub(super) to: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -255,6 +268,14 @@ mod tests {
         assert_eq!(beat.notices, [Notice { group: 7, from: 1, to: 2, session, term: 9 }]);
         let written = read.iter().flat_map(|(row, _)| row.encode_length_delimited_to_vec());
         assert_eq!(written.collect::<Vec<_>>(), BUNDLE);
+    }
+
+    #[test]
+    fn a_request_for_a_transfer_is_read_and_written_unchanged() {
+        let bytes = b"\x07\xf2\x01\x04\x08\x09\x10\x03";
+        let row = Row { body: Some(Body::Transfer(Transfer { term: 9, to: 3 })), ..Row::default() };
+        assert_eq!(row.encode_length_delimited_to_vec(), bytes);
+        assert_eq!(rows(bytes, &[]).expect("a bundle"), [(row, Vec::new())]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod guards;
 mod history;
 mod isolation;
 mod kill;
+mod maintenance;
 mod moves;
 mod sleep;
 mod splits;

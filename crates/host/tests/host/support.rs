@@ -30,6 +30,7 @@ pub(crate) enum Quirk {
     FailsToOpen,
     FailsToRestore,
     FailsToDestroy,
+    FailsToWriteSnapshot,
     RefusesInvitation,
     /// Its snapshots have 4 MiB.
     IsLarge,
@@ -188,6 +189,9 @@ impl SnapshotView for View {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
         let Self(lists, group, commands) = self;
         lists.hang(*group, Quirk::HangsInSnapshot);
+        if lists.has(*group, Quirk::FailsToWriteSnapshot) {
+            return Err(io::Error::other("the view is gone"));
+        }
         commands.iter().try_for_each(|command| write!(to, "{command} "))?;
         to.write_all(&vec![b' '; usize::from(lists.has(*group, Quirk::IsLarge)) << 22])
     }

@@ -12,6 +12,7 @@ mod history;
 mod ledger;
 mod lives;
 mod machine;
+mod maintenance;
 mod mistakes;
 mod nemesis;
 mod network;
@@ -83,6 +84,8 @@ fn hosts_lose_nothing_whatever_fails() {
         "deferred invitations",
         "deletions",
         "deletions of parents",
+        "drains",
+        "even leaders",
         "failed hosts",
         "failovers",
         "forks",

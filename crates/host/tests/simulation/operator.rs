@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use oarlock_host::raftnode::membership::{Change, ChangeRequest, Cluster, Member, Profile};
 use oarlock_host::raftnode::{ChangeMembersError, Pending, ProposeError};
-use oarlock_host::{Error, host_of};
+use oarlock_host::{Error, Stayed, host_of};
 
 use crate::state::{KEYS, State};
 use crate::store;
@@ -73,6 +73,12 @@ impl World {
                 let request = joint_replacement(&node.cluster(), member);
                 self.changes.extend(request.map(|it| ("joint changes", node.request_change(it))));
             }
+            24 if other <= 2 => {
+                let (last, from) = (self.families.len() as u64, host_of(member));
+                let targets = move |group| (1..=HOSTS).filter(|_| group != last).collect();
+                self.operations.push(("drains", host.drain(from, targets, timeout / 4)));
+            }
+            25 => self.operations.push(("even leaders", host.balance_leaders(timeout / 4))),
             _ => {}
         }
     }
@@ -104,6 +110,12 @@ impl World {
         for (what, pending) in ended {
             match pending.wait() {
                 Ok(()) => self.count(what, 1),
+                // The last family stays, and so does a group that is on all hosts.
+                Err(Error::NotDrained { stayed, .. })
+                    if stayed.iter().all(|(_, why)| matches!(why, Stayed::NoTarget)) =>
+                {
+                    self.count(what, 1);
+                }
                 // The operator calls at random, and faults cut the calls short.
                 Err(
                     Error::Change {
@@ -116,6 +128,8 @@ impl World {
                     | Error::MoveCancelled { .. }
                     | Error::MoveTimedOut { .. }
                     | Error::StillLeads { .. }
+                    | Error::NotDrained { .. }
+                    | Error::NotBalanced { .. }
                     | Error::Removed { .. }
                     | Error::Stopped,
                 ) => {}

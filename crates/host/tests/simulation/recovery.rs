@@ -82,14 +82,14 @@ impl World {
         let states: BTreeSet<_> = members.iter().map(state).collect();
         let sleeps = |member: &u64| {
             let status = self.host(host_of(*member)).and_then(|it| it.group_status(group).ok());
-            status.is_some_and(|it| it.is_asleep && it.vitals.leader != 0)
+            status.is_some_and(|it| it.is_asleep && it.vitals.leader != 0 && it.missing.is_empty())
         };
         if !with_data.eq(&members) {
             Some("lacks a member, or keeps the data of one that was removed (H4)")
         } else if states.len() > 1 || states.contains(&None) {
             Some("has different states")
         } else {
-            (!members.iter().all(sleeps)).then_some("does not sleep (H7)")
+            (!members.iter().all(sleeps)).then_some("does not sleep (H7), or misses a voter (H25)")
         }
     }
 

@@ -1,0 +1,150 @@
+//! Decides which leaders move where (H24).
+//!
+//! Groups with the same hosts form a *class*. Each of those hosts sees the whole class, so all compute the same quotas
+//! without a message. Once part of a plan is carried out, the plan is the rest of it. So hosts that plan at different
+//! times ask for the same transfers.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::members::{host_of, shuffled};
+
+/// A group, as one of its voters sees it.
+#[derive(Clone, Debug)]
+pub(super) struct Seat {
+    pub(super) group: u64,
+    /// The hosts of its voters, ascending.
+    pub(super) hosts: Vec<u32>,
+    /// The voters that may lead, ascending by host.
+    pub(super) candidates: Vec<u64>,
+    /// 0 if it is not known.
+    pub(super) leader: u64,
+    pub(super) term: u64,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) transfers: Vec<Transfer>,
+    /// Whether some host keeps more than its quota, or some class could not be planned.
+    pub(super) is_partial: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Transfer {
+    pub(super) group: u64,
+    pub(super) leader: u64,
+    pub(super) term: u64,
+    pub(super) to: u64,
+}
+
+/// Plans for `seats`, which ascend by group. A class waits while a group of it `is_electing`, since that group's
+/// leader changes the plan. A group that `is_fixed` keeps its leader.
+pub(super) fn plan(
+    seats: &[Seat],
+    is_electing: impl Fn(u64) -> bool,
+    is_fixed: impl Fn(u64) -> bool,
+) -> Plan {
+    let mut classes = BTreeMap::<_, Vec<&Seat>>::new();
+    for seat in seats {
+        let candidates: Vec<_> = seat.candidates.iter().copied().map(host_of).collect();
+        classes.entry((&seat.hosts, candidates)).or_default().push(seat);
+    }
+    let mut plan = Plan::default();
+    for class in classes.into_values() {
+        if class.iter().any(|seat| is_electing(seat.group)) {
+            plan.is_partial = true;
+            continue;
+        }
+        // What each host leads beyond its quota.
+        let mut surplus: BTreeMap<u32, i64> =
+            quotas(&class).map(|(host, it)| (host, -it)).collect();
+        let led = || class.iter().filter(|seat| seat.leader != 0);
+        led().for_each(|seat| *surplus.entry(host_of(seat.leader)).or_default() += 1);
+        for &&Seat { group, leader, term, ref candidates, .. } in led() {
+            let taker = candidates.iter().copied().find(|it| surplus[&host_of(*it)] < 0);
+            if let Some(to) = taker.filter(|_| surplus[&host_of(leader)] > 0 && !is_fixed(group)) {
+                surplus.entry(host_of(leader)).and_modify(|it| *it -= 1);
+                surplus.entry(host_of(to)).and_modify(|it| *it += 1);
+                plan.transfers.push(Transfer { group, leader, term, to });
+            }
+        }
+        plan.is_partial |= surplus.values().any(|it| *it > 0);
+    }
+    plan
+}
+
+/// How many groups of a class each of its candidates' hosts is to lead. The remainder goes by the order in which the
+/// first group elects (H8). That differs from class to class, and a class of one group keeps its first leader.
+fn quotas(class: &[&Seat]) -> impl Iterator<Item = (u32, i64)> + use<> {
+    let (mut order, groups) = (class[0].candidates.clone(), class.len());
+    order.sort_by_key(|member| Reverse(shuffled(class[0].group, *member)));
+    let hosts = order.len();
+    let quota = move |rank| (groups / hosts + usize::from(rank < groups % hosts)) as i64;
+    order.into_iter().enumerate().map(move |(rank, member)| (host_of(member), quota(rank)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seat(group: u64, hosts: &[u32], leader: u32) -> Seat {
+        let candidates = hosts.iter().copied().map(u64::from).collect();
+        Seat { group, hosts: hosts.to_vec(), candidates, leader: leader.into(), term: 1 }
+    }
+
+    fn leading(seats: &[Seat], host: u64) -> usize {
+        seats.iter().filter(|seat| seat.leader == host).count()
+    }
+
+    #[test]
+    fn a_plan_that_is_carried_out_in_part_leaves_the_rest_of_itself() {
+        for seed in 0..300 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (count, lists) = (random.u64(1..60), [&[1, 2, 3, 4, 5][..], &[2, 4, 6]]);
+            let mut any = |group| {
+                let hosts = lists[random.usize(..2)];
+                let most = random.usize(..hosts.len());
+                seat(group, hosts, hosts[random.usize(..=most)])
+            };
+            let mut seats: Vec<_> = (0..count).map(&mut any).collect();
+            let mut left = plan(&seats, |_| false, |_| false);
+            while !left.transfers.is_empty() {
+                let done = left.transfers.remove(random.usize(..left.transfers.len()));
+                seats[done.group as usize].leader = done.to;
+                assert_eq!(plan(&seats, |_| false, |_| false), left, "seed {seed} (H24)");
+            }
+            for hosts in lists {
+                let class: Vec<_> = seats.iter().filter(|it| it.hosts == hosts).cloned().collect();
+                let led = || hosts.iter().map(|host| leading(&class, (*host).into()));
+                assert!(led().max() <= led().min().map(|it| it + 1), "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn groups_that_share_no_set_of_hosts_are_spread_too() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let any = |group| {
+            let mut hosts = random.choose_multiple(1..=20, 3);
+            hosts.sort_unstable();
+            seat(group, &hosts, hosts[0])
+        };
+        let mut seats: Vec<_> = (0..2000).map(any).collect();
+        for done in plan(&seats, |_| false, |_| false).transfers {
+            seats[done.group as usize].leader = done.to;
+        }
+        let led: Vec<_> = (1..=20).map(|host| leading(&seats, host)).collect();
+        assert!(led.iter().all(|it| (75..=125).contains(it)), "{led:?}");
+    }
+
+    #[test]
+    fn a_class_waits_for_an_election_and_goes_round_a_group_that_is_fixed() {
+        let seats: Vec<_> = (0..4).map(|group| seat(group, &[1, 2], 1)).collect();
+        let moved = |plan: Plan| {
+            (plan.transfers.iter().map(|it| it.group).collect::<Vec<_>>(), plan.is_partial)
+        };
+        assert_eq!(moved(plan(&seats, |it| it == 3, |_| false)), (vec![], true));
+        assert_eq!(moved(plan(&seats, |_| false, |it| it == 0)), (vec![1, 2], false));
+        assert_eq!(moved(plan(&seats, |_| false, |it| it < 3)), (vec![3], true));
+    }
+}

@@ -1,0 +1,236 @@
+//! Moves all members off a host, a few at a time (H23).
+//!
+//! A drain stores nothing. Each round looks at what is left, so a later call takes up the moves that it finds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use oarlock_raftnode::hosted::{Resolver, pending};
+use oarlock_raftnode::{NodeEnd, Pending};
+
+use super::table::Groups;
+use crate::members::{host_of, member_on, replaced_by, shuffled};
+use crate::{Error, Machines, Stayed};
+
+/// The most moves under way. It is more than the snapshots that two hosts take at a time, since a move also waits.
+const MAX_MOVES: usize = 32;
+/// The most groups that one tick looks at.
+const MAX_VISITS: usize = 1024;
+
+/// The caller's function.
+type Targets = Arc<dyn Fn(u64) -> Vec<u32> + Send + Sync>;
+
+/// The groups that are left, each with its targets. The last one goes first.
+type Round = Vec<(u64, Vec<u32>)>;
+
+/// By group, with the host of the new member.
+type Moves = BTreeMap<u64, (u32, Pending<(), Error>)>;
+
+/// A caller that waits until a host is empty.
+pub(super) struct Drain {
+    from: u32,
+    targets: Targets,
+    /// The job that lists the next round.
+    listing: Option<Pending<Round, Error>>,
+    round: Round,
+    next_round: Instant,
+    moves: Moves,
+    /// How many members each target has got.
+    given: BTreeMap<u32, u64>,
+    /// The groups that this call does not try again.
+    given_up: BTreeMap<u64, Stayed>,
+    /// The groups whose targets were silent at the last try.
+    silent: BTreeSet<u64>,
+    deadline: Instant,
+    resolver: Resolver<(), Error>,
+}
+
+impl<M: Machines> Groups<M> {
+    pub(crate) fn drain(
+        &self,
+        from: u32,
+        targets: Targets,
+        timeout: Duration,
+    ) -> Pending<(), Error> {
+        let (resolver, drained) = pending();
+        let (listing, round, moves, given, given_up, silent) = Default::default();
+        let (next_round, deadline) = (self.after(Duration::ZERO), self.after(timeout));
+        if let Some(upkeep) = &mut *self.upkeep.lock() {
+            upkeep.drains.push(Drain {
+                from,
+                targets,
+                listing,
+                round,
+                next_round,
+                moves,
+                given,
+                given_up,
+                silent,
+                deadline,
+                resolver,
+            });
+        }
+        drained
+    }
+
+    /// Takes the next steps of the drains, and answers those that are over.
+    pub(super) fn follow_drains(self: &Arc<Self>, drains: &mut Vec<Drain>, now: Instant) {
+        let mut newest = BTreeMap::new();
+        for mut drain in std::mem::take(drains) {
+            // Side by side, two would have twice the moves.
+            if let Some(earlier) = newest.remove(&drain.from) {
+                drain.moves = self.end_drain(earlier);
+            }
+            newest.insert(drain.from, drain);
+        }
+        for mut drain in newest.into_values() {
+            if now < drain.deadline && self.advance_drain(&mut drain, now) {
+                drains.push(drain);
+            } else {
+                self.end_drain(drain);
+            }
+        }
+    }
+
+    /// Returns whether there is more to do.
+    fn advance_drain(self: &Arc<Self>, drain: &mut Drain, now: Instant) -> bool {
+        let ended: Moves;
+        (ended, drain.moves) =
+            std::mem::take(&mut drain.moves).into_iter().partition(|(_, (_, it))| it.is_ready());
+        for (group, (_, moved)) in ended {
+            match moved.wait() {
+                Err(
+                    error @ (Error::Change { .. }
+                    | Error::MoveCancelled { .. }
+                    | Error::UnknownHost { .. }),
+                ) => _ = drain.given_up.insert(group, Stayed::Failed(error)),
+                // It is an earlier call's, and goes on. So it is taken up before another gets its place.
+                Err(Error::MoveTimedOut { .. }) => {
+                    (drain.round, drain.listing) = (Vec::new(), None);
+                }
+                _ => {} // the next round sees what is left to do
+            }
+        }
+        if let Some(listed) = drain.listing.take_if(|it| it.is_ready()) {
+            drain.round = listed.wait().unwrap_or_default();
+            drain.round.retain(|(group, _)| !drain.given_up.contains_key(group));
+            if drain.round.is_empty() && drain.moves.is_empty() {
+                return false;
+            }
+            drain.next_round = now + self.pause_between_searches();
+        }
+        for _ in 0..MAX_VISITS {
+            let Some((group, targets)) = drain.round.pop_if(|_| drain.moves.len() < MAX_MOVES)
+            else {
+                break;
+            };
+            if !drain.moves.contains_key(&group) {
+                self.begin_move(drain, group, targets, now);
+            }
+        }
+        if drain.round.is_empty() && drain.listing.is_none() && now >= drain.next_round {
+            let (from, targets) = (drain.from, Arc::clone(&drain.targets));
+            drain.listing = Some(self.search(move |groups| groups.list_round(from, &targets)));
+        }
+        true
+    }
+
+    fn list_round(&self, from: u32, targets: &Targets) -> Round {
+        let mut left = self.members_left(from);
+        // Moves of earlier calls count for the limit, so they are taken up before any other begins.
+        left.reverse();
+        left.sort_by_key(|(_, why)| matches!(why, Stayed::Moving { .. }));
+        let ask = |group| catch_unwind(AssertUnwindSafe(|| targets(group))).unwrap_or_default();
+        left.into_iter().map(|(group, _)| (group, ask(group))).collect()
+    }
+
+    /// Begins a move or takes it up, unless something is in its way.
+    fn begin_move(&self, drain: &mut Drain, group: u64, mut targets: Vec<u32>, now: Instant) {
+        let to = match self.why_stayed(group, drain.from) {
+            Some(Stayed::Moving { to }) => to,
+            Some(Stayed::NotBegun) => {
+                let Ok(cluster) = self.node(group).map(|node| node.cluster()) else { return };
+                let links = &self.engine.links;
+                targets
+                    .retain(|host| member_on(&cluster, *host).is_none() && links.contains(*host));
+                if targets.is_empty() {
+                    drain.given_up.insert(group, Stayed::NoTarget);
+                    return;
+                }
+                let linked = links.linked();
+                let order = |host: &u32| (drain.given.get(host), shuffled(group, (*host).into()));
+                let answers = |host: &u32| linked.contains(host);
+                let Some(to) = targets.into_iter().filter(answers).min_by_key(order) else {
+                    drain.silent.insert(group);
+                    return;
+                };
+                drain.silent.remove(&group);
+                to
+            }
+            Some(Stayed::Down) => {
+                drain.given_up.insert(group, Stayed::Down);
+                return;
+            }
+            _ => return,
+        };
+        *drain.given.entry(to).or_default() += 1;
+        let moved = self.move_member(group, [drain.from, to], drain.deadline - now);
+        drain.moves.insert(group, (to, moved));
+    }
+
+    /// The groups that have a member on `from`, as far as this host knows, ascending.
+    fn members_left(&self, from: u32) -> Vec<(u64, Stayed)> {
+        let ids: Vec<u64> = self.table.read().keys().copied().collect();
+        let is_own = from == self.engine.guard.host;
+        // Also a member that has gone during this search counts: it may have forked a child that the search lacks.
+        let why = |group| self.why_stayed(group, from).or(is_own.then_some(Stayed::NotDestroyed));
+        ids.into_iter().filter_map(|group| Some((group, why(group)?))).collect()
+    }
+
+    /// `None` if the group has no member on `from` any more, or none here.
+    fn why_stayed(&self, group: u64, from: u32) -> Option<Stayed> {
+        let node = match self.node(group) {
+            Ok(node) => node,
+            Err(Error::NotFound { .. } | Error::Removed { .. }) => return None,
+            Err(_) => return Some(Stayed::Down),
+        };
+        let cluster = node.cluster();
+        let old = member_on(&cluster, from)?;
+        let successor = cluster.members().find(|it| replaced_by(&it.peer_urls) == Some(old.id));
+        let is_changing = cluster.members().any(|it| {
+            it.is_learner
+                || replaced_by(&it.peer_urls).is_some_and(|it| cluster.member(it).is_some())
+        });
+        Some(match (node.end(), successor) {
+            (Some(NodeEnd::Removed), _) => return None,
+            (Some(_), _) => Stayed::Down,
+            (None, Some(successor)) => Stayed::Moving { to: host_of(successor.id) },
+            (None, None) if node.leader() == 0 => Stayed::NoLeader,
+            (None, None) if is_changing => Stayed::OtherChange,
+            (None, None) => Stayed::NotBegun,
+        })
+    }
+
+    /// Answers the caller, and returns the moves that are under way.
+    fn end_drain(&self, drain: Drain) -> Moves {
+        let Drain { from, moves, mut given_up, silent, resolver, .. } = drain;
+        let mut stayed = self.members_left(from);
+        for (group, why) in &mut stayed {
+            match (given_up.remove(group), moves.get(group), &*why) {
+                (Some(reason), _, Stayed::NotBegun | Stayed::Moving { .. }) => *why = reason,
+                (None, Some(&(to, _)), Stayed::NotBegun) => *why = Stayed::Moving { to },
+                (None, None, Stayed::NotBegun) if silent.contains(group) => {
+                    *why = Stayed::TargetsSilent;
+                }
+                _ => {}
+            }
+        }
+        resolver.resolve(match self.check_running() {
+            Ok(()) if !stayed.is_empty() => Err(Error::NotDrained { host: from, stayed }),
+            checked => checked, // a host that has stopped lists no groups, and still has their data
+        });
+        moves
+    }
+}

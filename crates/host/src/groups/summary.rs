@@ -1,0 +1,92 @@
+//! What a host knows of its groups without asking their nodes, so that those which sleep go on sleeping.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use oarlock_raftnode::{NodeEnd, NodeHandle, Role};
+
+use super::table::Groups;
+use crate::members::host_of;
+use crate::run::Replica;
+use crate::{Error, GroupStatus, HostStatus, Machines};
+
+/// The other voters that follow this leader, and take its entries.
+pub(super) fn sound_followers<R: Send + 'static>(
+    node: &NodeHandle<R>,
+    replica: &Replica,
+) -> Vec<u64> {
+    let (mut voters, stuck) = (replica.endpoint.following_voters(), node.followers_stuck());
+    voters.retain(|voter| !stuck.contains_key(voter));
+    voters
+}
+
+/// The hosts of the voters that this member knows to be out of service, ascending (H25).
+pub(super) fn missing_voters<R: Send + 'static>(
+    node: &NodeHandle<R>,
+    replica: &Replica,
+) -> Vec<u32> {
+    let (cluster, own, has_ended) = (node.cluster(), node.id(), node.end().is_some());
+    let followers = (node.vitals().role == Role::Leader).then(|| sound_followers(node, replica));
+    let serves = |voter: u64| match &followers {
+        _ if has_ended => voter != own, // it hears nothing of the others
+        _ if voter == own => true,
+        Some(followers) => followers.contains(&voter),
+        None => replica.endpoint.reaches(voter),
+    };
+    let mut hosts: Vec<_> =
+        cluster.voters().filter(|voter| !serves(voter.id)).map(|voter| host_of(voter.id)).collect();
+    hosts.sort_unstable();
+    hosts
+}
+
+impl<M: Machines> Groups<M> {
+    #[cfg(feature = "metrics")]
+    pub(crate) const fn token_id(&self) -> u64 {
+        self.settings.token_id
+    }
+
+    /// The nodes that have not been retired, also those that have ended or are leaving.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn nodes(&self) -> Vec<NodeHandle<crate::machines::Output<M>>> {
+        self.started().into_iter().map(|(node, _)| node).collect()
+    }
+
+    pub(crate) fn host_status(&self, stuck_threads: usize) -> HostStatus {
+        let (engine, ids) = (&self.engine, self.ids());
+        let mut status = HostStatus {
+            groups: ids.len(),
+            leading: 0,
+            leaderless: 0,
+            asleep: 0,
+            down: Vec::new(),
+            short_of_copies: Vec::new(),
+            linked: engine.links.linked(),
+            removals: self.removals(),
+            memory: engine.scheduler.budgets.held(),
+            stuck_threads,
+            deferrals: self.deferrals.load(Relaxed),
+            passes: engine.passes.load(Relaxed),
+            syncs: engine.syncs.load(Relaxed),
+            rows_sent: engine.links.rows_sent.load(Relaxed),
+            bundles_sent: engine.links.bundles_sent.load(Relaxed),
+            log: engine.log.stats(),
+            transport: engine.links.transport.stats(),
+        };
+        for id in ids {
+            match self.status(id) {
+                Ok(GroupStatus { end: None, vitals, is_asleep, missing, .. }) => {
+                    status.asleep += usize::from(is_asleep);
+                    status.leading += usize::from(vitals.role == Role::Leader);
+                    status.leaderless += usize::from(vitals.leader == 0);
+                    status.short_of_copies.extend((!missing.is_empty()).then_some(id));
+                }
+                Ok(GroupStatus { end: Some(NodeEnd::Removed), .. }) => status.removals += 1,
+                Ok(_) | Err(Error::Down { .. }) => {
+                    status.down.push(id);
+                    status.short_of_copies.push(id);
+                }
+                Err(_) => {} // removed meanwhile
+            }
+        }
+        status
+    }
+}

@@ -1,0 +1,29 @@
+//! A voter's request that its leader hand the leadership to some voter (H24).
+
+use super::endpoint::Endpoint;
+use super::router::Router;
+use super::row::{Body, Transfer};
+
+impl Endpoint {
+    /// Asks the `leader` of `term` to hand over to the member `to`. The request may be lost, and has no answer.
+    pub(crate) fn request_transfer(&self, leader: u64, term: u64, to: u64) {
+        if let Some(session) = self.session_to(leader) {
+            self.send_row(leader, session, Body::Transfer(Transfer { term, to }));
+        }
+    }
+}
+
+impl Router {
+    /// Keeps the newest request of each group for the next tick.
+    pub(super) fn receive_transfer(
+        &self,
+        endpoint: &Endpoint,
+        from: u64,
+        session: u64,
+        Transfer { term, to }: Transfer,
+    ) {
+        if endpoint.is_admitted(from, session) {
+            self.transfers.lock().insert(endpoint.group, (term, to));
+        }
+    }
+}

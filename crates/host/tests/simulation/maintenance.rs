@@ -1,0 +1,270 @@
+//! Drains, even leaders, and groups that are short of copies, one situation at a time.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use oarlock_host::raftnode::Pending;
+use oarlock_host::raftnode::membership::{Change, Profile};
+use oarlock_host::{Error, Stayed, host_of};
+
+use crate::fleet::Fleet;
+use crate::ledger::{CHILD, ORIGINAL, encode};
+
+const LONG: Duration = Duration::from_secs(90);
+
+/// So many hosts run, and those up to `founders` have the groups, which sleep.
+fn fleet_of(hosts: u32, founders: u32, groups: RangeInclusive<u64>, seed: u64) -> Fleet {
+    let (mut fleet, all) = (Fleet::new(hosts, seed), Vec::from_iter(1..=hosts));
+    fleet.start(&all);
+    fleet.meet();
+    let founders = &all[..founders as usize];
+    for group in groups {
+        founders.iter().for_each(|host| drop(fleet.create(*host, group, founders).expect("new")));
+    }
+    rest(&mut fleet);
+    fleet
+}
+
+fn rest(fleet: &mut Fleet) {
+    fleet.until("all groups sleep", |fleet| {
+        let mut all = fleet.processes.values().map(|it| it.host().status());
+        all.all(|it| it.asleep + it.down.len() == it.groups && it.leaderless == 0)
+    });
+}
+
+fn finish(fleet: &mut Fleet, call: Pending<(), Error>) -> Result<(), Error> {
+    fleet.until("the call ends", |_| call.is_ready());
+    call.wait()
+}
+
+fn stayed(fleet: &mut Fleet, call: Pending<(), Error>) -> Vec<(u64, Stayed)> {
+    match finish(fleet, call) {
+        Err(Error::NotDrained { stayed, .. }) => stayed,
+        other => panic!("{other:?} (H23)"),
+    }
+}
+
+fn leading(fleet: &Fleet) -> Vec<usize> {
+    fleet.processes.values().map(|it| it.host().status().leading).collect()
+}
+
+/// The term of each group on a host.
+fn terms(fleet: &Fleet, host: u32) -> Vec<u64> {
+    let nodes = fleet.host(host).groups().into_iter().filter_map(|it| fleet.node(host, it));
+    nodes.map(|node| node.vitals().term).collect()
+}
+
+fn hand_over(fleet: &mut Fleet, host: u32) {
+    let call = fleet.host(host).hand_over(LONG);
+    finish(fleet, call).expect("the others run");
+    rest(fleet);
+}
+
+/// The groups that have four members, as host 1 sees them.
+fn moving(fleet: &Fleet) -> usize {
+    let nodes = fleet.host(1).groups().into_iter().filter_map(|it| fleet.node(1, it));
+    nodes.filter(|node| node.cluster().members().count() > 3).count()
+}
+
+#[test]
+fn a_drain_has_few_moves_under_way_and_resumes_after_a_crash() {
+    let mut fleet = fleet_of(5, 3, 1..=80, 1);
+    let _lost = fleet.host(3).drain(3, |_| vec![4], LONG);
+    fleet.until("the first moves have begun", |it| moving(it) > 0);
+    fleet.partition(&[4]);
+    fleet.steps(40);
+    let begun = moving(&fleet);
+    assert!((1..=32).contains(&begun), "{begun} moves (H23)");
+
+    fleet.start(&[3]);
+    let resumed = fleet.host(3).drain(3, |_| vec![5], Duration::from_secs(4));
+    let left = stayed(&mut fleet, resumed);
+    let waiting = left.iter().filter(|(_, why)| matches!(why, Stayed::Moving { to: 4 })).count();
+    assert!(waiting >= begun && moving(&fleet) <= 32, "{left:?} (H23)");
+
+    fleet.partition(&[]);
+    let last = fleet.host(3).drain(3, |_| vec![5], LONG);
+    fleet.until("it is drained", |it| {
+        assert!(moving(it) <= 32, "(H23)");
+        last.is_ready()
+    });
+    last.wait().expect("all run");
+    let status = fleet.host(3).status();
+    assert_eq!((status.groups, status.removals), (0, 0), "(H23)");
+    assert_eq!([4, 5].map(|it| fleet.host(it).groups().len()), [waiting, 80 - waiting]);
+}
+
+#[test]
+fn a_drain_names_what_has_stayed_and_why() {
+    let mut fleet = fleet_of(5, 3, 1..=6, 2);
+    drop(fleet.node(3, 2).expect("it runs").request_shutdown(Duration::ZERO));
+    for host in [1, 2] {
+        drop(fleet.node(host, 3).expect("it runs").request_shutdown(Duration::ZERO));
+    }
+    fleet.stop(5);
+    fleet.add(1, 4, 5);
+    fleet.steps(60);
+    let targets = |group| match group {
+        1 => vec![1, 3, 9],
+        5 => vec![5],
+        _ => vec![4],
+    };
+    let replaced = fleet.host(3).drain(3, |_| Vec::new(), LONG);
+    let call = fleet.host(3).drain(3, targets, Duration::from_secs(10));
+    assert_eq!(stayed(&mut fleet, replaced).len(), 6);
+    let left = stayed(&mut fleet, call);
+    assert!(
+        matches!(
+            left[..],
+            [
+                (1, Stayed::NoTarget),
+                (2, Stayed::Down),
+                (3, Stayed::NoLeader),
+                (4, Stayed::OtherChange),
+                (5, Stayed::TargetsSilent)
+            ]
+        ),
+        "{left:?}"
+    );
+    assert_eq!(fleet.host(4).groups(), [6]);
+}
+
+#[test]
+fn a_drain_does_not_begin_a_cancelled_move_again_and_ends_when_waiting_cannot_help() {
+    let mut fleet = fleet_of(4, 3, 1..=1, 3);
+    let (node, call) =
+        (fleet.node(1, 1).expect("it runs"), fleet.host(3).drain(3, |_| vec![4], LONG));
+    fleet.stop(4);
+    fleet.until("the move has begun", |it| moving(it) == 1);
+    let learner = node.cluster().learners().map(|it| it.id).next().expect("it is listed");
+    let (_removal, begun) = (node.change_members(Change::Remove(learner)), fleet.now);
+    let left = stayed(&mut fleet, call);
+    assert!(matches!(left[..], [(1, Stayed::Failed(Error::MoveCancelled { .. }))]), "{left:?}");
+    assert!(fleet.now - begun < LONG / 2);
+}
+
+#[test]
+fn a_drain_takes_along_a_child_that_is_split_off_meanwhile() {
+    let mut fleet = fleet_of(4, 3, 1..=1, 4);
+    let call = fleet.host(3).drain(3, |_| vec![4], LONG);
+    fleet.until("the move has begun", |it| moving(it) == 1);
+    let _split = fleet.node(1, 1).expect("it runs").propose(encode(ORIGINAL, CHILD));
+    fleet.until("it has split", |it| it.node(3, CHILD).is_some());
+    finish(&mut fleet, call).expect("all run");
+    assert_eq!([3, 4].map(|it| fleet.host(it).groups()), [vec![], vec![1, CHILD]], "(H23)");
+}
+
+#[test]
+fn a_lost_host_is_drained_from_another_evenly_over_the_targets() {
+    let mut fleet = fleet_of(5, 3, 1..=10, 5);
+    fleet.stop(3);
+    let call = fleet.host(1).drain(3, |_| vec![1, 2, 4, 5], LONG);
+    finish(&mut fleet, call).expect("a majority runs");
+    assert_eq!([4, 5].map(|it| fleet.host(it).groups().len()), [5, 5]);
+    rest(&mut fleet);
+    assert_eq!(fleet.host(1).status().short_of_copies, [0; 0]);
+}
+
+#[test]
+fn leaders_even_out_by_the_fewest_transfers_whichever_hosts_ask_and_the_other_groups_sleep_on() {
+    for (seed, callers) in [&[1][..], &[4], &[1, 2, 3, 4], &[4, 3, 2, 1]].into_iter().enumerate() {
+        let mut fleet = fleet_of(4, 4, 1..=42, seed as u64);
+        hand_over(&mut fleet, 3);
+        hand_over(&mut fleet, 4);
+        let (led, before) = (leading(&fleet), terms(&fleet, 1));
+        let (mut calls, mut woken) = (Vec::new(), BTreeSet::new());
+        for step in 0..100 {
+            // All at once, or each in the middle of the others' transfers.
+            let is_due = |rank: &usize| step == rank * (seed % 2);
+            let due = (0..callers.len()).filter(is_due).map(|rank| fleet.host(callers[rank]));
+            calls.extend(due.map(|host| host.balance_leaders(LONG)));
+            fleet.step();
+            for host in (1..=4).map(|it| fleet.host(it)) {
+                woken.extend((1..=42).filter(|it| !host.group_status(*it).expect("up").is_asleep));
+            }
+        }
+        calls.into_iter().for_each(|call| finish(&mut fleet, call).expect("all run"));
+        let (even, after) = (leading(&fleet), terms(&fleet, 1));
+        assert!(even.iter().all(|it| matches!(it, 10 | 11)), "{led:?} to {even:?} (H24)");
+        let moved: BTreeSet<u64> =
+            (1..=42).filter(|it| before[*it as usize - 1] != after[*it as usize - 1]).collect();
+        let needed: usize = led.iter().zip(&even).map(|(was, is)| was.saturating_sub(*is)).sum();
+        let transfers = after.iter().sum::<u64>() - before.iter().sum::<u64>();
+        assert_eq!((moved.len(), transfers), (needed, needed as u64), "{callers:?} (H24)");
+        assert!(woken.is_subset(&moved), "{woken:?} (H24)");
+
+        for host in 1..=4 {
+            let again = fleet.host(host).balance_leaders(LONG);
+            finish(&mut fleet, again).expect("it is even");
+        }
+        assert_eq!(terms(&fleet, 1), after, "(H24)");
+    }
+}
+
+#[test]
+fn leaders_go_to_no_silent_host_no_ended_member_and_no_lower_priority() {
+    let mut fleet = fleet_of(3, 3, 1..=12, 6);
+    hand_over(&mut fleet, 3);
+    hand_over(&mut fleet, 2);
+    fleet.stop(3);
+    fleet.steps(60);
+    let call = fleet.host(2).balance_leaders(LONG);
+    finish(&mut fleet, call).expect("two run");
+    assert_eq!(leading(&fleet), [6, 6]);
+
+    // Of the members on host 3, only the last two run.
+    fleet.start(&[3]);
+    for group in 1..=10 {
+        drop(fleet.node(3, group).expect("it runs").request_shutdown(Duration::ZERO));
+    }
+    fleet.steps(60);
+    let call = fleet.host(1).balance_leaders(LONG);
+    let Err(Error::NotBalanced { groups }) = finish(&mut fleet, call) else {
+        panic!("it is uneven")
+    };
+    assert!(!groups.is_empty() && groups.iter().all(|it| *it <= 10), "{groups:?}");
+
+    fleet.start(&[3]);
+    for group in 1..=12 {
+        drop(
+            fleet.node(3, group).expect("it runs").publish_profile(Profile::new().with_priority(1)),
+        );
+    }
+    fleet.steps(60);
+    let call = fleet.host(1).balance_leaders(LONG);
+    finish(&mut fleet, call).expect("all run");
+    assert_eq!(leading(&fleet), [0, 0, 12]);
+}
+
+#[test]
+fn the_status_names_the_sleeping_groups_that_are_short_of_copies_and_wakes_none() {
+    let mut fleet = fleet_of(3, 3, 1..=6, 7);
+    fleet.found(7, &[1, 2]);
+    rest(&mut fleet);
+    let short = |fleet: &Fleet, host| fleet.host(host).status().short_of_copies;
+    assert!((1..=3).all(|host| short(&fleet, host).is_empty()));
+
+    // Only its leader learns of a member that ends on a host that runs.
+    let leader = host_of(fleet.node(1, 2).expect("it runs").leader());
+    let other = leader % 3 + 1;
+    drop(fleet.node(other, 2).expect("it runs").request_shutdown(Duration::ZERO));
+    fleet.steps(20);
+    assert_eq!([leader, other].map(|host| short(&fleet, host)), [[2], [2]], "(H25)");
+    assert_eq!(fleet.host(leader).group_status(2).expect("it runs").missing, [other]);
+    fleet.host(other).restart(2).expect("it has ended");
+
+    fleet.stop(3);
+    fleet.steps(60);
+    rest(&mut fleet);
+    let passes = fleet.host(1).status().passes;
+    for host in [1, 2] {
+        assert_eq!(short(&fleet, host), [1, 2, 3, 4, 5, 6], "(H25)");
+        assert_eq!(fleet.host(host).group_status(1).expect("it runs").missing, [3]);
+    }
+    fleet.steps(20);
+    assert_eq!(fleet.host(1).status().passes, passes, "(H25)");
+
+    fleet.start(&[3]);
+    fleet.until("none is short", |it| (1..=3).all(|host| short(it, host).is_empty()));
+}
