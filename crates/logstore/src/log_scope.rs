@@ -12,6 +12,7 @@ use std::marker::PhantomData;
 
 pub use ::log as facade;
 use facade::kv::Source;
+pub use facade::log as log_at;
 use facade::{Log, Metadata, Record};
 
 thread_local! {
@@ -100,7 +101,7 @@ pub mod macros {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! scoped_log {
-    ($($all:tt)+) => { $crate::log_scope::facade::log!(logger: $crate::log_scope::Scoped, $($all)+) };
+    ($($all:tt)+) => { $crate::log_scope::log_at!(logger: $crate::log_scope::Scoped, $($all)+) };
 }
 
 #[doc(hidden)]

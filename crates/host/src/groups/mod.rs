@@ -10,6 +10,7 @@ mod hand_over;
 mod invitations;
 mod leaving;
 mod moves;
+mod quotas;
 mod removal;
 mod reservations;
 mod search;

@@ -1,7 +1,5 @@
 //! Evens out the leaders of the groups that have a voter here (H24).
 
-mod plan;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +7,7 @@ use std::time::{Duration, Instant};
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::{NodeEnd, Pending, Role};
 
-use self::plan::{Plan, Seat, Transfer, plan};
+use super::quotas::{Plan, Seat, Transfer, plan};
 use super::summary::sound_followers;
 use super::table::Groups;
 use crate::members::host_of;
