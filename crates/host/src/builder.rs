@@ -135,7 +135,8 @@ impl HostBuilder {
     /// The memory for the caches and the backlogs of all groups. Defaults to 256 MiB and 512 MiB.
     ///
     /// A group may hold as much as is still free, so the largest is limited first, and one group alone gets half. Its
-    /// cache shrinks then, or its proposals are refused as `Busy`. Each group may exceed that by one proposal or batch.
+    /// cache shrinks then, or its proposals are refused as `Busy`. Each group may exceed that by one proposal or batch,
+    /// and may hold a backlog of 64 KiB, or 1/64 of the budget if that is less, even if nothing is free.
     pub const fn memory(mut self, budgets: Memory) -> Self {
         self.memory = budgets;
         self

@@ -24,6 +24,12 @@ impl Core {
         self.raw.mut_store().set_bare_head(index);
     }
 
+    /// The file of the snapshot at `index` cannot be read. Followers are no longer offered it, so one that needs the
+    /// state causes an [`Event::SnapshotWanted`](crate::Event::SnapshotWanted). Returns whether it was on offer.
+    pub fn handle_snapshot_damaged(&mut self, index: u64) -> bool {
+        self.raw.mut_store().set_damaged(index)
+    }
+
     /// Whether the log's newest mark is at `index` already. A snapshot that replaces the file of that mark, to add or
     /// to drop the content, needs no second mark.
     #[must_use]

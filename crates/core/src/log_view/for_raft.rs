@@ -81,7 +81,8 @@ impl LogView {
         // raft-rs ignores a snapshot whose configuration does not name the receiver, such as one from before it was
         // added.
         self.offer.as_ref().filter(|(mark, _)| {
-            mark.index >= request_index
+            !self.is_offer_damaged
+                && mark.index >= request_index
                 && mark.index >= self.dummy.0
                 && has_member(&mark.conf_state, to)
         })

@@ -63,6 +63,8 @@ pub struct LogView {
     hard_state: HardState,
     conf_state: ConfState,
     offer: Option<(SnapshotMark, Bytes)>,
+    /// Whether the file of `offer` cannot be read. Its mark still covers the compacted entries.
+    is_offer_damaged: bool,
     /// The index of the newest snapshot without content; 0 for none.
     bare_head: u64,
     wishes: RefCell<BTreeMap<u64, u64>>,
@@ -137,6 +139,7 @@ impl LogView {
             hard_state,
             conf_state: start.conf_state,
             offer: None,
+            is_offer_damaged: false,
             bare_head: 0,
             wishes: RefCell::default(),
             error: Cell::default(),
@@ -254,8 +257,14 @@ impl LogView {
     /// already.
     pub fn set_snapshot(&mut self, mark: SnapshotMark, head: Bytes) {
         if self.offer.as_ref().is_none_or(|(offered, _)| offered.index <= mark.index) {
-            self.offer = Some((mark, head));
+            (self.offer, self.is_offer_damaged) = (Some((mark, head)), false);
         }
+    }
+
+    /// The file of the snapshot at `index` cannot be read. Returns whether it was on offer until now.
+    pub(crate) fn set_damaged(&mut self, index: u64) -> bool {
+        self.snapshot_offered().is_some_and(|mark| mark.index == index)
+            && !std::mem::replace(&mut self.is_offer_damaged, true)
     }
 
     /// The snapshot at `index` has no content, or is about to lose it, so it is not offered (O37).

@@ -9,6 +9,7 @@ mod fork;
 mod hand_over;
 mod invitations;
 mod leaving;
+mod log_space;
 mod moves;
 mod quotas;
 mod removal;

@@ -1,6 +1,5 @@
 //! The host's timed work. It never waits: what may block becomes a job.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,6 +8,7 @@ use std::time::{Duration, Instant};
 use super::balance::Balance;
 use super::drain::Drain;
 use super::hand_over::HandOver;
+use super::log_space::LogSpace;
 use super::moves::{Move, PendingChange};
 use super::table::Groups;
 use crate::machines::Output;
@@ -16,9 +16,7 @@ use crate::record::RECORD_GROUP;
 use crate::{Error, Machines};
 
 /// The pause between two visits of the groups that are being removed, and two checks of the log's budget.
-const VISIT_INTERVAL: Duration = Duration::from_secs(1);
-/// The most groups that one visit asks to compact.
-const MAX_COMPACTIONS: usize = 256;
+pub(super) const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work that goes on from tick to tick.
 pub(super) struct Upkeep<R> {
@@ -30,12 +28,22 @@ pub(super) struct Upkeep<R> {
     pub(super) balances: Vec<Balance>,
     /// The removals that successors here have proposed, by group.
     removals: BTreeMap<u64, Option<PendingChange>>,
+    log_space: LogSpace,
 }
 
 impl<R> Upkeep<R> {
     pub(super) fn new(now: Instant) -> Self {
-        let (moves, hand_overs, drains, balances, removals) = Default::default();
-        Self { next_visit: now, next_moves: now, moves, hand_overs, drains, balances, removals }
+        let (moves, hand_overs, drains, balances, removals, log_space) = Default::default();
+        Self {
+            next_visit: now,
+            next_moves: now,
+            moves,
+            hand_overs,
+            drains,
+            balances,
+            removals,
+            log_space,
+        }
     }
 }
 
@@ -112,7 +120,7 @@ impl<M: Machines> Groups<M> {
             self.follow_leavers();
             self.follow_orders();
             self.end_reservations();
-            self.limit_log();
+            self.limit_log(&mut upkeep.log_space);
         }
     }
 
@@ -124,33 +132,6 @@ impl<M: Machines> Groups<M> {
         };
         for (id, invitation) in invitations.into_iter().filter(may_join) {
             self.take_invitation(id, invitation);
-        }
-    }
-
-    /// Asks the groups with the longest logs to compact, while all logs together exceed their budget (H5).
-    fn limit_log(&self) {
-        if self.engine.log.live_bytes() <= self.settings.log_bytes {
-            return;
-        }
-        let mut groups: Vec<_> =
-            self.started().into_iter().map(|(node, it)| (it.log_bytes(), node)).collect();
-        let total: u64 = groups.iter().map(|(bytes, _)| bytes).sum();
-        let mut excess = total.saturating_sub(self.settings.log_bytes);
-        if excess == 0 {
-            return;
-        }
-        // Logs within an equal share fit the budget together, so they do not pay for a long one that cannot shrink yet.
-        let share = self.settings.log_bytes / groups.len() as u64;
-        groups.retain(|(bytes, node)| *bytes > share && node.end().is_none());
-        groups.sort_by_key(|(bytes, _)| Reverse(*bytes));
-        for (bytes, node) in groups.into_iter().take(MAX_COMPACTIONS) {
-            let vitals = node.vitals();
-            drop(node.compact_log(vitals.applied, VISIT_INTERVAL)); // it goes on without a caller
-            // A group whose state machine lags may free nothing.
-            excess = excess.saturating_sub(if vitals.applied < vitals.commit { 0 } else { bytes });
-            if excess == 0 {
-                return;
-            }
         }
     }
 }

@@ -2,11 +2,17 @@
 //!
 //! A group may hold as much as is free: the dynamic threshold of Choudhury and Hahne (*Dynamic queue length thresholds
 //! for shared-memory packet switches*, 1998). So the largest consumer is refused first. One greedy group gets half of a
-//! budget, `n` of them a share of `1 / (n + 1)` each, and a share always stays free for modest ones.
+//! budget, `n` of them a share of `1 / (n + 1)` each. A cache shrinks when others grow, but the
+//! backlog of a state machine that hangs does not. So each group may hold a small backlog even if nothing is free.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use oarlock_raftnode::hosted::Memory;
+
+/// The backlog that a group may always hold, but at most this part of the budget. That is less than the one batch by
+/// which each group may exceed its share anyway.
+const MIN_BACKLOG: u64 = 64 << 10;
+const MIN_BACKLOG_DIVISOR: u64 = 64;
 
 #[derive(Debug)]
 pub(crate) struct Budgets {
@@ -27,9 +33,11 @@ impl Budgets {
                 if change == 0 { total.load(Relaxed) } else { total.fetch_add(change, Relaxed) };
             limit.saturating_sub(held.wrapping_add(change))
         };
+        let floor = MIN_BACKLOG.min(self.limit.backlog / MIN_BACKLOG_DIVISOR);
         Memory::new(
             free(&self.cache, self.limit.cache, now.cache.wrapping_sub(before.cache)),
-            free(&self.backlog, self.limit.backlog, now.backlog.wrapping_sub(before.backlog)),
+            free(&self.backlog, self.limit.backlog, now.backlog.wrapping_sub(before.backlog))
+                .max(floor),
         )
     }
 

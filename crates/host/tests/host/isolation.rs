@@ -1,5 +1,6 @@
 //! One group's trouble does not hold up the others. `cargo xtask bench groups` measures how little.
 
+use std::fs;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -8,7 +9,9 @@ use oarlock_host::raftnode::hosted::Memory;
 use oarlock_host::raftnode::transport::TcpOptions;
 use oarlock_host::raftnode::{NodeError, ProposeError};
 
-use crate::support::{PATIENCE, Quirk, Sites, append, config, leader, wait_for, wait_until};
+use crate::support::{
+    PATIENCE, Quirk, Sites, append, config, leader, steady, wait_for, wait_until,
+};
 
 #[test]
 fn more_hung_state_machines_than_threads_hold_up_no_other_group_and_no_shutdown() {
@@ -119,16 +122,94 @@ fn a_short_log_is_not_compacted_for_a_long_one_that_cannot_shrink() {
     let host = sites.builder(1).log_bytes(30 << 10).start(lists.clone()).expect("it starts");
     let [hung, long, short] =
         [1, 2, 3].map(|group| host.create(group, [1]).expect("it is founded"));
-    append(&host, 3, 5);
     lists.set(1, Quirk::HangsInApply, true);
-    drop(hung.propose(vec![0; 60 << 10]));
+    drop(hung.propose(vec![0; 16 << 10]));
     wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInApply));
+    // More than an equal share of the budget, and more than the log that hangs leaves.
+    short.propose(vec![0; 20 << 10]).wait().expect("it leads");
     for round in 1..=2 {
-        long.propose(vec![0; 16 << 10]).wait().expect("it leads");
+        long.propose(vec![0; 40 << 10]).wait().expect("it leads");
         wait_until("the long log is compacted", || long.stats().snapshots_taken >= round);
     }
+    let taken = short.stats().snapshots_taken;
     lists.set(1, Quirk::HangsInApply, false);
-    assert_eq!(short.stats().snapshots_taken, 0, "it is within its share (H5)");
+    assert_eq!(taken, 0, "it is within the budget (H5)");
+}
+
+#[test]
+fn groups_that_hang_leave_a_sound_one_a_backlog() {
+    let sites = Sites::new(1);
+    let (lists, budgets) = (sites.lists(1), Memory::new(1 << 20, 1 << 20));
+    let host = sites.builder(1).memory(budgets).start(lists.clone()).expect("it starts");
+    let sound = host.create(100, [1]).expect("it is founded");
+    append(&host, 100, 5);
+    let mut waiting = Vec::new();
+    for group in 1..=20 {
+        lists.set(group, Quirk::HangsInApply, true);
+        waiting.push(host.create(group, [1]).expect("it is founded").propose(vec![0; 60 << 10]));
+    }
+    wait_until("they hold the whole budget", || host.status().memory.backlog >= budgets.backlog);
+    append(&host, 100, 6); // with passes, in which it learns its share
+    let burst: Vec<_> = (0..16).map(|_| sound.propose(vec![0; 8])).collect();
+    let errors: Vec<_> = burst.into_iter().filter_map(|it| it.wait().err()).collect();
+    (1..=20).for_each(|group| lists.set(group, Quirk::HangsInApply, false));
+    assert_eq!(errors, [], "(H5)");
+}
+
+#[test]
+fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
+    let sites = Sites::new(3);
+    let hosts = sites.found(1..=1, steady);
+    wait_until("host 1 leads", || leader(&hosts, 1).transfer_leader(1).wait().is_ok());
+    let [first, hung] = [0, 2].map(|host| hosts[host].group(1).expect("it runs"));
+    sites.lists(3).set(1, Quirk::HangsInApply, true);
+    append(&hosts[0], 1, 0);
+    wait_until("it hangs", || sites.lists(3).has_shown(1, Quirk::HangsInApply));
+    hung.pause();
+    let files = || fs::read_dir(sites.path(3).join("snapshots/1-0")).map_or(0, Iterator::count);
+    for round in 1..=3 {
+        append(&hosts[0], 1, round);
+        first.compact_log(first.vitals().applied, PATIENCE).wait().expect("it has room");
+        let failed = first.stats().snapshots_send_failed;
+        hung.resume();
+        wait_until("a snapshot is refused", || {
+            first.stats().snapshots_send_failed > failed && files() > 0
+        });
+    }
+    let kept = files();
+    sites.lists(3).set(1, Quirk::HangsInApply, false);
+    assert_eq!(kept, 1, "(O47)");
+    wait_until("it catches up", || sites.lists(3).commands(1) == sites.lists(1).commands(1));
+}
+
+#[test]
+fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=2, steady);
+    (1..=2).for_each(|group| _ = append(&hosts[2], group, 5));
+    drop(hosts.pop());
+    sites.lists(1).set(2, Quirk::IsLarge, true);
+    for group in 1..=2 {
+        wait_until("host 1 leads", || leader(&hosts, group).transfer_leader(1).wait().is_ok());
+        append(&hosts[0], group, 6);
+        for node in hosts.iter().map(|host| host.group(group).expect("it runs")) {
+            let index = node.read_index().wait().expect("a majority runs");
+            node.compact_log(index, PATIENCE).wait().expect("it has room");
+        }
+        for file in
+            fs::read_dir(sites.path(1).join(format!("snapshots/{group}-0"))).expect("it exists")
+        {
+            let path = file.expect("it is listed").path();
+            let mut bytes = fs::read(&path).expect("it is complete");
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            fs::write(path, bytes).expect("it is writable");
+        }
+    }
+    let _late = sites.start_steady(3);
+    wait_until("it gets new snapshots (O48)", || {
+        (1..=2).all(|group| sites.lists(3).commands(group).contains(&6))
+    });
 }
 
 #[test]

@@ -87,6 +87,22 @@ fn a_snapshot_that_comes_while_older_entries_are_applied_is_sent_once() {
     assert_eq!(cluster.handle(slow).stats().snapshots_installed, 1);
 }
 
+/// No entry follows, so the new snapshot has the id of the lost one.
+#[test]
+fn a_snapshot_that_the_leader_cannot_read_is_written_again() {
+    let mut cluster = TestCluster::new(3, config().snapshot_count(20).snapshot_catchup_entries(5));
+    let (away, _) = cluster.leave_behind(60);
+    for node in cluster.nodes.values().filter(|node| node.id != away) {
+        let index = node.handle().read_index().wait().expect("two of three");
+        node.handle().compact_log(index, PATIENCE).wait().expect("compacted");
+        node.snapshots.ids().into_iter().for_each(|id| node.snapshots.lose(id));
+    }
+    cluster.restart(away);
+    wait_for("a new snapshot to arrive (O48)", || {
+        (cluster.nodes[&away].lines().len() == 60).then_some(())
+    });
+}
+
 /// B2: a member that comes back has old entries to apply first. It can write new ones meanwhile, so each arrives once.
 #[test]
 fn a_follower_that_comes_back_under_load_is_sent_each_entry_once() {

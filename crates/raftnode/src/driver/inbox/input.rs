@@ -46,6 +46,8 @@ pub(crate) enum Control {
     SnapshotFailed,
     /// A snapshot of this node's own state was given up, because a newer one arrives from the leader.
     SnapshotAbandoned,
+    /// The snapshot at this index could not be read for a follower (O48).
+    SnapshotDamaged { index: u64 },
     /// Sending a snapshot ended (O10, O25).
     SnapshotSent { to: u64, index: u64, ok: bool },
     /// A leader's snapshot is on disk, complete and verified.

@@ -89,6 +89,14 @@ impl Node {
         self.snapshot_ended(None);
     }
 
+    /// Replaces the snapshot at once, and not when a follower asks again: this member's next start needs it too.
+    pub(super) fn snapshot_damaged(&mut self, index: u64) {
+        if self.core.handle_snapshot_damaged(index) {
+            self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::DropContent(index)));
+            self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Wanted));
+        }
+    }
+
     pub(super) fn snapshot_failed(&mut self) {
         self.snapshot_requests.failed(self.shared.now());
         let covered = self.core.snapshot_index();

@@ -48,6 +48,7 @@ impl Node {
             }
             Control::SnapshotFailed => self.snapshot_failed(),
             Control::SnapshotAbandoned => self.snapshot_abandoned(),
+            Control::SnapshotDamaged { index } => self.snapshot_damaged(index),
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
                 let sent = self.out.snapshots.oldest();

@@ -18,7 +18,7 @@ use oarlock_wire::{Refused, SnapshotHead, SnapshotHeadError};
 use raft::eraftpb::Message;
 
 use crate::driver::inbox::input::Control;
-use crate::driver::state::NodeState;
+use crate::driver::state::{NodeState, Published};
 
 /// How long a received snapshot waits until older entries are applied. By default, its sender waits as long for an
 /// answer (`TcpOptions::snapshot_timeout`).
@@ -29,7 +29,7 @@ const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Stores a snapshot that `from` sends, and offers it to raft. After it is stored, blocks until raft has accepted it,
 /// for at most [`ACCEPT_TIMEOUT`]. A snapshot that is stored already, because raft did not accept it in time at the
-/// last attempt, is not received again.
+/// last attempt, is not received again, and another one only when raft could accept it (O47).
 pub(crate) fn receive(
     shared: &NodeState,
     from: u64,
@@ -63,7 +63,12 @@ fn store_and_offer(
 ) -> Result<(), Refusal> {
     let id = snapshot_id(message);
     let (index, sender) = (id.index, shared.member_label(from));
-    if *shared.received.lock() != Some((id, len)) {
+    let unaccepted = *shared.received.lock();
+    if unaccepted != Some((id, len)) {
+        // Only this member's progress purges files, so a state machine that hangs would collect them without bound.
+        if unaccepted.is_some() && !shared.read(has_applied_all) {
+            wait_applied(shared, index, Instant::now() + ACCEPT_TIMEOUT)?;
+        }
         log::info!(
             id:% = Hex(shared.id), from:% = Hex(from), index, bytes = len;
             "receiving a snapshot of entry {index}, {len} bytes, from member {sender}"
@@ -75,16 +80,8 @@ fn store_and_offer(
     }
     let deadline = Instant::now() + ACCEPT_TIMEOUT;
     while !offer(shared, from, message)? {
-        if shared.is_hosted {
-            return Err(Refusal::Busy); // a wait would hold up the snapshots of the host's other nodes
-        }
         // Earlier entries are being applied (O17). After a refusal, the leader would send the whole snapshot again.
-        thread::sleep(OFFER_INTERVAL);
-        if !wait_applied(shared, deadline) {
-            return Err(Refusal::rejected(format!(
-                "entries before snapshot {index} are still being applied"
-            )));
-        }
+        wait_applied(shared, index, deadline)?;
     }
     *shared.received.lock() = None;
     Ok(())
@@ -104,17 +101,23 @@ fn offer(shared: &NodeState, from: u64, message: &Message) -> Result<bool, Refus
     }
 }
 
-/// Waits until everything committed is applied. Returns whether it is. Ends early if the node stops.
-fn wait_applied(shared: &NodeState, deadline: Instant) -> bool {
+/// Pauses, and waits until everything committed is applied. Refuses the snapshot at `index` if that takes too long,
+/// or the node stops.
+fn wait_applied(shared: &NodeState, index: u64, deadline: Instant) -> Result<(), Refusal> {
+    if shared.is_hosted {
+        return Err(Refusal::Busy); // a wait would hold up the snapshots of the host's other nodes
+    }
+    thread::sleep(OFFER_INTERVAL);
     while Instant::now() < deadline && !shared.inbox.is_closed() {
-        let applied = shared.wait(Some(OFFER_INTERVAL), |published| {
-            (published.vitals.applied >= published.vitals.commit).then_some(())
-        });
-        if applied.is_some() {
-            return true;
+        if shared.wait(Some(OFFER_INTERVAL), |it| has_applied_all(it).then_some(())).is_some() {
+            return Ok(());
         }
     }
-    false
+    Err(Refusal::rejected(format!("entries before snapshot {index} are still being applied")))
+}
+
+const fn has_applied_all(published: &Published) -> bool {
+    published.vitals.applied >= published.vitals.commit
 }
 
 fn snapshot_id(message: &Message) -> SnapshotId {

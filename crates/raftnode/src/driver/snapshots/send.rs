@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::hex::Hex;
-use oarlock_logstore::{SnapshotId, SnapshotStore};
+use oarlock_logstore::{SnapshotError, SnapshotId};
 use oarlock_transport::Transport;
 use oarlock_wire::{self as wire, SnapshotHead};
 use raft::eraftpb::Message;
@@ -122,7 +122,7 @@ impl OutgoingSnapshots {
             return;
         }
         let content = LazyContent {
-            store: Arc::clone(&shared.snapshots),
+            shared: Arc::clone(shared),
             id: SnapshotId { index, term },
             opened: None,
         };
@@ -164,18 +164,41 @@ impl OutgoingSnapshots {
 /// The content of a stored snapshot. The transport's thread opens it at the first read, because the node thread must
 /// not wait for a disk (O12).
 struct LazyContent {
-    store: Arc<dyn SnapshotStore>,
+    shared: Arc<NodeState>,
     id: SnapshotId,
     opened: Option<Box<dyn Read + Send>>,
 }
 
+impl LazyContent {
+    /// Has the snapshot replaced, since each further attempt would fail in the same way (O48).
+    fn report_damage(&self, error: &(dyn std::error::Error + 'static)) {
+        let (index, me, error) = (self.id.index, self.shared.own_label(), Chain(error));
+        log::error!(
+            id:% = Hex(self.shared.id), index, error:%;
+            "member {me} cannot read its snapshot of entry {index}, and writes a new one; check its disk: {error}"
+        );
+        self.shared.inbox.control(Control::SnapshotDamaged { index });
+    }
+}
+
 impl Read for LazyContent {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        if let Some(content) = &mut self.opened {
-            return content.read(buf);
-        }
-        let source = self.store.open(self.id).map_err(io::Error::other)?;
-        self.opened.insert(source.content).read(buf)
+        let content = match &mut self.opened {
+            Some(content) => content,
+            None => {
+                let source = self.shared.snapshots.open(self.id).inspect_err(|error| {
+                    if matches!(error, SnapshotError::Corrupt { .. } | SnapshotError::NotFound(_)) {
+                        self.report_damage(error);
+                    }
+                });
+                self.opened.insert(source.map_err(io::Error::other)?.content)
+            }
+        };
+        content.read(buf).inspect_err(|error| {
+            if error.kind() != io::ErrorKind::Interrupted {
+                self.report_damage(error);
+            }
+        })
     }
 }
 
