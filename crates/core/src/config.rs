@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use oarlock_logstore::LogBatch;
 use oarlock_membership::Levels;
 use oarlock_wire::Payload;
+use raft::eraftpb::Entry;
 
 use crate::LogView;
 
@@ -491,6 +493,17 @@ impl Config {
         const HEAD: u64 = 1 << 10;
         let request = (self.0.max_request_bytes + Payload::MAX_OVERHEAD) as u64;
         self.0.max_size_per_msg.max(request) + HEAD
+    }
+
+    /// Checks that the largest request fits a log that takes `max_batch` bytes at once.
+    #[doc(hidden)]
+    pub fn validate_log(&self, max_batch: u64) -> Result<(), ConfigError> {
+        let request = self.max_request_bytes;
+        let overhead = Payload::MAX_OVERHEAD as u64 + LogBatch::cost(&Entry::default());
+        if (request as u64).saturating_add(overhead) > max_batch {
+            return Err(ConfigError::RequestBeyondLog { request, log: max_batch });
+        }
+        Ok(())
     }
 
     /// Checks that the largest message that raft can make fits the frame.

@@ -209,6 +209,13 @@ impl GroupLog {
         self.shared().counters.live.load(Relaxed)
     }
 
+    /// [`LogStore::max_batch`](crate::LogStore::max_batch) of every group: a quarter of a segment, since each entry may
+    /// need a record of its own.
+    #[must_use]
+    pub fn max_batch(&self) -> u64 {
+        self.shared().journal.unit_limit / 4
+    }
+
     /// The log below, for its statistics, its recovery report and its maintenance. Never append to it, or release it.
     #[must_use]
     pub fn wal(&self) -> &Wal {

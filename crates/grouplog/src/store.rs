@@ -148,9 +148,8 @@ impl LogStore for GroupStore {
         }
     }
 
-    /// A quarter of a segment, since each entry may need a record of its own.
     fn max_batch(&self) -> u64 {
-        self.log.shared().journal.unit_limit / 4
+        self.log.max_batch()
     }
 
     fn sync(&mut self) -> Result<(), LogError> {

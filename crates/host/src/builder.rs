@@ -262,6 +262,7 @@ impl HostBuilder {
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };
         let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
+        config.validate_log(log.max_batch())?;
         let record = mode.with_ids(|| Record::open(&log, id, token_id, trusts_directory))?;
         let has_members = log.groups().len() > 1; // the record is a group too
         let guard = Arc::new(Guard::new(id, dir.clone(), record, has_members));
@@ -274,6 +275,7 @@ impl HostBuilder {
             timing,
             guard.record.start_number(),
         ));
+        config.validate_frame(links.max_message()).inspect_err(|_| links.stop())?;
         let router = Arc::new(Router::new(
             id,
             Arc::downgrade(&links),

@@ -38,8 +38,6 @@ pub(crate) struct Engine {
 pub(crate) struct Round {
     replicas: Vec<Arc<Replica>>,
     needs_sync: bool,
-    /// The watchdog's token.
-    turn: Option<Arc<()>>,
 }
 
 impl Engine {
@@ -78,7 +76,9 @@ impl Engine {
         while bytes < ROUND_BYTES
             && let Some(replica) = self.scheduler.queue(Work::Write).pop()
         {
-            round.turn.get_or_insert_with(|| self.watchdog.enter());
+            if round.replicas.is_empty() {
+                self.scheduler.rounds.begin((self.scheduler.clock)());
+            }
             let (written, needs_sync) = replica.write();
             bytes += written;
             round.needs_sync |= needs_sync;
@@ -90,7 +90,8 @@ impl Engine {
     /// Ends a round with one sync. Each node then syncs its own log, which finds nothing left to do: a node never
     /// acknowledges on the host's word alone (H3). Returns whether the round had a group.
     pub(crate) fn sync(&self, round: &mut Round) -> bool {
-        if std::mem::take(&mut round.needs_sync) {
+        let needs_sync = std::mem::take(&mut round.needs_sync);
+        if needs_sync {
             self.syncs.fetch_add(1, Relaxed);
             if let Err(error) = self.meters.time_sync(|| self.log.sync()) {
                 self.guard.fail(error.into());
@@ -98,7 +99,7 @@ impl Engine {
         }
         let has_any = !round.replicas.is_empty();
         batch_wakes(&mut || round.replicas.drain(..).for_each(|replica| replica.sync()));
-        round.turn = None;
+        self.scheduler.rounds.end((self.scheduler.clock)(), needs_sync);
         has_any
     }
 

@@ -37,7 +37,7 @@ pub enum Error {
         /// The URL of both.
         url: String,
     },
-    /// The settings of the groups do not fit together.
+    /// The settings of the groups do not fit together, or do not fit the log or the transport.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The host cannot listen at its URL.

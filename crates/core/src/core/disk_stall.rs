@@ -68,6 +68,14 @@ impl Core {
         }
     }
 
+    /// The highest index that another voter has acknowledged; `None` unless this node leads other voters.
+    #[must_use]
+    pub fn best_matched(&self) -> Option<u64> {
+        let raft = Some(&self.raw.raft).filter(|raft| raft.state == StateRole::Leader)?;
+        let others = self.configuration.voters().iter().filter(|id| **id != raft.id);
+        others.filter_map(|id| Some(raft.prs().get(*id)?.matched)).max()
+    }
+
     /// Records the active members before a tick in which check-quorum may reset them.
     pub(super) fn note_active(&mut self) {
         let raft = &self.raw.raft;

@@ -8,6 +8,43 @@ pub fn has_stalled(waits: [Option<Duration>; 2], election_timeout: Duration) -> 
     waits.into_iter().flatten().any(|wait| wait > election_timeout)
 }
 
+/// A disk counts as slow beside another one if it takes this many times as long. Among equal disks a write takes up to
+/// twice as long as another, because it waits for the sync in progress and then for its own.
+pub const SLOWER_FACTOR: u32 = 3;
+
+/// Measures how long a member takes to make a leader's entries durable, for one entry at a time (O49).
+#[derive(Debug, Default)]
+pub struct WriteLatency {
+    /// The entry that is measured, and when it was written.
+    pending: Option<(u64, Instant)>,
+    /// The same for the last entry, which is measured next.
+    newest: Option<(u64, Instant)>,
+    last: Duration,
+}
+
+impl WriteLatency {
+    /// The leader's log ends at `last_index`, and the member has it up to `durable`.
+    pub fn follow(&mut self, now: Instant, durable: u64, last_index: u64) {
+        if let Some((_, since)) = self.pending.take_if(|(index, _)| *index <= durable) {
+            self.last = now.saturating_duration_since(since);
+        }
+        self.newest.take_if(|(index, _)| *index != last_index);
+        if durable < last_index {
+            self.pending.get_or_insert(*self.newest.get_or_insert((last_index, now)));
+        }
+    }
+
+    /// How long the entry that is measured has taken so far.
+    pub fn waiting(&self, now: Instant) -> Duration {
+        self.pending.map_or(Duration::ZERO, |(_, since)| now.saturating_duration_since(since))
+    }
+
+    /// How long the last entry took, or the present one if that is longer.
+    pub fn latest(&self, now: Instant) -> Duration {
+        self.last.max(self.waiting(now))
+    }
+}
+
 /// The node thread's last observation of the apply loop.
 #[derive(Debug)]
 pub struct ApplyWatch {

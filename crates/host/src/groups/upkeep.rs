@@ -12,6 +12,7 @@ use super::log_space::LogSpace;
 use super::moves::{Move, PendingChange};
 use super::table::Groups;
 use crate::machines::Output;
+use crate::peers::Health;
 use crate::record::RECORD_GROUP;
 use crate::{Error, Machines};
 
@@ -66,7 +67,9 @@ impl<M: Machines> Groups<M> {
         if let Err(error) = self.engine.log.check() {
             return self.engine.guard.fail(error.into()); // by a sync that was no round's (H3)
         }
-        engine.links.beat(now, engine.watchdog.is_stalled(now, timing.tick));
+        let (round, last_round) = engine.scheduler.rounds.times(now);
+        let is_stuck = engine.watchdog.is_stalled(now, timing.tick);
+        engine.links.beat(now, Health { is_stuck, round, last_round });
         engine.router.wake_affected(&engine.links, wakes);
         engine.scheduler.elections.tick(now, timing.election_timeout());
         if !engine.guard.follow_probe(now) {

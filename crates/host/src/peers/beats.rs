@@ -1,6 +1,9 @@
 //! The beats between two hosts: whether they hear each other, and the notices of their members (H7).
 //!
 //! A beat repeats all notices that were sent and are not acknowledged, so they arrive in order and none is lost.
+//!
+//! A host that has stalled goes on beating, but acknowledges nothing new. So the link ends as if it were silent, and
+//! yet the other host always has a beat to acknowledge between two stalls of its own (H20).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -13,6 +16,8 @@ use super::row::{Beat, Notice, Received};
 /// The most notices in a beat, and more than the bytes of one.
 const MAX_NOTICES: usize = 4096;
 const NOTICE_BYTES: usize = 64;
+/// A round ends a link only if it takes this many times as long as those of the other host.
+const SLOWER_FACTOR: u32 = 3;
 
 /// The times of the groups' configuration.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +35,25 @@ impl Timing {
     /// The pause between two attempts to get in touch.
     pub(crate) fn retry(self) -> Duration {
         self.tick.min(Duration::from_millis(100))
+    }
+}
+
+/// How this host's threads are doing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Health {
+    /// Whether a worker has been in one turn for a tick.
+    pub(crate) is_stuck: bool,
+    /// The age of the writer's round; zero if it has none.
+    pub(crate) round: Duration,
+    /// The length of its last round with a sync.
+    pub(crate) last_round: Duration,
+}
+
+impl Health {
+    /// Whether this host has stalled, beside one whose rounds take `usual`. The link ends an election timeout later.
+    fn is_stalled(self, timing: Timing, usual: Duration) -> bool {
+        let patience = (usual * SLOWER_FACTOR).saturating_sub(timing.election_timeout());
+        self.is_stuck || self.round >= patience.max(timing.tick)
     }
 }
 
@@ -55,6 +79,15 @@ struct Outgoing {
     acknowledged: u64,
     /// Ticks since the last acknowledgement. They are not made up for, so a host that was paused ends no link.
     silent_ticks: u32,
+    /// While this host has stalled: the ticks since that began.
+    stalled_ticks: Option<u32>,
+    /// Whether the stall has lasted for an election timeout, so that this end sends and accepts nothing.
+    has_given_up: bool,
+    /// What the last beat has acknowledged.
+    reported: Received,
+    /// The length of this host's rounds, and of the other's.
+    own_round: Duration,
+    peer_round: Duration,
     next_tick: Option<Instant>,
     /// Whether to send a beat before the next tick.
     is_awaited: bool,
@@ -94,8 +127,14 @@ impl Beats {
     }
 
     /// Follows the clock. Returns whether the link has ended.
-    pub(super) fn tick(&self, now: Instant, timing: Timing) -> bool {
-        let mut out = self.outgoing.lock();
+    pub(super) fn tick(&self, now: Instant, timing: Timing, health: Health) -> bool {
+        let out = &mut *self.outgoing.lock();
+        out.own_round = health.round.max(health.last_round);
+        if health.is_stalled(timing, out.peer_round) {
+            out.stalled_ticks.get_or_insert(0);
+        } else if out.stalled_ticks.take().is_some() {
+            (out.is_awaited, out.has_given_up) = (true, false); // the next stall may begin before the next tick
+        }
         let due = out.next_tick.unwrap_or(now);
         if now < due {
             return false;
@@ -103,7 +142,10 @@ impl Beats {
         let interval = if self.is_up() { timing.tick } else { timing.retry() };
         out.next_tick = Some((due + interval).max(now + interval / 2));
         (out.is_awaited, out.silent_ticks) = (true, out.silent_ticks.saturating_add(1));
-        out.silent_ticks >= timing.election_ticks && self.is_up.swap(false, Relaxed)
+        out.stalled_ticks = out.stalled_ticks.map(|ticks| ticks.saturating_add(1));
+        out.has_given_up = out.stalled_ticks >= Some(timing.election_ticks);
+        (out.has_given_up || out.silent_ticks >= timing.election_ticks)
+            && self.is_up.swap(false, Relaxed)
     }
 
     /// The beat to send now, if one is due.
@@ -113,6 +155,12 @@ impl Beats {
         }
         let received = *self.received.lock();
         let out = &mut *self.outgoing.lock();
+        if out.has_given_up {
+            return None;
+        }
+        if out.stalled_ticks.is_none() {
+            out.reported = received;
+        }
         let most = if self.is_up() { MAX_NOTICES.min(max_bytes / NOTICE_BYTES) } else { 0 };
         while out.sent.len() < most
             && let Some((_, notice)) = out.waiting.pop_first()
@@ -124,9 +172,10 @@ impl Beats {
         Some(Beat {
             link: self.id,
             number: out.number,
-            received,
+            received: out.reported,
             first_notice: out.first_notice,
             notices,
+            round_millis: out.own_round.as_millis().try_into().unwrap_or(u32::MAX),
         })
     }
 
@@ -146,6 +195,7 @@ impl Beats {
         let news =
             beat.notices.get(usize::try_from(known).unwrap_or(usize::MAX)..).unwrap_or_default();
         news.iter().for_each(deliver);
+        let is_newest = beat.number > received.beat;
         received.beat = received.beat.max(beat.number);
         received.notices =
             received.notices.max(beat.first_notice.saturating_add(beat.notices.len() as u64));
@@ -153,8 +203,14 @@ impl Beats {
 
         let (mut out, was_up) = (self.outgoing.lock(), self.is_up());
         out.is_awaited |= !was_up || is_other || !news.is_empty();
+        if is_newest {
+            out.peer_round = Duration::from_millis(beat.round_millis.into());
+        }
         let Received { link, beat: number, notices } = beat.received;
-        if link != self.id || !(out.acknowledged + 1..=out.number).contains(&number) {
+        if out.has_given_up
+            || link != self.id
+            || !(out.acknowledged + 1..=out.number).contains(&number)
+        {
             return is_other;
         }
         (out.acknowledged, out.silent_ticks) = (number, 0);
@@ -181,7 +237,7 @@ mod tests {
     fn exchange(ends: &[Beats; 2], now: Instant, mut arrives: impl FnMut() -> bool) -> Vec<Notice> {
         let mut notices = Vec::new();
         for (from, to) in [(0, 1), (1, 0)] {
-            ends[from].tick(now, TIMING);
+            ends[from].tick(now, TIMING, Health::default());
             if let Some(beat) = ends[from].poll(3 * NOTICE_BYTES).filter(|_| arrives()) {
                 ends[to].receive(&beat, |notice| notices.push(*notice));
             }

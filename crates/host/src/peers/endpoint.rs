@@ -20,7 +20,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::beats::Timing;
 use super::descriptor::Descriptor;
-use super::links::{Links, ROW_OVERHEAD};
+use super::links::Links;
 use super::row::{Body, Greeting, Refused, Row};
 use super::session::Session;
 use crate::members::{generation_of, has_own_urls, host_of};
@@ -411,7 +411,7 @@ impl Transport for Endpoint {
     }
 
     fn max_frame(&self) -> usize {
-        self.links.transport.max_frame().saturating_sub(ROW_OVERHEAD)
+        self.links.max_message()
     }
 
     fn active_since(&self, id: u64) -> Option<Instant> {

@@ -13,7 +13,7 @@ use oarlock_raftnode::transport::{
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 
-use super::beats::{Beats, Timing};
+use super::beats::{Beats, Health, Timing};
 use super::catalog::Catalog;
 use super::row::{Body, Row};
 use crate::queue::Jobs;
@@ -22,7 +22,7 @@ use crate::queue::Jobs;
 const BUNDLE_BYTES: usize = 256 << 10;
 const BUNDLE_PAYLOADS: usize = 4096;
 /// More than a row adds to a message.
-pub(super) const ROW_OVERHEAD: usize = 64;
+const ROW_OVERHEAD: usize = 64;
 
 pub(crate) struct Links {
     pub(crate) transport: Arc<dyn Transport>,
@@ -138,6 +138,11 @@ impl Links {
         hosts.into_iter().map(|(host, link)| (host, link.catalog.lock().urls.concat())).collect()
     }
 
+    /// The largest message of a node that fits a frame.
+    pub(crate) fn max_message(&self) -> usize {
+        self.transport.max_frame().saturating_sub(ROW_OVERHEAD)
+    }
+
     pub(crate) fn contains(&self, host: u32) -> bool {
         self.hosts.read().contains_key(&host)
     }
@@ -157,20 +162,20 @@ impl Links {
             .collect()
     }
 
-    /// Ends the links that have been silent for too long, and sends the beats that are due, unless this host
-    /// `is_stalled`.
-    pub(crate) fn beat(&self, now: Instant, is_stalled: bool) {
+    /// Ends the links that have been silent for too long, and sends the beats that are due.
+    pub(crate) fn beat(&self, now: Instant, health: Health) {
         let mut beats = Vec::new();
         let hosts = self.hosts.read().clone(); // a beat waits for the delivery of notices, which reads this
         for (host, link) in hosts {
-            if link.beats.tick(now, self.timing) {
+            if link.beats.tick(now, self.timing, health) {
                 log::warn!(
-                    "host {host} has not answered for an election timeout; its groups go on without it"
+                    "host {host} has not answered for an election timeout, or this host has stalled; the groups go on \
+                     without that link"
                 );
                 self.changed.lock().insert(host);
             }
-            let beat = (!is_stalled).then(|| link.beats.poll(self.transport.max_frame() / 2));
-            beats.extend(beat.flatten().map(|beat| (host, beat)));
+            let beat = link.beats.poll(self.transport.max_frame() / 2);
+            beats.extend(beat.map(|beat| (host, beat)));
         }
         let _hold = (!beats.is_empty()).then(|| self.hold());
         for (host, beat) in beats {

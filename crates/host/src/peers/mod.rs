@@ -4,7 +4,7 @@
 //! the [`Router`] of the other host passes them to the endpoint there.
 
 mod beats;
-pub(crate) use beats::Timing;
+pub(crate) use beats::{Health, Timing};
 
 mod catalog;
 mod descriptor;

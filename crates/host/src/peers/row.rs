@@ -90,6 +90,9 @@ pub(super) struct Beat {
     pub(super) first_notice: u64,
     #[prost(message, repeated, tag = "5")]
     pub(super) notices: Vec<Notice>,
+    /// The milliseconds of the sender's last round with a sync, or of its present round if that is longer.
+    #[prost(uint32, tag = "6")]
+    pub(super) round_millis: u32,
 }
 
 /// What a host has received from a link of another.

@@ -15,6 +15,8 @@ use crate::members::shuffled;
 const MAX_CAMPAIGNS: usize = 512;
 /// For so many election timeouts a voter without a majority waits between two queries about its removal.
 const QUERY_TIMEOUTS: u32 = 10;
+/// The rounds of a writer that an election may take: the one in progress and the vote's, here and on the voter (H20).
+const ELECTION_ROUNDS: u32 = 4;
 
 /// The host's slots for campaigns.
 #[derive(Default)]
@@ -118,11 +120,13 @@ impl Candidacy {
             Prospect::Query
         };
         let (now, timeout) = ((replica.scheduler.clock)(), timing.election_timeout());
+        // Campaigns that follow each other faster than votes are synced would elect nobody.
+        let attempt = timeout + ELECTION_ROUNDS * replica.scheduler.rounds.usual().min(2 * timeout);
         let pause = || match prospect {
             Prospect::Query if is_voter => {
                 timeout.mul_f64(f64::from(QUERY_TIMEOUTS) * (1.0 + fastrand::f64()))
             }
-            _ => timeout.mul_f64(1.0 + fastrand::f64()),
+            _ => attempt.mul_f64(1.0 + fastrand::f64()),
         };
         let due = match self.next.filter(|(earlier, _)| *earlier == prospect && !is_new_term) {
             Some((_, due)) => due,
@@ -139,7 +143,7 @@ impl Candidacy {
                 let rank =
                     voters.iter().filter(|id| !silent.contains(id) && is_before(**id)).count();
                 // A leader that lives is heard within two ticks.
-                now + 2 * timing.tick + timeout / 2 * rank as u32
+                now + 2 * timing.tick + attempt / 2 * rank as u32
             }
         };
         self.next = Some((prospect, due));

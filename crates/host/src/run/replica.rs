@@ -15,6 +15,7 @@ use super::budget::Budgets;
 use super::elections::{Candidacy, Elections};
 use super::mode::Mode;
 use super::turn::Turn;
+use super::watchdog::RoundTimer;
 use crate::members::{GroupMember, due_removal};
 use crate::peers::{Endpoint, Owner};
 use crate::queue::{Clock, Queue};
@@ -69,6 +70,7 @@ pub(crate) struct Scheduler {
     pub(crate) budgets: Budgets,
     workers: usize,
     pub(crate) elections: Elections,
+    pub(crate) rounds: RoundTimer,
     /// The groups whose removal or fork may need a step, so that no visit has to look at all.
     pub(crate) unsettled: Mutex<BTreeSet<u64>>,
     /// The groups whose member here has to remove the one that it replaces.
@@ -80,8 +82,19 @@ pub(crate) struct Scheduler {
 
 impl Scheduler {
     pub(crate) fn new(mode: Mode, clock: Clock, budgets: Budgets, workers: usize) -> Self {
-        let (elections, unsettled, successors, queues, timers) = Default::default();
-        Self { mode, clock, budgets, workers, elections, unsettled, successors, queues, timers }
+        let (elections, rounds, unsettled, successors, queues, timers) = Default::default();
+        Self {
+            mode,
+            clock,
+            budgets,
+            workers,
+            elections,
+            rounds,
+            unsettled,
+            successors,
+            queues,
+            timers,
+        }
     }
 
     pub(crate) const fn queue(&self, work: Work) -> &Queue<Arc<Replica>> {

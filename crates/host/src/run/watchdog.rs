@@ -1,4 +1,4 @@
-//! Notices a worker or the writer that is stuck in a turn.
+//! Notices a worker that is stuck in a turn, and times the rounds of the writer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,5 +34,43 @@ impl Watchdog {
         std::mem::swap(&mut periods.previous, &mut periods.current);
         periods.current_ends = Some(now + period);
         false
+    }
+}
+
+/// How long the writer takes for a round.
+#[derive(Default)]
+pub(crate) struct RoundTimer(Mutex<Rounds>);
+
+#[derive(Default)]
+struct Rounds {
+    /// When the round in progress began.
+    began: Option<Instant>,
+    /// The lengths of the last round with a sync, and of the one before.
+    last: Duration,
+    previous: Duration,
+}
+
+impl RoundTimer {
+    pub(crate) fn begin(&self, now: Instant) {
+        self.0.lock().began = Some(now);
+    }
+
+    pub(crate) fn end(&self, now: Instant, has_synced: bool) {
+        let rounds = &mut *self.0.lock();
+        if let Some(began) = rounds.began.take().filter(|_| has_synced) {
+            (rounds.previous, rounds.last) = (rounds.last, now.saturating_duration_since(began));
+        }
+    }
+
+    /// What a round takes now. A single long one says nothing about the next.
+    pub(crate) fn usual(&self) -> Duration {
+        let rounds = self.0.lock();
+        rounds.last.min(rounds.previous)
+    }
+
+    /// The age of the round in progress, and the length of the last one with a sync.
+    pub(crate) fn times(&self, now: Instant) -> (Duration, Duration) {
+        let Rounds { began, last, .. } = *self.0.lock();
+        (began.map_or(Duration::ZERO, |began| now.saturating_duration_since(began)), last)
     }
 }

@@ -10,7 +10,7 @@ use oarlock_host::raftnode::transport::TcpOptions;
 use oarlock_host::{Error, HostBuilder};
 
 use crate::support::{
-    PATIENCE, Sites, append, leader, log_options, steady, wait_asleep, wait_for, wait_until,
+    PATIENCE, Sites, append, config, leader, log_options, steady, wait_asleep, wait_for, wait_until,
 };
 
 fn copy(from: &Path, to: &Path) {
@@ -85,7 +85,12 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
     replace(&sites.path(3), &old);
     let alone =
         HostBuilder::new(3, sites.path(3)).hosts([sites.urls[2].clone()]).log(log_options());
-    drop(alone.start(sites.lists(3)).expect("it meets nobody, and has counted as many starts"));
+    drop(
+        alone
+            .config(config())
+            .start(sites.lists(3))
+            .expect("it meets nobody, and has counted as many starts"),
+    );
     let rolled_back = sites.start(3);
     let failure = wait_for("it ends (H2)", || rolled_back.wait_failure(PATIENCE / 100));
     assert!(matches!(*failure, Error::RolledBack { .. }), "{failure}");
@@ -149,7 +154,7 @@ fn a_directory_is_refused_with_another_id_or_token_and_while_it_is_in_use() {
     drop(host);
     assert!(matches!(start(sites.builder(1).token("other")), Err(Error::OtherToken)));
     let as_other = HostBuilder::new(2, sites.path(1)).hosts(sites.urls.clone()).log(log_options());
-    assert!(matches!(start(as_other), Err(Error::OtherHost { found: 1 })));
+    assert!(matches!(start(as_other.config(config())), Err(Error::OtherHost { found: 1 })));
     log_options()
         .create(sites.path(2).join("log"))
         .expect("empty")

@@ -7,7 +7,7 @@ use std::time::Duration;
 use oarlock_host::Error;
 use oarlock_host::raftnode::hosted::Memory;
 use oarlock_host::raftnode::transport::TcpOptions;
-use oarlock_host::raftnode::{NodeError, ProposeError};
+use oarlock_host::raftnode::{ConfigError, NodeError, ProposeError};
 
 use crate::support::{
     PATIENCE, Quirk, Sites, append, config, leader, steady, wait_for, wait_until,
@@ -305,4 +305,26 @@ fn a_removal_waits_for_a_state_machine_that_hangs() {
     assert!(!lists.has_destroyed(1), "it is destroyed under its state machine (H4)");
     lists.set(1, Quirk::HangsInSnapshot, false);
     wait_until("it is destroyed", || lists.has_destroyed(1));
+}
+
+#[test]
+fn a_setting_with_which_no_group_can_run_fails_the_start() {
+    let sites = Sites::new(1);
+    let start = |config| sites.builder(1).config(config).start(sites.lists(1)).err();
+    let error = start(config().max_request_bytes(1 << 20));
+    assert!(
+        matches!(error, Some(Error::Config(ConfigError::RequestBeyondLog { .. }))),
+        "{error:?}"
+    );
+    let error = start(
+        config()
+            .max_size_per_msg(1 << 30)
+            .max_inflight_bytes(1 << 30)
+            .max_uncommitted_bytes(1 << 30),
+    );
+    assert!(
+        matches!(error, Some(Error::Config(ConfigError::MessageBeyondFrame { .. }))),
+        "{error:?}"
+    );
+    sites.start(1).create(1, [1]).expect("the directory and the port are free again");
 }

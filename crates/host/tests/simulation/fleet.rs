@@ -14,21 +14,21 @@ use crate::ledger::{Ledger, ORIGINAL, Tallies};
 use crate::network::Network;
 use crate::world::log_options;
 
-const STEP: Duration = Duration::from_millis(50);
+pub(crate) const STEP: Duration = Duration::from_millis(50);
 /// The steps within which anything that is waited for must come about.
 pub(crate) const PATIENCE: u32 = 2000;
 
 pub(crate) struct Directory {
-    disk: SimDisk,
+    pub(crate) disk: SimDisk,
     machines: Tallies,
 }
 
 pub(crate) struct Fleet {
     pub(crate) now: Duration,
-    clock: Arc<Mutex<Instant>>,
+    pub(crate) clock: Arc<Mutex<Instant>>,
     pub(crate) network: Network,
     pub(crate) ledger: Arc<Mutex<Ledger>>,
-    directories: BTreeMap<u32, Directory>,
+    pub(crate) directories: BTreeMap<u32, Directory>,
     pub(crate) processes: BTreeMap<u32, ManualHost<Tallies>>,
     /// The hosts whose state machines get no turns.
     pub(crate) held: BTreeSet<u32>,

@@ -19,6 +19,7 @@ mod network;
 mod operator;
 mod promises;
 mod recovery;
+mod slow_disks;
 mod state;
 mod store;
 mod world;

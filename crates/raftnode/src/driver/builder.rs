@@ -16,14 +16,13 @@ use oarlock_core::driver::apply::{Applier, Machine, Step};
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_core::{
-    Config, ConfigError, Core, NoObserver, NodeEnd, Observer, StartError, StateMachine, WriteMode,
+    Config, Core, NoObserver, NodeEnd, Observer, StartError, StateMachine, WriteMode,
 };
-use oarlock_logstore::{LogBatch, LogReader, LogStore, SnapshotId, SnapshotStore};
+use oarlock_logstore::{LogReader, LogStore, SnapshotId, SnapshotStore};
 use oarlock_membership::{Levels, Member, Profile, is_unspecified};
 use oarlock_transport::{Handler, Transport};
-use oarlock_wire::{Payload, SnapshotHead};
+use oarlock_wire::SnapshotHead;
 use parking_lot::Mutex;
-use raft::eraftpb::Entry;
 
 use super::apply::handoff::ApplyQueue;
 use super::apply::thread::ApplyLoop;
@@ -406,11 +405,7 @@ impl NodeBuilder {
             return Err(StartError::NotRecovered);
         }
         snapshots::check(&*snapshots, &recovered)?;
-        let (request, log) = (config.max_request_bytes, store.max_batch());
-        let overhead = Payload::MAX_OVERHEAD as u64 + LogBatch::cost(&Entry::default());
-        if request as u64 + overhead > log {
-            return Err(ConfigError::RequestBeyondLog { request, log }.into());
-        }
+        config.validate_log(store.max_batch())?;
         recovered.check_applied(applied)?;
         recovered.check_max_learners()?;
         let mut shared =

@@ -117,6 +117,7 @@ pub(super) struct Node {
     started: Instant,
     ticker: Ticker,
     sleep: sleep::Sleep,
+    disks: stalls::DiskWatch,
     apply_watch: ApplyWatch,
     early_election: Option<Instant>,
     /// Followers that need a newer snapshot than the present ones.
@@ -184,6 +185,7 @@ impl Node {
             started: now,
             ticker: Ticker::new(interval, now),
             sleep: sleep::Sleep::default(),
+            disks: stalls::DiskWatch::default(),
             apply_watch: ApplyWatch::new(now),
             early_election: shorten.then_some(now + EARLY_ELECTION),
             snapshot_requests: SnapshotRequests::default(),

@@ -12,7 +12,7 @@ use oarlock_raftnode::{
 use parking_lot::{Condvar, Mutex};
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{Journal, Machine, TestCluster, config, wait_for};
+use crate::support::{Journal, Machine, PATIENCE, TestCluster, config, wait_for};
 
 /// A disk whose syncs, or reads, can be held up or made to fail.
 #[derive(Clone, Default)]
@@ -420,4 +420,26 @@ fn a_leader_whose_snapshots_hang_goes_on() {
     assert_eq!(cluster.handle(leader).vitals().role, Role::Leader);
     disk.hang(false);
     cluster.settle(121);
+}
+
+/// Each write of the leader waits for the sync before it and for its own, which is longer than an election timeout.
+#[test]
+fn a_leader_stays_while_the_disks_of_all_voters_are_as_slow_as_its_own() {
+    let config = config().election_ticks(100).request_timeout(3 * PATIENCE);
+    let (timeout, mut cluster) = (config.election_timeout(), TestCluster::new(3, config));
+    let ids = cluster.ids();
+    let traces: Vec<_> = ids.iter().map(|id| cluster.spy_on(*id, false).0).collect();
+    cluster.elect(ids[0]);
+    let leader = cluster.handle(ids[0]);
+    leader.propose("fast").wait().expect("applied");
+    let term = leader.vitals().term;
+    traces.iter().for_each(|trace| trace.slow(timeout * 6 / 10));
+    let mut writes = Vec::new();
+    wait_for("the leader to notice two slow writes", || {
+        writes.push(leader.propose("slow"));
+        (leader.stats().disk_stalls >= 2).then_some(())
+    });
+    traces.iter().for_each(|trace| trace.slow(Duration::ZERO));
+    let failed = writes.into_iter().filter_map(|write| write.wait().err()).count();
+    assert_eq!((leader.vitals().term, failed), (term, 0), "(O49)");
 }

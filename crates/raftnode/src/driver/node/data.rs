@@ -67,7 +67,8 @@ impl Node {
                     self.after_ticks();
                 }
                 Data::Status(reply) => {
-                    let status = status(&self.core, &self.shared, &self.out, self.unapplied);
+                    let mut status = status(&self.core, &self.shared, &self.out, self.unapplied);
+                    status.disk_stalled |= self.disks.is_stalled;
                     self.shared
                         .publish(|published| published.status = Some(Box::new(status.clone())));
                     reply.resolve(Ok(status));

@@ -145,7 +145,9 @@ impl Driver for Node {
         self.compactor.appended(&persist);
         let (number, bytes) = (persist.number, persist.bytes() + overhead);
         self.unsynced += bytes;
-        self.writes.push_back((number, self.shared.now(), bytes));
+        let now = self.shared.now();
+        self.writes.push_back((number, now, bytes));
+        self.measure_disks(now);
         self.submit(WriteJob::Write { persist, awaited, urgency })
     }
 

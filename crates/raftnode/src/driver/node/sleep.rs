@@ -15,6 +15,13 @@ pub(super) struct Sleep {
     silent: usize,
 }
 
+impl Sleep {
+    /// Whether the runtime watches the hosts of the peers.
+    pub(super) const fn is_watched(&self) -> bool {
+        self.told.is_some()
+    }
+}
+
 impl Node {
     /// Exchanges this node's standing for the liveness of its peers. Returns whether the node needs no ticks.
     pub(super) fn consult_runtime(&mut self) -> bool {

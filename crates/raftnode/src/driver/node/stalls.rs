@@ -1,14 +1,45 @@
 //! The node thread watches the writer thread and the apply loop for stalls (O12).
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use oarlock_core::Stalled;
-use oarlock_core::driver::stall::has_stalled;
+use oarlock_core::driver::stall::{SLOWER_FACTOR, WriteLatency, has_stalled};
 
 use super::Node;
 
+/// What the node knows of its own disk, and as the leader of those of the other voters.
+#[derive(Debug, Default)]
+pub(super) struct DiskWatch {
+    /// Whether a stall was reported, and has not ended.
+    pub(super) is_stalled: bool,
+    own: WriteLatency,
+    fastest_voter: WriteLatency,
+}
+
 impl Node {
+    /// Call it when entries are written, and when they may have been acknowledged.
+    pub(super) fn measure_disks(&mut self, now: Instant) {
+        let (core, disks) = (&self.core, &mut self.disks);
+        let Some(matched) = core.best_matched() else {
+            (disks.own, disks.fastest_voter) = Default::default();
+            return;
+        };
+        disks.own.follow(now, core.durable_index(), core.log_bounds().1);
+        disks.fastest_voter.follow(now, matched, core.log_bounds().1);
+    }
+
+    /// Whether this leader's write, which has taken `wait`, is no reason to hand over: the other voters are about as
+    /// slow (O49).
+    fn is_slow_everywhere(&self, now: Instant, wait: Duration, timeout: Duration) -> bool {
+        // A commit index alone waits for the syncs of a host's other groups, and no voter's answer shows what these
+        // take elsewhere. A runtime that watches the hosts compares their disks itself.
+        let wait =
+            if self.sleep.is_watched() { wait.min(self.disks.own.waiting(now)) } else { wait };
+        let usual = self.disks.fastest_voter.latest(now) * SLOWER_FACTOR;
+        wait <= usual.max(timeout) && self.core.successor().is_some()
+    }
+
     /// If a write is older than an election timeout, the leader steps down (O12), and so it does for a read without
     /// which no more entries can be applied. With a stalled state machine it hands over if another voter has applied
     /// further (O45).
@@ -18,13 +49,16 @@ impl Node {
             return; // time does not pass by itself
         }
         let waits = [self.writes.front().map(|(_, at, _)| *at), self.reading];
-        let stalled =
-            has_stalled(waits.map(|since| Some(now.saturating_duration_since(since?))), timeout);
-        if stalled != self.core.is_disk_stalled() {
-            if stalled {
-                self.shared.report_stall(Stalled::Disk, timeout);
-            }
-            self.core.handle_disk_stall(stalled);
+        let [write, read] = waits.map(|since| Some(now.saturating_duration_since(since?)));
+        let stalled = has_stalled([write, read], timeout);
+        if !std::mem::replace(&mut self.disks.is_stalled, stalled) && stalled {
+            self.shared.report_stall(Stalled::Disk, timeout);
+        }
+        self.measure_disks(now);
+        let write = write.filter(|wait| stalled && !self.is_slow_everywhere(now, *wait, timeout));
+        let gives_way = has_stalled([write, read], timeout);
+        if gives_way != self.core.is_disk_stalled() {
+            self.core.handle_disk_stall(gives_way);
         }
         let steps = self.shared.apply_steps.load(Ordering::Relaxed);
         let restores = self.restoring || self.shared.is_to_be_restored();
