@@ -173,6 +173,13 @@ impl Journal {
         staged.space.saturating_sub(staged.bytes + staged.admitted)
     }
 
+    /// About [`free`](Self::free), if a segment could not be prepared for lack of space. It never waits for the disk.
+    pub(crate) fn free_on_full_disk(&self) -> Option<u64> {
+        let space = self.wal.space_on_full_disk()?;
+        let staged = self.staged.lock();
+        Some(space.saturating_sub(staged.bytes + staged.admitted))
+    }
+
     /// The space that entries leave on a full disk: a segment and a half, to copy one and to write tables. With more,
     /// appends would wait for the maintainer of the log below, which keeps two prepared.
     pub(crate) fn reserve(&self) -> u64 {
@@ -293,7 +300,7 @@ impl Journal {
     }
 
     pub(crate) fn may_be_full(&self) -> bool {
-        self.may_be_full.load(Relaxed)
+        self.may_be_full.load(Relaxed) || self.wal.space_on_full_disk().is_some()
     }
 
     /// The bytes of the files that hold records.

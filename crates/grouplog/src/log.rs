@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use oarlock_logstore::Space;
 use oarlock_wal::{Maintainer, Wal};
 use parking_lot::{Mutex, RwLock};
 
@@ -214,6 +215,13 @@ impl GroupLog {
     #[must_use]
     pub fn max_batch(&self) -> u64 {
         self.shared().journal.unit_limit / 4
+    }
+
+    /// How much room the disk has, as each group's reader reports it. It is low before any append is refused, provided
+    /// that segments are prepared in time. It never waits for the disk.
+    #[must_use]
+    pub fn space(&self) -> Space {
+        self.shared().space()
     }
 
     /// The log below, for its statistics, its recovery report and its maintenance. Never append to it, or release it.

@@ -2,7 +2,7 @@
 
 use std::{ops::ControlFlow, sync::Arc};
 
-use oarlock_logstore::{LogError, LogReader, convert, raft::eraftpb::Entry};
+use oarlock_logstore::{LogError, LogReader, Space, convert, raft::eraftpb::Entry};
 
 use crate::{
     Error,
@@ -73,6 +73,10 @@ impl LogReader for GroupReader {
 
     fn first_index(&self) -> u64 {
         self.slot.state.read().as_ref().map_or(1, |group| group.first)
+    }
+
+    fn space(&self) -> Space {
+        self.shared.space()
     }
 
     fn last_index(&self) -> u64 {

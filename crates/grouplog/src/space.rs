@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use oarlock_logstore::Space;
+
 use crate::{Error, journal::Admitted, shared::Shared};
 
 /// What records are for. Each purpose leaves space for those after it.
@@ -20,6 +22,17 @@ pub(crate) enum Purpose {
 }
 
 impl Shared {
+    /// Low as soon as a segment cannot be prepared, which leaves two. Both limits lie above the reserve, so that the
+    /// entries that are under way and the first entries of new leaders are still admitted.
+    pub(crate) fn space(&self) -> Space {
+        let reserve = self.journal.reserve();
+        match self.journal.free_on_full_disk() {
+            Some(free) if free < reserve + reserve / 8 => Space::Exhausted,
+            Some(free) if free < reserve + reserve / 3 => Space::Low,
+            _ => Space::Enough,
+        }
+    }
+
     /// Sets space aside for records of `bytes`, until the result is dropped. Call it without the lock of a group, since
     /// it may wait for the disk.
     pub(crate) fn admit(&self, bytes: u64, purpose: Purpose) -> Result<Admitted<'_>, Error> {

@@ -13,7 +13,7 @@ pub use raft;
 mod store;
 pub use store::{
     LogBatch, LogReader, LogStore, SnapshotId, SnapshotMark, SnapshotSink, SnapshotSource,
-    SnapshotStore,
+    SnapshotStore, Space,
 };
 
 mod slog_bridge;

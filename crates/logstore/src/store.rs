@@ -197,6 +197,19 @@ pub trait LogStore: Send + 'static {
     fn close(self: Box<Self>) -> Result<(), LogError>;
 }
 
+/// How much room a log has on its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Space {
+    /// The log can grow, as far as it knows.
+    #[default]
+    Enough,
+    /// The disk is nearly full. The node refuses new commands, and still takes the entries of its leader.
+    Low,
+    /// The rest is needed for the writes in progress, for elections and for compaction. The node takes no more data.
+    Exhausted,
+}
+
 /// Reads a log from any thread, also while it is written.
 pub trait LogReader: Send + Sync + 'static {
     /// Entries `[low, high)`, cut off after `max_bytes` of data; at least one if the range holds any.
@@ -220,6 +233,13 @@ pub trait LogReader: Send + Sync + 'static {
 
     /// Index of the last entry held.
     fn last_index(&self) -> u64;
+
+    /// How much room the log has. The node thread asks in each iteration, so the answer must come from memory.
+    ///
+    /// Defaults to [`Space::Enough`]. A full disk then ends the node with [`LogError::NoSpace`].
+    fn space(&self) -> Space {
+        Space::Enough
+    }
 }
 
 /// A store of snapshots. Each snapshot is stored completely or not at all, verified while it is read, and written and

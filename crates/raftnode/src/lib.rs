@@ -58,7 +58,7 @@ pub use oarlock_core::{
 pub use oarlock_logstore::convert;
 pub use oarlock_logstore::{
     HeaderError, LogBatch, LogError, LogReader, LogState, LogStore, SnapshotError, SnapshotId,
-    SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, encoding,
+    SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, Space, encoding,
 };
 #[cfg(feature = "testing")]
 pub use oarlock_logstore::{MemSnapshots, MemStore};

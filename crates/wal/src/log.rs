@@ -339,6 +339,13 @@ impl Wal {
         self.inner.writer.lock().free_bytes() + self.inner.pool.totals().frame_bytes
     }
 
+    /// About [`space_left`](Self::space_left), if the last [`prepare`](Self::prepare) has failed with
+    /// [`Error::NoSpace`]; otherwise `None`. It never waits for the disk or for an append.
+    #[must_use]
+    pub fn space_on_full_disk(&self) -> Option<u64> {
+        self.inner.pool.space_on_full_disk(|| Some(self.inner.writer.try_lock()?.free_bytes()))
+    }
+
     /// The random identity that the log got when it was created. It is part of every checksum.
     #[must_use]
     pub fn log_id(&self) -> u64 {

@@ -206,6 +206,7 @@ pub(super) const fn reason_of(error: &ProposeError) -> ForwardRefusal {
         ProposeError::NotMember => ForwardRefusal::NotMember,
         ProposeError::Stopped | ProposeError::Quarantined => ForwardRefusal::Stopping,
         ProposeError::Busy(Busy::LearnerBehind) => ForwardRefusal::LearnerBehind,
+        ProposeError::Busy(Busy::DiskFull) => ForwardRefusal::DiskFull,
         ProposeError::Busy(_) | ProposeError::OutcomeUnknown(_) => ForwardRefusal::Busy,
     }
 }
@@ -217,6 +218,7 @@ const fn error_of(reason: ForwardRefusal, asked: u64, bytes: usize) -> ProposeEr
         ForwardRefusal::NotLeader { leader } => ProposeError::NotLeader { asked, leader },
         ForwardRefusal::Busy => ProposeError::Busy(Busy::Leader),
         ForwardRefusal::LearnerBehind => ProposeError::Busy(Busy::LearnerBehind),
+        ForwardRefusal::DiskFull => ProposeError::Busy(Busy::DiskFull),
         ForwardRefusal::TooLarge => ProposeError::TooLarge { bytes, max: 0 },
         ForwardRefusal::Transferring => ProposeError::Transferring,
         ForwardRefusal::ConfChangePending => ProposeError::ConfChangePending,

@@ -19,7 +19,7 @@ pub enum StepError {
     /// The validator refused it.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// Too much data is unsynced or unapplied. The leader will repeat the message.
+    /// Too much data is unsynced or unapplied, or the disk is full. The leader will repeat the message.
     #[doc(alias = "backpressure")]
     #[error("too much is waiting; the leader will repeat it")]
     Shed,
@@ -70,7 +70,7 @@ impl Core {
         }
         if message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
-            && self.backpressure.is_some()
+            && (self.backpressure.is_some() || self.full_disk.sheds(&message))
         {
             return Err(StepError::Shed);
         }
@@ -87,6 +87,7 @@ impl Core {
         }
         self.note_leader_commit(&message);
         self.priorities.note_answer(&message);
+        self.full_disk.note_answer(&message);
         self.update_priority(Some(&message));
         self.note_answer(&message);
         self.note_applied(&message);

@@ -63,6 +63,7 @@ pub use promotion::has_caught_up;
 // Who should lead.
 mod apply_stall;
 mod disk_stall;
+mod full_disk;
 mod priority;
 
 mod status;
@@ -156,6 +157,7 @@ pub struct Core {
     support: support::Support,
     stall: disk_stall::DiskStall,
     apply_stall: apply_stall::ApplyStall,
+    full_disk: full_disk::FullDisk,
     stuck: stuck_followers::StuckFollowers,
     pipeline: pipeline::Pipeline,
     inflight: inflight::Inflight,
@@ -260,6 +262,7 @@ impl Core {
             support: support::Support::default(),
             stall: disk_stall::DiskStall::default(),
             apply_stall: apply_stall::ApplyStall::default(),
+            full_disk: full_disk::FullDisk::default(),
             stuck: stuck_followers::StuckFollowers::new(config),
             pipeline: pipeline::Pipeline::new(
                 raw.raft.raft_log.last_index(),

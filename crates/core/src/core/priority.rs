@@ -16,7 +16,7 @@ use super::Core;
 const PREFERRED_TIMEOUTS: usize = 3;
 
 /// In the field `priority` of an answer to a heartbeat: the sender could not lead now. It says so if it has a
-/// priority, or a stalled state machine.
+/// priority, a stalled state machine, or a disk that is nearly full.
 const CANNOT_LEAD: i64 = -1;
 
 #[derive(Debug, Default)]
@@ -91,7 +91,10 @@ impl Core {
     /// leader sees only this member's log.
     pub(super) fn report_cannot_lead(&self, messages: &mut [Message]) {
         let is_preferred = self.cluster.profile(self.raw.raft.id).priority() > 0;
-        if self.apply_stall.is_stalled() || is_preferred && !self.could_lead() {
+        if self.apply_stall.is_stalled()
+            || self.full_disk.is_full()
+            || is_preferred && !self.could_lead()
+        {
             let is_answer = |message: &&mut Message| {
                 message.get_msg_type() == MessageType::MsgHeartbeatResponse
             };
@@ -105,6 +108,7 @@ impl Core {
             && !self.installing()
             && !self.stall.is_stalled()
             && !self.apply_stall.is_stalled()
+            && !self.full_disk.is_full()
             && self.backpressure.is_none()
             && !self.has_unapplied_change()
             && self.priorities.leaderless_ticks < PREFERRED_TIMEOUTS * raft.election_timeout()

@@ -253,6 +253,7 @@ impl Core {
 
     /// Appends the waiting proposals if this node leads, else forwards them to the leader.
     pub(super) fn flush_proposals(&mut self) {
+        self.refuse_without_space(); // O50
         let p = &self.proposals;
         if p.waiting.is_empty() && p.changes.is_empty() && !p.forwarded.has_overdue() {
             return;

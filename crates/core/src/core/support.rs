@@ -70,6 +70,7 @@ impl Core {
             && self.reads.is_idle()
             && self.events.is_empty()
             && !self.stall.is_stalled()
+            && !self.full_disk.is_searching()
             && !self.is_bound(); // a promise is counted in ticks
         if !is_settled {
             return false;

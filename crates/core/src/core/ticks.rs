@@ -112,6 +112,7 @@ impl Core {
         }
         self.tick_stall();
         self.tick_apply_stall();
+        self.tick_full_disk();
         self.tick_stuck();
         self.tick_reads();
         self.tick_forwards();

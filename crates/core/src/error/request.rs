@@ -99,6 +99,10 @@ pub enum Busy {
     /// The leader is to be demoted or removed, and no other voter has taken over.
     #[error("no other voter has taken over the leadership")]
     NoSuccessor,
+    /// The disk of this member or of the leader is nearly full. Reads and changes of the members still work, and
+    /// commands are taken again as soon as there is room.
+    #[error("the disk is nearly full: free some space")]
+    DiskFull,
 }
 
 /// Why this node cannot tell whether a proposal took effect.

@@ -273,6 +273,10 @@ impl LogView {
         self.offer.take_if(|(mark, _)| mark.index == index);
     }
 
+    pub(crate) fn space(&self) -> oarlock_logstore::Space {
+        self.reader.space()
+    }
+
     pub(crate) const fn bare_head(&self) -> u64 {
         self.bare_head
     }

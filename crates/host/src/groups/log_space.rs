@@ -1,27 +1,95 @@
-//! Keeps the logs of all groups within their budget (H5).
+//! Keeps the logs of all groups within their budget (H5), and within their disk (H21).
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use oarlock_raftnode::bootstrap::BootError;
+use oarlock_raftnode::{LogError, NodeError, Space};
 
 use super::table::Groups;
 use super::upkeep::VISIT_INTERVAL;
-use crate::Machines;
+use crate::{Error, Machines};
 
 /// The most groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;
+/// A full disk causes compactions in one of so many visits, since their snapshots may find no room either.
+const FULL_DISK_VISITS: u64 = 10;
 
 /// What one visit leaves for the next.
 #[derive(Default)]
 pub(super) struct LogSpace {
     /// The applied index of each group that had entries to apply.
     lagging: BTreeMap<u64, u64>,
+    /// The visits since the disk became nearly full; `None` while it has room.
+    full_visits: Option<u64>,
+    /// The groups that are down because their log found no space; `None` before the first visit.
+    down: Option<BTreeSet<u64>>,
+    /// The job that restarts them holds a clone.
+    restarts: Option<Arc<()>>,
 }
 
 impl<M: Machines> Groups<M> {
+    /// Returns the budget of the logs for this visit. On a full disk that is half of what they hold, but at least a
+    /// segment, since less frees no file.
+    fn follow_disk(&self, space: &mut LogSpace) -> u64 {
+        let (log, host) = (&self.engine.log, self.engine.guard.host);
+        let is_full = log.space() != Space::Enough;
+        match (space.full_visits, is_full) {
+            (None, true) => log::warn!(
+                "the disk of host {host} is nearly full, so it refuses commands: remove groups, or free some space"
+            ),
+            (Some(_), false) => log::info!("the disk of host {host} has room again"),
+            _ => {}
+        }
+        space.full_visits = is_full.then(|| space.full_visits.map_or(0, |visits| visits + 1));
+        match space.full_visits {
+            Some(visits) if visits.is_multiple_of(FULL_DISK_VISITS) => {
+                self.settings.log_bytes.min((log.live_bytes() / 2).max(log.wal().batch_limit()))
+            }
+            _ => self.settings.log_bytes,
+        }
+    }
+
+    /// Restarts the groups whose log found no space. A burst can outrun the refusal of commands, and such a group still
+    /// has reads to answer and a log to compact. `ended` are the groups that may have ended since the last visit.
+    pub(super) fn restart_without_space(
+        self: &Arc<Self>,
+        space: &mut LogSpace,
+        ended: &BTreeSet<u64>,
+    ) {
+        let down = space.down.get_or_insert_with(|| self.ids().into_iter().collect());
+        down.extend(ended);
+        let mut due = Vec::new();
+        down.retain(|id| match self.node(*id) {
+            Ok(node) => {
+                let end = node.end();
+                let error = end.as_ref().and_then(|end| end.error());
+                let is_down = matches!(error, Some(NodeError::Log(LogError::NoSpace { .. })));
+                due.extend(is_down.then_some(*id));
+                is_down
+            }
+            Err(Error::Down { source, .. }) if is_boot_without_space(&source) => {
+                due.extend(space.full_visits.is_none().then_some(*id));
+                true
+            }
+            Err(_) => false,
+        });
+        if !due.is_empty() && space.restarts.as_ref().is_none_or(|job| Arc::strong_count(job) == 1)
+        {
+            let (groups, job) =
+                (Arc::clone(self), Arc::clone(space.restarts.get_or_insert_default()));
+            self.engine.jobs.long.push(Box::new(move || {
+                due.into_iter().for_each(|id| drop(groups.restart(id))); // the table has the error
+                drop(job);
+            }));
+        }
+    }
+
     /// Asks the groups with the longest logs to compact, while the logs exceed their budget. The log of a group that
     /// has ended or hangs does not count: it cannot shrink, and the others would take snapshots in vain.
     pub(super) fn limit_log(&self, space: &mut LogSpace) {
-        let (budget, before) = (self.settings.log_bytes, std::mem::take(&mut space.lagging));
+        let (budget, before) = (self.follow_disk(space), std::mem::take(&mut space.lagging));
         if self.engine.log.live_bytes() <= budget {
             return;
         }
@@ -45,4 +113,8 @@ impl<M: Machines> Groups<M> {
             excess = excess.saturating_sub(bytes);
         }
     }
+}
+
+fn is_boot_without_space(error: &Error) -> bool {
+    matches!(error, Error::Boot { source, .. } if matches!(**source, BootError::Log(LogError::NoSpace { .. })))
 }

@@ -112,6 +112,7 @@ impl<M: Machines> Groups<M> {
             upkeep.next_visit = now + VISIT_INTERVAL;
             let unsettled = std::mem::take(&mut *self.engine.scheduler.unsettled.lock());
             self.follow_removals(&unsettled);
+            self.restart_without_space(&mut upkeep.log_space, &unsettled);
             for child in unsettled.into_iter().filter(|id| !self.table.read().contains_key(id)) {
                 let groups = Arc::clone(self);
                 // It waits for the claim, which an invitation may hold without settling the fork.

@@ -7,6 +7,7 @@ mod checks;
 mod clients;
 mod damage;
 mod fleet;
+mod full_disks;
 #[path = "../host/history.rs"]
 mod history;
 mod ledger;

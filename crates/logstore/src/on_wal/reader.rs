@@ -6,7 +6,7 @@ use oarlock_wal::{ReadOnly, Wal};
 use raft::eraftpb::Entry;
 
 use super::store::log_error;
-use crate::{LogError, LogReader, convert};
+use crate::{LogError, LogReader, Space, convert};
 
 /// A log that is open for writing, or only for reading.
 pub(super) enum WalReader {
@@ -45,6 +45,17 @@ impl LogReader for WalReader {
         match self {
             Self::Written(log) => log.last_index(),
             Self::Viewed(log) => log.last_index(),
+        }
+    }
+
+    /// Low with one segment left, and exhausted with half of one. A new log's segments are smaller.
+    fn space(&self) -> Space {
+        let Self::Written(log) = self else { return Space::Enough };
+        let Some(free) = log.space_on_full_disk() else { return Space::Enough };
+        match log.batch_limit().min(log.size() / 2) {
+            segment if free < segment / 2 => Space::Exhausted,
+            segment if free < segment => Space::Low,
+            _ => Space::Enough,
         }
     }
 }

@@ -14,6 +14,7 @@ mod comparison;
 mod contracts;
 mod deferred;
 mod examples;
+mod full_disk;
 mod handoff;
 mod large_state;
 mod learners;

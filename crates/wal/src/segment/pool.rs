@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -82,6 +82,10 @@ pub(crate) struct Pool {
     spares: Mutex<Vec<PathBuf>>,
     /// How many segments were recycled.
     recycled: AtomicU64,
+    /// Whether the last [`fill`](Self::fill) has failed for lack of space.
+    is_disk_full: AtomicBool,
+    /// The free bytes of the active segment when they could last be read on a full disk.
+    active_free: AtomicU64,
 }
 
 impl Pool {
@@ -89,7 +93,9 @@ impl Pool {
     pub(crate) fn new(layout: Layout, last: SegmentId, ready: Vec<Arc<Segment>>) -> Self {
         let next = ready.last().map_or(last, |segment| segment.id).next();
         let (ready, next) = (Mutex::new(ready.into()), Mutex::new(next));
-        Self { layout, ready, next, spares: Mutex::default(), recycled: AtomicU64::new(0) }
+        let (spares, recycled, is_disk_full) = Default::default();
+        let active_free = AtomicU64::new(layout.size(last).into());
+        Self { layout, ready, next, spares, recycled, is_disk_full, active_free }
     }
 
     /// Takes over the spares of an earlier process that have the right length, up to the limit. Removes the others.
@@ -144,9 +150,12 @@ impl Pool {
         loop {
             let mut next = self.next.lock();
             if self.ready.lock().len() >= READY {
+                self.is_disk_full.store(false, Ordering::Relaxed);
                 return Ok(made);
             }
-            let segment = self.make(&mut next)?;
+            let segment = self.make(&mut next).inspect_err(|error| {
+                self.is_disk_full.store(matches!(error, Error::NoSpace { .. }), Ordering::Relaxed);
+            })?;
             self.ready.lock().push_back(segment);
             made += 1;
             MutexGuard::unlock_fair(next); // gives the lock to an append that waits for this segment
@@ -192,6 +201,17 @@ impl Pool {
     pub(crate) fn metadata_limit(&self) -> u64 {
         let ready = self.ready.lock().iter().map(|s| s.size).min().unwrap_or(u32::MAX);
         u64::from(ready.min(FIRST_SEGMENT_SIZE).min(self.layout.segment_size) / 4)
+    }
+
+    /// The room that is left, if the disk is full. `active_free` reads that of the active segment, if it can.
+    pub(crate) fn space_on_full_disk(
+        &self,
+        active_free: impl FnOnce() -> Option<u64>,
+    ) -> Option<u64> {
+        self.is_disk_full.load(Ordering::Relaxed).then(|| {
+            active_free().inspect(|free| self.active_free.store(*free, Ordering::Relaxed));
+            self.active_free.load(Ordering::Relaxed) + self.totals().frame_bytes
+        })
     }
 
     pub(crate) fn totals(&self) -> Totals {

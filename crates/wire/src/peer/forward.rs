@@ -104,6 +104,8 @@ pub enum ForwardRefusal {
     /// A learner to be promoted has not caught up. Try again later. A member that does not know this reason reads it as
     /// [`Busy`](Self::Busy).
     LearnerBehind,
+    /// The leader's disk is nearly full. A member that does not know this reason reads it as [`Busy`](Self::Busy).
+    DiskFull,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -135,6 +137,9 @@ pub(super) struct ReplyHead {
     /// Whether the leader refused because the learner has not caught up.
     #[prost(bool, tag = "6")]
     learner_behind: bool,
+    /// Whether the leader refused because its disk is nearly full.
+    #[prost(bool, tag = "7")]
+    disk_full: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -222,7 +227,9 @@ impl ForwardReply {
             Self::Refused { reason, .. } => {
                 let (refusal, leader) = match reason {
                     ForwardRefusal::NotLeader { leader } => (1, leader),
-                    ForwardRefusal::Busy | ForwardRefusal::LearnerBehind => (2, 0),
+                    ForwardRefusal::Busy
+                    | ForwardRefusal::LearnerBehind
+                    | ForwardRefusal::DiskFull => (2, 0),
                     ForwardRefusal::TooLarge => (3, 0),
                     ForwardRefusal::Transferring => (4, 0),
                     ForwardRefusal::ConfChangePending => (5, 0),
@@ -231,7 +238,8 @@ impl ForwardReply {
                     ForwardRefusal::NotMember => (8, 0),
                 };
                 let learner_behind = reason == ForwardRefusal::LearnerBehind;
-                ReplyHead { refusal, leader, learner_behind, ..head }
+                let disk_full = reason == ForwardRefusal::DiskFull;
+                ReplyHead { refusal, leader, learner_behind, disk_full, ..head }
             }
         }
     }
@@ -245,6 +253,7 @@ impl ForwardReply {
             0 => return Ok(Self::Accepted { id, index: head.index, term: head.term }),
             1 => ForwardRefusal::NotLeader { leader: head.leader },
             2 if head.learner_behind => ForwardRefusal::LearnerBehind,
+            2 if head.disk_full => ForwardRefusal::DiskFull,
             2 => ForwardRefusal::Busy,
             3 => ForwardRefusal::TooLarge,
             4 => ForwardRefusal::Transferring,

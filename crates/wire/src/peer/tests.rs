@@ -132,6 +132,7 @@ proptest! {
             ForwardRefusal::NotLeader { leader },
             ForwardRefusal::Busy,
             ForwardRefusal::LearnerBehind,
+            ForwardRefusal::DiskFull,
             ForwardRefusal::TooLarge,
             ForwardRefusal::Transferring,
             ForwardRefusal::ConfChangePending,

@@ -49,6 +49,20 @@ impl Node {
         self.is_compaction_due = true;
     }
 
+    /// Compacts the log when the disk becomes nearly full (O50). A host does that for its longest logs, and warns once.
+    pub(super) fn follow_space(&mut self) {
+        let Some(is_full) = self.core.check_space().filter(|_| !self.shared.is_hosted) else {
+            return;
+        };
+        let (id, me) = (Hex(self.shared.id), self.shared.own_label());
+        if is_full {
+            log::warn!(id:%; "the disk of member {me} is nearly full, so it refuses commands: free some space");
+            self.request_compaction(self.applied());
+        } else {
+            log::info!(id:%; "the disk of member {me} has room again");
+        }
+    }
+
     pub(super) fn begin_compaction_tasks(&mut self) -> Result<(), NodeError> {
         while let Some(task) = self.compactor.poll_task() {
             match task {

@@ -78,6 +78,7 @@ impl Node {
         for control in control.drain(..) {
             self.on_control(control)?;
         }
+        self.follow_space();
         self.on_data(data);
         self.on_time(self.shared.now());
         self.poll()

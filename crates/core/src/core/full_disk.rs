@@ -1,0 +1,93 @@
+//! What a member does while its disk is nearly full (O50).
+//!
+//! It refuses commands before a write can fail, and keeps the rest of the space for what needs little: votes, the first
+//! entry of a term, on which reads rest, changes of the members, and compaction.
+
+use std::collections::BTreeSet;
+
+use oarlock_logstore::Space;
+use oarlock_wire::Payload;
+use raft::eraftpb::{EntryType, Message, MessageType};
+
+use super::Core;
+use super::proposals::Queued;
+use crate::{Busy, ProposeError};
+
+#[derive(Debug, Default)]
+pub(super) struct FullDisk {
+    space: Space,
+    /// For so many more ticks a leader that has refused a command looks for a successor.
+    search_ticks: usize,
+    /// The followers that have answered a heartbeat during that search. Older answers say nothing about their disks.
+    answered: BTreeSet<u64>,
+}
+
+impl FullDisk {
+    pub(super) fn is_full(&self) -> bool {
+        self.space != Space::Enough
+    }
+
+    pub(super) const fn is_searching(&self) -> bool {
+        self.search_ticks > 0
+    }
+
+    /// Whether to drop an append, which the leader repeats.
+    pub(super) fn sheds(&self, append: &Message) -> bool {
+        let mut entries = append.entries.iter();
+        self.space == Space::Exhausted
+            && entries
+                .any(|it| it.get_entry_type() == EntryType::EntryNormal && !it.data.is_empty())
+    }
+
+    pub(super) fn note_answer(&mut self, message: &Message) {
+        if self.is_searching() && message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            self.answered.insert(message.from);
+        }
+    }
+}
+
+impl Core {
+    /// Asks the log [how much room it has](oarlock_logstore::LogReader::space). Call it before proposals and messages
+    /// are handled. Returns whether the disk is nearly full, if that has changed.
+    ///
+    /// While it is, commands are refused with [`Busy::DiskFull`], and a leader that had to refuse one transfers
+    /// leadership to a voter that has room.
+    pub fn check_space(&mut self) -> Option<bool> {
+        let was_full = self.full_disk.is_full();
+        self.full_disk.space = self.raw.store().space();
+        Some(self.full_disk.is_full()).filter(|is_full| *is_full != was_full)
+    }
+
+    /// Refuses the waiting commands if the disk is nearly full. A follower could not apply its own.
+    pub(super) fn refuse_without_space(&mut self) {
+        if !self.full_disk.is_full() {
+            return;
+        }
+        let is_command = |it: &Queued| {
+            matches!(Payload::decode(&it.forward.data), Ok(Payload::Application { .. }))
+        };
+        let (commands, others): (Vec<_>, Vec<_>) =
+            self.proposals.waiting.drain(..).partition(is_command);
+        self.proposals.waiting.extend(others);
+        if !commands.is_empty() && self.leads_in().is_some() {
+            self.full_disk.search_ticks = self.raw.raft.election_timeout();
+        }
+        for queued in commands {
+            self.refuse(&queued, ProposeError::Busy(Busy::DiskFull));
+        }
+    }
+
+    pub(super) fn tick_full_disk(&mut self) {
+        let state = &mut self.full_disk;
+        state.search_ticks = if state.is_full() { state.search_ticks.saturating_sub(1) } else { 0 };
+        if !state.is_searching() {
+            return state.answered.clear();
+        }
+        let (answered, priorities) = (&self.full_disk.answered, &self.priorities);
+        let has_room =
+            |id| answered.contains(&id) && priorities.can_lead(id) && !priorities.was_offered(id);
+        if let Some(to) = self.successor_among(has_room).filter(|_| !self.is_transferring()) {
+            self.begin_transfer(to);
+        }
+    }
+}

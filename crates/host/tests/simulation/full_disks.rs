@@ -1,0 +1,143 @@
+//! A disk that is nearly full refuses commands, and nothing else (H21, O50).
+
+use oarlock_host::raftnode::{Busy, Pending, ProposeError};
+use oarlock_host::{NodeHandle, host_of};
+
+use crate::fleet::{Fleet, PATIENCE, STEP};
+use crate::ledger::{ORIGINAL, encode};
+
+const HOSTS: [u32; 3] = [1, 2, 3];
+const SEGMENT: usize = 32 << 10;
+const FULL: ProposeError = ProposeError::Busy(Busy::DiskFull);
+
+/// Three hosts with the groups 1 and 2, whose logs get the work of their threads.
+struct Disks(Fleet);
+
+impl Disks {
+    fn new() -> Self {
+        let mut fleet = Fleet::new(3, 1);
+        fleet.start(&HOSTS);
+        fleet.meet();
+        (1..=2).for_each(|group| fleet.found(group, &HOSTS));
+        let mut disks = Self(fleet);
+        disks.step();
+        disks
+    }
+
+    /// Leaves a host this many more bytes.
+    fn limit(&self, host: u32, bytes: Option<usize>) {
+        let disk = &self.0.directories[&host].disk;
+        disk.set_capacity(bytes.map(|bytes| disk.used() + bytes));
+    }
+
+    fn step(&mut self) {
+        for log in self.0.processes.values().map(|it| it.log()) {
+            let _ = (log.sweep(), log.wal().finish_segment(), log.wal().prepare()); // they fail on a full disk
+        }
+        self.0.step();
+    }
+
+    #[track_caller]
+    fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
+        assert!((0..PATIENCE).any(|_| (self.step(), holds(self)).1), "waited in vain until {what}");
+    }
+
+    fn answer<T, E>(&mut self, pending: Pending<T, E>) -> Result<T, E>
+    where
+        E: oarlock_host::raftnode::Abandoned,
+    {
+        self.until("it is answered", |_| pending.is_ready());
+        pending.wait()
+    }
+
+    fn node(&self, host: u32, group: u64) -> NodeHandle<u64> {
+        self.0.node(host, group).expect("it runs")
+    }
+
+    fn write(&mut self, host: u32, group: u64) -> Result<(), ProposeError> {
+        self.answer(self.node(host, group).propose(command())).map(drop)
+    }
+
+    /// Writes until that is refused.
+    #[track_caller]
+    fn fill(&mut self, host: u32, group: u64) {
+        assert_eq!((0..500).find_map(|_| self.write(host, group).err()), Some(FULL), "(O50)");
+    }
+
+    #[track_caller]
+    fn assert_all_run(&self) {
+        for host in self.0.processes.values() {
+            assert_eq!(host.host().status().down, [0_u64; 0], "(H21)");
+        }
+    }
+}
+
+fn command() -> Vec<u8> {
+    let mut command = encode(ORIGINAL, fastrand::u64(..1 << 32));
+    command.resize(1000, 0);
+    command
+}
+
+#[test]
+fn full_disks_refuse_by_name_elect_read_and_go_on_when_a_group_is_removed() {
+    let mut disks = Disks::new();
+    HOSTS.into_iter().for_each(|host| disks.limit(host, Some(4 * SEGMENT))); // nothing is left for a snapshot
+    disks.fill(1, 2);
+    disks.until("all refuse", |it| HOSTS.iter().all(|host| it.write(*host, 1) == Err(FULL)));
+    let leader = host_of(disks.0.leader(&HOSTS, 1).expect("it has one").id());
+    disks.0.partition(&[leader]);
+    let other = leader % 3 + 1;
+    for group in 1..=2 {
+        disks.until("a majority reads (H21)", |it| {
+            it.answer(it.node(other, group).read_index()).is_ok()
+        });
+    }
+    disks.0.partition(&[]);
+    disks.assert_all_run();
+    assert_eq!(disks.write(other, 1), Err(FULL));
+    disks.0.ledger.lock().deleted.insert(2);
+    let removed = disks.0.host(other).remove_everywhere(2, STEP * PATIENCE);
+    disks.answer(removed).expect("all have room for that (H21)");
+    for host in HOSTS {
+        disks.until("it takes writes again (H21)", |it| it.write(host, 1).is_ok());
+    }
+}
+
+#[test]
+fn a_disk_that_is_full_of_entries_is_freed_by_compaction() {
+    let mut disks = Disks::new();
+    HOSTS.into_iter().for_each(|host| disks.limit(host, Some(4 * SEGMENT + SEGMENT / 2)));
+    for _ in 0..600 {
+        disks.until("it takes a write (H21)", |it| it.write(1, 1).is_ok());
+    }
+    disks.assert_all_run();
+}
+
+#[test]
+fn one_full_disk_gives_up_its_leaderships_and_catches_up_when_it_has_room() {
+    let mut disks = Disks::new();
+    let full = host_of(disks.0.leader(&HOSTS, 1).expect("it has one").id());
+    let other = full % 3 + 1;
+    let follower = disks.node(full, 1);
+    disks.limit(full, Some(0));
+    disks.fill(other, 1);
+    disks.until("another host leads (O50)", |it| it.write(other, 1).is_ok());
+    (0..200).for_each(|_| disks.write(other, 1).expect("two hosts have room"));
+    assert_eq!(disks.write(full, 2), Err(FULL));
+    assert!(follower.end().is_none(), "its write has failed (O50)");
+    disks.limit(full, None);
+    disks.until("it catches up", |it| it.write(full, 1).is_ok());
+}
+
+#[test]
+fn a_group_whose_write_found_no_space_restarts_by_itself() {
+    let mut disks = Disks::new();
+    disks.0.found(3, &[1]);
+    disks.limit(1, Some(0));
+    let node = disks.node(1, 3);
+    let _burst: Vec<_> = (0..200).map(|_| node.propose(command())).collect();
+    disks.until("it ends", |_| node.end().is_some());
+    disks.until("it reads (H21)", |it| it.answer(it.node(1, 3).read_index()).is_ok());
+    disks.limit(1, None);
+    disks.until("it writes", |it| it.write(1, 3).is_ok());
+}
